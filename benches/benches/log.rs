@@ -23,7 +23,7 @@ impl Three {
         let nodes: Vec<NodeRef> = (0..3).map(|i| node(i + 1)).collect();
         let members = Membership { index: 1, nodes: nodes.clone() };
         let filled =
-            || Replica::filled(Snapshot { index: 1, members: members.clone(), reign: Ballot::default() });
+            || Replica::filled(Snapshot { index: 1, members: members.clone(), led_by: Ballot::default() });
         let processes = nodes.iter().map(|n| Process::new(*n)).collect();
         let mut three = Three { processes, replicas: nodes.iter().map(|_| filled()).collect(), decided: 0 };
         let mut out = Outbox::default();

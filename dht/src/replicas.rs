@@ -169,7 +169,7 @@ impl Replicas {
         }
         let keys = records.len();
         let members = Membership { index: begin, nodes: vec![ctx.me] };
-        let snapshot = Snapshot { index: begin, members, reign: paxos::Ballot::default() };
+        let snapshot = Snapshot { index: begin, members, led_by: paxos::Ballot::default() };
         self.all.insert(id, Partition::new(id, Replica::filled(snapshot), records));
         self.elect(ctx, id);
         keys

@@ -257,7 +257,7 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
-    /// Looks at all registers of all processes.
+    /// Looks at all records of all processes.
     pub fn look_at_all(&mut self) -> Result<(), Violation> {
         for p in self.processes.values() {
             self.watch.look_at_records(p.me.id, p.ring, p.machine.partitions())?;

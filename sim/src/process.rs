@@ -105,7 +105,7 @@ pub struct Process<M> {
     pub waiting: VecDeque<Input>,
     /// For when its next timeout is in the queue.
     pub wake: Option<Time>,
-    /// How much was handled, to look at registers now and then.
+    /// How much was handled, to look at records now and then.
     pub handled: u64,
 }
 

@@ -34,7 +34,7 @@ use tokio::time::Instant;
 pub const PER_MILLION: u32 = 1_000_000;
 /// Spans that wait for the collector.
 const QUEUE_MAX: usize = 4096;
-/// Operations at homes here whose spans are open.
+/// Operations in partitions led here whose spans are open.
 const OPEN_MAX: usize = 4096;
 /// A home's span that is open for so long will not be ended: nobody waits for its answer any more.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ pub struct Tracer {
     /// A root is traced if a random number is not above this.
     threshold: u64,
     state: u64,
-    /// Spans of operations at homes here, by whose they are.
+    /// Spans of operations in partitions led here, by whose they are.
     at_homes: HashMap<(NodeId, u64, u32), Open>,
 }
 

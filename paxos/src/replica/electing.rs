@@ -145,7 +145,7 @@ impl<C> Replica<C> {
     /// that was the last one.
     fn may_be_decided(&self, promises: &[(NodeRef, Promise<C>)]) -> (Vec<Arc<Entry<C>>>, bool) {
         let mut taken = Vec::new();
-        let mut reign = self.reign;
+        let mut led_by = self.led_by;
         let mut index = self.chosen;
         loop {
             index += 1;
@@ -155,11 +155,11 @@ impl<C> Replica<C> {
                 return (taken, false);
             };
             taken.push(Arc::clone(entry));
-            if ends_membership(entry, reign) {
+            if ends_membership(entry, led_by) {
                 return (taken, true);
             }
             if matches!(entry.command, Command::Lead) {
-                reign = entry.by;
+                led_by = entry.by;
             }
         }
     }

@@ -87,7 +87,7 @@ pub struct Snapshot {
     /// The members at that index.
     pub members: Membership,
     /// Who led when that entry was made.
-    pub reign: Ballot,
+    pub led_by: Ballot,
 }
 
 /// One replica of a partition's log.
@@ -120,7 +120,7 @@ pub struct Replica<C> {
     /// Who is to be a member: the log is kept for them.
     newcomers: Vec<Newcomer>,
     /// The maker of the last applied [`Command::Lead`].
-    reign: Ballot,
+    led_by: Ballot,
     promised: Ballot,
     /// The highest round heard of: the next try is above it.
     round: u64,
@@ -139,7 +139,7 @@ impl<C> Replica<C> {
     /// A first replica of a partition: the log is empty, and each of its first members makes one. Nobody makes it twice.
     pub fn found(nodes: Vec<NodeRef>) -> Replica<C> {
         let members = Membership { index: 0, nodes };
-        Replica::filled(Snapshot { index: 0, members, reign: Ballot::default() })
+        Replica::filled(Snapshot { index: 0, members, led_by: Ballot::default() })
     }
 
     /// A replica that somebody filled.
@@ -149,7 +149,7 @@ impl<C> Replica<C> {
             former: Vec::new(),
             former_told: 0,
             newcomers: Vec::new(),
-            reign: snapshot.reign,
+            led_by: snapshot.led_by,
             promised: Ballot::default(),
             round: 0,
             chosen: snapshot.index,
@@ -181,7 +181,7 @@ impl<C> Replica<C> {
         // Whoever was filled with less lacks what is cut off here now.
         self.newcomers.retain(|n| n.index >= snapshot.index);
         self.members = snapshot.members;
-        self.reign = snapshot.reign;
+        self.led_by = snapshot.led_by;
         if !is_same || !matches!(self.role, Role::Follower { .. }) {
             self.role = Role::Follower { leader: None };
             out.events.push(Event::Leaderless(Wait::Random));
@@ -196,7 +196,7 @@ impl<C> Replica<C> {
     /// What another replica is to be filled with, beside the records as they are after the last entry handed out.
     pub fn snapshot(&self) -> Snapshot {
         assert!(self.handed == self.chosen, "the records have all that is chosen");
-        Snapshot { index: self.chosen, members: self.members.clone(), reign: self.reign }
+        Snapshot { index: self.chosen, members: self.members.clone(), led_by: self.led_by }
     }
 
     /// The members.
@@ -227,8 +227,8 @@ impl<C> Replica<C> {
     /// How new what it has is: of two replicas of one membership that lost its quorum the one that shows more has whatever the
     /// other may know to be decided.
     pub fn newest(&self) -> (Ballot, Index) {
-        let last = self.log.get(self.log.last()).map_or(self.reign, |a| a.ballot);
-        (last.max(self.reign), self.log.last())
+        let last = self.log.get(self.log.last()).map_or(self.led_by, |a| a.ballot);
+        (last.max(self.led_by), self.log.last())
     }
 
     /// What it has accepted and does not know to be decided: that may have been acknowledged, and a salvage keeps it.
@@ -349,8 +349,8 @@ impl<C> Replica<C> {
             let Some(next) = self.log.get(self.chosen + 1) else { break };
             self.chosen += 1;
             match &next.entry.command {
-                Command::Lead => self.reign = next.entry.by,
-                Command::Members(nodes) if next.entry.by == self.reign => {
+                Command::Lead => self.led_by = next.entry.by,
+                Command::Members(nodes) if next.entry.by == self.led_by => {
                     let nodes = nodes.clone();
                     self.change_members(nodes, out);
                     break;
@@ -366,7 +366,7 @@ impl<C> Replica<C> {
     }
 }
 
-/// Whether this entry ends its membership, `reign` being the maker of the last [`Command::Lead`] before it.
-fn ends_membership<C>(entry: &Entry<C>, reign: Ballot) -> bool {
-    matches!(entry.command, Command::Members(_)) && entry.by == reign
+/// Whether this entry ends its membership, `led_by` being the maker of the last [`Command::Lead`] before it.
+fn ends_membership<C>(entry: &Entry<C>, led_by: Ballot) -> bool {
+    matches!(entry.command, Command::Members(_)) && entry.by == led_by
 }

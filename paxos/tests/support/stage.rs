@@ -30,7 +30,7 @@ impl Stage {
     /// So many processes, of which the first are members with an empty log.
     pub fn new(count: usize, members: usize) -> Stage {
         let members = Membership { index: 0, nodes: (0..members).map(node).collect() };
-        let snapshot = || Snapshot { index: 0, members: members.clone(), reign: Default::default() };
+        let snapshot = || Snapshot { index: 0, members: members.clone(), led_by: Default::default() };
         Stage {
             processes: (0..count).map(|n| Process::new(node(n))).collect(),
             replicas: (0..count).map(|_| Replica::filled(snapshot())).collect(),

@@ -122,7 +122,7 @@ impl World {
         let members = Membership { index: 0, nodes };
         self.cx.oracle.members(p, 0, &members);
         for n in &first {
-            let snapshot = Snapshot { index: 0, members: members.clone(), reign: Default::default() };
+            let snapshot = Snapshot { index: 0, members: members.clone(), led_by: Default::default() };
             let part = &mut self.nodes[*n].parts[p];
             (part.replica, part.elects_at) = (Some(Replica::filled(snapshot)), Some(0));
         }
