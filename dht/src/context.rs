@@ -13,8 +13,7 @@ use rand_core::RngCore;
 use ring::members::{MemberState, Members, weak};
 use ring::wanted::{Circle, wanted};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
-use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::collections::VecDeque;
 use store::{Answer, Key, Ticket};
 
 /// A node that counts as dead is not expected back after this.
@@ -184,32 +183,18 @@ impl Context {
         if stay.is_empty() { self.finds.wanted(partition, slots, |_| true) } else { stay }
     }
 
-    /// Takes the circle anew from the member table. Whoever leaves is wanted nowhere, unless nobody stays; and of several at one
-    /// address only the last one can be there still.
+    /// Takes the circle anew from the member table, and who should not lead.
     pub(crate) fn refresh_circle(&mut self) {
-        let mut last: BTreeMap<SocketAddr, (Time, NodeId)> = BTreeMap::new();
-        for m in self.members.iter().filter(|m| m.is_in_ring()) {
-            let there = last.entry(m.info.node.addr).or_default();
-            *there = (*there).max((m.since, m.info.node.id));
-        }
-        last.insert(self.me.addr, (self.now, self.me.id));
-        let is_last = |n: &NodeRef| last.get(&n.addr).is_some_and(|l| l.1 == n.id);
-        let of_state = |state: MemberState| -> Circle {
-            let stay = self.members.live_infos().filter(|m| m.state == state && is_last(&m.node));
-            stay.map(|m| (m.end, m.node)).collect()
-        };
-        let mut circle = of_state(MemberState::Alive);
-        if circle.is_empty() {
-            circle = of_state(MemberState::Leaving);
-        }
         let weak = weak(self.members.live_infos());
-        let has_other_leaders = weak != self.weak;
+        let mut has_changed = weak != self.weak;
         let before = core::mem::replace(&mut self.weak, weak.clone());
         for (node, why) in weak.into_iter().filter(|w| !before.contains(w)) {
             self.announce(Event::MemberWeak(node, why));
         }
-        if circle != self.circle || has_other_leaders {
-            self.circle = circle;
+        if let Some(circle) = self.members.poll_circle().filter(|c| *c != self.circle) {
+            (self.circle, has_changed) = (circle, true);
+        }
+        if has_changed {
             self.circle_changed = self.now;
             self.circle_changes += 1;
         }

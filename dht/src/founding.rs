@@ -108,7 +108,7 @@ impl Founding {
         self.replaced.extend(ctx.ring.replace(RingId(ctx.rng.next_u64().max(1))));
         self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
         let former: Vec<NodeId> = ctx.members.iter().map(|m| m.info.node.id).collect();
-        former.into_iter().for_each(|id| ctx.members.remove(ctx.now, id));
+        former.into_iter().for_each(|id| ctx.members.remove(id));
         let mut circle = Circle::new();
         let mut founders = Vec::new();
         for node in core::iter::once(ctx.me).chain(others.iter().map(|o| o.node)) {

@@ -188,7 +188,7 @@ impl Joining {
         }
         let gone: Vec<NodeRef> = ctx.members.iter().map(|m| m.info.node).collect();
         for node in gone {
-            ctx.members.remove(ctx.now, node.id);
+            ctx.members.remove(node.id);
             // One that only was not heard, or starts again, lets this node in.
             self.remember_seed(ctx, node.addr);
         }

@@ -95,7 +95,7 @@ impl DhtNode {
             late_ms: 0,
             packet_bytes: 0,
         };
-        let members = Members::new(detector, info, rng.next_u64(), now);
+        let members = Members::new(detector, info, rng.next_u64());
         // What is not allowed is refused where settings are read; here it becomes the default.
         let partitions = Space::new(config.replication_factor)
             .or_else(|| Space::new(3))

@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 /// Live nodes by their positions. A node stands at one position; nodes may share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Circle {
-    nodes: BTreeMap<(Position, NodeId), NodeRef>,
-    positions: BTreeMap<NodeId, Position>,
+    /// In the order of positions, and of ids at one of them.
+    nodes: Vec<(Position, NodeRef)>,
 }
 
 impl Circle {
@@ -35,20 +35,23 @@ impl Circle {
     /// Puts a node at a position, and away from where it stood before.
     pub fn insert(&mut self, position: Position, node: NodeRef) {
         self.remove(node.id);
-        self.nodes.insert((position, node.id), node);
-        self.positions.insert(node.id, position);
+        self.nodes.insert(self.before(position, node.id), (position, node));
+    }
+
+    /// How many stand before such a node.
+    fn before(&self, position: Position, node: NodeId) -> usize {
+        self.nodes.partition_point(|(p, n)| (*p, n.id) < (position, node))
     }
 
     /// Takes a node away; its position, if it was there.
     pub fn remove(&mut self, node: NodeId) -> Option<Position> {
-        let position = self.positions.remove(&node)?;
-        self.nodes.remove(&(position, node));
-        Some(position)
+        let at = self.nodes.iter().position(|(_, n)| n.id == node)?;
+        Some(self.nodes.remove(at).0)
     }
 
     /// Where a node stands.
     pub fn position(&self, node: NodeId) -> Option<Position> {
-        self.positions.get(&node).copied()
+        self.iter().find(|(_, n)| n.id == node).map(|(position, _)| position)
     }
 
     /// How many nodes there are.
@@ -63,26 +66,22 @@ impl Circle {
 
     /// All nodes clockwise from the origin.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Position, NodeRef)> {
-        self.nodes.iter().map(|((position, _), node)| (*position, *node))
+        self.nodes.iter().copied()
     }
 
     /// All nodes clockwise from a position, once around; whoever stands there is the first.
     pub fn successors(&self, position: Position) -> impl Iterator<Item = (Position, NodeRef)> {
-        let from = (position, NodeId(0));
-        self.nodes
-            .range(from..)
-            .chain(self.nodes.range(..from))
-            .map(|((position, _), node)| (*position, *node))
+        let (before, from) = self.nodes.split_at(self.before(position, NodeId(0)));
+        from.iter().chain(before).copied()
     }
 }
 
 impl FromIterator<(Position, NodeRef)> for Circle {
     fn from_iter<I: IntoIterator<Item = (Position, NodeRef)>>(nodes: I) -> Circle {
-        let mut circle = Circle::new();
-        for (position, node) in nodes {
-            circle.insert(position, node);
-        }
-        circle
+        let once: BTreeMap<NodeId, (Position, NodeRef)> = nodes.into_iter().map(|n| (n.1.id, n)).collect();
+        let mut nodes: Vec<_> = once.into_values().collect();
+        nodes.sort_unstable_by_key(|(position, node)| (*position, node.id));
+        Circle { nodes }
     }
 }
 
@@ -104,8 +103,8 @@ pub fn wanted_at(partitions: &Partitions, node: NodeId, nodes: &Circle) -> Vec<P
     let Some(end) = nodes.position(node) else { return Vec::new() };
     let is_even =
         nodes.len() > 1 && space.step().is_none_or(|step| arcs(space, nodes).iter().all(|arc| arc.1 <= step));
-    let last = nodes.nodes.range(..(end, node)).next_back().or_else(|| nodes.nodes.last_key_value());
-    let before = last.map_or(end, |((position, _), _)| *position);
+    let last = nodes.nodes[..nodes.before(end, node)].last().or(nodes.nodes.last());
+    let before = last.map_or(end, |(position, _)| *position);
     let length = space.distance(before, end);
     let is_near = |id| space.slots().any(|slot| space.distance(partitions.position(id, slot), end) < length);
     let is_wanted = |id: &PartitionId| wanted(partitions, *id, nodes).iter().any(|n| n.id == node);

@@ -150,10 +150,7 @@ impl DhtNode {
             } else if let Some(news) = self.replicas.news.pop() {
                 self.on_news(news);
             } else if let Some(output) = self.ctx.members.poll_output() {
-                match output {
-                    MembersOutput::Send(to, gossip) => self.ctx.send(to, Message::Gossip(gossip)),
-                    MembersOutput::Event(event) => self.on_member(event),
-                }
+                self.on_members(output);
             } else {
                 break;
             }
@@ -216,7 +213,23 @@ impl DhtNode {
         }
     }
 
-    pub(super) fn on_member(&mut self, event: MemberEvent) {
+    /// All that the member table has to say, from this on. One message may tell of hundreds of nodes: the circle is taken once.
+    fn on_members(&mut self, first: MembersOutput) {
+        let (mut next, mut has_news) = (Some(first), false);
+        while let Some(output) = next {
+            has_news |= matches!(output, MembersOutput::Event(_));
+            match output {
+                MembersOutput::Send(to, gossip) => self.ctx.send(to, Message::Gossip(gossip)),
+                MembersOutput::Event(event) => self.on_member(event),
+            }
+            next = self.ctx.members.poll_output();
+        }
+        if has_news {
+            self.ctx.refresh_circle();
+        }
+    }
+
+    fn on_member(&mut self, event: MemberEvent) {
         type Tell = fn(NodeRef) -> Event;
         let (id, tells): (NodeId, Option<Tell>) = match event {
             MemberEvent::Up(id) => (id, Some(Event::MemberUp)),
@@ -260,7 +273,6 @@ impl DhtNode {
             }
             MemberEvent::Up(_) | MemberEvent::Updated(_) | MemberEvent::Suspected(_) => {}
         }
-        ctx.refresh_circle();
         if matches!(event, MemberEvent::Left(_)) {
             // Its own word that it votes no more is as good as a proof of death.
             if ctx.process.prove_dead(id) {

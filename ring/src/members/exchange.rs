@@ -107,7 +107,7 @@ impl Members {
         let theirs: BTreeMap<NodeId, (u64, MemberState)> =
             entries.iter().map(|(id, incarnation, state)| (*id, (*incarnation, *state))).collect();
         if let Some((incarnation, state)) = theirs.get(&self.me.node.id) {
-            self.refute(now, *incarnation, *state);
+            self.refute(*incarnation, *state);
         }
         let told = self.table.told(&self.config, now).map(|m| &m.info);
         let untold: Vec<&MemberInfo> = core::iter::once(&self.me)

@@ -36,6 +36,8 @@ pub use weak::{Weakness, weak};
 
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
+use crate::wanted::Circle;
+use core::cmp::Reverse;
 use exchange::Relay;
 use gossip::News;
 use probing::Schedule;
@@ -93,11 +95,11 @@ pub struct Members {
 
 impl Members {
     /// A table that knows only `me`. `seed` is all the randomness it will ever use.
-    pub fn new(config: DetectorConfig, me: MemberInfo, seed: u64, now: Time) -> Members {
+    pub fn new(config: DetectorConfig, me: MemberInfo, seed: u64) -> Members {
         Members {
             config,
             me,
-            table: Table::new(now),
+            table: Table::new(),
             news: News::default(),
             has_data: false,
             probe: 0,
@@ -128,7 +130,7 @@ impl Members {
         self.me.incarnation = self.me.incarnation.max(before.incarnation.saturating_add(1));
         let is_load = self.me.state == before.state && self.me.end == before.end;
         if !is_load {
-            self.table.changed_at = now;
+            self.table.has_changed = true;
             self.schedule.is_stale = true;
         }
         self.news.push(self.me.node.id, is_load);
@@ -161,9 +163,9 @@ impl Members {
     }
 
     /// Forgets one that is of another ring than this node. If others tell of it, it is back.
-    pub fn remove(&mut self, now: Time, id: NodeId) {
+    pub fn remove(&mut self, id: NodeId) {
         if self.table.others.remove(&id).is_some() {
-            self.table.changed_at = now;
+            self.table.has_changed = true;
             self.schedule.is_stale = true;
             self.pursued.remove(&id);
             self.news.remove(id);
@@ -205,9 +207,22 @@ impl Members {
         self.iter().filter(|m| m.info.state == MemberState::Dead).map(|m| &m.info)
     }
 
-    /// When the set of members, a state or an end last changed.
-    pub fn changed_at(&self) -> Time {
-        self.table.changed_at
+    /// Who should hold something, if the set of members, a state or an end has changed since this was asked last. Whoever leaves
+    /// is wanted nowhere, unless nobody stays; and of several at one address only the last one can be there still.
+    pub fn poll_circle(&mut self) -> Option<Circle> {
+        if !core::mem::take(&mut self.table.has_changed) {
+            return None;
+        }
+        let mut others: Vec<&Member> =
+            self.iter().filter(|m| m.is_in_ring() && m.info.node.addr != self.me.node.addr).collect();
+        others.sort_unstable_by_key(|m| Reverse((m.info.node.addr, m.since, m.info.node.id)));
+        others.dedup_by_key(|m| m.info.node.addr);
+        let of = |state: MemberState| -> Circle {
+            let all = others.iter().map(|m| &m.info).chain([&self.me]);
+            all.filter(|m| m.state == state).map(|m| (m.end, m.node)).collect()
+        };
+        let staying = of(MemberState::Alive);
+        Some(if staying.is_empty() { of(MemberState::Leaving) } else { staying })
     }
 
     /// Whether anything may have been acknowledged in the ring: gossiped, and never taken back by gossip.
@@ -232,7 +247,7 @@ impl Members {
     fn apply(&mut self, now: Time, teller: Option<NodeRef>, info: MemberInfo) {
         let id = info.node.id;
         if id == self.me.node.id {
-            return self.refute(now, info.incarnation, info.state);
+            return self.refute(info.incarnation, info.state);
         }
         let incarnation = info.incarnation;
         let applied = self.table.apply(&self.config, now, info);
@@ -263,12 +278,11 @@ impl Members {
     }
 
     /// Somebody says of this node what it does not say of itself.
-    fn refute(&mut self, now: Time, incarnation: u64, state: MemberState) {
+    fn refute(&mut self, incarnation: u64, state: MemberState) {
         if (incarnation, state) <= (self.me.incarnation, self.me.state) {
             return;
         }
         self.me.incarnation = incarnation.saturating_add(1);
-        self.table.changed_at = now;
         self.news.push(self.me.node.id, false);
     }
 }

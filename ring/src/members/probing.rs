@@ -187,7 +187,7 @@ impl Members {
         m.since = now;
         m.is_suspected = false;
         m.pursuit = None;
-        self.table.changed_at = now;
+        self.table.has_changed = true;
         self.schedule.is_stale = true;
         self.news.push(id, false);
         self.event(MemberEvent::Dead(id));

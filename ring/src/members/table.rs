@@ -138,13 +138,13 @@ pub(super) enum Applied {
 #[derive(Clone, Debug)]
 pub(super) struct Table {
     pub(super) others: BTreeMap<NodeId, Member>,
-    /// When the set, a state or an end last changed.
-    pub(super) changed_at: Time,
+    /// Whether the set, a state or an end has changed since the circle was taken.
+    pub(super) has_changed: bool,
 }
 
 impl Table {
-    pub(super) fn new(now: Time) -> Table {
-        Table { others: BTreeMap::new(), changed_at: now }
+    pub(super) fn new() -> Table {
+        Table { others: BTreeMap::new(), has_changed: true }
     }
 
     /// Takes an entry in if it is newer.
@@ -166,7 +166,7 @@ impl Table {
         }
         m.is_hearsay &= !m.is_in_ring();
         if !is_load {
-            self.changed_at = now;
+            self.has_changed = true;
         }
         match (was_in, m.info.state) {
             (true, MemberState::Alive | MemberState::Leaving) => Applied::Updated { is_load },
@@ -196,7 +196,7 @@ impl Table {
         if self.others.len() >= config.members_max && !(is_in && self.make_room()) {
             return Applied::Ignored;
         }
-        self.changed_at = now;
+        self.has_changed = true;
         let member = Member { is_hearsay: !is_in, ..Member::new(info, now) };
         self.others.insert(member.info.node.id, member);
         if is_in { Applied::Came } else { Applied::CameGone }
@@ -213,7 +213,7 @@ impl Table {
         let before = self.others.len();
         self.others.retain(|_, m| m.is_in_ring() || now.since(m.since) < config.forget_after);
         if self.others.len() != before {
-            self.changed_at = now;
+            self.has_changed = true;
         }
     }
 

@@ -80,7 +80,7 @@ impl Net {
 
     fn join(&mut self, i: u64, through: Option<u64>) {
         let me = info(i, 1, MemberState::Alive);
-        let mut members = Members::new(DetectorConfig::default(), me, i * 31, self.now);
+        let mut members = Members::new(DetectorConfig::default(), me, i * 31);
         if let Some(t) = through {
             let host = &self.nodes[&NodeId(t)];
             members.merge(self.now, host.live_infos().cloned().collect());

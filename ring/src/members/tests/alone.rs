@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 /// One table that knows some others, alive.
 fn lone(config: DetectorConfig, i: u64, others: impl Iterator<Item = u64>) -> Members {
-    let mut m = Members::new(config, info(i, 1, MemberState::Alive), i, Time::from_millis(1000));
+    let mut m = Members::new(config, info(i, 1, MemberState::Alive), i);
     m.merge(Time::from_millis(1000), others.map(|o| info(o, 1, MemberState::Alive)).collect());
     m
 }
@@ -214,7 +214,7 @@ proptest! {
     ) {
         let merged = |parts: &[&[(u64, u64, u8)]]| {
             let me = info(1, 1, MemberState::Alive);
-            let mut m = Members::new(DetectorConfig::default(), me, 0, Time(0));
+            let mut m = Members::new(DetectorConfig::default(), me, 0);
             for (at, part) in (1000..).zip(parts) {
                 m.merge(Time::from_millis(at), table(part));
             }
@@ -231,7 +231,7 @@ fn who_is_gone_is_forgotten_by_all() {
     let (c, min) = (DetectorConfig::default(), |m: u64| Time(0) + Duration::from_secs(60 * m));
     let mut tables: Vec<Table> = (0..3)
         .map(|i| {
-            let mut t = Table::new(min(0));
+            let mut t = Table::new();
             t.apply(&c, min(0), info(9, 1, MemberState::Alive));
             t.apply(&c, min(20 * i), info(9, 1, MemberState::Dead));
             t
@@ -254,9 +254,24 @@ fn who_is_gone_is_forgotten_by_all() {
 
 #[test]
 fn who_came_back_is_told_of_when_it_dies() {
-    let (c, mut t) = (DetectorConfig::default(), Table::new(Time(0)));
+    let (c, mut t) = (DetectorConfig::default(), Table::new());
     for (incarnation, state) in [(1, MemberState::Dead), (2, MemberState::Alive), (3, MemberState::Dead)] {
         t.apply(&c, Time(0), info(9, incarnation, state));
     }
     assert_eq!(t.told(&c, Time(0)).count(), 1);
+}
+
+#[test]
+fn the_circle_is_made_anew_for_who_comes_or_goes_and_not_for_loads() {
+    let mut m = lone(DetectorConfig::default(), 1, 2..=3);
+    let mut after = |news: MemberInfo| {
+        m.merge(Time::from_millis(2000), vec![news]);
+        m.poll_circle().map(|circle| circle.iter().map(|(_, n)| n.id).collect::<BTreeSet<_>>())
+    };
+    let of = |all: &[u64]| Some(all.iter().map(|i| node(*i).id).collect());
+    assert_eq!(after(info(4, 1, MemberState::Alive)), of(&[1, 2, 3, 4]));
+    assert_eq!(after(info(4, 2, MemberState::Alive)), None);
+    assert_eq!(after(info(4, 3, MemberState::Leaving)), of(&[1, 2, 3]));
+    let restarted = NodeRef { addr: node(2).addr, ..node(5) };
+    assert_eq!(after(MemberInfo { node: restarted, ..info(5, 1, MemberState::Alive) }), of(&[1, 3, 5]));
 }
