@@ -9,7 +9,7 @@ use proto::v1::kv_client::KvClient;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::value::Kind;
-use proto::v1::{BatchRequest, GetRequest, Operation, PutRequest, Value};
+use proto::v1::{BatchRequest, GetRequest, Operation, PutRequest, TestAndSetRequest, Value};
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,21 +26,25 @@ pub enum Work {
     Write,
     /// Reads a key.
     Read,
+    /// Compares a key's value, finds it as expected, and sets it.
+    Cas,
     /// Writes [`BATCH`] keys in one call.
     Batch,
+    /// Reads [`BATCH`] keys in one call.
+    BatchRead,
     /// Writes a key over JSON-RPC.
     JsonWrite,
     /// Reads a key over JSON-RPC.
     JsonRead,
 }
 
-/// Writes of a batch.
+/// Operations of a batch.
 pub const BATCH: u32 = 100;
 
 impl Work {
     /// Operations of one call.
     pub fn operations(self) -> u32 {
-        if self == Work::Batch { BATCH } else { 1 }
+        if matches!(self, Work::Batch | Work::BatchRead) { BATCH } else { 1 }
     }
 }
 
@@ -160,9 +164,20 @@ pub async fn run(work: Work, shape: Shape, servers: &Servers, time: Duration) ->
                     async move { client.get(request).await.map(|_| ()).map_err(|s| s.to_string()) }
                 }));
             }
-            Work::Batch => {
+            Work::Cas => {
                 clients.spawn(repeat(until, move || {
-                    let operation = |key| Operation { kind: Some(Op::Put(write_of(key))) };
+                    let request =
+                        TestAndSetRequest { key: keys.draw(), old: Some(value()), new: Some(value()) };
+                    let mut client = kv.clone();
+                    async move { client.test_and_set(request).await.map(|_| ()).map_err(|s| s.to_string()) }
+                }));
+            }
+            Work::Batch | Work::BatchRead => {
+                clients.spawn(repeat(until, move || {
+                    let kind = |key| {
+                        if work == Work::Batch { Op::Put(write_of(key)) } else { Op::Get(GetRequest { key }) }
+                    };
+                    let operation = |key| Operation { kind: Some(kind(key)) };
                     let operations = (0..BATCH).map(|_| operation(keys.draw())).collect();
                     batch(kv.clone(), BatchRequest { operations })
                 }));
@@ -198,7 +213,7 @@ pub async fn run(work: Work, shape: Shape, servers: &Servers, time: Duration) ->
 /// A batch has succeeded if all of its operations have.
 async fn batch(mut client: KvClient<Channel>, request: BatchRequest) -> Result<(), String> {
     let answer = client.batch(request).await.map_err(|s| s.to_string())?.into_inner();
-    match answer.results.into_iter().find(|r| !matches!(r.kind, Some(Done::Put(_)))) {
+    match answer.results.into_iter().find(|r| !matches!(r.kind, Some(Done::Put(_) | Done::Get(_)))) {
         Some(other) => Err(format!("{other:?}")),
         None => Ok(()),
     }
@@ -223,9 +238,12 @@ pub async fn fill(keys: u32, shape: Shape, servers: &Servers) -> Result<(), Stri
     Ok(())
 }
 
+fn value() -> Value {
+    Value { kind: Some(Kind::BytesValue(vec![b'v'; VALUE_BYTES].into())) }
+}
+
 fn write_of(key: String) -> PutRequest {
-    let value = Value { kind: Some(Kind::BytesValue(vec![b'v'; VALUE_BYTES].into())) };
-    PutRequest { key, value: Some(value), ..Default::default() }
+    PutRequest { key, value: Some(value()), ..Default::default() }
 }
 
 /// Calls again and again, until that time.

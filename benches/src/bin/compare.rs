@@ -1,12 +1,13 @@
 //! What a ring costs beside a plain gRPC server, measured in one run on one machine.
 //!
 //!     cargo run --release -p kvnode-benches --bin compare [-- --seconds 3 --rounds 5 --keys 10000 \
-//!         --clients 64 --connections 64 --rest 10 --tls 1 --only batch]
+//!         --clients 64 --connections 64 --rest 10 --tls 1 --only echo,batch --beside PROGRAM]
 //!
 //! One echo server and three nodes (R = 3) are started; the same clients load them in turn. The figure to
 //! compare is the processor time, user and system, of all servers per successful call: it hardly depends on
 //! what else the machine does, unlike throughput and latency. With `--tls 1` all connections speak TLS, those between the nodes
-//! and those of the echo server, too. `--only` names the one kind of work to do, so that a profiler sees nothing else.
+//! and those of the echo server, too. `--only` names the kinds of work to do, so that a profiler sees nothing else. `--beside`
+//! names another build of kvnode, of which a second ring does the same work in turn with the first.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
 
@@ -16,10 +17,10 @@ use benches::{KEY_BYTES, VALUE_BYTES};
 use benches::{echo, secure};
 use harness::binary::scratch;
 use harness::poll::until;
-use harness::process::{Node, loopback, start_ring_with};
+use harness::process::{Node, loopback, start_ring_of, start_ring_with};
 use harness::{Res, grpc};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,15 +33,17 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const REPLICAS: u32 = 3;
 
 /// What is measured, how it is called, and the most that it may cost as a multiple of the plain server.
-const ROWS: [(Work, &str, f64); 5] = [
-    (Work::Write, "write", 2.1),
-    (Work::Read, "read", 1.4),
-    (Work::Batch, "write in a Batch of 100", 0.6),
+const ROWS: [(Work, &str, f64); 7] = [
+    (Work::Write, "write", 1.3),
+    (Work::Read, "read", 1.2),
+    (Work::Cas, "compare-and-set", 1.4),
+    (Work::Batch, "write in a Batch of 100", 0.15),
+    (Work::BatchRead, "read in a Batch of 100", 0.08),
     (Work::JsonWrite, "write over JSON-RPC", f64::INFINITY),
     (Work::JsonRead, "read over JSON-RPC", f64::INFINITY),
 ];
 /// The most that one client may wait for a write, as a multiple of the plain server's time.
-const ALONE_MAX: f64 = 2.5;
+const ALONE_MAX: f64 = 2.0;
 /// The most that a node may use at rest, in percent of a processor.
 const REST_MAX: f64 = 0.3;
 
@@ -53,21 +56,31 @@ struct Settings {
     shape: Shape,
     is_secure: bool,
     /// The only work to be done.
-    only: Option<Work>,
+    only: Option<Vec<Work>>,
+    /// Another program, measured in the same run.
+    beside: Option<PathBuf>,
 }
 
 fn settings() -> Res<Settings> {
     let shape = Shape { clients: 64, connections: 64, keys: 10_000 };
-    let mut all = Settings { seconds: 3, rest_seconds: 10, rounds: 5, shape, is_secure: false, only: None };
+    let mut all = Settings {
+        seconds: 3,
+        rest_seconds: 10,
+        rounds: 5,
+        shape,
+        is_secure: false,
+        only: None,
+        beside: None,
+    };
     let mut words = std::env::args().skip(1);
     while let Some(flag) = words.next() {
         let value = words.next().ok_or_else(|| format!("{flag} needs a value"))?;
         if flag == "--only" {
-            let works = ROWS.iter().map(|row| row.0).chain([Work::Echo]);
-            let names: Vec<String> = works.clone().map(name).collect();
-            let found = works.into_iter().find(|work| name(*work) == value);
-            all.only =
-                Some(found.ok_or_else(|| format!("--only {value}: it is one of {}", names.join(", ")))?);
+            all.only = Some(value.split(',').map(work_named).collect::<Res<_>>()?);
+            continue;
+        }
+        if flag == "--beside" {
+            all.beside = Some(value.into());
             continue;
         }
         let number: u32 = value.parse().map_err(|_| format!("{flag} needs a number, not {value:?}"))?;
@@ -133,8 +146,20 @@ struct Side {
     pids: Vec<u32>,
 }
 
+impl Side {
+    async fn of(nodes: &[Node], connections: usize, secure: Option<Arc<ClientConfig>>) -> Res<Side> {
+        let servers =
+            Servers::connect(nodes.iter().map(Node::client_addr).collect(), connections, secure).await?;
+        Ok(Side { servers, pids: nodes.iter().map(Node::pid).collect() })
+    }
+}
+
 async fn measure(work: Work, shape: Shape, seconds: u64, side: &Side, clock: Clock) -> Res<Row> {
     let (servers, pids) = (&side.servers, &side.pids);
+    if work == Work::Cas {
+        // JSON-RPC leaves texts where bytes are expected.
+        fill(shape.keys, shape, servers).await?;
+    }
     run(work, shape, servers, WARM_UP).await;
     let before = clock.processor_time(pids)?;
     let outcome = run(work, shape, servers, Duration::from_secs(seconds)).await;
@@ -171,10 +196,18 @@ fn name(work: Work) -> String {
     format!("{work:?}").to_lowercase()
 }
 
-fn print_row(row: &Row) {
+fn work_named(text: &str) -> Res<Work> {
+    let mut works = ROWS.iter().map(|row| row.0).chain([Work::Echo]);
+    let names: Vec<String> = works.clone().map(name).collect();
+    works
+        .find(|work| name(*work) == text)
+        .ok_or_else(|| format!("--only {text}: it is one of {}", names.join(", ")))
+}
+
+fn print_row(of: &str, row: &Row) {
     let o = &row.outcome;
     println!(
-        "{:<9} {:>2} clients {:>9.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   servers {:>6.1} µs an operation   {} failed{}",
+        "{of:<6} {:<9} {:>2} clients {:>9.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   servers {:>6.1} µs an operation   {} failed{}",
         name(row.work),
         row.clients,
         o.per_second(),
@@ -212,19 +245,30 @@ fn print_table(rows: &[Row], at_rest: f64) {
     println!("\na node at rest: {at_rest:.2} % of a processor, at most {}", verdict(at_rest, REST_MAX));
 }
 
+/// What this program costs as a part of what the other one does.
+fn print_beside(rows: &[Row], others: &[Row]) {
+    println!("\n| | this program | the other | part of it |\n|---|---|---|---|");
+    for (work, name, _) in ROWS.into_iter().filter(|row| others.iter().any(|o| o.work == row.0)) {
+        let (own, other) = (cost(rows, work), cost(others, work));
+        println!("| {name} | {own:.1} µs | {other:.1} µs | {:.2} |", own / other);
+    }
+}
+
 /// The processes under load: one plain, three of a ring.
 struct Processes {
     echo: Echo,
     nodes: Vec<Node>,
+    /// The ring of the other program, if there is one.
+    others: Option<Vec<Node>>,
     secure: Option<Arc<ClientConfig>>,
 }
 
 impl Processes {
-    fn start(is_secure: bool) -> Res<Processes> {
-        let folder = is_secure.then(|| scratch("certificates")).transpose()?;
+    fn start(settings: &Settings) -> Res<Processes> {
+        let folder = settings.is_secure.then(|| scratch("certificates")).transpose()?;
         let (mut env, mut config) = (Vec::new(), None);
         if let Some(folder) = &folder {
-            let names: Vec<String> = [2, 3, 4, 250].map(|last| loopback(last).to_string()).into();
+            let names: Vec<String> = [2, 3, 4, 5, 6, 7, 250].map(|last| loopback(last).to_string()).into();
             let files = secure::make(folder, &names)?;
             config = Some(secure::config(&files)?);
             // Whoever waits for the nodes asks them without TLS.
@@ -241,7 +285,9 @@ impl Processes {
         for node in &nodes {
             until("full strength", Duration::from_secs(20), || grpc::sees_full_strength(&node.endpoint()))?;
         }
-        Ok(Processes { echo, nodes, secure: config })
+        let others =
+            settings.beside.as_ref().map(|program| start_ring_of(program, 5..8, &env)).transpose()?;
+        Ok(Processes { echo, nodes, others, secure: config })
     }
 }
 
@@ -252,11 +298,12 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
         servers: Servers::connect(vec![processes.echo.at], connections, processes.secure.clone()).await?,
         pids: vec![processes.echo.child.id()],
     };
-    let addrs = processes.nodes.iter().map(Node::client_addr).collect();
-    let ring = Side {
-        servers: Servers::connect(addrs, connections, processes.secure.clone()).await?,
-        pids: processes.nodes.iter().map(Node::pid).collect(),
-    };
+    let ring = Side::of(&processes.nodes, connections, processes.secure.clone()).await?;
+    let mut other = None;
+    if let Some(nodes) = &processes.others {
+        let side = other.insert(Side::of(nodes, connections, processes.secure.clone()).await?);
+        fill(shape.keys, shape, &side.servers).await?;
+    }
     let empty = resident_bytes(&ring.pids)?;
     fill(shape.keys, shape, &ring.servers).await?;
     let filled = resident_bytes(&ring.pids)?;
@@ -271,17 +318,25 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
         settings.seconds,
     );
     let alone = Shape { clients: 1, ..shape };
-    let mut rows = Vec::new();
+    let (mut rows, mut others) = (Vec::new(), Vec::new());
     for _ in 0..settings.rounds {
-        let all = ROWS.iter().map(|(work, ..)| (*work, shape, &ring));
-        let one = [(Work::Echo, alone, &echo), (Work::Write, alone, &ring), (Work::Read, alone, &ring)];
-        let is_wanted = |work: Work| settings.only.is_none_or(|only| only == work);
-        let all = [(Work::Echo, shape, &echo)].into_iter().chain(all).chain(one);
-        for (work, shape, side) in all.filter(|(work, ..)| is_wanted(*work)) {
+        let all = [Work::Echo].into_iter().chain(ROWS.map(|row| row.0)).map(|work| (work, shape));
+        let all = all.filter(|(work, _)| settings.only.as_ref().is_none_or(|only| only.contains(work)));
+        let one = [Work::Echo, Work::Write, Work::Read].map(|work| (work, alone));
+        for (work, shape) in all.chain(one.into_iter().filter(|_| settings.only.is_none())) {
+            let side = if work == Work::Echo { &echo } else { &ring };
             let row = measure(work, shape, settings.seconds, side, clock).await?;
-            print_row(&row);
+            print_row("", &row);
             rows.push(row);
+            if let Some(other) = other.as_ref().filter(|_| work != Work::Echo && shape.clients > 1) {
+                let row = measure(work, shape, settings.seconds, other, clock).await?;
+                print_row("beside", &row);
+                others.push(row);
+            }
         }
+    }
+    if other.is_some() {
+        print_beside(&rows, &others);
     }
     if settings.only.is_some() {
         return Ok(());
@@ -292,6 +347,7 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
     let rested = Duration::from_secs(settings.rest_seconds).as_secs_f64() * f64::from(REPLICAS);
     print_table(&rows, 100.0 * used / rested);
     let at_rest = resident_bytes(&ring.pids)?;
+    println!("an empty node: {} MB", (empty / u64::from(REPLICAS)).div_ceil(1_000_000));
     println!(
         "memory for a key and replica, with its {} bytes: {:.0} bytes after one write each, {:.0} at the end",
         KEY_BYTES + VALUE_BYTES,
@@ -303,7 +359,7 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
 
 fn start_and_compare() -> Res<()> {
     let settings = settings()?;
-    let processes = Processes::start(settings.is_secure)?;
+    let processes = Processes::start(&settings)?;
     let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
     runtime.block_on(compare(&settings, &processes))
 }
