@@ -129,7 +129,8 @@ pub struct Taken {
 ///
 /// [`WireError::Short`] for a frame that ends early. A message that is none is counted and passed over: those around it are
 /// sound.
-pub fn take_traced_frame(mut frame: Bytes) -> Result<Taken, WireError> {
+pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
+    let mut frame = &frame[..];
     let mut taken = Taken::default();
     if frame.remaining() < 8 {
         return Err(WireError::Short);
@@ -145,7 +146,8 @@ pub fn take_traced_frame(mut frame: Bytes) -> Result<Taken, WireError> {
         if size > frame.remaining() || is_traced && size < TRACE_BYTES {
             return Err(WireError::Short);
         }
-        let mut body = frame.split_to(size);
+        let (mut body, rest) = frame.split_at(size);
+        frame = rest;
         if kind == PADDING {
             continue;
         }
@@ -154,7 +156,7 @@ pub fn take_traced_frame(mut frame: Bytes) -> Result<Taken, WireError> {
             let id = [body.get_u64_le(), body.get_u64_le()];
             trace = NonZeroU64::new(body.get_u64_le()).map(|span| Trace { id, span });
         }
-        match postcard::from_bytes::<Message>(&body) {
+        match postcard::from_bytes::<Message>(body) {
             Ok(message) => {
                 taken.traces.extend(trace.map(|t| (taken.messages.len(), t)));
                 taken.messages.push(message);
