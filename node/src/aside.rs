@@ -221,6 +221,20 @@ fn has_threads() -> bool {
     Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
+/// Polls a call, aside if it is a large one.
+fn poll_call<F: Future>(call: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
+    if !is_in_the_way() {
+        return call.poll(context);
+    }
+    let note = |is_aside| WORK.with(|w| w.is_aside.set(is_aside));
+    aside(context, |context| {
+        note(true);
+        let polled = call.poll(context);
+        note(false);
+        polled
+    })
+}
+
 /// Answers a call, aside if it is a large one.
 pub(crate) async fn answered<F>(answer: F) -> Result<Response<Body>, Infallible>
 where
@@ -228,30 +242,19 @@ where
 {
     let counted = async {
         let mut answer = pin!(answer);
-        let note = |is_aside| WORK.with(|w| w.is_aside.set(is_aside));
-        let response = poll_fn(|context| {
-            if !is_in_the_way() {
-                return answer.as_mut().poll(context);
-            }
-            aside(context, |context| {
-                note(true);
-                let polled = answer.as_mut().poll(context);
-                note(false);
-                polled
-            })
-        })
-        .await?;
+        let response = poll_fn(|context| poll_call(answer.as_mut(), context)).await?;
         Ok(if is_in_the_way() { response.map(|body| Body::new(Large(body))) } else { response })
     };
     WORK.scope(Work::default(), counted).await
 }
 
 /// Answers a call on the thread of the event loop for as long as it is a small one, and then on `runtime`.
-pub(crate) async fn answered_here<F>(runtime: &Handle, answer: F) -> Result<Response<Body>, Infallible>
+pub(crate) async fn answered_here<F>(runtime: &Handle, mut answer: Pin<Box<F>>) -> F::Output
 where
-    F: Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
+    F: Future<Output: Send> + Send + 'static,
 {
-    let mut answer = Box::pin(answered(answer));
+    let counted = poll_fn(move |context| poll_call(answer.as_mut(), context));
+    let mut answer = Box::pin(WORK.scope(Work::default(), counted));
     let here = poll_fn(|context| match answer.as_mut().poll(context) {
         Poll::Ready(response) => Poll::Ready(Some(response)),
         Poll::Pending if HAS_TO_LEAVE.take() => Poll::Ready(None),
@@ -264,9 +267,9 @@ where
 }
 
 /// The answer that is made on `runtime`.
-pub(crate) async fn elsewhere<F>(runtime: &Handle, answer: F) -> Result<Response<Body>, Infallible>
+pub(crate) async fn elsewhere<F>(runtime: &Handle, answer: F) -> F::Output
 where
-    F: Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
+    F: Future<Output: Send> + Send + 'static,
 {
     match runtime.spawn(answer).await {
         Ok(response) => response,

@@ -1,7 +1,8 @@
 //! The client port: one listener for HTTP/1.1 and h2c gRPC.
 //!
 //! A connection's first byte tells whether it speaks TLS ([`crate::secure`]), and the first ones after that tell the two apart. gRPC's connections stay on the thread of the event loop, where the
-//! usual calls of `kvnode.v1.Kv` are answered ([`calls`]). Everything else is answered by [`Front`] on the runtime that
+//! usual calls of `kvnode.v1.Kv` are answered ([`calls`]), and so do those of JSON-RPC ([`posts`]).
+//! Everything else is answered by [`Front`] on the runtime that
 //! [`Clients::new`] was called in, so that nothing of it delays a small write.
 
 mod admission;
@@ -11,6 +12,7 @@ mod front;
 mod kept;
 mod lingering;
 mod pages;
+mod posts;
 mod readiness;
 mod refusal;
 mod relay;
@@ -23,8 +25,6 @@ pub(crate) use lingering::lingering;
 pub use readiness::{Check, PROBE_KEY, Readiness};
 pub(crate) use relay::{ClientBody, has_room};
 
-use crate::access::may_be_of_page;
-use crate::aside;
 use crate::dashboard::Dashboard;
 use crate::event_loop::EventLoop;
 use crate::grpc::{Api, ServerInfo};
@@ -33,14 +33,11 @@ use crate::room::Share;
 use crate::task;
 use admission::{Admission, Admitted, Places, REFUSAL_TIME};
 use calls::Calls;
-use core::convert::Infallible;
-use core::pin::{Pin, pin};
+use core::pin::pin;
 use front::Front;
-use http::{Request, Response};
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kept::kept;
+use posts::Posts;
 use shown::Shown;
 use silent::Silent;
 use socket2::{SockFilter, SockRef};
@@ -53,7 +50,6 @@ use stream::{Protocol, Stream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::body::Body;
 use tonic_health::server::HealthReporter;
 
 /// How long a client may take until the head of its next HTTP/1.1 request has come. Those of Scalaris keep one
@@ -191,9 +187,12 @@ impl Clients {
         front.refused_above = (!admitted.is_served).then(|| self.admission.limit());
         let ended = match begun {
             (Protocol::JsonRpc, stream) if front.shown != Shown::Plaintext => {
-                let here = Here { front, event_loop, runtime: self.runtime.clone() };
-                let connection = serve_http1(stream, here, closing.clone());
-                limited(&admitted, &self.shutdown, &closing, connection).await
+                let posts =
+                    Posts { clients: &self, front: &front, event_loop: &event_loop, closing: &closing };
+                match limited(&admitted, &self.shutdown, &closing, posts.serve(stream)).await {
+                    Ok(Some(unusual)) => return self.hand_over(unusual, front, closing, (admitted, served)),
+                    ended => ended.map(drop),
+                }
             }
             (Protocol::Http1 | Protocol::JsonRpc, stream) => {
                 return self.hand_over(stream, front, closing, (admitted, served));
@@ -256,12 +255,12 @@ impl Clients {
 }
 
 /// The same, closed after a while if it is one too many or has made place for another, even if the client would go on.
-async fn limited(
+async fn limited<T: Default>(
     admitted: &Admitted,
     shutdown: &CancellationToken,
     closing: &CancellationToken,
-    connection: impl Future<Output = io::Result<()>>,
-) -> io::Result<()> {
+    connection: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     let too_late = async {
         if admitted.is_served {
             closing.cancelled().await;
@@ -274,15 +273,12 @@ async fn limited(
     };
     tokio::select! {
         ended = connection => ended,
-        () = too_late => Ok(()),
+        () = too_late => Ok(T::default()),
     }
 }
 
 /// Serves a connection of HTTP/1.1 until it ends.
-async fn serve_http1<S>(stream: Stream, service: S, shutdown: CancellationToken) -> io::Result<()>
-where
-    S: hyper::service::Service<Request<Incoming>, Response = Response<Body>, Error = Infallible>,
-{
+async fn serve_http1(stream: Stream, service: Front, shutdown: CancellationToken) -> io::Result<()> {
     // Whoever ends their side is taken for gone (no `half_close`): nothing else tells of the end of a client that watches or waits.
     // Scalaris' server writes the names of headers so.
     let mut connection = core::pin::pin!(
@@ -337,39 +333,4 @@ async fn either(listener: &TcpListener, also: Option<&TcpListener>) -> io::Resul
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_user_timeout(Some(UNREAD_MAX))
-}
-
-/// Answers the small calls of JSON-RPC on the thread of the event loop, and has all else answered by [`Front`] elsewhere.
-struct Here {
-    front: Front,
-    event_loop: EventLoop,
-    runtime: Handle,
-}
-
-impl hyper::service::Service<Request<Incoming>> for Here {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>>>>;
-
-    fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let (event_loop, runtime) = (self.event_loop.clone(), self.runtime.clone());
-        let mut request = request.map(|body| ClientBody::http1(body, self.front.share.lease()));
-        self.front.shown.introduce(&mut request);
-        let page = scalaris::Page::at(request.uri().path()).filter(|_| !may_be_of_page(request.headers()));
-        let known = page.zip(self.front.scalaris_for(&request).ok());
-        let Some((page, scalaris)) = known else {
-            let answer = self.front.answer(request);
-            return Box::pin(
-                async move { aside::elsewhere(&runtime, answer).await.map(relay::piped(&runtime)) },
-            );
-        };
-        let (lease, share) = (request.body().lease(), self.front.share.clone());
-        Box::pin(async move {
-            // Under overload clients wait where they cost little.
-            core::future::poll_fn(|context| event_loop.poll_room(context)).await;
-            let answer =
-                aside::answered_here(&runtime, async move { Ok(scalaris.answer(page, request).await) });
-            Ok(kept(answer.await?, lease, share, false))
-        })
-    }
 }

@@ -3,8 +3,9 @@
 use crate::access::{Caller, Right};
 use crate::aside;
 use crate::error::Report;
+use crate::event_loop::EventLoop;
 use crate::grpc::{Api, Problem, ServerInfo, VALUES_BYTES_MAX, closed, failure, refusal, unexpected};
-use crate::handle::NodeHandle;
+use crate::handle::{Closed, NodeHandle};
 use crate::http::{BODY_TIME_MAX, ClientBody, lingering};
 use crate::moment::Moment;
 use crate::virtual_nodes::VirtualNodes;
@@ -12,14 +13,18 @@ use bytes::Bytes;
 use dht::{Reply, Request as Ask};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
+use scalaris::body::Kind;
 use scalaris::call::{Operation, VmCall};
 use scalaris::envelope::Error;
 use scalaris::error::Explained;
+use scalaris::server::Simple;
 use scalaris::{Call, Facts, Page, Server};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tonic::body::Body;
 
 /// The pages of JSON-RPC.
@@ -55,6 +60,48 @@ impl JsonRpc {
     pub(crate) fn on_behalf_of(&self, caller: Caller) -> JsonRpc {
         let Node { handle, info } = self.0.node();
         JsonRpc(self.0.with(Node { handle: handle.on_behalf_of(caller), info: Arc::clone(info) }))
+    }
+
+    /// The JSON that answers a body which was posted to `page`, on the thread of the event loop. What is much goes on on `runtime`.
+    pub(crate) async fn answer_here(
+        self: Arc<Self>,
+        event_loop: &EventLoop,
+        runtime: &Handle,
+        page: Page,
+        kind: Kind,
+        body: Bytes,
+    ) -> String {
+        if body.len() > aside::TAKEN_APART_MAX {
+            let answer = async move { self.0.answer_body(page, kind, &body).await };
+            return aside::answered_here(runtime, Box::pin(answer)).await;
+        }
+        let calls = scalaris::envelope::calls(page, kind, &body);
+        let caller = self.0.node().handle.caller();
+        let Some((call, request)) = Simple::of(&calls).filter(|(_, request)| caller.may_ask(request).is_ok())
+        else {
+            let answer = async move {
+                aside::convert(body.len()).await;
+                self.0.answer_calls(calls).await
+            };
+            return aside::answered_here(runtime, Box::pin(answer)).await;
+        };
+        // Freed while they are still in the processor's cache.
+        drop((calls, body));
+        let (sender, reply) = oneshot::channel();
+        // Whoever does not wait any more does not want to know.
+        event_loop.ask(request, None, None, Box::new(move |reply| drop(sender.send(reply))));
+        let reply =
+            reply.await.ok().and_then(Result::ok).ok_or_else(|| problem(&closed(Closed::NotAnswered)));
+        let bytes =
+            if let Ok(Reply::Value { value: Some(value), .. }) = &reply { value.as_bytes().len() } else { 0 };
+        if bytes <= aside::TAKEN_APART_MAX {
+            return self.0.answer_simple(call, reply);
+        }
+        let answer = async move {
+            aside::convert(bytes).await;
+            self.0.answer_simple(call, reply)
+        };
+        aside::answered_here(runtime, Box::pin(answer)).await
     }
 
     /// Answers a request for `page`.

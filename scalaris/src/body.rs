@@ -10,6 +10,7 @@
 //! beyond Latin-1 is taken as UTF-8; both end the connection there.
 
 use percent_encoding::percent_decode;
+use std::borrow::Cow;
 
 /// What the client says that its body is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +33,14 @@ impl Kind {
 }
 
 /// The text of a body, or none if it is not UTF-8. A byte order mark is no part of it.
-pub fn text(kind: Kind, body: &[u8]) -> Option<String> {
-    let text = if kind == Kind::Json && body.contains(&b'"') {
-        core::str::from_utf8(body).ok()?.to_owned()
-    } else {
-        percent_decode(body).decode_utf8().ok()?.into_owned()
-    };
-    Some(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text))
+pub fn text(kind: Kind, body: &[u8]) -> Option<Cow<'_, str>> {
+    const MARK: char = '\u{feff}';
+    if kind == Kind::Json && body.contains(&b'"') || !body.contains(&b'%') {
+        let text = core::str::from_utf8(body).ok()?;
+        return Some(text.strip_prefix(MARK).unwrap_or(text).into());
+    }
+    let text = percent_decode(body).decode_utf8().ok()?;
+    Some(text.strip_prefix(MARK).map(|rest| rest.to_owned().into()).unwrap_or(text))
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@
 
 use crate::body::{self, Kind};
 use crate::call::{Call, Page, Reject, call};
-use crate::json::{Json, parse};
+use crate::json::{Json, parse, write_string};
+use crate::outcome::Outcome;
 
 /// Calls in one batch.
 pub const BATCH_MAX: usize = 1000;
@@ -136,7 +137,8 @@ pub fn answer(id: Json, outcome: Result<Json, Error>) -> Json {
 
 /// A body from answers; the line feed at its end is part of it.
 pub fn body_of(answers: &Answers) -> String {
-    let mut out = String::new();
+    // Room for a usual answer.
+    let mut out = String::with_capacity(256);
     match answers {
         Answers::One(one) => {
             if let Some(json) = one {
@@ -157,6 +159,25 @@ pub fn body_of(answers: &Answers) -> String {
     }
     out.push('\n');
     out
+}
+
+/// The body for the two commonest outcomes, a change done and a text read, without a tree in between.
+pub(crate) fn body_of_success(id: &Json, outcome: &Outcome) -> Option<String> {
+    let text = if let Outcome::Value(value) = outcome { value.as_str() } else { None };
+    if text.is_none() && *outcome != Outcome::Ok {
+        return None;
+    }
+    let mut out = String::with_capacity(128 + text.map_or(0, str::len));
+    out.push_str(r#"{"result":{"status":"ok""#);
+    if let Some(text) = text {
+        out.push_str(r#","value":{"type":"as_is","value":"#);
+        write_string(&mut out, text);
+        out.push('}');
+    }
+    out.push_str(r#"},"id":"#);
+    id.write_to(&mut out);
+    out.push_str(",\"jsonrpc\":\"2.0\"}\n");
+    Some(out)
 }
 
 /// The answers to what a body asked.
@@ -337,6 +358,17 @@ mod tests {
             let text = answered(Page::ALL[page].1, body.as_bytes());
             prop_assert!(text.ends_with('\n') && text.trim_end().parse::<serde_json::Value>().is_ok());
             prop_assert!(json::parse(&text).is_ok());
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_success_is_written_as_its_tree_would_be(text in "(?s).{0,80}", id in "(?s).{0,5}") {
+            let id = Json::String(id);
+            for outcome in [Outcome::Ok, Outcome::Value(store::Value::string(&text))] {
+                let tree = answer(id.clone(), Ok(outcome.json().unwrap()));
+                assert_eq!(body_of_success(&id, &outcome), Some(body_of(&Answers::One(Some(tree)))));
+            }
         }
     }
 }

@@ -106,22 +106,34 @@ impl Json {
     }
 }
 
-fn write_string(out: &mut String, text: &str) {
+/// A text in two parts: what stands in a string as it is, and the rest from the first character that does not.
+fn split_plain(text: &str) -> (&str, &str) {
+    let is_special = |b: &u8| *b < 0x20 || *b == b'"' || *b == b'\\';
+    // Without an early end the compiler looks at a whole chunk at once.
+    let is_plain = |chunk: &&[u8; 16]| !chunk.iter().fold(false, |any, b| any | is_special(b));
+    let whole = 16 * text.as_bytes().as_chunks().0.iter().take_while(is_plain).count();
+    text.split_at(whole + text.as_bytes()[whole..].iter().take_while(|b| !is_special(b)).count())
+}
+
+pub(crate) fn write_string(out: &mut String, mut text: &str) {
     out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\u{8}' => out.push_str("\\b"),
-            '\u{c}' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            c if c < ' ' => out.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => out.push(c),
+    loop {
+        let (plain, rest) = split_plain(text);
+        out.push_str(plain);
+        let mut rest = rest.chars();
+        match rest.next() {
+            None => return out.push('"'),
+            Some('"') => out.push_str("\\\""),
+            Some('\\') => out.push_str("\\\\"),
+            Some('\u{8}') => out.push_str("\\b"),
+            Some('\u{c}') => out.push_str("\\f"),
+            Some('\n') => out.push_str("\\n"),
+            Some('\r') => out.push_str("\\r"),
+            Some('\t') => out.push_str("\\t"),
+            Some(c) => out.push_str(&format!("\\u{:04x}", u32::from(c))),
         }
+        text = rest.as_str();
     }
-    out.push('"');
 }
 
 /// Takes a text apart; blanks around it are skipped.
@@ -158,6 +170,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Skips `token` if it is next.
+    #[inline]
     fn take(&mut self, token: &str) -> bool {
         let is_next = self.rest().starts_with(token);
         if is_next {
@@ -265,13 +278,9 @@ impl<'a> Parser<'a> {
         self.at += 1;
         let mut out = String::new();
         loop {
-            let plain = self.rest().find(['"', '\\']).unwrap_or(self.rest().len());
-            let run = self.rest().get(..plain).unwrap_or_default();
-            if let Some(i) = run.bytes().position(|b| b < 0x20) {
-                return Err(ParseError { at: self.at + i });
-            }
-            out.push_str(run);
-            self.at += plain;
+            let (plain, _) = split_plain(self.rest());
+            out.push_str(plain);
+            self.at += plain.len();
             match self.peek() {
                 Some(b'"') => {
                     self.at += 1;

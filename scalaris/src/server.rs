@@ -16,9 +16,11 @@ mod latencies;
 mod operations;
 mod page;
 mod range;
+mod simple;
 mod vm;
 
 pub use page::refusal;
+pub use simple::Simple;
 
 use crate::call::{AutoscaleCall, Call};
 use crate::envelope::{Answers, Calls, Error, Item, answer};
@@ -83,10 +85,10 @@ impl<N: Node> Server<N> {
 
     /// Carries out what a body asked, one call after the other.
     async fn answers(&self, calls: Calls) -> Answers {
-        let deadline = Instant::now() + BATCH_TIME_MAX;
         match calls {
             Calls::One(item) => Answers::One(self.item(item, None).await),
             Calls::Batch(items) => {
+                let deadline = Instant::now() + BATCH_TIME_MAX;
                 let mut answers = Vec::with_capacity(items.len());
                 let mut bytes = 0;
                 for item in items {
@@ -111,26 +113,29 @@ impl<N: Node> Server<N> {
         }
     }
 
+    /// What keeps much while it waits is boxed: the future of each call is as large as the largest, and is moved about.
     async fn call(&self, call: Call) -> Result<Json, Error> {
         self.node.admit(&call)?;
         match call {
             Call::Nop => Ok(Json::string("ok")),
             Call::Single(key, operation) => self.single(&key, &operation).await,
-            Call::ReqList(log, requests) => self.req_list(log, &requests).await,
-            Call::ReqListCommitEach(operations) => self.commit_each(operations).await,
-            Call::Delete { key, timeout_ms } => self.delete(&key, Duration::from_millis(timeout_ms)).await,
-            Call::RangeRead { from, to } => self.range_read(from, to).await,
-            Call::RangeReadHere { from, to } => self.range_read_here(from, to).await,
-            Call::RbrWrite(key, value) => self.rbr_write(&key, value).await,
+            Call::ReqList(log, requests) => Box::pin(self.req_list(log, &requests)).await,
+            Call::ReqListCommitEach(operations) => Box::pin(self.commit_each(operations)).await,
+            Call::Delete { key, timeout_ms } => {
+                Box::pin(self.delete(&key, Duration::from_millis(timeout_ms))).await
+            }
+            Call::RangeRead { from, to } => Box::pin(self.range_read(from, to)).await,
+            Call::RangeReadHere { from, to } => Box::pin(self.range_read_here(from, to)).await,
+            Call::RbrWrite(key, value) => Box::pin(self.rbr_write(&key, value)).await,
             Call::GetReplicationFactor => Ok(ok(Json::integer(self.status().await?.replication_factor))),
-            Call::Vm(call) => self.vm(call).await,
-            Call::Monitor(call) => self.monitor(call).await,
+            Call::Vm(call) => Box::pin(self.vm(call)).await,
+            Call::Monitor(call) => Box::pin(self.monitor(call)).await,
             Call::Autoscale(call) => Ok(autoscale(call)),
             Call::GetRingSize { timeout_ms } => Ok(self.ring_size(Duration::from_millis(timeout_ms)).await),
             Call::WaitForRingSize { size, timeout_ms } => {
                 Ok(self.wait_for_ring_size(size, Duration::from_millis(timeout_ms)).await)
             }
-            Call::Benchmark(call) => self.benchmark(call).await,
+            Call::Benchmark(call) => Box::pin(self.benchmark(call)).await,
             Call::Unknown => Ok(Json::object([("failure", Json::string("unknownreq"))])),
         }
     }

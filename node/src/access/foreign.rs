@@ -25,9 +25,9 @@ fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&s
     headers.get(name).map(|v| v.to_str().unwrap_or("?"))
 }
 
-/// Whether a browser may have sent it for a page.
-pub(crate) fn may_be_of_page(headers: &HeaderMap) -> bool {
-    headers.contains_key(ORIGIN) || headers.contains_key(SITE)
+/// Whether a browser may have sent a request with this header for a page.
+pub(crate) fn may_be_of_page(header: &str) -> bool {
+    [ORIGIN, SITE].iter().any(|name| header.eq_ignore_ascii_case(name.as_str()))
 }
 
 /// Refuses what another site's page may have made a browser send.

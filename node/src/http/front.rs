@@ -168,14 +168,17 @@ impl Front {
         self.services.iter().find(|s| path.starts_with(s.prefix))
     }
 
-    /// The pages of JSON-RPC for whoever sent a request that no page can have sent.
-    pub(super) fn scalaris_for(&self, request: &Request<ClientBody>) -> Result<Arc<JsonRpc>, Report> {
+    /// The pages of JSON-RPC for whoever sent a request that no page can have sent; none for a stranger.
+    pub(super) fn scalaris_for(&self, headers: &[httparse::Header<'_>]) -> Option<Arc<JsonRpc>> {
         let access = &self.api.info().access;
         if !access.has_users() {
-            return Ok(Arc::clone(&self.scalaris));
+            return Some(Arc::clone(&self.scalaris));
         }
-        let caller = access.caller(request.headers(), request.extensions())?;
-        Ok(Arc::new(self.scalaris.on_behalf_of(caller)))
+        let mut request =
+            headers.iter().fold(Request::builder(), |r, h| r.header(h.name, h.value)).body(()).ok()?;
+        self.shown.introduce(&mut request);
+        let caller = access.caller(request.headers(), request.extensions()).ok()?;
+        Some(Arc::new(self.scalaris.on_behalf_of(caller)))
     }
 
     /// Answers a request. It counts towards the node's memory until it is answered, and then its answer until that is taken.

@@ -4,7 +4,6 @@ use super::Front;
 use crate::aside;
 use crate::grpc::Problem;
 use crate::room::Lease;
-use crate::task;
 use bytes::Bytes;
 use core::convert::Infallible;
 use core::future::poll_fn;
@@ -17,7 +16,6 @@ use http::{HeaderValue, Method, Request, Response};
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use std::error::Error;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tonic::body::Body;
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -128,48 +126,6 @@ impl HttpBody for ClientBody {
             Source::Http1(body) => body.size_hint(),
             Source::Http2(body) => body.announced.map_or_else(SizeHint::default, SizeHint::with_exact),
         }
-    }
-}
-
-/// Gives an answer a body that is made on `runtime`, wherever it is asked for.
-pub(super) fn piped(runtime: &Handle) -> impl FnOnce(Response<Body>) -> Response<Body> {
-    let runtime = runtime.clone();
-    move |response| {
-        response.map(|mut body| {
-            let size = body.size_hint();
-            let (sender, frames) = mpsc::channel(1);
-            task::spawn_on(&runtime, async move {
-                while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-                    if sender.send(frame).await.is_err() {
-                        // Nobody reads it any more.
-                        return;
-                    }
-                }
-            });
-            Body::new(Piped { size, frames })
-        })
-    }
-}
-
-/// A body made elsewhere, of which the length may be known.
-struct Piped {
-    size: SizeHint,
-    frames: mpsc::Receiver<Result<Frame<Bytes>, tonic::Status>>,
-}
-
-impl HttpBody for Piped {
-    type Data = Bytes;
-    type Error = tonic::Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
-        self.frames.poll_recv(context)
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.size
     }
 }
 

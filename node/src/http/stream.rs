@@ -74,6 +74,12 @@ impl Stream {
         }
     }
 
+    /// The same stream, of which these bytes are read again.
+    pub(super) fn unread(self, mut bytes: BytesMut) -> Stream {
+        bytes.extend_from_slice(&self.first);
+        Stream { first: bytes.freeze(), ..self }
+    }
+
     /// Tells whether anything was read since it was last set to false.
     pub(super) fn has_read(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.has_read)

@@ -8,10 +8,9 @@
 )]
 
 use crate::common::three::ring_with;
-use crate::common::{DEAD_KEY, FLEETING_KEY, FakeNode, LOST_KEY, fake_node, fake_node_here, serve_apart};
+use crate::common::{DEAD_KEY, FLEETING_KEY, FakeNode, LOST_KEY, fake_node, fake_node_here, serve_failing};
+use dht::Failure;
 use dht::api::Phase;
-use dht::{Failure, Reply};
-use kvnode::handle::NodeHandle;
 use kvnode::run::Settings;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
@@ -228,22 +227,13 @@ macro_rules! socket_tests {
 
 mod calls;
 mod clients;
+mod connections;
 
 /// The client port in front of a core that answers only this.
 async fn server(answer: Option<Failure>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let (handle, mut calls) = NodeHandle::channel(64);
-    tokio::spawn(async move {
-        let mut silent = Vec::new();
-        while let Some(call) = calls.recv().await {
-            match &answer {
-                Some(failure) => drop(call.reply.send(Reply::Failed(failure.clone()))),
-                None => silent.push(call.reply),
-            }
-        }
-    });
-    serve_apart(listener, handle);
+    serve_failing(listener, answer);
     addr
 }
 

@@ -35,15 +35,20 @@ impl<N: Node> Server<N> {
 
     pub(super) async fn operation(&self, key: &str, operation: &Operation) -> Result<Outcome, Error> {
         match operation {
-            Operation::Read => match self.get(key).await? {
-                Ok((value, _)) => Ok(value.map_or(Outcome::NotFound, Outcome::Value)),
-                Err(outcome) => Ok(outcome),
-            },
+            Operation::Read => self.read(key, self.ask(Ask::Get { key: Key::new(key.as_bytes()) }).await?),
             Operation::Edit(edit) => match transaction::change(edit) {
                 Ok(change) => self.edit(key, edit, change).await,
                 Err(outcome) => Ok(outcome),
             },
         }
+    }
+
+    /// What came of a read.
+    pub(super) fn read(&self, key: &str, reply: Reply) -> Result<Outcome, Error> {
+        Ok(match self.got(key, reply)? {
+            Ok((value, _)) => value.map_or(Outcome::NotFound, Outcome::Value),
+            Err(outcome) => outcome,
+        })
     }
 
     /// The value and version of a key, or what the client is told instead.
@@ -250,7 +255,7 @@ impl<N: Node> Server<N> {
     }
 
     /// Notes how long an operation took.
-    fn took(&self, began: Instant) {
+    pub(super) fn took(&self, began: Instant) {
         self.shared.latencies.note(self.node.seconds(), began.elapsed());
     }
 

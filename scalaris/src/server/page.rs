@@ -47,6 +47,24 @@ impl<N: Node> Server<N> {
         response
     }
 
+    /// The JSON that answers a body which was posted to `page`, and is within the limit.
+    pub async fn answer_body(&self, page: Page, kind: Kind, body: &[u8]) -> String {
+        self.node.convert(body.len()).await;
+        self.answer_calls(envelope::calls(page, kind, body)).await
+    }
+
+    /// The same for a body that was taken apart already.
+    pub async fn answer_calls(&self, calls: Calls) -> String {
+        let are_quick = match &calls {
+            Calls::One(item) => is_quick(item),
+            Calls::Batch(items) => items.iter().all(is_quick),
+        };
+        if !are_quick {
+            self.node.leave().await;
+        }
+        envelope::body_of(&self.answers(calls).await)
+    }
+
     async fn post<B>(&self, page: Page, head: &Parts, body: &mut B) -> Response<String>
     where
         B: BodyExt + Send + Unpin,
@@ -63,20 +81,7 @@ impl<N: Node> Server<N> {
         }
         let collected = Limited::new(body, limit).collect();
         match tokio::time::timeout(self.facts().body_time_max, collected).await {
-            Ok(Ok(body)) => {
-                let body = body.to_bytes();
-                self.node.convert(body.len()).await;
-                let calls = envelope::calls(page, kind, &body);
-                let are_quick = match &calls {
-                    Calls::One(item) => is_quick(item),
-                    Calls::Batch(items) => items.iter().all(is_quick),
-                };
-                if !are_quick {
-                    self.node.leave().await;
-                }
-                let answers = self.answers(calls).await;
-                respond(StatusCode::OK, envelope::body_of(&answers))
-            }
+            Ok(Ok(body)) => respond(StatusCode::OK, self.answer_body(page, kind, &body.to_bytes()).await),
             Ok(Err(e)) if e.is::<LengthLimitError>() => closing(StatusCode::PAYLOAD_TOO_LARGE),
             Ok(Err(_)) => closing(StatusCode::BAD_REQUEST),
             Err(_) => closing(StatusCode::REQUEST_TIMEOUT),

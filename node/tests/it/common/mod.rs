@@ -137,24 +137,26 @@ pub(crate) async fn fake_node_watched() -> FakeNode {
     fake_node_with(10_000, false, true).await
 }
 
-/// A core that is never asked anything.
-struct Nobody;
+/// A core that has one failure for every request, or no answer at all.
+struct Failing(Option<Failure>, VecDeque<Effect>);
 
-impl Core for Nobody {
-    fn handle_request(&mut self, _: Time, _: RequestId, _: Request) {}
+impl Core for Failing {
+    fn handle_request(&mut self, _: Time, id: RequestId, _: Request) {
+        self.1.extend(self.0.clone().map(|failure| Effect::Reply { id, reply: Reply::Failed(failure) }));
+    }
 
     fn poll_effect(&mut self) -> Option<Effect> {
-        None
+        self.1.pop_front()
     }
 }
 
-/// Serves clients until the test ends; what JSON-RPC asks goes to `handle`, and not to the core beside it.
-pub(crate) fn serve_apart(listener: TcpListener, handle: NodeHandle) {
+/// Serves clients in front of such a core until the test ends.
+pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
     let addr = listener.local_addr().unwrap();
+    let (handle, calls) = NodeHandle::channel(64);
     let clients = Clients::new(handle, ServerInfo::new(addr, addr), CancellationToken::new()).unwrap();
-    let (held, calls) = NodeHandle::channel(1);
     let running = start(Begin {
-        core: Box::new(Nobody),
+        core: Box::new(Failing(failure, VecDeque::new())),
         clock: Clock::start(),
         peers: Peers::new(NodeRef { id: NodeId(1), addr }, PeerOptions::default()),
         calls,
@@ -163,7 +165,7 @@ pub(crate) fn serve_apart(listener: TcpListener, handle: NodeHandle) {
         overlay: None,
         clients: Some((listener, clients)),
     });
-    let held = (held, running.unwrap());
+    let held = running.unwrap();
     tokio::spawn(async move {
         core::future::pending::<()>().await;
         drop(held);
