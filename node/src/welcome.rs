@@ -73,13 +73,18 @@ fn screen(f: &Facts) -> String {
         Some(_) => "Ctrl-C hands its data to the other nodes and ends it.",
         None => "Ctrl-C ends it. Data live in memory only: those of the last node end with it.",
     };
+    let build = if cfg!(debug_assertions) {
+        "This build is not optimised. For load, take 'cargo run --release'.\n"
+    } else {
+        ""
+    };
     format!(
         "\nkvnode {} {what}.\n\n  \
          Dashboard     {scheme}://{}/\n  \
          Write a key   kvnode put greeting hello{at}\n  \
          Read it       kvnode get greeting{at}\n  \
          Add a node    kvnode --listen {other} --join {overlay}\n  \
-         Learn more    kvnode --help\n\n{end}\n\n",
+         Learn more    kvnode --help\n\n{end}\n{build}\n",
         env!("CARGO_PKG_VERSION"),
         f.clients,
     )
