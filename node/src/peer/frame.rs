@@ -98,7 +98,8 @@ impl Frames {
     /// All of it is written: gives the number of its messages, and keeps the memory.
     pub(super) fn clear(&mut self) -> usize {
         self.buffer.clear();
-        if self.buffer.capacity() > BUFFER_KEPT_BYTES {
+        // Its capacity is only what lies behind that which was written.
+        if self.buffer.try_reclaim(BUFFER_KEPT_BYTES + 1) {
             self.buffer = BytesMut::new();
         }
         self.open = None;
@@ -115,4 +116,22 @@ pub(super) fn size(buffer: &[u8]) -> Option<usize> {
 /// The messages of a frame without its head.
 pub(super) fn take(frame: Bytes) -> Result<Taken, WireError> {
     take_traced_frame(frame)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Buf;
+
+    #[test]
+    fn the_memory_of_a_long_frame_is_given_back_once_it_is_written() {
+        for (bytes, is_kept) in [(100 << 10, true), (8 << 20, false)] {
+            let mut frames = Frames::default();
+            frames.reserve(bytes);
+            frames.ended().put_bytes(7, bytes);
+            frames.ended().advance(bytes);
+            frames.clear();
+            assert_eq!(frames.buffer.try_reclaim(bytes), is_kept);
+        }
+    }
 }
