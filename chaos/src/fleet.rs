@@ -268,9 +268,8 @@ impl Fleet {
                 && s.tolerated_failures >= tolerated;
             if !is_full {
                 first.get_or_insert(format!(
-                    "node {place} is {:?}, sees {} alive and {} lost, can lose {}; findings: {:?}",
-                    s.phase(),
-                    s.members_alive,
+                    "node {place} is {:?}, holds {} partitions, sees {} alive and {} lost, can lose {}; findings: {:?}",
+                    s.phase(), s.pieces, s.members_alive,
                     s.members_lost,
                     s.tolerated_failures,
                     s.findings

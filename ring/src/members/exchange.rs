@@ -77,7 +77,9 @@ impl Members {
         if target.id == self.me.node.id {
             return self.send(from, Gossip::IndirectAck { probe, target: target.id });
         }
-        self.relays.retain(|_, r| r.expires > now);
+        while let Some(oldest) = self.relays.first_entry().filter(|r| r.get().expires <= now) {
+            oldest.remove();
+        }
         if self.relays.len() >= self.config.relays_max {
             return;
         }

@@ -88,14 +88,15 @@ impl News {
         Some(is_load)
     }
 
-    /// Whether there is nothing to tell.
-    pub(super) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+    /// Whether somebody came or went. Only that is worth messages of its own: loads change all the time, and ride on others.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.queue.first().is_some_and(|(is_load, _, _)| !is_load)
     }
 
-    /// Whom the next message to `to` tells about: at most `count`, each `sends_max` times in all.
+    /// Whom the next message to `to` tells about: at most `count`, each `sends_max` times in all. News about `to` itself
+    /// counts as told, or in a ring of two it would wait for ever.
     pub(super) fn pick(&mut self, to: NodeId, count: usize, sends_max: u32) -> Vec<NodeId> {
-        let picked: Vec<_> = self.queue.iter().filter(|(_, _, id)| *id != to).take(count).copied().collect();
+        let picked: Vec<_> = self.queue.iter().take(count).copied().collect();
         for (is_load, sent, id) in &picked {
             self.queue.remove(&(*is_load, *sent, *id));
             if sent + 1 < sends_max {
@@ -105,7 +106,7 @@ impl News {
                 self.places.remove(id);
             }
         }
-        picked.into_iter().map(|(_, _, id)| id).collect()
+        picked.into_iter().map(|(_, _, id)| id).filter(|id| *id != to).collect()
     }
 }
 
@@ -120,8 +121,8 @@ mod tests {
         news.push(NodeId(2), false);
         assert_eq!(news.pick(NodeId(9), 1, 2), [NodeId(2)]);
         assert_eq!(news.pick(NodeId(9), 2, 2), [NodeId(2), NodeId(1)]);
+        assert!(!news.is_urgent());
         assert_eq!(news.pick(NodeId(1), 2, 2), []);
-        assert_eq!(news.pick(NodeId(9), 2, 2), [NodeId(1)]);
-        assert!(news.is_empty());
+        assert_eq!(news.pick(NodeId(9), 2, 2), []);
     }
 }

@@ -134,6 +134,7 @@ impl Members {
             self.schedule.is_stale = true;
         }
         self.news.push(self.me.node.id, is_load);
+        self.schedule.has_own_news = true;
         if self.me.state == MemberState::Left && before.state != MemberState::Left {
             self.say_goodbye(now);
         } else if !self.table.others.is_empty() {

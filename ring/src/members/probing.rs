@@ -14,6 +14,11 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use std::collections::BTreeSet;
 
+/// For so many times `dead_after` a member counts as having just come.
+const NEW_FOR: u32 = 5;
+/// While a crowd comes, the silence that means death is doubled so often.
+const CROWD_PATIENCE: u32 = 3;
+
 /// When the step does what, and to whom.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
@@ -25,6 +30,8 @@ pub(super) struct Schedule {
     knocked: NodeId,
     /// Whether somebody is dead that may come back.
     has_dead: bool,
+    /// Whether this node says something new of itself, which those that it watches hear at once.
+    pub(super) has_own_news: bool,
     /// Whether the two lists below have to be made again.
     pub(super) is_stale: bool,
     /// Members, by id.
@@ -51,7 +58,7 @@ impl Members {
     fn rests_until(&self) -> Option<Time> {
         let s = &self.schedule;
         let is_pursued = |id: &NodeId| self.get(*id).is_some_and(|m| m.pursuit.is_some());
-        if s.is_stale || !self.news.is_empty() || self.pursued.iter().any(is_pursued) {
+        if s.is_stale || s.has_own_news || self.news.is_urgent() || self.pursued.iter().any(is_pursued) {
             return None;
         }
         let mut until = if s.has_dead { s.digest.min(s.knock) } else { s.digest };
@@ -77,6 +84,7 @@ impl Members {
         self.refresh();
         self.pursue(now);
         self.watch(now);
+        self.tell_own_news();
         if now >= self.schedule.round {
             self.schedule.round = now + 3 * self.config.step();
             self.spread(now);
@@ -152,14 +160,25 @@ impl Members {
         near.into_iter().collect()
     }
 
+    /// Whether many have just come. They all connect to each other, and answer late. Whoever counted as dead for that would have its
+    /// place given to the next newcomer, and one of the two would hold next to nothing.
+    fn is_crowd_coming(&self, now: Time) -> bool {
+        let new_for = self.config.dead_after.saturating_mul(NEW_FOR);
+        let new = self.iter().filter(|m| m.is_in_ring() && now.since(m.since) < new_for);
+        new.count() >= self.config.watched_all_max
+    }
+
     fn pursue(&mut self, now: Time) {
+        let suspects = self.pursued.iter().any(|id| self.is_suspected_or_dead(*id));
+        let patience_min = if suspects && self.is_crowd_coming(now) { CROWD_PATIENCE } else { 0 };
         for id in core::mem::take(&mut self.pursued) {
             let relays = self.schedule.members.len();
             let Some(m) = self.table.others.get_mut(&id) else { continue };
             let Some(pursuit) = m.pursuit.as_ref() else { continue };
             let wants_indirect = pursuit.wants_indirect(&self.config, now);
             let is_early = m.may_answer_yet(&self.config, now);
-            match pursuit.verdict(&self.config, now, m.is_suspected, m.patience, relays > 1) {
+            match pursuit.verdict(&self.config, now, m.is_suspected, m.patience.max(patience_min), relays > 1)
+            {
                 Verdict::Dead => {
                     self.declare_dead(now, id);
                     continue;
@@ -210,10 +229,20 @@ impl Members {
         }
     }
 
+    fn tell_own_news(&mut self) {
+        if !core::mem::take(&mut self.schedule.has_own_news) {
+            return;
+        }
+        for id in self.schedule.watched.clone() {
+            let Some(to) = self.get(id).map(|m| m.info.node) else { continue };
+            self.send(to, Gossip::Table { members: vec![self.me.clone()], has_data: self.has_data });
+        }
+    }
+
     /// Carries news to random members. Whether those live others look after: with one more pursuer for each message a ring whose
     /// nodes are all slow would be kept slow by their questions.
     fn spread(&mut self, now: Time) {
-        if self.news.is_empty() {
+        if !self.news.is_urgent() {
             return;
         }
         for id in self.sample(self.config.fanout, self.me.node.id) {

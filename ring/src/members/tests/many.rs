@@ -246,3 +246,45 @@ fn the_gone_are_forgotten_and_stay_forgotten() {
         assert_eq!(net.nodes[&NodeId(i)].iter().count(), 1);
     }
 }
+
+#[test]
+fn who_is_late_while_a_crowd_comes_keeps_its_place_and_who_is_killed_does_not() {
+    let mut net = Net::new(40, 1);
+    net.run(Duration::from_secs(1));
+    net.pause(2, Duration::from_secs(3));
+    net.kill(3);
+    net.run(Duration::from_secs(6));
+    assert_eq!(net.seen(MemberEvent::Dead(NodeId(2))), []);
+    assert_eq!(net.seen(MemberEvent::Dead(NodeId(3))).len(), 39);
+}
+
+/// Messages of a node in each of ten seconds, before each of which all do something.
+fn sent_while(net: &mut Net, change: impl Fn(&mut MemberInfo)) -> u64 {
+    let before = net.sent;
+    for _ in 0..10 {
+        net.nodes.values_mut().for_each(|m| m.update_me(net.now, &change));
+        net.run(Duration::from_secs(1));
+    }
+    (net.sent - before) / 10 / u64::try_from(net.nodes.len()).expect("few")
+}
+
+#[test]
+fn loads_that_change_all_the_time_cost_few_messages_and_reach_everybody() {
+    for n in [3, 8, 40] {
+        let mut net = Net::new(n, n);
+        net.run(Duration::from_secs(10));
+        let at_rest = sent_while(&mut net, |_| {});
+        let loaded = sent_while(&mut net, |m| m.keys += 1);
+        assert!(loaded <= at_rest + 10, "{n} nodes: {loaded} messages a second, {at_rest} at rest");
+        net.run(Duration::from_secs(n / 10));
+        assert!(net.nodes.values().flat_map(Members::live_infos).all(|m| m.keys == 11), "{n} nodes");
+    }
+}
+
+#[test]
+fn a_ring_of_two_comes_to_rest() {
+    let mut net = Net::new(2, 1);
+    net.run(Duration::from_secs(10));
+    let sent = sent_while(&mut net, |_| {});
+    assert!(sent <= 7, "{sent} messages a second");
+}
