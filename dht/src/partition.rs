@@ -98,6 +98,8 @@ pub struct Partition {
     pub(crate) trace: Option<Trace>,
     /// Something was sent since the leader last looked for members that lack something.
     pub(crate) was_busy: bool,
+    /// Its keys in the node's sum.
+    pub(crate) keys_counted: usize,
     /// Bytes of its records in the node's sum.
     pub(crate) bytes_counted: usize,
     /// What was proposed here and is not in the records yet, about.
@@ -132,6 +134,7 @@ impl Partition {
             is_busy: false,
             trace: None,
             was_busy: false,
+            keys_counted: 0,
             bytes_counted: 0,
             coming_bytes: 0,
             entry_bytes: 0,

@@ -59,6 +59,7 @@ pub(crate) struct Replicas {
     ends: BTreeMap<PartitionId, Time>,
     next_end: Option<Time>,
     due: Due,
+    keys: usize,
     bytes: usize,
     log_bytes: usize,
     pub(crate) news: Vec<News>,
@@ -100,7 +101,7 @@ impl Replicas {
 
     /// Keys of all replicas.
     pub(crate) fn keys(&self) -> usize {
-        self.iter().map(|p| p.records.len()).sum()
+        self.keys
     }
 
     /// Makes the first replicas of a new ring, as far as this founder is to have them.
@@ -177,6 +178,7 @@ impl Replicas {
 
     fn take_out(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
         let mut p = self.all.remove(id)?;
+        self.keys -= p.keys_counted;
         self.bytes = self.bytes.saturating_sub(p.bytes_counted);
         self.log_bytes = self.log_bytes.saturating_sub(p.log_bytes_counted);
         p.dismiss_callers(ctx);
@@ -338,6 +340,7 @@ impl Replicas {
         }
         let (now, before) = p.weigh();
         self.bytes = (self.bytes + now).saturating_sub(before);
+        self.keys = self.keys + p.records.len() - core::mem::replace(&mut p.keys_counted, p.records.len());
         let is_long = p.log.kept() > LOG_KEPT_MIN || p.log_bytes_counted > LOG_KEPT_BYTES;
         if self.log_bytes > ctx.config.log_bytes_max && is_long {
             // Somebody lacks them, and is filled instead.
@@ -373,6 +376,7 @@ impl Replicas {
             Event::Leaderless(wait) => {
                 if !p.log.is_leader() {
                     p.dismiss_callers(ctx);
+                    p.was_busy = false;
                     self.tended.remove(&id);
                 }
                 self.plan_election(ctx, id, wait);

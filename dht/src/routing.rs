@@ -15,6 +15,7 @@ use crate::replicas::Replicas;
 use core::time::Duration;
 use rand_core::RngCore;
 use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
+use ring::finds::Finds;
 use ring::members::{Member, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId, Slot, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,54 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 const RENEWAL: Duration = Duration::from_secs(2);
 /// How often Chord is told of a member, who may be in a part of the ring that it lost sight of.
 const MEETING: Duration = Duration::from_secs(20);
-/// What was found is not looked up again for a client within this.
-const FRESH: Duration = Duration::from_millis(500);
 /// A newcomer that no host has answered for so long begins as a ring of its own, which others then meet.
 const JOINING_MAX: Duration = Duration::from_secs(5);
 /// Questions to a neighbour before its silence counts.
 const TRIES_MAX: u32 = 12;
 /// Hosts through which a newcomer joins.
 const HOSTS_MAX: usize = 8;
-
-/// The nodes from the place of a partition on, in each slot.
-#[derive(Debug, Default)]
-struct Place {
-    found: Time,
-    slots: BTreeMap<Slot, Vec<NodeRef>>,
-}
-
-/// What Chord found.
-#[derive(Debug, Default)]
-pub(crate) struct Finds {
-    places: BTreeMap<PartitionId, Place>,
-    /// What is to be looked up.
-    sought: BTreeSet<PartitionId>,
-}
-
-impl Finds {
-    /// Who should hold a partition, of those who stay; nobody while some of its slots are not found.
-    pub(crate) fn wanted(
-        &self,
-        id: PartitionId,
-        slots: usize,
-        stays: impl Fn(NodeId) -> bool,
-    ) -> Vec<NodeRef> {
-        let Some(place) = self.places.get(&id).filter(|p| p.slots.len() == slots) else { return Vec::new() };
-        let mut out: Vec<NodeRef> = Vec::with_capacity(slots);
-        for nodes in place.slots.values() {
-            let free = nodes.iter().find(|n| stays(n.id) && !out.contains(n)).copied();
-            out.extend(free);
-        }
-        out
-    }
-
-    /// Asks for a partition's place, unless it was found a moment ago.
-    pub(crate) fn seek(&mut self, id: PartitionId, now: Time) {
-        if self.places.get(&id).is_none_or(|p| now.since(p.found) >= FRESH) {
-            self.sought.insert(id);
-        }
-    }
-}
 
 /// This node's part in Chord.
 #[derive(Debug, Default)]
@@ -99,9 +58,8 @@ impl Routing {
                 self.begin(ctx, position, true);
             }
         }
-        if !ctx.finds.sought.is_empty() {
-            let sought = core::mem::take(&mut ctx.finds.sought);
-            self.look_up(ctx, sought);
+        while let Some(id) = ctx.finds.poll_sought() {
+            self.look_up(ctx, [id].into());
         }
     }
 
@@ -235,11 +193,7 @@ fn peer(info: &MemberInfo) -> Peer {
 
 /// These nodes come from a partition's place on.
 fn learn(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
-    let nodes: Vec<NodeRef> = successors.iter().map(|p| p.node).collect();
-    let place = ctx.finds.places.entry(id).or_default();
-    place.found = ctx.now;
-    if place.slots.get(&slot) != Some(&nodes) {
-        place.slots.insert(slot, nodes);
+    if ctx.finds.learn(ctx.now, id, slot, successors.iter().map(|p| p.node).collect()) {
         ctx.circle_changed = ctx.now;
         ctx.circle_changes += 1;
     }

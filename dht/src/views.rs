@@ -6,7 +6,8 @@ use crate::node::DhtNode;
 use crate::partition::Partition;
 use core::time::Duration;
 use paxos::Index;
-use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
+use ring::{NodeRef, Offset, PartitionId, Position};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use store::{Key, Record};
@@ -23,13 +24,14 @@ struct Strength {
     without_quorum: usize,
 }
 
-fn strength(ctx: &Context, partitions: impl Iterator<Item = Vec<NodeId>>) -> Strength {
+fn strength(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> Strength {
     let mut s = Strength { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
     let full = usize::from(ctx.partitions.space().replicas()).min(ctx.circle.len());
     for members in partitions {
-        let alive = members.iter().filter(|n| ctx.is_live(**n)).count();
+        let members = members.as_ref();
+        let alive = members.iter().filter(|n| ctx.is_live(n.id)).count();
         let quorum = members.len() / 2 + 1;
-        let dead = members.iter().filter(|n| ctx.process.is_dead(**n)).count();
+        let dead = members.iter().filter(|n| ctx.process.is_dead(n.id)).count();
         let goes_on = alive >= quorum || dead > 0 && dead < quorum && alive + dead == members.len();
         s.under_replicated += usize::from(alive < full);
         s.without_quorum += usize::from(!goes_on);
@@ -44,20 +46,22 @@ fn strength(ctx: &Context, partitions: impl Iterator<Item = Vec<NodeId>>) -> Str
 impl DhtNode {
     /// The members of every partition: the true ones where this node has a replica, else those that should be. Of partitions that are
     /// elsewhere, and should be at nodes that all answer, one stands for all.
-    fn all_members(&self) -> impl Iterator<Item = Vec<NodeId>> + '_ {
-        let ids = |nodes: &[NodeRef]| nodes.iter().map(|n| n.id).collect::<Vec<_>>();
+    fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
         let answers = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
         let all_answer = !self.ctx.circle.is_empty() && self.ctx.circle.iter().all(|(_, n)| answers(n));
-        let here = self.replicas.iter().map(move |p| ids(&p.log.members().nodes));
+        let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
         let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
         let elsewhere = elsewhere.take(if all_answer { 1 } else { usize::MAX });
-        here.chain(elsewhere.map(move |id| ids(&self.ctx.shown(id))))
+        here.chain(elsewhere.map(|id| Cow::from(self.ctx.shown(id))))
     }
 
     /// How many partitions the ring wants to be here, of which this node is no member yet.
     fn awaited(&self) -> usize {
         let ctx = &self.ctx;
         let is_here = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
+        if ctx.partitions.all().all(is_here) {
+            return 0;
+        }
         if ctx.knows_all() {
             let wanted = ring::wanted_at(&ctx.partitions, ctx.me.id, &ctx.circle);
             return wanted.into_iter().filter(|id| !is_here(*id)).count();
@@ -101,7 +105,6 @@ impl DhtNode {
         let ctx = &self.ctx;
         let is_member = |p: &&Partition| p.log.is_member(&ctx.process);
         let led = || self.replicas.iter().filter(|p| p.log.is_leader());
-        let ids = |p: &Partition| p.log.members().nodes.iter().map(|n| n.id).collect::<Vec<_>>();
         let members = self.replicas.iter().filter(is_member).count();
         Insight {
             replicas: ReplicaCounts {
@@ -110,7 +113,8 @@ impl DhtNode {
                 former: self.replicas.iter().count() - members,
             },
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
-            partitions_under_replicated: strength(ctx, led().map(ids)).under_replicated,
+            partitions_under_replicated: strength(ctx, led().map(|p| &p.log.members().nodes))
+                .under_replicated,
             led: led().count(),
             rounds: ctx.rounds,
             totals: ctx.totals,

@@ -4,6 +4,7 @@
 //! ask; who has a partition is written in the partition's log (`docs/protocol.md`).
 
 pub mod chord;
+pub mod finds;
 pub mod ident;
 pub mod members;
 pub mod partition;

@@ -43,6 +43,7 @@ impl Key {
     }
 
     /// Its bytes.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Bytes::Inline { len, bytes } => bytes.get(..usize::from(*len)).unwrap_or(bytes),
@@ -66,7 +67,15 @@ impl PartialOrd for Key {
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
+        if let (Bytes::Inline { bytes: a, .. }, Bytes::Inline { bytes: b, .. }) = (&self.0, &other.0) {
+            // Zeros follow the key, so where the beginnings differ they decide, without a call.
+            let [a, b] = [a, b].map(|bytes| bytes.first_chunk().copied().map(u128::from_be_bytes));
+            if a != b {
+                return a.cmp(&b);
+            }
+        }
         self.as_bytes().cmp(other.as_bytes())
     }
 }

@@ -60,14 +60,16 @@ impl Replicas {
             if !core::mem::take(&mut p.is_busy) {
                 continue;
             }
-            p.was_busy = true;
+            let is_tended = core::mem::replace(&mut p.was_busy, true);
             ctx.rounds.began(RoundKind::Accept);
             let mut out = core::mem::take(&mut self.out);
             ctx.trace = p.trace.take();
             p.log.replicate(&ctx.process, &mut out);
             self.carry_out(ctx, id, out);
             ctx.trace = None;
-            self.tend_later(ctx, id);
+            if !is_tended {
+                self.tend_later(ctx, id);
+            }
         }
         if core::mem::take(&mut self.due.is_asking) {
             self.ask(ctx);
