@@ -27,6 +27,9 @@ const SAMPLES_MAX: usize = 720;
 const NODES_MAX: usize = 200;
 /// Other nodes that are asked in one span.
 const CALLS_PER_SPAN_MAX: usize = 25;
+/// So many are asked in one go, and the rest with pauses: nodes that share processors would all be late at the same moment.
+const CALLS_AT_ONCE_MAX: usize = 8;
+const CALL_PAUSE: Duration = Duration::from_millis(200);
 /// How long another node may take.
 const CALL_DEADLINE: Duration = Duration::from_millis(900);
 const HOUR_MILLISECONDS: u64 = 3_600_000;
@@ -242,7 +245,9 @@ pub(super) async fn keep(
     shutdown: CancellationToken,
 ) {
     let keeping = async {
-        let (mut last, mut gathering) = (Moment::now(), Gathering::default());
+        let mut last = Moment::now();
+        // Each begins behind itself, or all would ask the same one at once.
+        let mut gathering = Gathering { clients: BTreeMap::new(), last: info.client_addr.to_string() };
         // The first sample comes soon, so that a node just started has something to show.
         let mut pause = Duration::from_secs(1);
         loop {
@@ -284,7 +289,6 @@ fn note_own(history: &History, traffic: &Traffic, last: Moment, s: &Status) -> M
 }
 
 /// The other members, who are asked in turn.
-#[derive(Default)]
 struct Gathering {
     clients: BTreeMap<String, client::Client>,
     /// The address of the last one that was asked.
@@ -304,7 +308,10 @@ impl Gathering {
         self.clients.retain(|address, _| others.iter().any(|m| &m.client_address == address));
         let next = others.partition_point(|m| m.client_address <= self.last);
         let in_turn = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_SPAN_MAX));
-        for m in in_turn {
+        for (asked, m) in in_turn.enumerate() {
+            if asked >= CALLS_AT_ONCE_MAX {
+                tokio::time::sleep(CALL_PAUSE).await;
+            }
             if Instant::now() >= until {
                 return;
             }
