@@ -32,7 +32,8 @@ use dht::collections::Query;
 use dht::counters::MessageKind;
 use dht::{Effect, Event, Message, Reply, Request, RequestId, Trace};
 use ring::{NodeRef, Time};
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -111,7 +112,7 @@ struct State {
     core: Box<dyn Core>,
     transport: Transport,
     events: mpsc::Sender<Event>,
-    askers: HashMap<RequestId, Asker>,
+    askers: FxHashMap<RequestId, Asker>,
     deadlines: BTreeSet<(Time, RequestId)>,
     tracer: Option<Tracer>,
     request_last: u64,
@@ -157,7 +158,7 @@ impl EventLoop {
                 core,
                 transport: Transport::new(Arc::clone(peers), hear),
                 events,
-                askers: HashMap::new(),
+                askers: FxHashMap::default(),
                 deadlines: BTreeSet::new(),
                 tracer,
                 request_last: 0,

@@ -9,7 +9,8 @@ use core::time::Duration;
 use dht::{Message, Trace};
 use parking_lot::Mutex;
 use ring::{NodeId, NodeRef, RingId};
-use std::collections::{BTreeMap, HashMap};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -150,7 +151,7 @@ impl Peers {
 pub struct Transport {
     peers: Arc<Peers>,
     hear: Hear,
-    links: HashMap<SocketAddr, Rc<Link>>,
+    links: FxHashMap<SocketAddr, Rc<Link>>,
     staged: Vec<Rc<Link>>,
     flushes: u32,
 }
@@ -158,7 +159,7 @@ pub struct Transport {
 impl Transport {
     /// A transport without connections. To be used within a local runtime: each peer gets a task.
     pub fn new(peers: Arc<Peers>, hear: Hear) -> Transport {
-        Transport { peers, hear, links: HashMap::new(), staged: Vec::new(), flushes: 0 }
+        Transport { peers, hear, links: FxHashMap::default(), staged: Vec::new(), flushes: 0 }
     }
 
     pub(crate) fn me(&self) -> NodeRef {
