@@ -41,6 +41,12 @@ struct Seen {
     members: Index,
 }
 
+impl Seen {
+    fn of(p: &Partition) -> Seen {
+        Seen { chosen: p.log.chosen(), promised: p.log.promised(), members: p.log.members().index }
+    }
+}
+
 type State = (RingId, PartitionId, Index);
 
 /// What is remembered of all nodes to compare with.
@@ -65,7 +71,7 @@ impl Watch {
         &mut self,
         node: NodeId,
         ring: Option<RingId>,
-        partitions: impl Iterator<Item = &'a Partition>,
+        partitions: impl Iterator<Item = &'a Partition> + Clone,
     ) -> Result<(), Violation> {
         let Some(ring) = ring else {
             self.seen.remove(&node);
@@ -75,12 +81,14 @@ impl Watch {
         if core::mem::replace(of, ring) != ring {
             seen_before.clear();
         }
+        if partitions.clone().map(|p| (p.id, Seen::of(p))).eq(seen_before.iter().copied()) {
+            return Ok(());
+        }
         let mut now = core::mem::take(&mut self.spare);
         now.clear();
         let mut before = seen_before.iter().copied().peekable();
         for p in partitions {
-            let members = p.log.members();
-            let seen = Seen { chosen: p.log.chosen(), promised: p.log.promised(), members: members.index };
+            let seen = Seen::of(p);
             while before.next_if(|(id, _)| *id < p.id).is_some() {}
             let last = before.next_if(|(id, _)| *id == p.id).map(|(_, b)| b);
             now.push((p.id, seen));
