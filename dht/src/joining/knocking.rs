@@ -13,6 +13,7 @@ use crate::message::{Message, RingInfo};
 use crate::replicas::Replicas;
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, RingId};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// Addresses at which a member knocks at once. Whoever restarts at one of them founds a ring of its own if nobody knocks
@@ -157,8 +158,13 @@ impl Joining {
         // A ring of one that has data stays, as one of several does.
         let least = if may_dissolve(ctx, replicas) { 1 } else { 2 };
         let members = u32::try_from(live.len().max(least)).unwrap_or(u32::MAX);
-        for addr in at.iter().cycle().skip(first).take(count) {
-            let to = NodeRef { id: NodeId::ANY, addr: *addr };
+        // Of a suspicion only few know, so there is nobody to share it with.
+        let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
+        let mut chosen: BTreeSet<SocketAddr> =
+            suspects.filter(|a| at.contains(a)).take(KNOCKS_EACH).collect();
+        chosen.extend(at.iter().cycle().skip(first).take(count));
+        for addr in chosen {
+            let to = NodeRef { id: NodeId::ANY, addr };
             ctx.send(to, Message::Knock { info: info.clone(), members });
         }
         true

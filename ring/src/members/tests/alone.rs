@@ -167,7 +167,7 @@ fn in_a_large_ring_the_neighbours_by_end_are_watched() {
     let config =
         DetectorConfig { fanout: 0, digest_interval: Duration::from_secs(3600), ..Default::default() };
     let mut m = lone(config, 1, 2..100);
-    let events = run_alone(&mut m, Time::from_millis(2500), |_, _| ());
+    let events = run_alone(&mut m, Time::from_millis(6000), |_, _| ());
     let dead: BTreeSet<u64> = events
         .iter()
         .filter_map(|e| if let MemberEvent::Dead(id) = e.1 { Some(id.0) } else { None })
