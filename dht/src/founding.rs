@@ -7,7 +7,7 @@
 //! Keeps:
 //! 1. A process makes the first replicas of a ring once: without what it promised there it never comes back to it.
 //! 2. A ring is founded anew only if nobody alive has anything of it, and whoever had is proved dead, or could not have decided
-//!    anything without this node.
+//!    anything without this node; or is one node, not heard for long, in a ring of which nobody here knows a key.
 //!
 //! Source: `docs/protocol.md`, "Joining".
 
@@ -201,10 +201,11 @@ impl Founding {
             return false;
         }
         let since = ctx.now.since(*self.lost_since.get_or_insert(ctx.now));
-        let wait = if ctx.members.lost().all(|m| ctx.process.is_dead(m.node.id)) {
+        let unheard = ctx.members.lost().filter(|m| !ctx.process.is_dead(m.node.id)).count();
+        let wait = if unheard == 0 {
             Duration::ZERO
-        } else if replicas.is_empty() {
-            // Who is not heard may only stand still, and acknowledge something when it goes on.
+        } else if replicas.is_empty() && unheard == 1 {
+            // It may only stand still, and acknowledge something when it goes on. Several are rather cut off than dead.
             ctx.config.dead_after * MISSED_TIMES
         } else if self.is_half(ctx, replicas) {
             TURN
@@ -216,12 +217,11 @@ impl Founding {
         since >= wait + if is_alone { Duration::ZERO } else { TURN * before }
     }
 
-    /// Whether this node has named the founders, and takes part in whatever is decided: each partition has two members at most. The
-    /// other one may think the same, and waits.
+    /// Whether this node has named the founders, and takes part in whatever is decided. Its partner may think the same, and waits.
     fn is_half(&self, ctx: &Context, replicas: &Replicas) -> bool {
         self.founders.first().is_some_and(|f| f.1.id == ctx.me.id)
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
-            && replicas.iter().all(|p| p.log.members().nodes.len() <= 2)
+            && replicas.iter().all(|p| p.log.is_indispensable(&ctx.process))
     }
 }
 

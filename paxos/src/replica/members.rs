@@ -66,6 +66,14 @@ impl<C> Replica<C> {
         self.newcomers.iter().filter(|n| n.is_whole).map(|n| n.node)
     }
 
+    /// Whether nothing can be decided without this replica: it is one of two members at most, and has voted for no next ones. Those
+    /// might know before it that they are the members.
+    pub fn is_indispensable(&self, process: &Process) -> bool {
+        self.is_member(process)
+            && self.members.nodes.len() <= 2
+            && !self.undecided().any(|(_, e)| matches!(e.command, Command::Members(_)))
+    }
+
     /// Whether this member has accepted nearly everything: under load nobody ever has all.
     fn keeps_up(&self, id: NodeId) -> bool {
         let Role::Leader(l) = &self.role else { return false };

@@ -173,3 +173,43 @@ fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
         assert!(h.has(2, "new"), "seed {seed}");
     }
 }
+
+/// Its partner may know that the third one is a member before the founder does, and the two decide without it.
+#[test]
+fn a_founder_that_is_cut_off_while_a_third_node_is_named_founds_no_second_ring() {
+    let members = |h: &Hosts, host: u16| {
+        let at = h.cluster.processes().filter(|p| p.me.id == h.at(host));
+        at.flat_map(|p| p.machine.partitions()).map(|p| p.log.members().nodes.len()).sum::<usize>()
+    };
+    let mut behind = 0;
+    for seed in 0..8 {
+        let mut h = Hosts::with(seed, dht::Config { partitions: 1, ..dht::Config::default() }).formed(2);
+        h.start(3, &[1], false);
+        while members(&h, 2) < 3 {
+            h.step();
+        }
+        behind += usize::from(members(&h, 1) == 2);
+        let cuts = [h.cut(&[1], &[2, 3]), h.cut(&[2, 3], &[1])];
+        h.write(2, "key");
+        h.pass(5000);
+        assert_eq!(h.rings().len(), 1, "seed {seed}");
+        cuts.into_iter().for_each(|cut| h.cluster.network().end(cut));
+        assert!(h.has(1, "key"), "seed {seed}");
+    }
+    assert!(behind > 0, "the founder was never the last to know");
+}
+
+#[test]
+fn a_newcomer_that_is_cut_off_from_an_empty_ring_founds_no_second_one() {
+    let mut h = Hosts::ring(1, 3);
+    h.start(4, &[1], false);
+    while h.cluster.serving().len() < 4 {
+        h.step();
+    }
+    let cuts = [h.cut(&[4], &[1, 2, 3]), h.cut(&[1, 2, 3], &[4])];
+    h.write(1, "key");
+    h.pass(60_000);
+    assert_eq!(h.rings().len(), 1);
+    cuts.into_iter().for_each(|cut| h.cluster.network().end(cut));
+    assert!(h.has(4, "key"));
+}
