@@ -151,6 +151,10 @@ impl Moving {
         if wanted.is_empty() {
             return Look::Done;
         }
+        if !has_dead && wanted.len() < usize::from(ctx.partitions.space().replicas()).min(ctx.circle.len()) {
+            // Lookups miss who has just come: that is no reason for fewer replicas.
+            return Look::Open;
+        }
         let filled: Vec<NodeRef> = p.log.newcomers().collect();
         for n in filled.iter().filter(|n| !is_in(&wanted, n)) {
             p.log.dismiss(n.id);
@@ -185,7 +189,8 @@ impl Moving {
         let in_turn = wanted.iter().cycle().skip_while(|n| n.id != usual.id).take(wanted.len());
         let leader = in_turn.copied().find(|n| ctx.keeps_up(n.id)).unwrap_or(usual);
         if leader.id == ctx.me.id {
-            return Look::Done;
+            // That a suspected one answers again changes no circle.
+            return if ctx.answers(usual.id) { Look::Done } else { Look::Open };
         }
         if self.offered.get(&id).is_some_and(|t| ctx.now.since(*t) < OFFER_WAIT) || !ctx.answers(leader.id) {
             return Look::Open;

@@ -49,6 +49,24 @@ fn a_ring_works_without_table_and_cache() {
     }
 }
 
+#[test]
+fn no_replica_is_given_up_for_a_lookup_that_missed_a_newcomer() {
+    for seed in 0..20 {
+        let mut h = Hosts::with(seed, chord_alone());
+        (1..=3).for_each(|host| {
+            h.start(host, &[1], false);
+        });
+        let third = [1, 2].map(|host| (sim::cluster::address(3), sim::cluster::address(host)));
+        h.cluster.network().mute_kind(third.into(), "message Chord");
+        h.until("the ring is founded", |h| h.cluster.serving().len() == 3);
+        for _ in 0..300 {
+            h.pass(10);
+            let mut replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
+            assert!(replicas.all(|p| p.log.members().nodes.len() == 3), "seed {seed}");
+        }
+    }
+}
+
 struct Figures {
     /// After the last node came.
     whole_after: Duration,
