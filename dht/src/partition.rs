@@ -250,6 +250,9 @@ impl Partition {
             } else {
                 self.entry_bytes = (self.entry_bytes * 7 + bytes) / 8;
             }
+            if self.log.is_stale(&entry) {
+                continue;
+            }
             let answer = self.records.apply(index, command);
             if let Command::End { tx, .. } = command {
                 self.unblock(ctx, *tx);

@@ -188,7 +188,7 @@ impl Partition {
 
     /// Ends what is over, and answers those who have waited long enough: that nothing has changed is confirmed as a read is.
     pub(crate) fn end_due(&mut self, ctx: &Context) {
-        if !self.log.is_leader() {
+        if !self.log.serves() {
             self.terms = None;
         }
         let now = ctx.now;

@@ -129,6 +129,8 @@ pub struct Replica<C> {
     followed: Index,
     /// Entries up to here were handed to the records.
     handed: Index,
+    /// The maker of the last [`Command::Lead`] among those.
+    handed_led_by: Ballot,
     /// All members know that all up to here is decided.
     everywhere: Index,
     log: Log<C>,
@@ -155,6 +157,7 @@ impl<C> Replica<C> {
             chosen: snapshot.index,
             followed: snapshot.index,
             handed: snapshot.index,
+            handed_led_by: snapshot.led_by,
             everywhere: 0,
             log: Log::new(snapshot.index),
             role: Role::Follower { leader: None },
@@ -175,7 +178,7 @@ impl<C> Replica<C> {
             self.log = Log::new(snapshot.index);
         }
         self.chosen = snapshot.index;
-        self.handed = snapshot.index;
+        (self.handed, self.handed_led_by) = (snapshot.index, snapshot.led_by);
         // Votes above it are told with their own ballots; under the present one they may have a gap now.
         self.followed = if is_same { self.followed.max(snapshot.index) } else { snapshot.index };
         // Whoever was filled with less lacks what is cut off here now.
@@ -268,7 +271,16 @@ impl<C> Replica<C> {
         }
         self.handed += 1;
         let accepted = self.log.get(self.handed).expect("what is chosen and not handed out is kept");
+        if matches!(accepted.entry.command, Command::Lead) {
+            self.handed_led_by = accepted.entry.by;
+        }
         Some((self.handed, Arc::clone(&accepted.entry)))
+    }
+
+    /// Whether the entry that was handed out last stands behind another leader's [`Command::Lead`]. An election found it at a deposed
+    /// leader: nobody was told that it is done, and what made that leader propose it may hold no more. All replicas say the same.
+    pub fn is_stale(&self, entry: &Entry<C>) -> bool {
+        entry.by != self.handed_led_by
     }
 
     /// A message of another process's replica of this partition.

@@ -141,3 +141,27 @@ fn a_key_with_a_time_to_live_goes_within_a_second_after_it() {
     h.pass(1100);
     assert!(!is_there(&mut h));
 }
+
+/// What it proposed meanwhile lies behind the end of the others' logs, and is found by the next election.
+#[test]
+fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
+    let dead_after = core::time::Duration::from_secs(60);
+    let mut h = Hosts::with(1, dht::Config { partitions: PARTITIONS, dead_after, ..dht::Config::default() })
+        .formed(3);
+    h.pass(2000);
+    let old = leader(&h);
+    let others: Vec<u16> = (1..=3).filter(|host| *host != old).collect();
+    edit(&mut h, old, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
+    edit(&mut h, old, put("a", 7));
+    let cuts = [h.cut(&[old], &others), h.cut(&others, &[old])];
+    h.ask(old, Request::Edit { collection: name(), edit: put("a", 7) });
+    for second in 0..15 {
+        if second == 8 {
+            cuts.into_iter().for_each(|cut| h.cluster.network().end(cut));
+        }
+        h.pass(1000);
+        let (_, view) = look(&mut h, others[0], Query::Renew(vec![LeaseId(7)]));
+        assert_eq!(view, View::Renewed(vec![(LeaseId(7), Some(3))]), "after {second} s");
+    }
+    assert_eq!(leader(&h), old);
+}
