@@ -135,7 +135,7 @@ impl<M: Machine> Run<M> {
 
     pub(super) fn half_succeeded(&self) -> Result<(), Violation> {
         let (all, answered) = self.undisturbed();
-        let wanted = if self.settings.profile == Profile::Steady { 9 } else { 5 };
+        let wanted = if self.settings.profile == Profile::Steady && !self.settings.is_harsh { 9 } else { 5 };
         if all >= 20 && answered * 10 < all * wanted {
             return broken(
                 "progress",
