@@ -70,6 +70,14 @@ impl Deaths {
         }
     }
 
+    /// Misses the dead at whose addresses other members live: a late message of theirs may have ended the questions.
+    pub(crate) fn miss_replaced(&mut self, ctx: &mut Context) {
+        let is_taken = |n: &NodeRef| ctx.members.iter().any(|m| m.is_in_ring() && m.info.node.addr == n.addr);
+        let lost = ctx.members.lost().map(|m| m.node).filter(|n| !self.missed.contains_key(&n.id));
+        let replaced: Vec<NodeRef> = lost.filter(|n| !ctx.process.is_dead(n.id) && is_taken(n)).collect();
+        replaced.into_iter().for_each(|node| self.miss(ctx, node));
+    }
+
     /// It was heard.
     pub(crate) fn heard(&mut self, node: NodeId) {
         if !self.missed.is_empty() {

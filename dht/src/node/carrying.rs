@@ -289,6 +289,7 @@ impl DhtNode {
             return;
         }
         self.next_load = ctx.now + LOAD_INTERVAL;
+        self.deaths.miss_replaced(ctx);
         let gone = ctx.members.iter().filter(|m| ctx.is_gone(m.info.node.id)).count();
         if core::mem::replace(&mut self.gone, gone) < gone {
             self.replicas.close_tables_everywhere(ctx);

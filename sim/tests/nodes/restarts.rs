@@ -2,7 +2,9 @@
 //! itself, and every key can be read soon.
 
 use core::time::Duration;
+use sim::cluster::address;
 use sim::hosts::Hosts;
+use sim::network::Weather;
 
 const SOON: Duration = Duration::from_secs(2);
 
@@ -55,4 +57,23 @@ fn the_third_of_three_goes_on_when_two_are_restarted_in_a_row() {
         h.until("all serve", |h| h.is_whole(3));
         h.time_to_read(1, &keys);
     }
+}
+
+#[test]
+fn a_late_message_of_a_dead_partner_does_not_keep_its_death_from_being_proved() {
+    let mut h = Hosts::ring(1, 2);
+    h.write(1, "key");
+    let link = |from, to| [(address(from), address(to))].into();
+    let calm = Weather::calm(Duration::from_millis(1));
+    h.cluster.network().set_weather(Weather { is_ordered: false, ..calm });
+    let late = h.cluster.network().clog(link(2, 1), Duration::from_secs(5));
+    h.pass(300);
+    h.crash(2);
+    h.cluster.network().end(late);
+    let unanswered = h.cluster.network().mute_kind(link(2, 1), "message ThisIs");
+    h.pass(2000);
+    h.start(2, &[1], false);
+    h.pass(4000);
+    h.cluster.network().end(unanswered);
+    assert!(h.time_to_read(1, &["key".to_owned()]) < Duration::from_secs(5));
 }
