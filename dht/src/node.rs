@@ -160,13 +160,9 @@ impl DhtNode {
     /// Time has passed. Where it should have been called before, it was not running, or its clock has jumped.
     fn pass_to(&mut self, now: Time) {
         let passed = now.since(self.ctx.now);
-        let late = if passed > LATE_MAX {
-            let planned = self.next_timeout().map_or(now, |at| at.max(self.ctx.now));
-            Some(now.since(planned)).filter(|late| *late > LATE_MAX).unwrap_or_default()
-        } else {
-            Duration::ZERO
-        };
-        self.ctx.lived = self.ctx.lived + (passed - late);
+        let is_late = passed > LATE_MAX && self.next_timeout().is_some_and(|at| now.since(at) > LATE_MAX);
+        // A little counts, or nothing would ever end at a node that is always late.
+        self.ctx.lived = self.ctx.lived + if is_late { LATE_MAX / 4 } else { passed };
         self.ctx.now = now.max(self.ctx.now);
     }
 
@@ -357,7 +353,7 @@ impl DhtNode {
             ("joining", self.joining.next_timeout()),
             ("deaths", self.deaths.next_timeout()),
             ("routing", self.routing.next_timeout()),
-            ("replicas", self.replicas.next_timeout()),
+            ("replicas", self.replicas.next_timeout(ctx)),
             ("gateway", self.gateway.next_timeout()),
             ("fillings", self.fillings.next_timeout()),
             ("moving", self.moving.next_timeout()),

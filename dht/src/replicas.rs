@@ -448,8 +448,10 @@ impl Replicas {
         self.carry_out(ctx, id, out);
     }
 
-    pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.next_election.into_iter().chain(self.next_tend).chain(self.next_end).min()
+    pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
+        // Only who was to wake meanwhile notices that its clock has jumped.
+        let next_end = self.next_end.map(|at| at.min(ctx.now + ctx.config.ping_interval * 2));
+        self.next_election.into_iter().chain(self.next_tend).chain(next_end).min()
     }
 
     /// What is under way, for the reader of a failed run.

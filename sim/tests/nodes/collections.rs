@@ -1,5 +1,6 @@
 //! Collections: many keys at once, leases that outlive a leader, and changes that are told whoever leads.
 
+use core::time::Duration;
 use dht::collections::{Query, View};
 use dht::{Reply, Request};
 use ring::PartitionId;
@@ -145,7 +146,7 @@ fn a_key_with_a_time_to_live_goes_within_a_second_after_it() {
 /// What it proposed meanwhile lies behind the end of the others' logs, and is found by the next election.
 #[test]
 fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
-    let dead_after = core::time::Duration::from_secs(60);
+    let dead_after = Duration::from_secs(60);
     let mut h = Hosts::with(1, dht::Config { partitions: PARTITIONS, dead_after, ..dht::Config::default() })
         .formed(3);
     h.pass(2000);
@@ -164,4 +165,22 @@ fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
         assert_eq!(view, View::Renewed(vec![(LeaseId(7), Some(3))]), "after {second} s");
     }
     assert_eq!(leader(&h), old);
+}
+
+#[test]
+fn a_lease_of_a_lone_node_outlasts_jumps_of_its_clock() {
+    for jumps in [&[2500][..], &[9000; 10]] {
+        let mut h = Hosts::ring(1, 1);
+        h.pass(30_000);
+        edit(&mut h, 1, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
+        edit(&mut h, 1, put("a", 7));
+        for millis in jumps {
+            h.cluster.jump_clock(h.at(1), Duration::from_millis(*millis), true).expect("nothing is violated");
+            h.pass(10);
+        }
+        h.pass(2000);
+        assert_eq!(keys(&mut h, 1), 1, "{jumps:?}");
+        h.pass(1500);
+        assert_eq!(keys(&mut h, 1), 0, "{jumps:?}");
+    }
 }
