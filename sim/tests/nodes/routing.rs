@@ -1,8 +1,9 @@
 //! Rings in which Chord alone says where things are, and rings of many nodes.
 
 use core::time::Duration;
-use dht::Config;
-use sim::hosts::{Hosts, PARTITIONS};
+use dht::{Config, Reply, Request};
+use sim::hosts::{Hosts, PARTITIONS, get, put};
+use sim::network::Weather;
 use std::collections::BTreeSet;
 
 /// No table of members that says where anything is, no leader that is remembered, and a successor list that is far from whole.
@@ -76,6 +77,17 @@ struct Figures {
     for_each: f64,
 }
 
+/// The reply to a request, without any time passing after it.
+fn at_once(h: &mut Hosts, host: u16, request: Request) -> Reply {
+    let id = h.ask(host, request);
+    loop {
+        match h.take(id) {
+            Some(reply) => return reply.expect("nobody dies"),
+            None => h.step(),
+        }
+    }
+}
+
 /// All nodes come within a minute.
 fn measure(nodes: u16) -> Figures {
     const OPERATIONS: u16 = 400;
@@ -103,13 +115,16 @@ fn measure(nodes: u16) -> Figures {
         let counted = h.cluster.coverage().reached();
         kinds.iter().filter_map(|k| counted.get(format!("message {k}").as_str())).sum()
     };
+    // In next to no time, or what all nodes send at rest would count for the operations.
+    h.cluster.network().set_weather(Weather::calm(Duration::from_micros(2)));
+    h.pass(1000);
     // Gateways find leaders and open their tables once.
     let work = |h: &mut Hosts| {
         for i in 0..OPERATIONS {
             let host = 1 + i % nodes.min(10);
-            let id = h.put(host, &format!("key-{}", i % 20));
-            h.reply(id).expect("an answer");
-            assert!(h.has(host, &format!("key-{}", i % 20)));
+            let key = format!("key-{}", i % 20);
+            assert!(matches!(at_once(h, host, put(&key)), Reply::Changed { .. }));
+            assert!(matches!(at_once(h, host, get(&key)), Reply::Value { value: Some(_), .. }));
         }
     };
     work(&mut h);
