@@ -179,8 +179,11 @@ impl Context {
             let other = || self.members.get(id).map_or(MemberState::Alive, |m| m.info.state);
             if id == self.me.id { self.members.me().state } else { other() }
         };
-        let stay = self.finds.wanted(partition, slots, |id| state(id) == MemberState::Alive);
-        if stay.is_empty() { self.finds.wanted(partition, slots, |_| true) } else { stay }
+        match self.finds.wanted(partition, slots, |id| state(id) == MemberState::Alive) {
+            // A lookup misses who has just come, and may end at one who leaves: that is no reason for fewer replicas.
+            Some(stay) if stay.len() < slots.min(self.circle.len()) => self.shown(partition),
+            found => found.unwrap_or_default(),
+        }
     }
 
     /// Takes the circle anew from the member table, and who should not lead.

@@ -151,10 +151,6 @@ impl Moving {
         if wanted.is_empty() {
             return Look::Done;
         }
-        if !has_dead && wanted.len() < usize::from(ctx.partitions.space().replicas()).min(ctx.circle.len()) {
-            // Lookups miss who has just come: that is no reason for fewer replicas.
-            return Look::Open;
-        }
         let filled: Vec<NodeRef> = p.log.newcomers().collect();
         for n in filled.iter().filter(|n| !is_in(&wanted, n)) {
             p.log.dismiss(n.id);

@@ -23,15 +23,20 @@ pub struct Finds {
 }
 
 impl Finds {
-    /// Who should hold a partition, of those who stay; nobody while some of its slots are not found.
-    pub fn wanted(&self, id: PartitionId, slots: usize, stays: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
-        let Some(place) = self.places.get(&id).filter(|p| p.slots.len() == slots) else { return Vec::new() };
+    /// Who should hold a partition, of those who stay; none while some of its slots are not found.
+    pub fn wanted(
+        &self,
+        id: PartitionId,
+        slots: usize,
+        stays: impl Fn(NodeId) -> bool,
+    ) -> Option<Vec<NodeRef>> {
+        let place = self.places.get(&id).filter(|p| p.slots.len() == slots)?;
         let mut out: Vec<NodeRef> = Vec::with_capacity(slots);
         for nodes in place.slots.values() {
             let free = nodes.iter().find(|n| stays(n.id) && !out.contains(n)).copied();
             out.extend(free);
         }
-        out
+        Some(out)
     }
 
     /// Asks for a partition's place, unless it was found a moment ago.

@@ -3,7 +3,7 @@
 use sim::{Profile, Scenario, Settings, run_nodes};
 
 /// Seeds of swarms, with the number of nodes.
-const SEEDS: [(u64, u8); 8] = [
+const SEEDS: [(u64, u8); 9] = [
     // A part of Chord's ring that was cut off never heard of the others again.
     (40_002_870, 7),
     (40_003_774, 11),
@@ -16,6 +16,8 @@ const SEEDS: [(u64, u8); 8] = [
     // A newcomer left for good, though an entry that was decided later had named it as a member.
     (44_000_323, 5),
     (44_000_487, 10),
+    // A lookup found nobody but a node that left, and partitions went to and fro between it and its successor.
+    (4257, 7),
 ];
 
 #[test]
