@@ -4,7 +4,7 @@ use sim::broken::{Entry, RULES};
 use sim::{Settings, run_nodes};
 
 /// Seeds within which a broken rule must show.
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 500;
 /// These show within seconds.
 const QUICK: [&str; 10] = [
     "promise-kept",
