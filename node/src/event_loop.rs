@@ -282,7 +282,7 @@ impl EventLoop {
                 inner.turns.replace(Some(context.waker().clone()));
             }
             let now = inner.clock.now();
-            if armed.is_some_and(|at| at <= now) {
+            if alarm.listen(context).expect("a timer can be read") || armed.is_some_and(|at| at <= now) {
                 armed = None;
             }
             if inner.is_due.get() || inner.state.borrow().next_timeout().is_some_and(|at| at <= now) {
@@ -291,17 +291,16 @@ impl EventLoop {
             // One that comes too early costs less than moving it in each turn, unless turns are rare.
             let may_set = sets.front().is_none_or(|set| now.since(*set) >= EARLY_MIN);
             let is_early = |due: Time, at: Time| due < at || due.since(at) >= EARLY_MIN && may_set;
-            if let Some(due) = inner.state.borrow().next_timeout()
+            // What is due in the same millisecond has one turn.
+            let rounded = |due: Time| Time::from_micros(due.0.next_multiple_of(1000));
+            if let Some(due) = inner.state.borrow().next_timeout().map(rounded)
                 && armed.is_none_or(|armed| is_early(due, armed))
             {
-                // What is due in the same millisecond has one turn.
-                let due = Time::from_micros(due.0.next_multiple_of(1000));
                 armed = Some(due);
                 sets.pop_front();
                 sets.push_back(now);
                 alarm.set(due.since(now)).expect("a timer takes any time");
             }
-            alarm.listen(context).expect("a timer can be read");
             if inner.is_due.get() {
                 context.waker().wake_by_ref();
             }

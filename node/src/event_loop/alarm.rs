@@ -41,12 +41,14 @@ impl Alarm {
         Ok(())
     }
 
-    /// Has the task woken when it rings next.
-    pub(super) fn listen(&self, context: &mut Context<'_>) -> io::Result<()> {
+    /// Has the task woken when it rings next. Tells whether it has rung since the last call.
+    pub(super) fn listen(&self, context: &mut Context<'_>) -> io::Result<bool> {
+        let mut has_rung = false;
         while let Poll::Ready(ready) = self.0.poll_read_ready(context) {
             ready?.clear_ready();
+            has_rung = true;
         }
-        Ok(())
+        Ok(has_rung)
     }
 }
 
@@ -65,7 +67,7 @@ mod tests {
         let mut polls = 0;
         let rung = poll_fn(|context| {
             polls += 1;
-            alarm.listen(context).expect("it is read");
+            assert_eq!(alarm.listen(context).expect("it is read"), polls == 2);
             if polls == 2 { Poll::Ready(()) } else { Poll::Pending }
         });
         timeout(Duration::from_secs(60), rung).await.expect("it rings");
