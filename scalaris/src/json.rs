@@ -274,13 +274,17 @@ impl<'a> Parser<'a> {
         Ok(Json::Number(text.into()))
     }
 
+    /// Takes what stands in a string as it is.
+    fn plain(&mut self) -> &'a str {
+        let (plain, _) = split_plain(self.rest());
+        self.at += plain.len();
+        plain
+    }
+
     fn string(&mut self) -> Result<String, ParseError> {
         self.at += 1;
-        let mut out = String::new();
+        let mut out = self.plain().to_owned();
         loop {
-            let (plain, _) = split_plain(self.rest());
-            out.push_str(plain);
-            self.at += plain.len();
             match self.peek() {
                 Some(b'"') => {
                     self.at += 1;
@@ -289,6 +293,7 @@ impl<'a> Parser<'a> {
                 Some(b'\\') => {
                     self.at += 1;
                     out.push(self.escape()?);
+                    out.push_str(self.plain());
                 }
                 _ => return Err(self.error()),
             }
