@@ -301,6 +301,18 @@ fn leadership_is_handed_to_a_member_that_keeps_up() {
 }
 
 #[test]
+fn who_is_handed_the_lead_has_another_try_ahead_of_it() {
+    let mut s = Stage::new(3, 3);
+    s.elect(A);
+    s.write(A, "x");
+    s.events.clear();
+    assert!(s.call(A, |r, _, out| r.hand_over(node(B).id, out)));
+    s.run_but(|body| matches!(body, Body::Prepare { .. }));
+    assert_eq!(s.replicas[B].leader(), None);
+    assert_eq!(s.events, [(B, Event::Leaderless(Wait::Random))]);
+}
+
+#[test]
 fn a_replica_at_rest_is_small() {
     let bytes = size_of::<paxos::Replica<Box<[u8]>>>();
     assert!(bytes <= 384, "{bytes} bytes, for each of a thousand partitions");

@@ -321,7 +321,11 @@ impl<C> Replica<C> {
                 let vote = leading::Vote { up_to, chosen, is_missing, number, question };
                 self.on_accepted(process, from, ballot, &vote, out);
             }
-            Body::TakeOver if self.leader() == Some(from) => self.elect(process, out),
+            Body::TakeOver if self.leader() == Some(from) => {
+                // It follows nobody from now on, and this try may be lost as any other.
+                self.step_back(Wait::Random, out);
+                self.elect(process, out);
+            }
             Body::TakeOver => {}
         }
     }
