@@ -3,6 +3,7 @@
 //! Keeps:
 //! 1. Only who is named by the newest membership and has it itself counts as a member.
 //! 2. A membership that an undecided entry names may already be the one in force: it needs its quorum as well.
+//! 3. A member and a filled newcomer that are both gone are two losses: a leader that has noticed neither may name both.
 
 use dht::partition::Partition;
 use paxos::{Command, Membership};
@@ -64,7 +65,11 @@ impl Strength {
                 out.mixed = Some(format!("{id}: not all know of {newest:?}"));
             }
             let spare = i64::try_from(there).unwrap_or(0) - i64::try_from(newest.quorum()).unwrap_or(0);
-            out.spare_min = out.spare_min.min(spare);
+            let is_gone = |n: &NodeId| !is_there(n) || nodes.iter().all(|(of, _)| of != n);
+            let filled = all.iter().flat_map(|(_, p)| p.log.newcomers()).map(|n| n.id);
+            let gone: BTreeSet<NodeId> =
+                filled.filter(|n| there < newest.nodes.len() && is_gone(n)).collect();
+            out.spare_min = out.spare_min.min(spare - i64::try_from(gone.len()).unwrap_or(0));
             for next in all.iter().flat_map(|(_, p)| proposed(p)) {
                 let there =
                     next.nodes.iter().filter(|n| is_there(&n.id) && all.iter().any(|(of, _)| *of == n.id));
