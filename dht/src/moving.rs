@@ -155,7 +155,9 @@ impl Moving {
         for n in filled.iter().filter(|n| !is_in(&wanted, n)) {
             p.log.dismiss(n.id);
         }
-        if !has_dead && wanted.len() == present.len() && wanted.iter().all(|n| is_in(&present, n)) {
+        // Who is to be the only member names itself: that shows that it lives.
+        let is_handed = wanted.len() == present.len() || wanted.len() == 1 && !is_in(&wanted, &ctx.me);
+        if !has_dead && is_handed && wanted.iter().all(|n| is_in(&present, n)) {
             return self.hand_over(ctx, replicas, id, &wanted);
         }
         let whole: Vec<NodeId> = p.log.newcomers().map(|n| n.id).collect();

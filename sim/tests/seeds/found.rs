@@ -3,7 +3,7 @@
 use sim::{Profile, Scenario, Settings, run_nodes};
 
 /// Seeds of swarms, with the number of nodes.
-const SEEDS: [(u64, u8); 9] = [
+const SEEDS: [(u64, u8); 10] = [
     // A part of Chord's ring that was cut off never heard of the others again.
     (40_002_870, 7),
     (40_003_774, 11),
@@ -18,6 +18,8 @@ const SEEDS: [(u64, u8); 9] = [
     (44_000_487, 10),
     // A lookup found nobody but a node that left, and partitions went to and fro between it and its successor.
     (4257, 7),
+    // Two members that left made the third the only one, which had died unnoticed.
+    (8811, 3),
 ];
 
 #[test]
