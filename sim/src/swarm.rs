@@ -159,6 +159,7 @@ fn config(d: &mut Draw, stretch: u32) -> Config {
         successors: usize::from(replication_factor) * 2,
         partitions: d.pick(&[1, 2, 4, 4, 8, 32]).unwrap_or(4),
         operation_deadline: base.operation_deadline * stretch.max(1000) / 1000,
+        commit_memory: base.commit_memory * stretch.max(1000) / 1000,
         attempt_timeout,
         lock_age_max,
         lock_patience,

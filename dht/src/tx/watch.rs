@@ -38,7 +38,7 @@ pub(crate) struct Watches {
     open: BTreeSet<PartitionId>,
     met: BTreeMap<(PartitionId, TxId), Met>,
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
-    /// By partition: the last commit that is to be forgotten, and when.
+    /// By partition: the last commit that is to be forgotten, and when, by the time lived through.
     remembered: BTreeMap<PartitionId, (Index, Time)>,
     next_look: Option<Time>,
 }
@@ -76,14 +76,15 @@ impl Watches {
             }
         }
         let due: Vec<PartitionId> =
-            self.remembered.iter().filter(|(_, (_, t))| *t <= ctx.now).map(|(id, _)| *id).collect();
+            self.remembered.iter().filter(|(_, (_, t))| *t <= ctx.lived).map(|(id, _)| *id).collect();
         for id in due {
             if let Some((up_to, _)) = self.remembered.remove(&id) {
                 replicas.propose(id, Command::ForgetCommits { up_to });
             }
         }
         let next = self.met.values().filter(|m| m.asked.is_none()).map(|m| m.next).min();
-        let next = next.into_iter().chain(self.remembered.values().map(|r| r.1)).min();
+        let next =
+            next.into_iter().chain(self.remembered.values().map(|r| ctx.now + r.1.since(ctx.lived))).min();
         if let Some(at) = next {
             self.schedule(at.max(ctx.now + ASK_AFTER));
         }
@@ -103,7 +104,7 @@ impl Watches {
             return false;
         };
         if let Some(up_to) = p.records.commits_up_to() {
-            self.remembered.entry(id).or_insert((up_to, ctx.now + ctx.config.commit_memory));
+            self.remembered.entry(id).or_insert((up_to, ctx.lived + ctx.config.commit_memory));
         }
         let patience = ctx.config.lock_patience;
         p.refuse_blocked(

@@ -2,11 +2,14 @@
 //! found out.
 
 use core::time::Duration;
+use dht::api::{Transact, TxOutcome};
+use dht::tx::Step;
 use dht::{Failure, Reply, Request, RequestId};
 use sim::cluster::address;
 use sim::draw::{Draw, Stream};
-use sim::hosts::Hosts;
+use sim::hosts::{Hosts, get};
 use std::collections::BTreeMap;
+use store::{Change, Key, OpId, SessionId, Value};
 
 const HOSTS: u16 = 5;
 
@@ -156,4 +159,30 @@ fn a_node_that_leaves_learns_what_became_of_writes_whose_answers_were_lost() {
         assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
     }
     assert_eq!(h.reply(leave), Some(Reply::Left { is_clean: true }));
+}
+
+#[test]
+fn a_commit_is_remembered_though_clocks_jump() {
+    let mut h = Hosts::ring(1, 3);
+    let steps =
+        vec![Step { key: Key::new(b"count"), change: Some(Change::AddOnNumber { by: Value::int(1) }) }];
+    let id = h.ask(1, Request::Transact(Box::new(Transact { steps, ..Transact::default() })));
+    let Some(Reply::Transacted(open)) = h.reply(id) else { panic!("the transaction did not begin") };
+    let commit = |h: &mut Hosts, is_repeated| {
+        let op = Some(OpId { session: SessionId(7), seq: 1 });
+        let asked = Transact { log: open.log.clone(), commit: true, op, is_repeated, ..Transact::default() };
+        let id = h.ask(1, Request::Transact(Box::new(asked)));
+        assert!(
+            matches!(h.reply(id), Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)))
+        );
+    };
+    commit(&mut h, false);
+    h.pass(1000);
+    for host in 1..=3 {
+        h.cluster.jump_clock(h.at(host), Duration::from_secs(100), true).expect("nothing is violated");
+    }
+    h.pass(1000);
+    commit(&mut h, true);
+    let id = h.ask(2, get("count"));
+    assert!(matches!(h.reply(id), Some(Reply::Value { value, .. }) if value == Some(Value::int(1))));
 }
