@@ -313,6 +313,21 @@ fn who_is_handed_the_lead_has_another_try_ahead_of_it() {
 }
 
 #[test]
+fn who_was_out_and_is_filled_again_is_not_told_to_forget() {
+    let mut s = Stage::new(3, 3);
+    s.elect(A);
+    s.proposes_members(A, &[A, B]).expect("both have everything");
+    s.tend(A);
+    s.elect(A);
+    let is_told = |s: &Stage| s.events.iter().any(|e| matches!(e, (C, Event::Over(_))));
+    assert!(is_told(&s));
+    s.fill(A, C);
+    s.events.clear();
+    (0..32).for_each(|_| s.tend(A));
+    assert!(!is_told(&s));
+}
+
+#[test]
 fn a_replica_at_rest_is_small() {
     let bytes = size_of::<paxos::Replica<Box<[u8]>>>();
     assert!(bytes <= 384, "{bytes} bytes, for each of a thousand partitions");

@@ -1,7 +1,7 @@
 //! Following: accepting what a leader proposes, and catching up.
 
 use super::{Event, Outbox, Replica, Role, Wait};
-use crate::entry::{Ballot, Command, Entry, Index, Membership};
+use crate::entry::{Ballot, Entry, Index, Membership};
 use crate::message::Body;
 use crate::process::Process;
 use ring::NodeRef;
@@ -89,9 +89,7 @@ impl<C> Replica<C> {
         let is_newcomer = self.note_newcomer(from.id, chosen);
         let is_known_out = membership < self.members.index || self.is_leader();
         // Who is named by what is not decided yet may be a member, whoever filled it.
-        let names =
-            |e: &Entry<C>| matches!(&e.command, Command::Members(n) if n.iter().any(|n| n.id == from.id));
-        let is_named = self.undecided().any(|(_, e)| names(e));
+        let is_named = self.is_named(from.id);
         let is_out = !self.members.contains(from.id) && !is_newcomer && !is_named && is_known_out;
         if is_out && self.chosen > self.members.index {
             return self.send(from, Body::Over { members: self.members.clone() }, out);

@@ -74,6 +74,12 @@ impl<C> Replica<C> {
             && !self.undecided().any(|(_, e)| matches!(e.command, Command::Members(_)))
     }
 
+    /// Whether an entry that is not decided yet names a node as a member.
+    pub(super) fn is_named(&self, id: NodeId) -> bool {
+        self.undecided()
+            .any(|(_, e)| matches!(&e.command, Command::Members(nodes) if nodes.iter().any(|n| n.id == id)))
+    }
+
     /// Whether this member has accepted nearly everything: under load nobody ever has all.
     fn keeps_up(&self, id: NodeId) -> bool {
         let Role::Leader(l) = &self.role else { return false };
@@ -208,7 +214,9 @@ impl<C> Replica<C> {
         }
         self.former_told += 1;
         if self.former_told.is_power_of_two() {
-            for node in &self.former {
+            // Who is on its way back has a new replica, and must not forget that.
+            let is_back = |id: NodeId| self.newcomers.iter().any(|n| n.node.id == id) || self.is_named(id);
+            for node in self.former.iter().filter(|n| !is_back(n.id)) {
                 self.send(*node, Body::Over { members: self.members.clone() }, out);
             }
         }
