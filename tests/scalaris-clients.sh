@@ -4,7 +4,7 @@
 #
 #   tests/scalaris-clients.sh CHECKOUT [PROGRAM]      PROGRAM is target/release/kvnode if not given
 #
-# Needs python3 with 2to3, ruby with test-unit, g++, and jsoncpp and boost (test, system) with headers; what is
+# Needs python3 with 2to3, ruby with test-unit, g++, and boost (test, system) with headers; what is
 # missing is skipped by name. Nothing of the checkout is changed.
 set -euo pipefail
 [ $# -ge 1 ] && [ -d "$1/python-api" ] || { sed -n 2,8p "$0"; exit 2; }
@@ -67,9 +67,9 @@ if ruby -rtest/unit -e 'exit!(true)' 2>/dev/null; then
 else
   echo "skipped: the Ruby client: no ruby with test-unit"
 fi
-if (cd "$checkout/cpp-api" && g++ -std=c++14 -w -Iinclude -I/usr/include/jsoncpp -o "$work/cpp" \
-  src/{connection,tcp-connection,routing_table}.cpp test/{connection,keep_alive,rbr,routing_table,transaction_single_op}.cpp \
-  -ljsoncpp -lboost_system -lboost_unit_test_framework -lpthread) >"$work/build" 2>&1; then
+if (cd "$checkout/cpp-api" && g++ -std=c++14 -w -Iinclude -o "$work/cpp" \
+  src/{connection,jsoncpp,tcp-connection,routing_table}.cpp test/{connection,keep_alive,rbr,routing_table,transaction_single_op}.cpp \
+  -lboost_system -lboost_unit_test_framework -lpthread) >"$work/build" 2>&1; then
   cpp=yes
 else
   echo "skipped: the C++ client, which does not build here: $(grep -m 1 -E 'error|not found' "$work/build" || true)"
