@@ -26,12 +26,16 @@ fn the_oracle_notices_lies_about_votes() {
 #[test]
 #[ignore = "takes a minute with optimisation, and many without"]
 fn every_rule_broken_on_purpose_is_noticed() {
-    for (breach, rule) in ALL {
-        notice(*breach, rule, 5000);
-    }
+    // Side by side, so that one that is missed hides no other.
+    std::thread::scope(|all| {
+        for (breach, rule) in ALL {
+            all.spawn(|| notice(*breach, rule, 100_000));
+        }
+    });
 }
 
 fn notice(breach: Breach, rule: &str, schedules: u64) {
-    let is_noticed = (1..=schedules).any(|seed| support::run(seed, breach).is_err());
-    assert!(is_noticed, "{breach:?}: {schedules} schedules do not show that {rule}");
+    let seed = (1..=schedules).find(|seed| support::run(*seed, breach).is_err());
+    println!("{breach:?}: seed {seed:?}");
+    assert!(seed.is_some(), "{breach:?}: {schedules} schedules do not show that {rule}");
 }
