@@ -1,7 +1,8 @@
 //! What ends in a partition by itself: leases, keys with a time to live, and the history of collections.
 //!
 //! Times are the leader's, and never leave it: it proposes the end when it has lived through them. The next leader begins all of
-//! them anew, so nothing ends early, whoever leads, whatever its clock does, and however long it stood still.
+//! them anew, so nothing ends early, whoever leads and however long it stood still. Only a jump of its clock that is too short to be
+//! noticed, under a second, counts as lived.
 //!
 //! Keeps: nothing ends before its time has passed since it was made, or since its last renewal was answered.
 

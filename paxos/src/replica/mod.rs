@@ -93,8 +93,8 @@ pub struct Snapshot {
 /// One replica of a partition's log.
 ///
 /// What its caller does:
-/// 1. After each call it takes all of [`Replica::next_decided`] into the records, then acts on the [`Event`]s, then sends the
-///    messages. A [`Snapshot`] may only be taken when the records have everything.
+/// 1. After each call it takes all of [`Replica::next_decided`] into the records, but for what [`Replica::is_stale`], then
+///    acts on the [`Event`]s, then sends the messages. A [`Snapshot`] may only be taken when the records have everything.
 /// 2. [`Event::Leaderless`]: it calls [`Replica::elect`] after the [`Wait`], unless [`Event::Follows`] or [`Event::Elected`]
 ///    comes first. A replica that was just made knows of no leader either. A member without a leader always has an election
 ///    ahead of it.
