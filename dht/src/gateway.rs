@@ -26,6 +26,7 @@ pub(crate) use lanes::LaneId;
 use lanes::Lanes;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
+use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
 use store::{Answer, Ticket, TxId};
 
@@ -49,7 +50,7 @@ struct Open {
     ticket: Option<Ticket>,
     attempt: u32,
     /// Attempts sent and not refused. An answer may come twice, so they are told apart.
-    unanswered: Vec<u32>,
+    unanswered: SmallVec<[u32; 2]>,
     target: Option<NodeRef>,
     pause: Duration,
     began: Time,
@@ -135,7 +136,7 @@ impl Gateway {
             size,
             ticket: None,
             attempt: 0,
-            unanswered: Vec::new(),
+            unanswered: SmallVec::new(),
             target: None,
             pause: PAUSE_MIN,
             began: ctx.now,

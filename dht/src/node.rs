@@ -322,6 +322,10 @@ impl DhtNode {
             self.replicas.flush(&mut self.ctx);
             self.settle();
         }
+        if self.ctx.effects.is_empty() {
+            // They begin at the start of their memory again, which is in the processor's cache.
+            self.ctx.effects.clear();
+        }
         self.ctx.effects.pop_front()
     }
 

@@ -89,7 +89,7 @@ pub struct Partition {
     pub log: Replica<Command>,
     /// The records that follow from it.
     pub records: Records,
-    desk: Option<Box<Desk>>,
+    desk: Desk,
     /// What ends here, where this node leads.
     terms: Option<Box<Terms>>,
     /// Something was proposed and not sent yet.
@@ -129,7 +129,7 @@ impl Partition {
             id,
             log,
             records,
-            desk: None,
+            desk: Desk::default(),
             terms: None,
             is_busy: false,
             trace: None,
@@ -143,15 +143,10 @@ impl Partition {
         }
     }
 
-    fn desk(&mut self) -> &mut Desk {
-        self.desk.get_or_insert_default()
-    }
-
     /// Who waits here: reads, proposed, behind locks.
     pub(crate) fn describe_waiting(&self) -> String {
-        self.desk.as_ref().map_or_else(String::new, |d| {
-            format!("{}/{}/{} {:?}", d.reads.len(), d.calls.len(), d.blocked.len(), d.calls.keys().next())
-        })
+        let d = &self.desk;
+        format!("{}/{}/{} {:?}", d.reads.len(), d.calls.len(), d.blocked.len(), d.calls.keys().next())
     }
 
     /// Whether something of a client is here, decided or not.
@@ -179,7 +174,7 @@ impl Partition {
 
     /// Operations that wait here.
     pub(crate) fn waiting(&self) -> usize {
-        self.desk.as_ref().map_or(0, |d| d.reads.len() + d.calls.len() + d.blocked.len())
+        self.desk.reads.len() + self.desk.calls.len() + self.desk.blocked.len()
     }
 
     /// Takes an attempt where this node leads.
@@ -206,7 +201,7 @@ impl Partition {
                 }
                 Some(tx) => {
                     let since = ctx.now;
-                    self.desk().blocked.push(Blocked { caller, tx, since, what: Behind::Do(ticket, action) });
+                    self.desk.blocked.push(Blocked { caller, tx, since, what: Behind::Do(ticket, action) });
                     Taken::Nothing
                 }
                 None => self.propose(ctx, caller, Command::Do { ticket, action }),
@@ -224,7 +219,7 @@ impl Partition {
         self.coming_bytes += bytes;
         self.trace = self.trace.or(ctx.trace);
         if let Some(name) = name {
-            let callers = self.desk().calls.entry(name).or_default();
+            let callers = self.desk.calls.entry(name).or_default();
             // A later attempt of the same operation takes the place of the one before.
             callers.retain(|c| c.node.id != caller.node.id || c.operation != caller.operation);
             callers.push(caller);
@@ -265,14 +260,13 @@ impl Partition {
             {
                 ctx.heard.push_back((self.id, *ticket, answer.clone()));
             }
-            let Some(desk) = &mut self.desk else { continue };
-            let callers = Name::of(command).and_then(|n| desk.calls.remove(&n)).unwrap_or_default();
+            let callers = Name::of(command).and_then(|n| self.desk.calls.remove(&n)).unwrap_or_default();
             for caller in callers {
                 if matches!(answer, Answer::Locked(_)) && !caller.waits {
                     caller.answer(ctx, Outcome::Denied(Denial::Locked));
                 } else if let (Answer::Locked(tx), Command::Do { ticket, action }) = (&answer, command) {
                     let what = Behind::Do(*ticket, action.clone());
-                    self.desk().blocked.push(Blocked { caller, tx: *tx, since: ctx.now, what });
+                    self.desk.blocked.push(Blocked { caller, tx: *tx, since: ctx.now, what });
                 } else if !is_first_heard(&self.log, caller, index, command, &answer) {
                     caller.answer(ctx, Outcome::Applied(answer.clone()));
                 }
@@ -284,7 +278,7 @@ impl Partition {
     /// This node leads no more. What was not proposed is refused; for the rest the callers are to ask the next leader.
     pub(crate) fn dismiss_callers(&mut self, ctx: &mut Context) {
         (self.terms, self.coming_bytes) = (None, 0);
-        let Some(desk) = self.desk.take() else { return };
+        let desk = core::mem::take(&mut self.desk);
         let refused =
             desk.reads.into_iter().map(|r| r.caller).chain(desk.blocked.into_iter().map(|b| b.caller));
         let refused = refused.chain(desk.followers.into_iter().map(|f| f.caller));

@@ -218,8 +218,8 @@ impl Replicas {
 
     /// An attempt of a gateway.
     pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, work: Work) {
-        let size = if let Work::Do(_, action) = &work { action.size_bytes() } else { 0 };
-        let has_no_memory = self.is_full(ctx, size);
+        let size = if let Work::Do(_, action) = &work { Some(action.size_bytes()) } else { None };
+        let has_no_memory = size.map(|size| self.is_full(ctx, size));
         let Some(p) = self.all.get_mut(id) else {
             let leader = self.led_elsewhere.get(&id).copied().filter(|l| ctx.is_live(l.id));
             let hint = leader.or_else(|| ctx.wanted(id).first().copied());
@@ -230,8 +230,9 @@ impl Replicas {
             let leader = p.log.leader().filter(|l| ctx.is_live(l.id));
             return caller.answer(ctx, Outcome::Denied(Denial::NotLeader(leader)));
         }
-        let is_full = has_no_memory
-            || ctx.members.iter().any(|m| m.info.is_full && p.log.members().contains(m.info.node.id));
+        let members = p.log.members();
+        let mut full = ctx.members.iter().filter(|m| m.info.is_full).map(|m| m.info.node.id);
+        let is_full = has_no_memory.is_some_and(move |here| here || full.any(|id| members.contains(id)));
         match p.take(ctx, caller, work, is_full) {
             Taken::Proposed => {
                 self.due.proposed.push(id);

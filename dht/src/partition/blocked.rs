@@ -61,7 +61,7 @@ impl Partition {
     /// The transactions behind whose locks somebody waits, each with who came first and who came last.
     pub(crate) fn obstacles(&self) -> BTreeMap<TxId, (Time, Time)> {
         let mut all: BTreeMap<TxId, (Time, Time)> = BTreeMap::new();
-        for b in self.desk.iter().flat_map(|d| &d.blocked) {
+        for b in &self.desk.blocked {
             let times = all.entry(b.tx).or_insert((b.since, b.since));
             *times = (times.0.min(b.since), times.1.max(b.since));
         }
@@ -74,8 +74,7 @@ impl Partition {
             let is_told = standing != Standing::Pending || !b.caller.waits;
             b.tx == tx && matches!(b.what, Behind::Read(_)) && b.since < asked && is_told
         };
-        let reads: Vec<Blocked> =
-            self.desk.as_mut().map_or_else(Vec::new, |d| d.blocked.extract_if(.., is_read).collect());
+        let reads: Vec<Blocked> = self.desk.blocked.extract_if(.., is_read).collect();
         for b in reads {
             if let Behind::Read(key) = b.what {
                 // The lock may have gone meanwhile, and another one come.
@@ -95,8 +94,7 @@ impl Partition {
 
     /// A transaction has ended here: whoever waited for it goes on.
     pub(super) fn unblock(&mut self, ctx: &mut Context, tx: TxId) {
-        let Some(desk) = &mut self.desk else { return };
-        let free: Vec<Blocked> = desk.blocked.extract_if(.., |b| b.tx == tx).collect();
+        let free: Vec<Blocked> = self.desk.blocked.extract_if(.., |b| b.tx == tx).collect();
         for b in free {
             match b.what {
                 Behind::Read(key) => {
@@ -105,7 +103,7 @@ impl Partition {
                 Behind::Do(ticket, action) => match self.lock_before(&action) {
                     Some(tx) => {
                         let what = Behind::Do(ticket, action);
-                        self.desk().blocked.push(Blocked { tx, what, ..b });
+                        self.desk.blocked.push(Blocked { tx, what, ..b });
                     }
                     None => {
                         self.propose(ctx, b.caller, Command::Do { ticket, action });
@@ -117,8 +115,7 @@ impl Partition {
 
     /// Refuses those who have waited behind locks since before that time. Nothing was done for them.
     pub(crate) fn refuse_blocked(&mut self, ctx: &mut Context, before: Time) {
-        let Some(desk) = &mut self.desk else { return };
-        let late: Vec<Blocked> = desk.blocked.extract_if(.., |b| b.since < before).collect();
+        let late: Vec<Blocked> = self.desk.blocked.extract_if(.., |b| b.since < before).collect();
         for b in late {
             b.caller.answer(ctx, Outcome::Denied(Denial::Locked));
         }

@@ -35,10 +35,10 @@ impl Partition {
             let until = ctx.now + ctx.config.news_wait;
             let sent = self.log.sent();
             let follower = Follower { caller, collection, after, shows_before, sent, until };
-            self.desk().followers.push(follower);
+            self.desk.followers.push(follower);
             return Taken::Nothing;
         }
-        self.take_read(ctx, caller, Wanted::Look(collection, query))
+        self.take_read(ctx, caller, Wanted::Look(collection, Box::new(query)))
     }
 
     /// Answers a question that is confirmed. One about a lease that is ending waits for that.
@@ -57,7 +57,7 @@ impl Partition {
             Query::Leases => Ok(View::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Lease(id) => match term(*id) {
                 Some((_, _, None)) => {
-                    self.read(caller, Wanted::Look(name, query));
+                    self.read(caller, Wanted::Look(name, Box::new(query)));
                     return;
                 }
                 Some((lease, _, Some(left))) => Ok(View::Lease(Some(LeaseView {
@@ -71,7 +71,7 @@ impl Partition {
                 let terms: Vec<_> =
                     ids.iter().map(|id| (*id, term(*id).map(|(l, m, left)| (l.ttl_s, m, left)))).collect();
                 if terms.iter().any(|(_, t)| matches!(t, Some((_, _, None)))) {
-                    self.read(caller, Wanted::Look(name, query));
+                    self.read(caller, Wanted::Look(name, Box::new(query)));
                     return;
                 }
                 let all = self.terms.get_or_insert_default();
@@ -105,11 +105,10 @@ impl Partition {
 
     /// Tells those who wait for changes what has come.
     pub(super) fn tell_followers(&mut self, ctx: &mut Context) {
-        let Some(desk) = &mut self.desk else { return };
         let (collections, chosen) = (self.records.collections(), self.log.chosen());
         let has_news =
             |f: &mut Follower| f.sent <= chosen && collections.get(&f.collection).revision() > f.after;
-        let told: Vec<Follower> = desk.followers.extract_if(.., has_news).collect();
+        let told: Vec<Follower> = self.desk.followers.extract_if(.., has_news).collect();
         for f in told {
             let collection = collections.get(&f.collection);
             let revision = collection.revision();
@@ -181,7 +180,7 @@ impl Partition {
 
     /// When something ends here, or somebody has waited long enough.
     pub(crate) fn next_end(&self, ctx: &Context) -> Option<Time> {
-        let follower = self.desk.iter().flat_map(|d| &d.followers).map(|f| f.until).min();
+        let follower = self.desk.followers.iter().map(|f| f.until).min();
         let lived = self.terms.as_ref().and_then(|t| t.next(ctx.config.history_time));
         lived.map(|at| ctx.now + at.since(ctx.lived)).into_iter().chain(follower).min()
     }
@@ -192,12 +191,11 @@ impl Partition {
             self.terms = None;
         }
         let now = ctx.now;
-        if let Some(desk) = &mut self.desk {
-            let late: Vec<Follower> = desk.followers.extract_if(.., |f| f.until <= now).collect();
-            for f in late {
-                let query = Query::Changes { after: f.after, shows_before: f.shows_before };
-                self.read(f.caller, Wanted::Look(f.collection, query));
-            }
+
+        let late: Vec<Follower> = self.desk.followers.extract_if(.., |f| f.until <= now).collect();
+        for f in late {
+            let query = Query::Changes { after: f.after, shows_before: f.shows_before };
+            self.read(f.caller, Wanted::Look(f.collection, Box::new(query)));
         }
         let due = self.terms.as_mut().map(|t| t.due(ctx.lived, &self.records, ctx.config.history_time));
         for command in due.unwrap_or_default() {

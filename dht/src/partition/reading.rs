@@ -9,6 +9,7 @@ use crate::collections::Query;
 use crate::context::Context;
 use crate::message::Outcome;
 use paxos::Index;
+use smallvec::SmallVec;
 use store::{Key, TxId};
 
 /// A read that waits to be confirmed.
@@ -36,7 +37,7 @@ pub(super) enum Proof {
 pub(super) enum Wanted {
     Key(Key),
     Standing(TxId),
-    Look(Key, Query),
+    Look(Key, Box<Query>),
     Horizon,
 }
 
@@ -50,7 +51,7 @@ impl Partition {
         if after <= self.log.chosen() {
             self.answer_read(ctx, caller, what);
         } else {
-            self.desk().reads.push(Read { caller, proof: Proof::Caller, after, what });
+            self.desk.reads.push(Read { caller, proof: Proof::Caller, after, what });
         }
         Taken::Nothing
     }
@@ -58,32 +59,29 @@ impl Partition {
     /// A read that is to be confirmed.
     pub(super) fn read(&mut self, caller: Caller, what: Wanted) -> Taken {
         let after = self.log.sent();
-        self.desk().reads.push(Read { caller, proof: Proof::Due, after, what });
+        self.desk.reads.push(Read { caller, proof: Proof::Due, after, what });
         Taken::Reading
     }
 
-    /// Gives the reads of this turn the question that will confirm them. Tells whether there are any.
+    /// Gives the reads of this turn the question that will confirm them.
     pub(crate) fn ask(&mut self, question: u64) {
-        if let Some(desk) = &mut self.desk {
-            let due = desk.reads.iter_mut().filter(|r| r.proof == Proof::Due);
-            due.for_each(|r| r.proof = Proof::Asked(question));
-        }
+        let due = self.desk.reads.iter_mut().filter(|r| r.proof == Proof::Due);
+        due.for_each(|r| r.proof = Proof::Asked(question));
     }
 
     /// Whether reads came for which no question was asked.
     pub(crate) fn has_new_reads(&self) -> bool {
-        self.desk.as_ref().is_some_and(|d| d.reads.iter().any(|r| r.proof == Proof::Due))
+        self.desk.reads.iter().any(|r| r.proof == Proof::Due)
     }
 
     /// Whether reads wait to be confirmed.
     pub(crate) fn is_reading(&self) -> bool {
-        self.desk.as_ref().is_some_and(|d| d.reads.iter().any(|r| r.proof != Proof::Caller))
+        self.desk.reads.iter().any(|r| r.proof != Proof::Caller)
     }
 
     /// Answers the reads that are confirmed.
     pub(crate) fn answer_reads(&mut self, ctx: &mut Context) {
-        let Some(desk) = &mut self.desk else { return };
-        if desk.reads.is_empty() {
+        if self.desk.reads.is_empty() {
             return;
         }
         let (log, process) = (&self.log, &ctx.process);
@@ -104,7 +102,7 @@ impl Partition {
             }
             confirmed.is_some_and(|c| question <= c)
         };
-        let done: Vec<Read> = desk.reads.extract_if(.., is_done).collect();
+        let done: SmallVec<[Read; 1]> = self.desk.reads.extract_if(.., is_done).collect();
         for read in done {
             self.answer_read(ctx, read.caller, read.what);
         }
@@ -115,7 +113,7 @@ impl Partition {
             Wanted::Standing(tx) => {
                 return caller.answer(ctx, Outcome::Stands(self.records.standing(&tx)));
             }
-            Wanted::Look(collection, query) => return self.answer_look(ctx, caller, collection, query),
+            Wanted::Look(collection, query) => return self.answer_look(ctx, caller, collection, *query),
             Wanted::Horizon => return caller.answer(ctx, Outcome::Horizon(self.log.chosen())),
             Wanted::Key(key) => key,
         };
@@ -129,7 +127,7 @@ impl Partition {
                 return caller.answer(ctx, self.behind_lock(&key, standing));
             }
             let since = ctx.now;
-            return self.desk().blocked.push(Blocked { caller, tx, since, what: Behind::Read(key) });
+            return self.desk.blocked.push(Blocked { caller, tx, since, what: Behind::Read(key) });
         }
         caller.answer(ctx, seen(look.record, look.removed));
     }

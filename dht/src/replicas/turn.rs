@@ -6,7 +6,7 @@ use crate::counters::RoundKind;
 use crate::message::Message;
 use crate::partition::Partition;
 use ring::{NodeId, NodeRef, PartitionId};
-use std::collections::BTreeSet;
+use smallvec::SmallVec;
 
 /// What is to go out at the end of the turn.
 #[derive(Debug, Default)]
@@ -41,16 +41,12 @@ impl Replicas {
 
     /// Answers what is confirmed, and forgets where nobody waits any more.
     pub(super) fn answer_reads(&mut self, ctx: &mut Context) {
-        let reading = core::mem::take(&mut self.due.reading);
-        let mut left: Vec<PartitionId> = Vec::new();
-        for id in reading {
-            let Some(p) = self.all.get_mut(id) else { continue };
+        self.due.reading.retain(|id| {
+            let Some(p) = self.all.get_mut(*id) else { return false };
             p.answer_reads(ctx);
-            if p.is_reading() && left.last() != Some(&id) {
-                left.push(id);
-            }
-        }
-        self.due.reading = left;
+            p.is_reading()
+        });
+        self.due.reading.dedup();
     }
 
     /// The end of a turn: what was proposed goes out, and one question for all reads that came.
@@ -80,7 +76,7 @@ impl Replicas {
         let question = ctx.process.ask();
         self.due.reading.sort_unstable();
         self.due.reading.dedup();
-        let mut peers: BTreeSet<NodeRef> = BTreeSet::new();
+        let mut peers: SmallVec<[NodeRef; 4]> = SmallVec::new();
         let mut stale: Vec<PartitionId> = Vec::new();
         for id in &self.due.reading {
             let Some(p) = self.all.get_mut(*id) else { continue };
@@ -88,7 +84,11 @@ impl Replicas {
             if p.log.needs_votes(&ctx.process) {
                 stale.push(*id);
             } else {
-                peers.extend(p.log.members().nodes.iter().filter(|n| n.id != ctx.me.id));
+                for node in p.log.members().nodes.iter().filter(|n| n.id != ctx.me.id) {
+                    if let Err(at) = peers.binary_search_by_key(&node.id, |n| n.id) {
+                        peers.insert(at, *node);
+                    }
+                }
             }
         }
         if !peers.is_empty() {

@@ -5,6 +5,7 @@ use crate::entry::{Ballot, Command, Entry, Index};
 use crate::message::{Body, Message};
 use crate::process::Process;
 use ring::{NodeId, NodeRef};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// Entries of one Accept.
@@ -74,6 +75,9 @@ impl Follower {
     }
 }
 
+/// Each read looks at them, so two of them are kept in place.
+type Followers = SmallVec<[Follower; 2]>;
+
 /// The state of a leader.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
@@ -83,7 +87,7 @@ pub(super) struct Leader {
     pub(super) own: Index,
     /// Whether the last entry names the next members: nothing is proposed above it.
     pub(super) has_ended: bool,
-    pub(super) followers: Vec<Follower>,
+    pub(super) followers: Followers,
 }
 
 impl Leader {
@@ -92,7 +96,7 @@ impl Leader {
         ballot: Ballot,
         own: Index,
         has_ended: bool,
-        followers: Vec<Follower>,
+        followers: Followers,
     ) -> Leader {
         Leader { me, ballot, own, has_ended, followers }
     }
@@ -292,7 +296,9 @@ impl<C> Replica<C> {
         let Role::Leader(l) = &self.role else { return false };
         let follows =
             |id| id == asker && l.followers.iter().any(|f| f.node.id == id && f.number == Some(number));
-        l.own <= self.chosen && self.is_enough(process, |id| id == process.me.id || follows(id))
+        let are_two_enough = self.members.quorum() <= 2 && follows(asker);
+        l.own <= self.chosen
+            && (are_two_enough || self.is_enough(process, |id| id == process.me.id || follows(id)))
     }
 
     /// Others may know all up to here to be decided, before this leader does: whoever reads from now on must see it.

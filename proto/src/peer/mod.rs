@@ -55,6 +55,8 @@ pub enum WireError {
 const HEAD_BYTES: usize = 5;
 /// What that byte says of bytes that mean nothing.
 const PADDING: u8 = 2;
+/// Most frames have no more messages.
+const MESSAGES_USUAL: usize = 16;
 /// Bytes of a trace.
 const TRACE_BYTES: usize = 24;
 
@@ -131,7 +133,7 @@ pub struct Taken {
 /// sound.
 pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
     let mut frame = &frame[..];
-    let mut taken = Taken::default();
+    let mut taken = Taken { messages: Vec::with_capacity(MESSAGES_USUAL), ..Taken::default() };
     if frame.remaining() < 8 {
         return Err(WireError::Short);
     }
