@@ -23,6 +23,9 @@ const COUNTED_ALL: u64 = 256;
 /// After those, one of so many is counted, for all of them: a prime, so that what comes in a regular order is met in
 /// each of its places.
 const COUNTED_ONE_OF: u32 = 17;
+/// The same after so many.
+const MANY: u64 = 2048;
+const COUNTED_ONE_OF_MANY: u32 = 101;
 /// What is left of a count after a span.
 const FADE: f64 = 0.9;
 /// Spans that a count stands for, fading: the sum of the powers of [`FADE`].
@@ -57,10 +60,13 @@ impl HotKeys {
     /// A client uses a key.
     pub(crate) fn used(&self, key: &Key) {
         let n = self.in_span.fetch_add(1, Ordering::Relaxed);
-        if n < COUNTED_ALL {
-            self.add(key, Count { operations: 1.0, conflicts: 0.0 });
-        } else if n.is_multiple_of(u64::from(COUNTED_ONE_OF)) {
-            self.add(key, Count { operations: f64::from(COUNTED_ONE_OF), conflicts: 0.0 });
+        let one_of = match n {
+            ..COUNTED_ALL => 1,
+            COUNTED_ALL..MANY => COUNTED_ONE_OF,
+            MANY.. => COUNTED_ONE_OF_MANY,
+        };
+        if n.is_multiple_of(u64::from(one_of)) {
+            self.add(key, Count { operations: f64::from(one_of), conflicts: 0.0 });
         }
     }
 
