@@ -10,25 +10,27 @@
 //! 2. Time given to the core never runs backwards.
 //! 3. Every request is answered once: by the core, by its deadline, or by the end of the loop.
 //! 4. In one turn clients give the core a bounded number of requests and take a bounded time; peers are not held up.
+//! 5. What a turn has for peers is written before any client is answered.
 
 mod alarm;
+mod asker;
 mod core;
 mod thread;
 
 use alarm::Alarm;
+use asker::{Answering, Asker, operation_kind};
 
 pub use self::core::Core;
+pub(crate) use asker::{Answer, Late};
 pub use thread::{Begin, Running, run, start};
 
-use crate::http::PROBE_KEY;
 use crate::metrics::{OperationKind, Traffic, outcome};
 use crate::peer::{Hear, PeerInput, Peers, Transport};
-use crate::traces::{Open, Parent, Tracer};
+use crate::traces::{Parent, Tracer};
 use ::core::cell::{Cell, RefCell};
 use ::core::future::poll_fn;
 use ::core::task::{Context, Poll, Waker};
 use ::core::time::Duration;
-use dht::collections::Query;
 use dht::counters::MessageKind;
 use dht::{Effect, Event, Message, Reply, Request, RequestId, Trace};
 use ring::{NodeRef, Time};
@@ -67,47 +69,6 @@ impl Clock {
     }
 }
 
-/// Why a request has no reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Late;
-
-/// What is done with the reply, on the loop's thread and between two inputs of the core.
-pub(crate) type Answer = Box<dyn FnOnce(Result<Reply, Late>)>;
-
-/// Who waits for a reply, and what is to be counted when it comes.
-struct Asker {
-    answer: Answer,
-    operation: Option<(OperationKind, Time)>,
-    deadline: Option<Time>,
-    span: Option<Open>,
-}
-
-fn operation_kind(request: &Request) -> Option<OperationKind> {
-    match request {
-        Request::Get { key } if key.as_bytes() == PROBE_KEY => Some(OperationKind::Probe),
-        Request::Get { .. } => Some(OperationKind::Get),
-        Request::Change { .. } => Some(OperationKind::Change),
-        Request::Transact(_) => Some(OperationKind::Transaction),
-        Request::Edit { .. } => Some(OperationKind::Change),
-        // Whoever waits for changes does not wait for this node.
-        Request::Look { query: Query::Changes { .. }, .. } => None,
-        Request::Look { .. } => Some(OperationKind::Get),
-        Request::Start { .. }
-        | Request::Seeds(_)
-        | Request::Status
-        | Request::Insight
-        | Request::Inspect { .. }
-        | Request::List
-        | Request::Members
-        | Request::Ring
-        | Request::Locate { .. }
-        | Request::Scan { .. }
-        | Request::Salvage { .. }
-        | Request::Dissolve { .. }
-        | Request::Leave => None,
-    }
-}
-
 struct State {
     core: Box<dyn Core>,
     transport: Transport,
@@ -121,9 +82,12 @@ struct State {
 
 struct Inner {
     clock: Clock,
+    lately: Cell<Time>,
     me: NodeRef,
     traffic: Arc<Traffic>,
     state: RefCell<State>,
+    /// The replies of this turn, until the peers have what is for them.
+    replies: RefCell<Vec<(RequestId, Reply)>>,
     /// The core has taken something since the last turn.
     is_due: Cell<bool>,
     /// Wakes the task that has the turns.
@@ -166,6 +130,8 @@ impl EventLoop {
             };
             Inner {
                 clock,
+                lately: Cell::new(clock.now()),
+                replies: RefCell::default(),
                 me: peers.me(),
                 traffic: Arc::clone(peers.traffic()),
                 state: RefCell::new(state),
@@ -176,6 +142,17 @@ impl EventLoop {
                 waiting: RefCell::new(Vec::new()),
             }
         }))
+    }
+
+    /// The core's time.
+    pub(crate) fn now(&self) -> Time {
+        self.0.lately.set(self.0.clock.now());
+        self.lately()
+    }
+
+    /// The time of the latest input or turn, which costs no look at the clock.
+    pub(crate) fn lately(&self) -> Time {
+        self.0.lately.get()
     }
 
     /// There is something to be carried out once the tasks that can run have run.
@@ -189,7 +166,7 @@ impl EventLoop {
 
     /// Gives what the transport heard to the core.
     pub(crate) fn hear(&self, input: PeerInput) {
-        let now = self.0.clock.now();
+        let now = self.now();
         let state = &mut *self.0.state.borrow_mut();
         match input {
             PeerInput::Messages { from, ring, messages, traces } => {
@@ -219,8 +196,8 @@ impl EventLoop {
         if taken == 0 {
             return Poll::Ready(());
         }
-        let is_over = taken >= REQUESTS_PER_TURN_MAX
-            || self.0.clock.now().since(self.0.taken_since.get()) > TURN_TIME_MAX;
+        let is_over =
+            taken >= REQUESTS_PER_TURN_MAX || self.lately().since(self.0.taken_since.get()) > TURN_TIME_MAX;
         if !is_over {
             return Poll::Ready(());
         }
@@ -236,27 +213,36 @@ impl EventLoop {
         within: Option<Duration>,
         answer: Answer,
     ) {
-        let now = self.0.clock.now();
+        self.begin(request, parent, within, Answering::Plain(answer));
+    }
+
+    /// The same without a deadline; `answer` also gets the times of request and reply.
+    pub(crate) fn ask_timed(&self, request: Request, answer: impl FnOnce(Reply, Time, Time) + 'static) {
+        self.begin(request, None, None, Answering::Timed(Box::new(answer)));
+    }
+
+    fn begin(&self, request: Request, parent: Option<Parent>, within: Option<Duration>, answer: Answering) {
+        let now = self.now();
         let taken = self.0.taken.get();
         if taken == 0 {
             self.0.taken_since.set(now);
         }
         self.0.taken.set(taken + 1);
-        let operation = operation_kind(&request).map(|kind| (kind, now));
-        if operation.is_some_and(|(kind, _)| kind != OperationKind::Probe) {
+        let operation = operation_kind(&request);
+        if operation.is_some_and(|kind| kind != OperationKind::Probe) {
             self.note_keys(&request);
         }
         let state = &mut *self.0.state.borrow_mut();
         state.request_last += 1;
         let id = RequestId(state.request_last);
         let tracer = state.tracer.as_mut();
-        let span = tracer.zip(operation).and_then(|(t, (kind, _))| t.begin_operation(kind, parent, now));
+        let span = tracer.zip(operation).and_then(|(t, kind)| t.begin_operation(kind, parent, now));
         state.core.set_trace(span.map(|s| s.trace()));
         let deadline = within.map(|d| now + d);
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
         }
-        state.askers.insert(id, Asker { answer, operation, deadline, span });
+        state.askers.insert(id, Asker { answer, began: now, operation, deadline, span: span.map(Box::new) });
         state.core.handle_request(now, id, request);
         self.stir();
     }
@@ -281,7 +267,7 @@ impl EventLoop {
             if !inner.turns.borrow().as_ref().is_some_and(|w| w.will_wake(context.waker())) {
                 inner.turns.replace(Some(context.waker().clone()));
             }
-            let now = inner.clock.now();
+            let now = self.now();
             if alarm.listen(context).expect("a timer can be read") || armed.is_some_and(|at| at <= now) {
                 armed = None;
             }
@@ -299,7 +285,7 @@ impl EventLoop {
                 armed = Some(due);
                 sets.pop_front();
                 sets.push_back(now);
-                alarm.set(due.since(now)).expect("a timer takes any time");
+                alarm.set(due.since(self.now())).expect("a timer takes any time");
             }
             if inner.is_due.get() {
                 context.waker().wake_by_ref();
@@ -313,15 +299,21 @@ impl EventLoop {
         let inner = &*self.0;
         inner.is_due.set(false);
         inner.state.borrow_mut().take_due(now);
+        let mut replies = inner.replies.borrow_mut();
         loop {
-            // Whoever is answered may ask again.
             let effect = inner.state.borrow_mut().core.poll_effect();
             match effect {
-                Some(Effect::Reply { id, reply }) => self.answer(id, reply),
+                Some(Effect::Reply { id, reply }) => replies.push((id, reply)),
                 Some(Effect::Send { to, message, trace }) => self.send(to, message, trace),
                 Some(Effect::Announce(event)) => self.announce(event),
                 None => break,
             }
+        }
+        inner.state.borrow_mut().transport.flush();
+        if !replies.is_empty() {
+            // Whoever is answered may ask again, for the next turn.
+            let now = self.now();
+            replies.drain(..).for_each(|(id, reply)| self.answer(now, id, reply));
         }
         self.end_late_calls(now);
         let state = &mut *inner.state.borrow_mut();
@@ -330,7 +322,7 @@ impl EventLoop {
         while let Some(report) = state.core.poll_report() {
             inner.traffic.recent.note(&report);
         }
-        state.transport.flush();
+
         if !state.to_self.is_empty() {
             inner.is_due.set(true);
         }
@@ -351,16 +343,18 @@ impl EventLoop {
         state.transport.stage_traced(to, message, trace);
     }
 
-    fn answer(&self, id: RequestId, reply: Reply) {
+    fn answer(&self, now: Time, id: RequestId, reply: Reply) {
         let Some(asker) = self.0.state.borrow_mut().remove(id) else { return };
-        if let Some((kind, began)) = asker.operation {
-            let now = self.0.clock.now();
-            self.0.traffic.answered(kind, &reply, now.since(began));
+        if let Some(kind) = asker.operation {
+            self.0.traffic.answered(kind, &reply, now.since(asker.began));
             if let (Some(tracer), Some(span)) = (&self.0.state.borrow().tracer, asker.span) {
-                tracer.end_operation(span, outcome(&reply), now);
+                tracer.end_operation(*span, outcome(&reply), now);
             }
         }
-        (asker.answer)(Ok(reply));
+        match asker.answer {
+            Answering::Plain(answer) => answer(Ok(reply)),
+            Answering::Timed(answer) => answer(reply, asker.began, now),
+        }
     }
 
     fn announce(&self, event: Event) {
@@ -386,8 +380,8 @@ impl EventLoop {
                 let Some((_, id)) = first.filter(|(at, _)| *at <= now) else { return };
                 state.remove(id)
             };
-            if let Some(late) = late {
-                (late.answer)(Err(Late));
+            if let Some(Asker { answer: Answering::Plain(answer), .. }) = late {
+                answer(Err(Late));
             }
         }
     }

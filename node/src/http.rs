@@ -272,8 +272,9 @@ async fn limited<T: Default>(
         tokio::time::sleep(REFUSAL_TIME).await;
     };
     tokio::select! {
+        biased;
+        () = task::seldom(too_late) => Ok(T::default()),
         ended = connection => ended,
-        () = too_late => Ok(T::default()),
     }
 }
 

@@ -3,29 +3,53 @@
 use crate::access::{Caller, Right};
 use crate::aside;
 use crate::error::Report;
-use crate::event_loop::EventLoop;
 use crate::grpc::{Api, Problem, ServerInfo, VALUES_BYTES_MAX, closed, failure, refusal, unexpected};
-use crate::handle::{Closed, NodeHandle};
+use crate::handle::NodeHandle;
 use crate::http::{BODY_TIME_MAX, ClientBody, lingering};
 use crate::moment::Moment;
 use crate::virtual_nodes::VirtualNodes;
 use bytes::Bytes;
+use core::time::Duration;
 use dht::{Reply, Request as Ask};
+use futures_util::future::{FutureExt, LocalBoxFuture};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use scalaris::body::Kind;
 use scalaris::call::{Operation, VmCall};
 use scalaris::envelope::Error;
 use scalaris::error::Explained;
-use scalaris::server::Simple;
+use scalaris::simple::{Asked, Simple, asked};
 use scalaris::{Call, Facts, Page, Server};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 use tonic::body::Body;
+
+/// Room for what stands around a value in a usual answer.
+const ENVELOPE_BYTES: usize = 128;
+
+/// What is to be done for a body.
+pub(crate) enum Taken<'a> {
+    /// The core is asked this, which the caller may.
+    Simple(Simple, Ask),
+    /// This makes the answer.
+    Other(LocalBoxFuture<'a, String>),
+}
+
+/// A simple call with the core's reply.
+pub(crate) struct Replied {
+    pub(crate) call: Simple,
+    pub(crate) reply: Reply,
+    pub(crate) took: Duration,
+}
+
+impl Replied {
+    pub(crate) fn value_bytes(&self) -> usize {
+        if let Reply::Value { value: Some(value), .. } = &self.reply { value.as_bytes().len() } else { 0 }
+    }
+}
 
 /// The pages of JSON-RPC.
 #[derive(Debug)]
@@ -62,46 +86,52 @@ impl JsonRpc {
         JsonRpc(self.0.with(Node { handle: handle.on_behalf_of(caller), info: Arc::clone(info) }))
     }
 
-    /// The JSON that answers a body which was posted to `page`, on the thread of the event loop. What is much goes on on `runtime`.
-    pub(crate) async fn answer_here(
-        self: Arc<Self>,
-        event_loop: &EventLoop,
-        runtime: &Handle,
+    /// Takes a body that was posted to `page`, on the thread of the event loop. What is much goes on on `runtime`.
+    pub(crate) fn take<'a>(
+        self: &Arc<Self>,
+        runtime: &'a Handle,
         page: Page,
         kind: Kind,
-        body: Bytes,
-    ) -> String {
-        if body.len() > aside::TAKEN_APART_MAX {
-            let answer = async move { self.0.answer_body(page, kind, &body).await };
-            return aside::answered_here(runtime, Box::pin(answer)).await;
-        }
-        let calls = scalaris::envelope::calls(page, kind, &body);
-        let caller = self.0.node().handle.caller();
-        let Some((call, request)) = Simple::of(&calls).filter(|(_, request)| caller.may_ask(request).is_ok())
-        else {
-            let answer = async move {
-                aside::convert(body.len()).await;
-                self.0.answer_calls(calls).await
-            };
-            return aside::answered_here(runtime, Box::pin(answer)).await;
+        body: &[u8],
+    ) -> Taken<'a> {
+        let bytes = body.len();
+        let calls = match (bytes <= aside::TAKEN_APART_MAX).then(|| asked(page, kind, body)) {
+            Some(Asked::Simple(call, request)) if self.0.node().handle.caller().may_ask(&request).is_ok() => {
+                return Taken::Simple(call, request);
+            }
+            Some(Asked::Other(calls)) => calls,
+            Some(Asked::Simple(..)) | None => {
+                let (this, body) = (Arc::clone(self), body.to_vec());
+                return Taken::Other(here(
+                    runtime,
+                    async move { this.0.answer_body(page, kind, &body).await },
+                ));
+            }
         };
-        // Freed while they are still in the processor's cache.
-        drop((calls, body));
-        let (sender, reply) = oneshot::channel();
-        // Whoever does not wait any more does not want to know.
-        event_loop.ask(request, None, None, Box::new(move |reply| drop(sender.send(reply))));
-        let reply =
-            reply.await.ok().and_then(Result::ok).ok_or_else(|| problem(&closed(Closed::NotAnswered)));
-        let bytes =
-            if let Ok(Reply::Value { value: Some(value), .. }) = &reply { value.as_bytes().len() } else { 0 };
-        if bytes <= aside::TAKEN_APART_MAX {
-            return self.0.answer_simple(call, reply);
-        }
-        let answer = async move {
+        let this = Arc::clone(self);
+        Taken::Other(here(runtime, async move {
             aside::convert(bytes).await;
-            self.0.answer_simple(call, reply)
+            this.0.answer_calls(calls).await
+        }))
+    }
+
+    /// Makes `out` the JSON that tells of a short reply.
+    pub(crate) fn tell(&self, replied: Replied, out: &mut String) {
+        self.0.answer_simple(replied.call, replied.reply, replied.took, out);
+    }
+
+    /// The JSON that tells of any reply. A long value is converted on `runtime`.
+    pub(crate) async fn told(self: Arc<Self>, runtime: &Handle, replied: Replied) -> String {
+        let bytes = replied.value_bytes();
+        let tell = move || {
+            let mut out = String::with_capacity(bytes + ENVELOPE_BYTES);
+            self.tell(replied, &mut out);
+            out
         };
-        aside::answered_here(runtime, Box::pin(answer)).await
+        if bytes <= aside::TAKEN_APART_MAX {
+            return tell();
+        }
+        here(runtime, aside::convert(bytes).map(|()| tell())).await
     }
 
     /// Answers a request for `page`.
@@ -110,6 +140,13 @@ impl JsonRpc {
         let answer = self.0.answer(page, &head, &mut body).await;
         lingering(whole(answer), body)
     }
+}
+
+fn here(
+    runtime: &Handle,
+    answer: impl Future<Output = String> + Send + 'static,
+) -> LocalBoxFuture<'_, String> {
+    Box::pin(aside::answered_here(runtime, Box::pin(answer)))
 }
 
 /// What whoever may not ask is answered.

@@ -4,6 +4,7 @@
 
 pub mod access;
 mod aside;
+mod buffer;
 pub mod collections;
 pub mod dashboard;
 #[doc(hidden)]

@@ -1,5 +1,9 @@
 //! Tasks of the runtimes, all of one type: what a runtime does with a task is compiled once, and not for each of them.
 
+mod seldom;
+
+pub(crate) use seldom::seldom;
+
 use core::pin::Pin;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;

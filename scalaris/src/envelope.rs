@@ -10,8 +10,9 @@
 
 use crate::body::{self, Kind};
 use crate::call::{Call, Page, Reject, call};
-use crate::json::{Json, parse, write_string};
-use crate::outcome::Outcome;
+use crate::json::{Json, parse};
+use crate::value::{NotShown, write_typed};
+use store::Value;
 
 /// Calls in one batch.
 pub const BATCH_MAX: usize = 1000;
@@ -78,7 +79,12 @@ pub enum Calls {
 
 /// Takes a body apart.
 pub fn calls(page: Page, kind: Kind, bytes: &[u8]) -> Calls {
-    let Some(json) = body::text(kind, bytes).and_then(|text| parse(&text).ok()) else {
+    calls_in(page, body::text(kind, bytes).as_deref())
+}
+
+/// The same for its text, if it has one.
+pub(crate) fn calls_in(page: Page, text: Option<&str>) -> Calls {
+    let Some(json) = text.and_then(|text| parse(text).ok()) else {
         return Calls::One(protocol_error(-32700));
     };
     let Json::Array(items) = json else { return Calls::One(item(page, &json)) };
@@ -161,23 +167,17 @@ pub fn body_of(answers: &Answers) -> String {
     out
 }
 
-/// The body for the two commonest outcomes, a change done and a text read, without a tree in between.
-pub(crate) fn body_of_success(id: &Json, outcome: &Outcome) -> Option<String> {
-    let text = if let Outcome::Value(value) = outcome { value.as_str() } else { None };
-    if text.is_none() && *outcome != Outcome::Ok {
-        return None;
-    }
-    let mut out = String::with_capacity(128 + text.map_or(0, str::len));
+/// Appends the body for a change that is done, or a value that was read. Texts and bytes need no tree in between.
+pub(crate) fn write_success(out: &mut String, id: &Json, value: Option<&Value>) -> Result<(), NotShown> {
     out.push_str(r#"{"result":{"status":"ok""#);
-    if let Some(text) = text {
-        out.push_str(r#","value":{"type":"as_is","value":"#);
-        write_string(&mut out, text);
-        out.push('}');
+    if let Some(value) = value {
+        out.push_str(r#","value":"#);
+        write_typed(out, value)?;
     }
     out.push_str(r#"},"id":"#);
-    id.write_to(&mut out);
+    id.write_to(out);
     out.push_str(",\"jsonrpc\":\"2.0\"}\n");
-    Some(out)
+    Ok(())
 }
 
 /// The answers to what a body asked.
@@ -193,6 +193,7 @@ pub enum Answers {
 mod tests {
     use super::*;
     use crate::json;
+    use crate::outcome::Outcome;
     use proptest::prelude::*;
 
     /// The body that a server would send whose every call succeeds with its name.
@@ -365,9 +366,12 @@ mod tests {
         #[test]
         fn a_success_is_written_as_its_tree_would_be(text in "(?s).{0,80}", id in "(?s).{0,5}") {
             let id = Json::String(id);
-            for outcome in [Outcome::Ok, Outcome::Value(store::Value::string(&text))] {
+            for value in [None, Some(Value::string(&text)), Some(Value::bytes(text.as_bytes())), Some(Value::int(-7))] {
+                let outcome = value.clone().map_or(Outcome::Ok, Outcome::Value);
                 let tree = answer(id.clone(), Ok(outcome.json().unwrap()));
-                assert_eq!(body_of_success(&id, &outcome), Some(body_of(&Answers::One(Some(tree)))));
+                let mut body = String::new();
+                write_success(&mut body, &id, value.as_ref()).unwrap();
+                assert_eq!(body, body_of(&Answers::One(Some(tree))));
             }
         }
     }

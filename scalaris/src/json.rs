@@ -11,6 +11,8 @@
 //! Differs from Scalaris: text is UTF-8 throughout, where it sends Latin-1 for some strings and drops the
 //! connection for others; half a surrogate pair is a parse error.
 
+use std::borrow::Cow;
+
 /// The deepest nesting of arrays and objects in a body: the deepest value, and the envelope around it.
 pub const DEPTH_MAX: usize = 128 + 8;
 
@@ -138,19 +140,49 @@ pub(crate) fn write_string(out: &mut String, mut text: &str) {
 
 /// Takes a text apart; blanks around it are skipped.
 pub fn parse(text: &str) -> Result<Json, ParseError> {
-    let mut p = Parser { text, at: 0 };
+    let mut p = Parser::new(text);
     let json = p.value(0)?;
-    p.blanks();
-    if p.at == text.len() { Ok(json) } else { Err(p.error()) }
+    p.end().map(|()| json)
 }
 
-struct Parser<'a> {
+/// A place in a text, from which it is read on.
+#[derive(Clone, Copy)]
+pub(crate) struct Parser<'a> {
     text: &'a str,
     /// Always between two characters.
     at: usize,
 }
 
 impl<'a> Parser<'a> {
+    pub(crate) fn new(text: &'a str) -> Parser<'a> {
+        Parser { text, at: 0 }
+    }
+
+    /// Nothing but blanks is to be left.
+    pub(crate) fn end(&mut self) -> Result<(), ParseError> {
+        self.blanks();
+        if self.at == self.text.len() { Ok(()) } else { Err(self.error()) }
+    }
+
+    /// Skips blanks, and `token` if it is next.
+    #[inline]
+    pub(crate) fn token(&mut self, token: &str) -> Option<()> {
+        self.blanks();
+        self.take(token).then_some(())
+    }
+
+    /// The string that is next; it is copied only if it has an escape.
+    pub(crate) fn text(&mut self) -> Option<Cow<'a, str>> {
+        self.token("\"")?;
+        let begin = self.at - 1;
+        let plain = self.plain();
+        if self.take("\"") {
+            return Some(plain.into());
+        }
+        self.at = begin;
+        self.string().ok().map(Cow::Owned)
+    }
+
     fn error(&self) -> ParseError {
         ParseError { at: self.at }
     }
@@ -172,7 +204,7 @@ impl<'a> Parser<'a> {
     /// Skips `token` if it is next.
     #[inline]
     fn take(&mut self, token: &str) -> bool {
-        let is_next = self.rest().starts_with(token);
+        let is_next = self.text.as_bytes()[self.at..].starts_with(token.as_bytes());
         if is_next {
             self.at += token.len();
         }
@@ -183,7 +215,8 @@ impl<'a> Parser<'a> {
         if self.take(token) { Ok(()) } else { Err(self.error()) }
     }
 
-    fn value(&mut self, depth: usize) -> Result<Json, ParseError> {
+    /// The value that is next, within so many arrays and objects.
+    pub(crate) fn value(&mut self, depth: usize) -> Result<Json, ParseError> {
         self.blanks();
         match self.peek() {
             Some(b'{') => self.object(depth),

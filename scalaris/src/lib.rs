@@ -16,6 +16,7 @@ pub mod node;
 pub mod outcome;
 mod parameters;
 pub mod server;
+pub mod simple;
 pub mod transaction;
 pub mod value;
 

@@ -20,7 +20,6 @@ mod simple;
 mod vm;
 
 pub use page::refusal;
-pub use simple::Simple;
 
 use crate::call::{AutoscaleCall, Call};
 use crate::envelope::{Answers, Calls, Error, Item, answer};

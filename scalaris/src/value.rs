@@ -13,7 +13,7 @@
 //! Differs from Scalaris: a list and a string are never the same thing; arrays inside objects are lists too.
 
 use crate::call::Reject;
-use crate::json::Json;
+use crate::json::{Json, write_string};
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -93,6 +93,22 @@ pub fn typed_of_value(value: &Value) -> Result<Json, NotShown> {
         return Ok(typed("as_bin", Json::String(base64_of_bytes(b))));
     }
     Ok(typed("as_is", json_of_data(data, 0)?))
+}
+
+/// Appends the text of [`typed_of_value`].
+pub(crate) fn write_typed(out: &mut String, value: &Value) -> Result<(), NotShown> {
+    if let Some(text) = value.as_str() {
+        out.push_str(r#"{"type":"as_is","value":"#);
+        write_string(out, text);
+        out.push('}');
+    } else if let Some(bytes) = value.as_binary() {
+        out.push_str(r#"{"type":"as_bin","value":""#);
+        BASE64.encode_string(bytes, out);
+        out.push_str("\"}");
+    } else {
+        typed_of_value(value)?.write_to(out);
+    }
+    Ok(())
 }
 
 fn typed(name: &str, value: Json) -> Json {

@@ -117,6 +117,11 @@ impl Value {
         }
     }
 
+    /// The bytes, if it is a bytes value.
+    pub fn as_binary(&self) -> Option<&[u8]> {
+        self.0.strip_prefix(&[BYTES])
+    }
+
     /// The items of a list, each as it stands there: equal items are equal bytes.
     pub(crate) fn items(&self) -> Option<Items<'_>> {
         match self.0.split_first() {

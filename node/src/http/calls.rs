@@ -76,7 +76,7 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
         .handshake::<_, Bytes>(stream)
         .await?;
     let mut pings = connection.ping_pong();
-    let (mut closing, mut silence) = (pin!(calls.closing.cancelled()), pin!(sleep(KEEP_ALIVE)));
+    let (mut closing, mut silence) = (pin!(task::seldom(calls.closing.cancelled())), pin!(sleep(KEEP_ALIVE)));
     let (mut is_closing, mut is_pinged) = (false, false);
     poll_fn(|context| {
         loop {

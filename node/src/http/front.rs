@@ -171,14 +171,19 @@ impl Front {
     /// The pages of JSON-RPC for whoever sent a request that no page can have sent; none for a stranger.
     pub(super) fn scalaris_for(&self, headers: &[httparse::Header<'_>]) -> Option<Arc<JsonRpc>> {
         let access = &self.api.info().access;
-        if !access.has_users() {
-            return Some(Arc::clone(&self.scalaris));
+        if let Some(pages) = self.scalaris_for_all() {
+            return Some(pages);
         }
         let mut request =
             headers.iter().fold(Request::builder(), |r, h| r.header(h.name, h.value)).body(()).ok()?;
         self.shown.introduce(&mut request);
         let caller = access.caller(request.headers(), request.extensions()).ok()?;
         Some(Arc::new(self.scalaris.on_behalf_of(caller)))
+    }
+
+    /// The pages of JSON-RPC, if they are the same for whoever calls.
+    pub(super) fn scalaris_for_all(&self) -> Option<Arc<JsonRpc>> {
+        (!self.api.info().access.has_users()).then(|| Arc::clone(&self.scalaris))
     }
 
     /// Answers a request. It counts towards the node's memory until it is answered, and then its answer until that is taken.

@@ -8,19 +8,29 @@
 //! 2. Calls are answered in their order, each before the next is begun.
 
 mod head;
+mod line;
 
 use super::stream::Stream;
 use super::{Clients, Front, HEAD_TIMEOUT};
+use crate::buffer::rewind;
 use crate::event_loop::EventLoop;
-use crate::jsonrpc::JsonRpc;
-use crate::room::Lease;
+use crate::jsonrpc::{JsonRpc, Replied, Taken};
+use crate::room::{Lease, Share};
+use crate::task::seldom;
 use bytes::{Buf, BytesMut};
-use core::future::{pending, poll_fn};
+use core::cell::Cell;
+use core::future::poll_fn;
 use core::pin::pin;
+use core::task::{Context, Poll};
 use core::time::Duration;
-use head::{Head, Heads};
+use dht::Request;
+use head::Head;
 use httparse::Status;
+use line::{Left, Line};
+use ring::Time;
+use scalaris::simple::Simple;
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -50,88 +60,167 @@ struct Post {
     head_bytes: usize,
     /// The pages for its caller.
     pages: Arc<JsonRpc>,
-    /// Its body counts towards the node's memory.
-    lease: Lease,
+    /// Its connection is in use, and its body counts towards the node's memory.
+    held: (Share, Option<Lease>),
 }
 
 /// A connection, and what came on it and is not answered.
 struct Reader {
-    stream: Stream,
+    line: Rc<Line>,
     came: BytesMut,
+    /// The latest head, as it came and as it was read: the next one is mostly the same.
+    known: (Vec<u8>, Option<Head>),
 }
 
 impl Reader {
     /// Reads more; false if there is no more.
-    async fn more(&mut self) -> bool {
+    fn poll_more(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        rewind(&mut self.came);
         self.came.reserve(READ_BYTES / 2);
-        self.stream.read_buf(&mut self.came).await.is_ok_and(|read| read > 0)
+        let mut stream = self.line.stream.borrow_mut();
+        pin!(stream.read_buf(&mut self.came)).poll(context).map(|read| read.is_ok_and(|read| read > 0))
     }
 
     /// Reads more of a call that has begun; none if that takes too long.
     async fn rest(&mut self, until: &mut Option<Instant>) -> Option<()> {
         let until = *until.get_or_insert_with(|| Instant::now() + COMING_MAX);
-        timeout_at(until, self.more()).await.ok()?.then_some(())
+        timeout_at(until, poll_fn(|context| self.poll_more(context))).await.ok()?.then_some(())
     }
 
-    /// Done when the client has ended its side without asking for more: nothing else tells of the end of one that waits.
-    async fn gone(&mut self) {
-        if !self.came.is_empty() || self.more().await {
-            pending().await
-        }
+    /// Whether the client has ended its side without asking for more: nothing else tells of the end of one that waits.
+    fn is_gone(&mut self, context: &mut Context<'_>) -> bool {
+        self.came.is_empty() && self.poll_more(context) == Poll::Ready(false)
+    }
+
+    /// What is left of the open call when it has its reply; none if the client goes before. Where the task `may_rest` and nothing
+    /// is left, that is heard only when something else wakes it.
+    async fn replied(&mut self, mut may_rest: bool) -> Option<Left> {
+        poll_fn(|context| {
+            let left = self.line.left.take();
+            if left.is_some() || self.is_gone(context) {
+                return Poll::Ready(left);
+            }
+            // Whatever wakes it before the reply has to be looked at after it.
+            self.line.rests.set(core::mem::take(&mut may_rest) && self.came.is_empty());
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Awaits an answer; none if the client goes before.
+    async fn answered(&mut self, answer: impl Future<Output = String>) -> Option<String> {
+        let mut answer = pin!(answer);
+        poll_fn(|context| match answer.as_mut().poll(context) {
+            Poll::Pending if self.is_gone(context) => Poll::Ready(None),
+            Poll::Pending => Poll::Pending,
+            Poll::Ready(answer) => Poll::Ready(Some(answer)),
+        })
+        .await
+    }
+
+    /// The stream, which gives what is unanswered again.
+    fn into_stream(self) -> Stream {
+        let line = Rc::into_inner(self.line).expect("calls hold their line weakly");
+        line.stream.into_inner().unread(self.came)
     }
 }
 
 impl Posts<'_> {
     /// Serves a connection until it ends, or gives it back at its first unusual request.
     pub(super) async fn serve(self, stream: Stream) -> io::Result<Option<Stream>> {
-        let mut reader = Reader { stream, came: BytesMut::with_capacity(READ_BYTES) };
-        let mut heads = Heads::default();
-        let (mut closing, mut silence) = (pin!(self.closing.cancelled()), pin!(sleep(HEAD_TIMEOUT)));
+        let (line, came) = (Rc::new(Line::new(stream).await), BytesMut::with_capacity(READ_BYTES));
+        let mut reader = Reader { line, came, known: (Vec::new(), None) };
+        let used_at = Cell::new(self.event_loop.now());
+        let (mut ending, mut is_ending) = (seldom(self.ending(&used_at)), false);
+        let mut poll_ending = |context: &mut Context<'_>| {
+            is_ending = is_ending || pin!(&mut ending).poll(context).is_ready();
+            is_ending
+        };
         loop {
-            let goes_on = !reader.came.is_empty()
-                || tokio::select! {
-                    biased;
-                    has_more = reader.more() => has_more,
-                    () = &mut closing => false,
-                    () = &mut silence => false,
-                };
-            if !goes_on {
+            let next = |context: &mut Context<'_>| {
+                if !reader.came.is_empty() {
+                    return Poll::Ready(true);
+                }
+                let has_more = reader.poll_more(context);
+                if has_more.is_pending() && poll_ending(context) { Poll::Ready(false) } else { has_more }
+            };
+            if !poll_fn(next).await {
                 break;
             }
-            let Some(Post { head, head_bytes, pages, lease }) = self.whole(&mut reader).await else {
-                return Ok(Some(reader.stream.unread(reader.came)));
-            };
-            reader.came.advance(head_bytes);
-            let body = reader.came.split_to(head.body_bytes).freeze();
+            let Some(mut post) = self.whole(&mut reader).await else { return Ok(Some(reader.into_stream())) };
+            used_at.set(self.event_loop.lately());
             // Under overload clients wait where they cost little.
-            poll_fn(|context| self.event_loop.poll_room(context)).await;
-            let runtime = &self.clients.runtime;
-            let answer = tokio::select! {
-                biased;
-                answer = pages.answer_here(self.event_loop, runtime, head.page, head.kind, body) => answer,
-                () = reader.gone() => break,
-            };
-            drop(lease);
-            let _kept =
-                self.front.share.reserve(answer.len()).map_err(|full| io::Error::other(full.message))?;
-            let is_last = head.is_last || self.closing.is_cancelled();
-            for part in heads.answer(answer.as_bytes(), is_last) {
-                reader.stream.write_all(part).await?;
-            }
-            reader.stream.flush().await?;
-            if is_last {
+            let room = poll_fn(|context| self.event_loop.poll_room(context).map(|()| poll_ending(context)));
+            post.head.is_last |= room.await;
+            if !self.answer(&mut reader, post, &used_at).await? {
                 break;
             }
-            silence.as_mut().reset(Instant::now() + HEAD_TIMEOUT);
         }
-        reader.stream.shutdown().await.map(|()| None)
+        reader.into_stream().shutdown().await.map(|()| None)
+    }
+
+    /// Done when the connection is to close, or was not used for long.
+    async fn ending(&self, used_at: &Cell<Time>) {
+        let silence = async {
+            while let Some(left) = HEAD_TIMEOUT.checked_sub(self.event_loop.now().since(used_at.get())) {
+                sleep(left.max(Duration::from_millis(1))).await;
+            }
+        };
+        self.closing.run_until_cancelled(silence).await;
+    }
+
+    /// Answers a call that is whole, and tells whether another may follow.
+    async fn answer(&self, reader: &mut Reader, post: Post, used_at: &Cell<Time>) -> io::Result<bool> {
+        let (head, head_bytes, runtime) = (post.head, post.head_bytes, &self.clients.runtime);
+        let end = head_bytes + head.body_bytes;
+        let taken = post.pages.take(runtime, head.page, head.kind, &reader.came[head_bytes..end]);
+        reader.came.advance(end);
+        let keep = |bytes| self.front.share.reserve(bytes).map_err(|full| io::Error::other(full.message));
+        let answer = match taken {
+            Taken::Other(answer) => {
+                let _held = post.held;
+                reader.answered(answer).await
+            }
+            Taken::Simple(call, request) => {
+                self.ask(&reader.line, post, call, request);
+                match reader.replied(!head.is_last).await {
+                    None => None,
+                    Some(Left::Nothing) => return Ok(true),
+                    Some(Left::Bytes(bytes)) => {
+                        let _kept = keep(bytes.len())?;
+                        return reader.line.write(&bytes).await.map(|()| true);
+                    }
+                    Some(Left::All(all)) => {
+                        let (_in_use, (pages, replied)) = (self.front.share.of_call(), *all);
+                        reader.answered(Box::pin(pages.told(runtime, replied))).await
+                    }
+                }
+            }
+        };
+        let Some(answer) = answer else { return Ok(false) };
+        let _kept = keep(answer.len())?;
+        let is_last = head.is_last || self.closing.is_cancelled();
+        reader.line.answer(self.event_loop.now(), answer.as_bytes(), is_last).await?;
+        used_at.set(self.event_loop.lately());
+        Ok(!is_last)
+    }
+
+    /// Asks the core, which replies to the line.
+    fn ask(&self, line: &Rc<Line>, post: Post, call: Simple, request: Request) {
+        let (line, Post { pages, held, .. }) = (Rc::downgrade(line), post);
+        self.event_loop.ask_timed(request, move |reply, began, now| {
+            drop(held);
+            if let Some(line) = line.upgrade() {
+                line.on_reply(now, pages, Replied { call, reply, took: now.since(began) });
+            }
+        });
     }
 
     /// Reads until the call that has begun is whole; none if it is no usual one.
     async fn whole(&self, reader: &mut Reader) -> Option<Post> {
         let mut until = None;
         let post = loop {
-            match self.begun(&reader.came)? {
+            match self.begun(reader)? {
                 Status::Complete(post) => break post,
                 Status::Partial => reader.rest(&mut until).await?,
             }
@@ -142,17 +231,26 @@ impl Posts<'_> {
         Some(post)
     }
 
-    /// The call with which these bytes begin; none if it is no usual one.
-    fn begun(&self, came: &[u8]) -> Option<Status<Post>> {
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut request = httparse::Request::new(&mut headers);
-        let Status::Complete(head_bytes) = request.parse(came).ok()? else {
-            return (came.len() < HEAD_BYTES_MAX).then_some(Status::Partial);
+    /// The call that has begun to come; none if it is no usual one.
+    fn begun(&self, reader: &mut Reader) -> Option<Status<Post>> {
+        let Reader { came, known: (known_bytes, known), .. } = reader;
+        // Where there are users, the same head may have lost its rights.
+        let repeated = known.filter(|_| came.starts_with(known_bytes)).zip(self.front.scalaris_for_all());
+        let (head, pages) = if let Some(repeated) = repeated {
+            repeated
+        } else {
+            let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+            let mut request = httparse::Request::new(&mut headers);
+            let Status::Complete(head_bytes) = request.parse(came).ok()? else {
+                return (came.len() < HEAD_BYTES_MAX).then_some(Status::Partial);
+            };
+            let most = BODY_BYTES_MAX.min(self.clients.api.info().jsonrpc_bytes_max);
+            let head =
+                Head::of(&request).filter(|head| head.body_bytes <= most && head_bytes <= HEAD_BYTES_MAX)?;
+            came[..head_bytes].clone_into(known_bytes);
+            (*known.insert(head), self.front.scalaris_for(request.headers)?)
         };
-        let most = BODY_BYTES_MAX.min(self.clients.api.info().jsonrpc_bytes_max);
-        let head = Head::of(&request).filter(|head| head.body_bytes <= most)?;
-        let (pages, lease) = (self.front.scalaris_for(request.headers)?, self.front.share.lease());
-        lease.grow(head.body_bytes).ok()?;
-        Some(Status::Complete(Post { head, head_bytes, pages, lease }))
+        let held = (self.front.share.of_call(), self.front.share.reserve(head.body_bytes).ok()?);
+        Some(Status::Complete(Post { head, head_bytes: known_bytes.len(), pages, held }))
     }
 }

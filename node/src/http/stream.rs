@@ -80,7 +80,7 @@ impl Stream {
         Stream { first: bytes.freeze(), ..self }
     }
 
-    /// Tells whether anything was read since it was last set to false.
+    /// Tells whether anything of HTTP/2 was read since it was last set to false.
     pub(super) fn has_read(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.has_read)
     }
@@ -116,7 +116,7 @@ impl AsyncRead for Stream {
             return Poll::Ready(Ok(()));
         }
         let read = Pin::new(&mut self.socket).poll_read(context, buffer);
-        if read.is_ready() {
+        if read.is_ready() && self.protocol == Protocol::Http2 {
             self.has_read.store(true, Ordering::Relaxed);
         }
         read

@@ -5,6 +5,7 @@ use super::handshake::{GreetingError, ONLY_TLS, read_greeting, shown, write_gree
 use super::turns::Turn;
 use super::{Hear, PeerInput, Peers, frame};
 use crate::aside::{convert_at_once, is_large};
+use crate::buffer::rewind;
 use crate::task;
 use bytes::{Buf, BytesMut};
 use core::time::Duration;
@@ -237,6 +238,7 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
         if is_large(size) && turn.is_none() {
             turn = Some(in_turn(size, sender, peers, hear).await);
         }
+        rewind(&mut buffer);
         // Once, and not by growing: a buffer that grows is there twice. What is not written to takes no memory.
         buffer.reserve((size + frame::HEAD_BYTES).saturating_sub(buffer.len()).max(READ_BYTES_MIN));
         let read = stream.read_buf(&mut buffer);

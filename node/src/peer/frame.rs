@@ -3,6 +3,7 @@
 //! A frame is a length in four bytes, and the messages that went out together, as `proto::peer` writes them.
 
 use super::Peers;
+use crate::buffer::rewind;
 use bytes::{BufMut, Bytes, BytesMut};
 use dht::counters::MessageKind;
 use dht::{Message, Trace};
@@ -102,6 +103,7 @@ impl Frames {
         if self.buffer.try_reclaim(BUFFER_KEPT_BYTES + 1) {
             self.buffer = BytesMut::new();
         }
+        rewind(&mut self.buffer);
         self.open = None;
         core::mem::take(&mut self.messages)
     }

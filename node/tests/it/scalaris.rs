@@ -403,9 +403,11 @@ async fn a_batch_ends_in_time_and_what_had_not_begun_is_not_done() {
 async fn a_client_may_be_silent_for_minutes_between_two_calls() {
     let node = fake_node_here().await;
     let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
-    let call = r#"{"jsonrpc":"2.0","method":"nop","params":[0],"id":0}"#;
-    let request = format!("POST /api/tx.yaws HTTP/1.1\r\nContent-Length: {}\r\n\r\n{call}", call.len());
-    for silence in [0, 9, 31, 240] {
+    for (silence, method) in
+        [(0, "nop"), (9, "nop"), (31, "read"), (240, "nop"), (400, "read"), (400, "read")]
+    {
+        let call = format!(r#"{{"jsonrpc":"2.0","method":"{method}","params":["k"],"id":0}}"#);
+        let request = format!("POST /api/tx.yaws HTTP/1.1\r\nContent-Length: {}\r\n\r\n{call}", call.len());
         tokio::time::sleep(Duration::from_secs(silence)).await;
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();

@@ -8,16 +8,13 @@
 use crate::access::may_be_of_page;
 use crate::moment::Moment;
 use core::time::Duration;
+use ring::Time;
 use scalaris::Page;
 use scalaris::body::Kind;
-use std::io::Write;
 use std::time::UNIX_EPOCH;
 
 /// Headers that ask for more of HTTP than is spoken here.
 const UNUSUAL: [&str; 3] = ["transfer-encoding", "expect", "upgrade"];
-
-/// So much of a body leaves in one write with its head.
-const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// What the head of a usual call says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,30 +64,29 @@ impl Head {
 /// Writes the heads of answers.
 #[derive(Debug, Default)]
 pub(super) struct Heads {
-    bytes: Vec<u8>,
-    /// The date, and the second in which it was written down.
-    date: (String, u64),
+    /// How they end: the date, and an empty line.
+    end: String,
+    /// When the date is to be written anew.
+    until: Time,
 }
 
 impl Heads {
-    /// An answer in two parts: its head with the beginning of its body, which is mostly all of it, and the rest.
-    pub(super) fn answer<'a>(&'a mut self, body: &'a [u8], is_last: bool) -> [&'a [u8]; 2] {
-        let body_bytes = body.len();
-        let now = Moment::now();
-        if self.date.1 != now.count() / 1000 {
-            self.date =
-                (httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(now.time())), now.count() / 1000);
+    /// Makes `answer` the head for so many bytes.
+    pub(super) fn begin(&mut self, answer: &mut Vec<u8>, now: Time, body_bytes: usize, is_last: bool) {
+        if now >= self.until {
+            let milliseconds = Moment::now().time();
+            let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(milliseconds));
+            self.end = format!("\r\nDate: {date}\r\n\r\n");
+            self.until = now + Duration::from_millis(1000 - milliseconds % 1000);
         }
-        self.bytes.clear();
-        self.bytes.extend_from_slice(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n");
+        answer.clear();
+        answer.extend_from_slice(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n");
         if is_last {
-            self.bytes.extend_from_slice(b"Connection: close\r\n");
+            answer.extend_from_slice(b"Connection: close\r\n");
         }
-        write!(self.bytes, "Content-Length: {body_bytes}\r\nDate: {}\r\n\r\n", self.date.0)
-            .expect("a vector takes all");
-        let (first, rest) = body.split_at(body_bytes.min(COPIED_BYTES_MAX));
-        self.bytes.extend_from_slice(first);
-        [&self.bytes, rest]
+        answer.extend_from_slice(b"Content-Length: ");
+        answer.extend_from_slice(itoa::Buffer::new().format(body_bytes).as_bytes());
+        answer.extend_from_slice(self.end.as_bytes());
     }
 }
 

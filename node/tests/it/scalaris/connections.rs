@@ -13,7 +13,57 @@ fn done(id: usize) -> String {
     format!("{{\"result\":{{\"status\":\"ok\"}},\"id\":{id},\"jsonrpc\":\"2.0\"}}\n")
 }
 
+/// A write, which is answered without the connection's task if that rests.
+fn write(id: &str, headers: &str) -> String {
+    let body = format!(r#"{{"method":"write","params":["k",{{"type":"as_is","value":"v"}}],"id":"{id}"}}"#);
+    format!("POST {PAGE} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len())
+}
+
+fn written(id: &str) -> String {
+    format!("{{\"result\":{OK},\"id\":\"{id}\",\"jsonrpc\":\"2.0\"}}\n")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_goes_is_let_go_though_the_core_never_replies() {
+    let mut stream = tokio::net::TcpStream::connect(server(None).await).await.unwrap();
+    stream.write_all(write("", "").as_bytes()).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    stream.shutdown().await.unwrap();
+    let end = tokio::time::timeout(Duration::from_secs(60), stream.read(&mut [0])).await;
+    assert_eq!(end.unwrap().unwrap(), 0);
+}
+
 socket_tests! {
+    fn writes_that_come_together_are_answered_in_order_up_to_the_last(t) {
+        let all: String = (0..300).map(|id| write(&id.to_string(), "")).collect();
+        t.socket.send(all.as_bytes());
+        (0..300).for_each(|id| assert_eq!(t.socket.answer().body, written(&id.to_string())));
+        t.socket.send(write("last", "Connection: close\r\n").as_bytes());
+        assert!(t.socket.answer().head.contains("Connection: close"));
+        assert_eq!(t.socket.0.read(&mut [0]).unwrap(), 0);
+    }
+
+    fn an_answer_that_the_socket_takes_in_part_comes_whole_and_holds_up_the_next_call(t) {
+        t.socket.0.set_nodelay(true).unwrap();
+        let id = |n: u64| format!("{n:015000}");
+        let is_done = |n: u64| (0..1000).any(|_| {
+            std::thread::sleep(Duration::from_millis(1));
+            t.node.changes.load(Ordering::SeqCst) == n
+        });
+        let held_up = (1..10_000).find(|n| {
+            t.socket.send(write(&id(*n), "").as_bytes());
+            !is_done(*n)
+        });
+        (1..=held_up.unwrap()).for_each(|n| assert!(t.socket.answer().body == written(&id(n)), "{n}"));
+    }
+
+    fn a_connection_that_rests_after_a_write_ends_with_the_node(t) {
+        t.socket.send(write("", "").as_bytes());
+        assert_eq!(t.socket.answer().body, written(""));
+        t.node.stop.cancel();
+        assert_eq!(t.socket.0.read(&mut [0]).unwrap(), 0);
+    }
+
     fn calls_behind_an_unusual_one_are_not_lost(t) {
         let all: String = (0..100).map(|id| count(id, if id == 70 { "Connection: TE\r\n" } else { "" })).collect();
         t.socket.send(all.as_bytes());

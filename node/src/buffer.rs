@@ -1,0 +1,29 @@
+//! The buffers of connections.
+
+use bytes::BytesMut;
+
+/// Has an empty buffer begin at the start of its memory again. One that goes on behind what was taken off it wanders through all
+/// of that memory, and finds none of it in the processor's cache.
+pub(crate) fn rewind(buffer: &mut BytesMut) {
+    if buffer.is_empty() {
+        // It fails where the buffer is at its start, or a part of it is still in use.
+        let _ = buffer.try_reclaim(buffer.capacity() + 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_buffer_goes_back() {
+        let mut buffer = BytesMut::with_capacity(64);
+        buffer.extend_from_slice(b"ab");
+        let start = buffer.as_ptr();
+        for is_empty in [false, true] {
+            drop(buffer.split_to(1));
+            rewind(&mut buffer);
+            assert_eq!(buffer.as_ptr() == start, is_empty);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! What a busy task awaits beside its work, such as the end of its connection.
+
+use core::future::poll_fn;
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::task::Wake;
+
+/// Wakes a task, and remembers that.
+struct Bell {
+    has_rung: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for Bell {
+    fn wake(self: Arc<Self>) {
+        self.has_rung.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
+}
+
+/// The same future, polled only when it has woken its task. Tokens and timers take locks whenever they are polled.
+pub(crate) fn seldom<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
+    let mut future = Box::pin(future);
+    let mut bell: Option<Arc<Bell>> = None;
+    poll_fn(move |context| {
+        let task = context.waker();
+        if bell.as_ref().is_some_and(|b| !b.has_rung.load(Ordering::Acquire) && b.task.will_wake(task)) {
+            return Poll::Pending;
+        }
+        let bell = bell.insert(Arc::new(Bell { has_rung: AtomicBool::new(false), task: task.clone() }));
+        future.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(bell))))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use core::cell::RefCell;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn it_is_polled_at_first_when_it_has_woken_and_in_another_task() {
+        let wakers = RefCell::new(Vec::new());
+        let mut future = seldom(poll_fn(|context| {
+            wakers.borrow_mut().push(context.waker().clone());
+            Poll::<()>::Pending
+        }));
+        let mut polls = |task: &Waker| {
+            assert!(future.poll_unpin(&mut Context::from_waker(task)).is_pending());
+            wakers.borrow().len()
+        };
+        let bell = Arc::new(Bell { has_rung: AtomicBool::new(false), task: Waker::noop().clone() });
+        let task = Waker::from(Arc::clone(&bell));
+        assert_eq!([polls(&task), polls(&task)], [1, 1]);
+        wakers.borrow()[0].wake_by_ref();
+        assert!(bell.has_rung.load(Ordering::Acquire));
+        assert_eq!([polls(&task), polls(&task), polls(Waker::noop())], [2, 2, 3]);
+    }
+}

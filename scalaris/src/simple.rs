@@ -1,0 +1,177 @@
+//! A read or a write that is all of its body. It is one request to the core and one reply, so it is read without a tree, and
+//! whoever has the core at hand can ask it without a future in between.
+//!
+//! Keeps: what is read here is what [`envelope::calls`] makes of the same body. Whatever is wrong with a body is found there.
+
+use crate::body::{self, Kind};
+use crate::call::Page;
+use crate::envelope::{self, Calls};
+use crate::json::{Json, Parser};
+use crate::value::value_of_typed;
+use dht::Request;
+use store::{Change, Condition, Key, Value};
+
+/// Such a call, while the core is asked.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Simple {
+    pub(crate) id: Json,
+    pub(crate) key: Key,
+    pub(crate) is_read: bool,
+}
+
+/// What a body asks.
+#[derive(Debug)]
+pub enum Asked {
+    /// Such a call, and what the core is to be asked for it.
+    Simple(Simple, Request),
+    /// Anything else.
+    Other(Calls),
+}
+
+/// Takes a body apart.
+pub fn asked(page: Page, kind: Kind, bytes: &[u8]) -> Asked {
+    let text = body::text(kind, bytes);
+    let has_them = matches!(page, Page::Tx | Page::Legacy);
+    let Some((id, key, value)) = text.as_deref().filter(|_| has_them).and_then(call) else {
+        return Asked::Other(envelope::calls_in(page, text.as_deref()));
+    };
+    let call = Simple { id, key: key.clone(), is_read: value.is_none() };
+    let request = match value {
+        None => Request::Get { key },
+        Some(value) => Request::Change { key, change: Change::Put { value, condition: Condition::Always } },
+    };
+    Asked::Simple(call, request)
+}
+
+/// The id, the key, and what is written.
+fn call(text: &str) -> Option<(Json, Key, Option<Value>)> {
+    let p = &mut Parser::new(text);
+    let (mut id, mut is_read, mut params) = (None, None, None);
+    p.token("{")?;
+    loop {
+        if p.token(r#""jsonrpc":"#).is_some() {
+            p.token(r#""2.0""#)?;
+        } else if is_read.is_none() && p.token(r#""method":"#).is_some() {
+            let read = p.token(r#""read""#);
+            read.or_else(|| p.token(r#""write""#))?;
+            is_read = Some(read.is_some());
+        } else if params.is_none() && p.token(r#""params":"#).is_some() {
+            params = Some(key_and_value(p)?);
+        } else if id.is_none() && p.token(r#""id":"#).is_some() {
+            id = Some(p.value(1).ok()?);
+        } else {
+            return None;
+        }
+        if p.token(",").is_none() {
+            break;
+        }
+    }
+    p.token("}")?;
+    p.end().ok()?;
+    let (key, value) = params?;
+    (is_read? == value.is_none()).then_some((id?, key, value))
+}
+
+fn key_and_value(p: &mut Parser<'_>) -> Option<(Key, Option<Value>)> {
+    p.token("[")?;
+    let key = Key::new(p.text()?.as_bytes());
+    let value = if p.token(",").is_some() { Some(value(p)?) } else { None };
+    p.token("]").map(|()| (key, value))
+}
+
+fn value(p: &mut Parser<'_>) -> Option<Value> {
+    let begin = *p;
+    typed_text(p).or_else(|| {
+        *p = begin;
+        value_of_typed(&p.value(2).ok()?).ok()
+    })
+}
+
+fn typed_text(p: &mut Parser<'_>) -> Option<Value> {
+    for token in ["{", r#""type":"#, r#""as_is""#, ",", r#""value":"#] {
+        p.token(token)?;
+    }
+    let text = p.text()?;
+    p.token("}").map(|()| Value::string(&text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::call::{Call, Edit, Operation};
+    use crate::envelope::Item;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    const USUAL: [&str; 5] = [
+        r#"{"jsonrpc":"2.0","method":"read","params":["k"],"id":0}"#,
+        r#" {"id": "\u00e4", "params": ["ä\n"], "method": "read"} "#,
+        r#"{"method": "write", "params": ["k", {"type": "as_is", "value": "a\"é"}], "id": null}"#,
+        r#"{"method":"write","params":["",{"type":"as_is","value":[1,{}]}],"id":-1.5}"#,
+        r#"{"method":"write","params":["k",{"value":"AA==","type":"as_bin"}],"id":[]}"#,
+    ];
+
+    /// Compares with what the tree says, and tells whether the body was read here.
+    fn is_read_here(text: &str) -> bool {
+        let Some((id, key, value)) = call(text) else { return false };
+        let operation = value.map_or(Operation::Read, |value| Operation::Edit(Edit::Write(value)));
+        let call = Call::Single(String::from_utf8(key.as_bytes().to_vec()).unwrap(), operation);
+        let read = Calls::One(Item::Call { id, call });
+        for page in [Page::Tx, Page::Legacy] {
+            assert_eq!(read, envelope::calls_in(page, Some(text)), "{text}");
+        }
+        true
+    }
+
+    #[test]
+    fn usual_calls_are_read_here_on_the_pages_that_have_them() {
+        for text in USUAL {
+            assert!(is_read_here(text), "{text}");
+            let encoded = text.replace('"', "%22");
+            assert!(matches!(asked(Page::Tx, Kind::Json, encoded.as_bytes()), Asked::Simple(..)));
+            assert!(matches!(asked(Page::Rbr, Kind::Json, text.as_bytes()), Asked::Other(_)));
+        }
+    }
+
+    #[test]
+    fn no_change_of_one_character_is_read_otherwise_than_by_the_tree() {
+        for text in USUAL {
+            for (at, c) in text.char_indices() {
+                for put in ["", " ", "\n", "\"", "\\", ",", ":", "{", "}", "[", "]", "0", "é", "\0"] {
+                    for rest in [at, at + c.len_utf8()] {
+                        is_read_here(&[&text[..at], put, &text[rest..]].concat());
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn nesting_has_the_same_limits() {
+        for depth in 120..140 {
+            let deep = "[".repeat(depth) + &"]".repeat(depth);
+            is_read_here(&USUAL[3].replace("[1,{}]", &deep));
+            assert_eq!(is_read_here(&USUAL[3].replace("-1.5", &deep)), depth < crate::json::DEPTH_MAX);
+        }
+    }
+
+    const MEMBERS: &[&str] = &[
+        r#""jsonrpc":"2.0""#,
+        r#""jsonrpc":"1.0""#,
+        r#""method":"read""#,
+        r#""method":"write""#,
+        r#""params":["a"]"#,
+        r#""params":["b",{"type":"as_is","value":"v"}]"#,
+        r#""id":1"#,
+        r#""id":2"#,
+    ];
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4096))]
+
+        #[test]
+        fn members_may_lack_or_come_twice(members in prop::collection::vec(select(MEMBERS), 2..6)) {
+            is_read_here(&format!("{{{}}}", members.join(",")));
+        }
+    }
+}
