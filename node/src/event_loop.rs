@@ -15,13 +15,16 @@
 mod alarm;
 mod asker;
 mod core;
+mod intake;
 mod thread;
 
 use alarm::Alarm;
 use asker::{Answering, Asker, operation_kind};
+use intake::Intake;
 
 pub use self::core::Core;
 pub(crate) use asker::{Answer, Late};
+pub(crate) use intake::Ticket;
 pub use thread::{Begin, Running, run, start};
 
 use crate::metrics::{OperationKind, Traffic, outcome};
@@ -42,10 +45,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// Requests of clients taken in one turn.
-const REQUESTS_PER_TURN_MAX: usize = 512;
-/// Clients give the core nothing more after this: others wait for what it has to say, answers to their pings among it.
-const TURN_TIME_MAX: Duration = Duration::from_millis(5);
 /// An alarm that rings so much too early is set anew, at most [`SETS_MAX`] times in this time.
 const EARLY_MIN: Duration = Duration::from_millis(10);
 /// At rest each answer to a ping moves the alarm, and nothing is to ring for those that have come.
@@ -92,11 +91,7 @@ struct Inner {
     is_due: Cell<bool>,
     /// Wakes the task that has the turns.
     turns: RefCell<Option<Waker>>,
-    /// What clients have given in this turn, and since when.
-    taken: Cell<usize>,
-    taken_since: Cell<Time>,
-    /// Those that wait for the next one.
-    waiting: RefCell<Vec<Waker>>,
+    intake: RefCell<Intake>,
 }
 
 /// The loop, for whoever runs on its thread. Cloning shares it.
@@ -137,9 +132,7 @@ impl EventLoop {
                 state: RefCell::new(state),
                 is_due: Cell::new(true),
                 turns: RefCell::new(None),
-                taken: Cell::new(0),
-                taken_since: Cell::new(clock.now()),
-                waiting: RefCell::new(Vec::new()),
+                intake: RefCell::default(),
             }
         }))
     }
@@ -190,19 +183,14 @@ impl EventLoop {
         self.stir();
     }
 
-    /// Ready if the core takes more of clients in this turn; otherwise whoever asks is woken after it.
-    pub(crate) fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
-        let taken = self.0.taken.get();
-        if taken == 0 {
-            return Poll::Ready(());
-        }
-        let is_over =
-            taken >= REQUESTS_PER_TURN_MAX || self.lately().since(self.0.taken_since.get()) > TURN_TIME_MAX;
-        if !is_over {
-            return Poll::Ready(());
-        }
-        self.0.waiting.borrow_mut().push(context.waker().clone());
-        Poll::Pending
+    /// Ready if the core takes more of this connection in this turn; otherwise it is woken in its order.
+    pub(crate) fn poll_room(&self, ticket: &mut Ticket, context: &Context<'_>) -> Poll<()> {
+        self.0.intake.borrow_mut().poll_room(self.lately(), ticket, context.waker())
+    }
+
+    /// Waits until the core takes a request.
+    pub(crate) async fn room(&self, ticket: &mut Ticket) {
+        poll_fn(|context| self.poll_room(ticket, context)).await;
     }
 
     /// Gives the core a request; `answer` gets the reply, or hears that it did not come `within` the time given.
@@ -223,11 +211,7 @@ impl EventLoop {
 
     fn begin(&self, request: Request, parent: Option<Parent>, within: Option<Duration>, answer: Answering) {
         let now = self.now();
-        let taken = self.0.taken.get();
-        if taken == 0 {
-            self.0.taken_since.set(now);
-        }
-        self.0.taken.set(taken + 1);
+        self.0.intake.borrow_mut().took(now);
         let operation = operation_kind(&request);
         if operation.is_some_and(|kind| kind != OperationKind::Probe) {
             self.note_keys(&request);
@@ -323,11 +307,9 @@ impl EventLoop {
             inner.traffic.recent.note(&report);
         }
 
-        if !state.to_self.is_empty() {
+        if inner.intake.borrow_mut().end_turn() || !state.to_self.is_empty() {
             inner.is_due.set(true);
         }
-        inner.taken.set(0);
-        inner.waiting.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
     fn send(&self, to: NodeRef, message: Message, trace: Option<Trace>) {

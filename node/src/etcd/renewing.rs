@@ -5,12 +5,11 @@ use super::endpoint::Endpoint;
 use super::problem::{STOPPED, TOO_LARGE, trouble};
 use crate::access::Caller;
 use crate::collections::{Trouble, renewed};
-use crate::event_loop::EventLoop;
+use crate::event_loop::{EventLoop, Ticket};
 use crate::grpc::framed;
 use crate::handle::Closed;
 use crate::http::has_room;
 use bytes::{Buf, Bytes, BytesMut};
-use core::future::poll_fn;
 use core::pin::pin;
 use dht::Request as Ask;
 use dht::collections::Query;
@@ -104,8 +103,8 @@ impl Endpoint {
         let look = Ask::Look { collection, query };
         let refused = |report| trouble(Trouble::Closed(Closed::Refused(Box::new(report))));
         caller.may_ask(&look).map_err(refused)?;
-        // Under overload clients wait where they cost little.
-        poll_fn(|context| event_loop.poll_room(context)).await;
+        // All leases of a client are behind this one, and end if it waits for long.
+        event_loop.room(&mut Ticket::ahead()).await;
         let (told, reply) = oneshot::channel();
         let answer = move |reply| {
             // Whoever has gone does not want to know.

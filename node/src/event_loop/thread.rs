@@ -1,7 +1,7 @@
 //! The thread of the event loop, with its sockets.
 
 use super::alarm::Alarm;
-use super::{Clock, Core, EventLoop};
+use super::{Clock, Core, EventLoop, Ticket};
 use crate::aside;
 use crate::handle::Call;
 use crate::http::Clients;
@@ -124,8 +124,9 @@ pub async fn run(begin: Begin, stopped: CancellationToken) -> io::Result<()> {
 
 /// Gives the core what other threads ask, until none of them can ask any more.
 async fn take_calls(mut calls: mpsc::Receiver<Call>, event_loop: EventLoop) {
+    let mut ticket = Ticket::ahead();
     while let Some(Call { request, parent, reply }) = calls.recv().await {
-        core::future::poll_fn(|context| event_loop.poll_room(context)).await;
+        event_loop.room(&mut ticket).await;
         let answer = move |answered| {
             if let Ok(answered) = answered {
                 // Whoever does not wait any more does not want to know.

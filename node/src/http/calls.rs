@@ -9,7 +9,7 @@ use super::stream::Stream;
 use super::{Clients, Front, Shown, deadline};
 use crate::error::Report;
 use crate::etcd;
-use crate::event_loop::EventLoop;
+use crate::event_loop::{EventLoop, Ticket};
 use crate::grpc::{Asked, Method, Responder};
 use crate::room::Lease;
 use crate::task;
@@ -75,13 +75,14 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
         .handshake::<_, Bytes>(stream)
         .await?;
+    let mut ticket = Ticket::default();
     let mut pings = connection.ping_pong();
     let (mut closing, mut silence) = (pin!(task::seldom(calls.closing.cancelled())), pin!(sleep(KEEP_ALIVE)));
     let (mut is_closing, mut is_pinged) = (false, false);
     poll_fn(|context| {
         loop {
             // Under overload clients wait where they cost nothing: what they send is not even read.
-            if calls.event_loop.poll_room(context).is_pending() {
+            if calls.event_loop.poll_room(&mut ticket, context).is_pending() {
                 return Poll::Pending;
             }
             while let Poll::Ready(Some(())) = calls.lasting.borrow_mut().poll_next_unpin(context) {}

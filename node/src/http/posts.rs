@@ -13,7 +13,7 @@ mod line;
 use super::stream::Stream;
 use super::{Clients, Front, HEAD_TIMEOUT};
 use crate::buffer::rewind;
-use crate::event_loop::EventLoop;
+use crate::event_loop::{EventLoop, Ticket};
 use crate::jsonrpc::{JsonRpc, Replied, Taken};
 use crate::room::{Lease, Share};
 use crate::task::seldom;
@@ -150,8 +150,8 @@ impl Posts<'_> {
             let Some(mut post) = self.whole(&mut reader).await else { return Ok(Some(reader.into_stream())) };
             used_at.set(self.event_loop.lately());
             // Under overload clients wait where they cost little.
-            let room = poll_fn(|context| self.event_loop.poll_room(context).map(|()| poll_ending(context)));
-            post.head.is_last |= room.await;
+            self.event_loop.room(&mut Ticket::default()).await;
+            post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
             if !self.answer(&mut reader, post, &used_at).await? {
                 break;
             }
