@@ -168,7 +168,7 @@ impl Clients {
             self.shutdown.cancelled().await;
             tokio::time::sleep(FIRST_BYTE_AT_END).await;
         };
-        let crowded_out = self.silent.enter();
+        let crowded_out = self.silent.enter(self.admission.free());
         let begun = tokio::select! {
             () = too_late => None,
             _ = crowded_out => None,

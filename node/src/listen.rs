@@ -121,6 +121,8 @@ pub(crate) async fn bind(
     if addr.ip() == Ipv6Addr::UNSPECIFIED && listener.as_ref().is_err_and(is_family_unknown) {
         listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await;
     }
+    // As many may wait to be accepted as the system allows. Beyond the usual 128, a client tries again only after seconds.
+    let listener = listener.and_then(|l| socket2::SockRef::from(&l).listen(i32::MAX).map(|()| l));
     listener.map_err(|e| {
         if e.kind() == io::ErrorKind::AddrInUse {
             RunError::PortTaken { port, addr, setting }

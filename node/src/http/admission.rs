@@ -25,7 +25,7 @@ const REFUSALS_MAX: usize = 64;
 /// How long such a connection lasts.
 pub(super) const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
-/// Connections that may be silent at once.
+/// Connections that may be silent at once where all places are taken.
 const SILENT_MAX: usize = 1024;
 /// Files that are kept for other nodes and the node itself: half of those that it may have, up to this number.
 const FILES_KEPT_MAX: usize = 256;
@@ -123,6 +123,11 @@ impl Admission {
     pub(super) fn new(limit: usize, refusals: usize) -> Admission {
         let room = Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
         Admission { room, refusals: Arc::new(Semaphore::new(refusals)), served: Arc::default(), limit }
+    }
+
+    /// How many more may be served.
+    pub(super) fn free(&self) -> usize {
+        self.room.available_permits()
     }
 
     /// The limit, for the refusal.

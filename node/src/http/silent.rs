@@ -1,6 +1,7 @@
 //! Connections on which nothing was said yet.
 //!
-//! They take no place of those who speak. The one that has been silent for longest goes when there are too many.
+//! They take no place of those who speak, but use those that are free: thousands connect at once when another node has gone.
+//! The one that has been silent for longest goes when there are too many.
 
 use core::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,13 +19,13 @@ impl Silent {
         Silent { all: RefCell::default(), max }
     }
 
-    /// Another one. What it gets is ready when it has to go, and is dropped when it speaks.
-    pub(super) fn enter(&self) -> oneshot::Receiver<()> {
-        let all = &mut *self.all.borrow_mut();
-        if all.len() >= self.max {
+    /// Another one, while so many places are `free`. What it gets is ready when it has to go, and is dropped when it speaks.
+    pub(super) fn enter(&self, free: usize) -> oneshot::Receiver<()> {
+        let (all, max) = (&mut *self.all.borrow_mut(), self.max.saturating_add(free));
+        if all.len() >= max {
             all.retain(|s| !s.is_closed());
         }
-        if all.len() >= self.max {
+        if all.len() >= max {
             all.pop_front();
         }
         let (stays, goes) = oneshot::channel();
@@ -40,10 +41,12 @@ mod tests {
     #[test]
     fn the_oldest_silent_one_goes_and_whoever_speaks_counts_no_more() {
         let silent = Silent::new(2);
-        let (mut a, b, mut c) = (silent.enter(), silent.enter(), silent.enter());
+        let (mut a, b, mut c) = (silent.enter(0), silent.enter(0), silent.enter(0));
         assert!(a.try_recv() == Err(oneshot::error::TryRecvError::Closed), "it has to go");
         drop(b);
-        let _d = silent.enter();
+        let _d = silent.enter(0);
         assert!(c.try_recv() == Err(oneshot::error::TryRecvError::Empty), "it may stay");
+        let _e = silent.enter(1);
+        assert!(c.try_recv() == Err(oneshot::error::TryRecvError::Empty), "a free place is used");
     }
 }

@@ -9,6 +9,7 @@ use crate::processes::{Node, address, wait};
 use bytes::Bytes;
 use std::io::Write;
 use std::net::TcpStream;
+use std::time::Duration;
 
 #[test]
 fn with_few_files_and_many_idle_clients_a_node_stays_a_good_member() {
@@ -22,6 +23,19 @@ fn with_few_files_and_many_idle_clients_a_node_stays_a_good_member() {
     assert_eq!(first.runs(&["put", "k", "v"]).0, Some(0), "{}", first.says());
     assert_eq!(third.runs(&["get", "k"]), (Some(0), "v\n".to_owned()));
     drop(idle);
+}
+
+#[test]
+fn clients_that_all_connect_before_any_of_them_speaks_are_served_while_there_are_places() {
+    let node = Node::start(74, 74, "ulimit -n 256;");
+    let crowd: Vec<TcpStream> = (0..80).map(|_| TcpStream::connect((node.ip, 8000)).unwrap()).collect();
+    assert!(node.asks("/livez").starts_with("HTTP/1.1 200"));
+    assert!(crowd.into_iter().all(is_served));
+}
+
+fn is_served(mut client: TcpStream) -> bool {
+    client.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    std::io::read_to_string(client).unwrap().starts_with("HTTP/1.1 200")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,4 +78,16 @@ async fn answers_that_nobody_takes_have_a_bound_and_others_are_answered() {
     assert_eq!(node.runs(&["put", "small", "v"]).0, Some(0));
     drop(untaken);
     driver.abort();
+}
+
+#[test]
+fn hundreds_may_connect_while_a_node_has_no_time_to_accept_them() {
+    let node = Node::start(77, 77, "");
+    let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+    node.signal("STOP");
+    let connect = |_| TcpStream::connect_timeout(&(node.ip, 8000).into(), Duration::from_secs(10)).unwrap();
+    let mut crowd: Vec<TcpStream> =
+        (0..allowed.trim().parse::<u32>().unwrap().min(200)).map(connect).collect();
+    node.signal("CONT");
+    assert!(is_served(crowd.pop().unwrap()));
 }
