@@ -253,3 +253,22 @@ fn an_exit_code_is_that_of_what_was_done_whoever_takes_the_output() {
     assert_eq!(run(&["get", "a"], closed(), Stdio::null()), Some(0));
     assert_eq!(node.runs(&["get", "a"]), (Some(0), "c\n".to_owned()));
 }
+
+#[test]
+fn a_log_that_nobody_takes_holds_up_no_write() {
+    let (mut log, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write(b".").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+    let (ip, mut command) = (address(75), kvnode());
+    command.args(["--listen", &ip.to_string(), "--join", &ip.to_string(), "--log", "debug"]);
+    let child = command.stdout(Stdio::null()).stderr(std::os::fd::OwnedFd::from(log)).spawn().unwrap();
+    let node = Node { child, ip, log: PathBuf::new() };
+    wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+    // The event loop complains of this before it answers.
+    let mut stranger = TcpStream::connect((ip, 14195)).unwrap();
+    stranger.set_read_timeout(Some(PATIENCE)).unwrap();
+    stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+    stranger.read_exact(&mut [0]).unwrap();
+    assert_eq!(node.runs(&["put", "k", "v"]).0, Some(0));
+}

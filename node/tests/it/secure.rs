@@ -433,3 +433,29 @@ fn keys_are_for_their_owner_and_are_not_replaced_without_a_word() {
     assert_ne!(before[1], content("alice-key.pem"));
     assert!(folder.certs(&["client", "../alice"]).0 == Some(2));
 }
+
+/// Nanoseconds for which the event loop has run, and all other threads.
+fn run_times(node: &Node) -> [u64; 2] {
+    let mut times = [0, 0];
+    for thread in fs::read_dir(format!("/proc/{}/task", node.child.id())).unwrap().flatten() {
+        let read = |file| fs::read_to_string(thread.path().join(file)).unwrap_or_default();
+        let time = read("schedstat").split(' ').next().unwrap().parse().unwrap_or(0);
+        times[usize::from(read("comm").trim() != "kvnode-loop")] += time;
+    }
+    times
+}
+
+#[test]
+fn handshakes_are_not_the_work_of_the_event_loop() {
+    let folder = Folder::of_ring("handshakes", &[address(76)]);
+    let node = Node::start(&folder, 76, 76, Some("mutual"));
+    wait_members(&folder, &node, 1, "https://");
+    // Without a certificate nothing but the handshake is done.
+    let url = format!("https://{}/[1-200]", node.endpoint());
+    let before = run_times(&node);
+    let (_, said) = curl(&folder, &[&url]);
+    assert_eq!(said.matches("curl: (").count(), 200, "{said}");
+    let after = run_times(&node);
+    let [in_loop, beside] = [0, 1].map(|i| after[i].saturating_sub(before[i]));
+    assert!(in_loop < beside, "{in_loop} ns in the loop, {beside} beside it");
+}
