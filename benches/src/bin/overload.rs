@@ -1,0 +1,64 @@
+//! Whether a node that is asked far more than it can do still answers its peers in time.
+//!
+//!     ulimit -n 20000 && cargo run --release -p kvnode-benches --bin overload
+//!
+//! All clients ask one node of three. 64 of them leave the processors no time; then come ten and a hundred times as many. It fails
+//! if any node suspects another.
+
+#![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
+
+use benches::closed_loop::{Servers, Shape, Work, fill, run};
+use harness::poll::ensure;
+use harness::process::{Node, start_ring};
+use harness::{Res, http};
+use std::time::Duration;
+
+const FULL: Shape = Shape { clients: 64, connections: 64, keys: 10_000 };
+const ROUND: Duration = Duration::from_secs(4);
+
+/// How often any of them has suspected another.
+fn suspicions(nodes: &[Node]) -> Res<u64> {
+    let of = |node: &Node| {
+        let (_, page) = http::get(node.client_addr(), "/metrics")?;
+        let count = |event: &str| {
+            let name = format!("kvnode_member_events_total{{event=\"{event}\"}} ");
+            page.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok())
+        };
+        count("up").ok_or("the metrics tell nothing of members")?;
+        Ok(count("suspected").unwrap_or(0))
+    };
+    nodes.iter().map(of).sum()
+}
+
+async fn overload(nodes: &[Node]) -> Res<()> {
+    let servers = Servers::connect(vec![nodes[0].client_addr()], FULL.connections, None).await?;
+    fill(FULL.keys, FULL, &servers).await?;
+    let at_first = suspicions(nodes)?;
+    let mut so_far = at_first;
+    println!(
+        "| | clients | operations a second | p99 | failed calls | suspicions |\n|---|---|---|---|---|---|"
+    );
+    for work in [Work::Write, Work::Read, Work::JsonWrite, Work::JsonRead, Work::Batch] {
+        for clients in [1, 10, 100].map(|times| times * FULL.clients) {
+            let outcome = run(work, Shape { clients, ..FULL }, &servers, ROUND).await;
+            let before = std::mem::replace(&mut so_far, suspicions(nodes)?);
+            let (rate, p99) = (outcome.per_second() * f64::from(work.operations()), outcome.latency(990));
+            println!(
+                "| {work:?} | {clients} | {rate:.0} | {p99:.1?} | {} | {} |",
+                outcome.failed,
+                so_far - before
+            );
+            if let Some(reason) = outcome.reason {
+                eprintln!("one of the failures: {reason}");
+            }
+        }
+    }
+    ensure(so_far == at_first, || "a node was suspected for being busy".to_owned())
+}
+
+fn main() -> Res<()> {
+    let nodes = start_ring(3)?;
+    nodes.iter().try_for_each(Node::wait_full_strength)?;
+    let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
+    runtime.block_on(overload(&nodes))
+}
