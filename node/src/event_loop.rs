@@ -10,7 +10,7 @@
 //! 2. Time given to the core never runs backwards.
 //! 3. Every request is answered once: by the core, by its deadline, or by the end of the loop.
 //! 4. In one turn clients give the core a bounded number of requests and take a bounded time; peers are not held up.
-//! 5. What a turn has for peers is written before any client is answered.
+//! 5. What is for peers waits for no socket and no timer: at most for the turns that begin within [`GATHER_TIME_MAX`], and one more.
 
 mod alarm;
 mod asker;
@@ -32,6 +32,7 @@ use crate::peer::{Hear, PeerInput, Peers, Transport};
 use crate::traces::{Parent, Tracer};
 use ::core::cell::{Cell, RefCell};
 use ::core::future::poll_fn;
+use ::core::ops::RangeInclusive;
 use ::core::task::{Context, Poll, Waker};
 use ::core::time::Duration;
 use dht::counters::MessageKind;
@@ -45,6 +46,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::warn;
 
+/// With so many operations open, turns share their packets to peers. With fewer nothing more comes, with more packets are full anyway.
+const GATHERED_OPERATIONS: RangeInclusive<usize> = 3..=64;
+/// They do so for this time at most.
+const GATHER_TIME_MAX: Duration = Duration::from_micros(400);
 /// An alarm that rings so much too early is set anew, at most [`SETS_MAX`] times in this time.
 const EARLY_MIN: Duration = Duration::from_millis(10);
 /// At rest each answer to a ping moves the alarm, and nothing is to ring for those that have come.
@@ -73,6 +78,8 @@ struct State {
     transport: Transport,
     events: mpsc::Sender<Event>,
     askers: FxHashMap<RequestId, Asker>,
+    /// How many of them wait for an operation, and not for news.
+    operations: usize,
     deadlines: BTreeSet<(Time, RequestId)>,
     tracer: Option<Tracer>,
     request_last: u64,
@@ -85,7 +92,7 @@ struct Inner {
     me: NodeRef,
     traffic: Arc<Traffic>,
     state: RefCell<State>,
-    /// The replies of this turn, until the peers have what is for them.
+    /// The replies of this turn, which come after its messages.
     replies: RefCell<Vec<(RequestId, Reply)>>,
     /// The core has taken something since the last turn.
     is_due: Cell<bool>,
@@ -118,6 +125,7 @@ impl EventLoop {
                 transport: Transport::new(Arc::clone(peers), hear),
                 events,
                 askers: FxHashMap::default(),
+                operations: 0,
                 deadlines: BTreeSet::new(),
                 tracer,
                 request_last: 0,
@@ -226,6 +234,7 @@ impl EventLoop {
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
         }
+        state.operations += usize::from(operation.is_some());
         state.askers.insert(id, Asker { answer, began: now, operation, deadline, span: span.map(Box::new) });
         state.core.handle_request(now, id, request);
         self.stir();
@@ -246,18 +255,13 @@ impl EventLoop {
         // When the alarm rings, and when it was set the last times.
         let mut armed: Option<Time> = None;
         let mut sets = VecDeque::from([Time(0); SETS_MAX]);
-        poll_fn(|context| {
-            let inner = &*self.0;
-            if !inner.turns.borrow().as_ref().is_some_and(|w| w.will_wake(context.waker())) {
-                inner.turns.replace(Some(context.waker().clone()));
-            }
-            let now = self.now();
-            if alarm.listen(context).expect("a timer can be read") || armed.is_some_and(|at| at <= now) {
-                armed = None;
-            }
-            if inner.is_due.get() || inner.state.borrow().next_timeout().is_some_and(|at| at <= now) {
-                self.turn(now);
-            }
+        let inner = &*self.0;
+        inner.turns.replace(Some(poll_fn(|context| Poll::Ready(context.waker().clone())).await));
+        loop {
+            let has_rung = self.due(&alarm).await;
+            self.gather().await;
+            let now = self.lately();
+            armed.take_if(|at| has_rung || *at <= now);
             // One that comes too early costs less than moving it in each turn, unless turns are rare.
             let may_set = sets.front().is_none_or(|set| now.since(*set) >= EARLY_MIN);
             let is_early = |due: Time, at: Time| due < at || due.since(at) >= EARLY_MIN && may_set;
@@ -271,18 +275,50 @@ impl EventLoop {
                 sets.push_back(now);
                 alarm.set(due.since(self.now())).expect("a timer takes any time");
             }
-            if inner.is_due.get() {
-                context.waker().wake_by_ref();
-            }
-            Poll::<()>::Pending
-        })
-        .await;
+        }
     }
 
-    fn turn(&self, now: Time) {
+    /// Waits until a turn is due and the tasks that could run have run. Tells whether the alarm has rung.
+    async fn due(&self, alarm: &Alarm) -> bool {
+        let (mut has_rung, mut has_waited) = (false, false);
+        poll_fn(|context| {
+            has_rung |= alarm.listen(context).expect("a timer can be read");
+            if has_rung || self.0.is_due.get() {
+                if has_waited {
+                    return Poll::Ready(has_rung);
+                }
+                context.waker().wake_by_ref();
+            }
+            has_waited = true;
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Has a turn. With several clients more has mostly come by its end: the sockets are looked at again, without waiting, and the
+    /// peers get what comes of all of it in one packet.
+    async fn gather(&self) {
+        let inner = &*self.0;
+        let (began, is_busy) = (self.now(), GATHERED_OPERATIONS.contains(&inner.state.borrow().operations));
+        inner.state.borrow_mut().take_due(began);
+        let mut now = began;
+        loop {
+            self.turn(now, is_busy && now.since(began) < GATHER_TIME_MAX);
+            if !inner.state.borrow().transport.has_staged() {
+                return;
+            }
+            tokio::task::yield_now().await;
+            if !inner.is_due.get() {
+                return inner.state.borrow_mut().transport.flush();
+            }
+            now = self.now();
+        }
+    }
+
+    fn turn(&self, now: Time, gathers: bool) {
         let inner = &*self.0;
         inner.is_due.set(false);
-        inner.state.borrow_mut().take_due(now);
+
         let mut replies = inner.replies.borrow_mut();
         loop {
             let effect = inner.state.borrow_mut().core.poll_effect();
@@ -293,7 +329,9 @@ impl EventLoop {
                 None => break,
             }
         }
-        inner.state.borrow_mut().transport.flush();
+        if !gathers {
+            inner.state.borrow_mut().transport.flush();
+        }
         if !replies.is_empty() {
             // Whoever is answered may ask again, for the next turn.
             let now = self.now();
@@ -401,6 +439,7 @@ impl State {
 
     fn remove(&mut self, id: RequestId) -> Option<Asker> {
         let asker = self.askers.remove(&id)?;
+        self.operations -= usize::from(asker.operation.is_some());
         if let Some(at) = asker.deadline {
             self.deadlines.remove(&(at, id));
         }

@@ -196,6 +196,11 @@ impl Transport {
         }
     }
 
+    /// Whether a flush has anything to do.
+    pub(crate) fn has_staged(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
     /// Writes everything staged as far as the peers take it; the rest goes when they take more. Never waits.
     pub fn flush(&mut self) {
         for link in self.staged.drain(..) {
