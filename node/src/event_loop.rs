@@ -193,12 +193,12 @@ impl EventLoop {
 
     /// Ready if the core takes more of this connection in this turn; otherwise it is woken in its order.
     pub(crate) fn poll_room(&self, ticket: &mut Ticket, context: &Context<'_>) -> Poll<()> {
-        self.0.intake.borrow_mut().poll_room(self.lately(), ticket, context.waker())
+        self.0.intake.borrow_mut().poll_room(self.now(), ticket, context.waker())
     }
 
-    /// Waits until the core takes a request.
+    /// Waits until the core takes a request. It goes by [`EventLoop::lately`]: whoever then asks nothing is to look at the clock.
     pub(crate) async fn room(&self, ticket: &mut Ticket) {
-        poll_fn(|context| self.poll_room(ticket, context)).await;
+        poll_fn(|context| self.0.intake.borrow_mut().poll_room(self.lately(), ticket, context.waker())).await;
     }
 
     /// Gives the core a request; `answer` gets the reply, or hears that it did not come `within` the time given.

@@ -178,6 +178,8 @@ impl Posts<'_> {
         let keep = |bytes| self.front.share.reserve(bytes).map_err(|full| io::Error::other(full.message));
         let answer = match taken {
             Taken::Other(answer) => {
+                // The time that it took to read counts towards the turn.
+                used_at.set(self.event_loop.now());
                 let _held = post.held;
                 reader.answered(answer).await
             }
