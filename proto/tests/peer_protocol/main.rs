@@ -1,0 +1,117 @@
+//! Pins version 2 of the peer protocol, which release 3b00043 speaks.
+//!
+//! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
+//! versions. `version-2.txt` holds the bytes that the release produces for each sample. It is never regenerated: a
+//! failure here means that the change needs a new protocol version. Renaming Rust items does not affect the bytes.
+
+mod log;
+mod samples;
+
+use bytes::{Bytes, BytesMut};
+use core::num::NonZeroU64;
+use messages::{Message, Trace};
+use proto::peer::{Hello, Refusal, Welcome, put_padding, put_ring, put_traced_message, take_traced_frame};
+use ring::{NodeId, Partitions, RingId, Space};
+use std::collections::BTreeMap;
+
+const RING: Option<RingId> = Some(RingId(0x0102_0304_0506_0708));
+
+/// The golden byte strings whose label starts with `section/`, by the rest of the label.
+fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
+    let lines = include_str!("version-2.txt").lines().filter_map(|line| {
+        let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
+        Some((label, (0..hex.len()).step_by(2).map(byte).collect()))
+    });
+    lines.collect()
+}
+
+/// Checks that `encoded` has exactly the labels and bytes of a section of the golden file.
+fn assert_golden(section: &str, encoded: impl IntoIterator<Item = (String, Vec<u8>)>) {
+    let mut golden = golden(section);
+    let mut differences = Vec::new();
+    for (label, bytes) in encoded {
+        if golden.remove(label.as_str()).is_none_or(|expected| expected != bytes) {
+            let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
+            differences.push(format!("{section}/{label} {hex}"));
+        }
+    }
+    assert!(differences.is_empty(), "these differ from version-2.txt:\n{}", differences.join("\n"));
+    assert!(golden.is_empty(), "these have lost their sample: {:?}", golden.keys());
+}
+
+/// Checks both directions: each message encodes to its golden frame, and that frame decodes to the message.
+fn assert_frames(section: &str, samples: &[(String, Message)]) {
+    let frame = |message| {
+        let mut frame = BytesMut::new();
+        put_ring(&mut frame, RING);
+        put_traced_message(&mut frame, message, None);
+        frame.to_vec()
+    };
+    assert_golden(section, samples.iter().map(|(label, message)| (label.clone(), frame(message))));
+    let golden = golden(section);
+    for (label, message) in samples {
+        let decoded = take_traced_frame(golden[label.as_str()].clone()).expect("a frame");
+        assert_eq!((decoded.ring, decoded.messages), (RING, vec![message.clone()]), "{label}");
+    }
+}
+
+#[test]
+fn every_message_keeps_its_bytes() {
+    assert_frames("message", &samples::all());
+}
+
+/// Old and new replicas apply the same log, so the effect of a command is part of the protocol.
+#[test]
+fn a_log_yields_the_same_responses_and_snapshot() {
+    assert_frames("apply", &log::responses_and_snapshot());
+}
+
+#[test]
+fn traces_and_padding_keep_their_bytes() {
+    let (message, trace) = (Message::WhoIsThere { nonce: 1 }, Trace { id: [2, 3], span: NonZeroU64::MAX });
+    let mut frame = BytesMut::new();
+    put_ring(&mut frame, None);
+    put_padding(&mut frame, 4);
+    put_traced_message(&mut frame, &message, Some(trace));
+    assert_golden("frame", [("padded-and-traced".to_owned(), frame.to_vec())]);
+    let decoded = take_traced_frame(frame.freeze()).expect("a frame");
+    assert_eq!((decoded.ring, decoded.messages, decoded.traces), (None, vec![message], vec![(0, trace)]));
+}
+
+#[test]
+fn the_handshake_keeps_its_bytes() {
+    let hello = Hello {
+        protocol: (1, 2),
+        ring: RING,
+        sender: samples::node(3),
+        expected: NodeId(4),
+        packet_bytes: 1448,
+    };
+    assert_eq!(Hello::decode(hello.encode().into()), Ok(hello));
+    assert_eq!(hello.answer(samples::node(4), RING).answer, Ok(2));
+    let mut encoded = vec![("magic".to_owned(), Hello::MAGIC.to_vec()), ("hello".to_owned(), hello.encode())];
+    for (label, answer) in [
+        ("accepted", Ok(2)),
+        ("refused-version", Err(Refusal::Version)),
+        ("refused-wrong-node", Err(Refusal::WrongNode)),
+        ("refused-malformed", Err(Refusal::Malformed)),
+        ("refused-busy", Err(Refusal::Busy)),
+    ] {
+        let welcome = Welcome { protocol: (1, 2), ring: RING, sender: samples::node(4), answer };
+        assert_eq!(Welcome::decode(welcome.encode().into()), Ok(welcome));
+        encoded.push((label.to_owned(), welcome.encode()));
+    }
+    assert_golden("handshake", encoded);
+}
+
+#[test]
+fn keys_keep_their_partitions() {
+    let placement = |replication_factor: u8| {
+        let space = Space::new(replication_factor).expect("a supported replication factor");
+        let partitions = Partitions::new(space, 1024).expect("a supported partition count");
+        let ids = ["", "a", "etcd", "services", "grüße"].map(|key| partitions.locate(key.as_bytes()).0);
+        (format!("r{replication_factor}"), ids.iter().flat_map(|id| id.0.to_be_bytes()).collect())
+    };
+    assert_golden("placement", [1, 3, 4, 5, 7].map(placement));
+}
