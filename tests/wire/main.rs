@@ -76,6 +76,8 @@ enum Need {
     EtcdClients,
     /// A program of the version before.
     Older,
+    /// The program of the last release.
+    Previous,
 }
 
 const fn case(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
@@ -171,6 +173,7 @@ fn unmet(need: Need, wanted: bool) -> Option<String> {
             etcd::missing("etcdctl", "version").or_else(|| interpreter(etcd_suites::CLIENTS).err())
         }
         Need::Older => binary::older_kvnode().err(),
+        Need::Previous => binary::previous_release().err(),
     }
 }
 
