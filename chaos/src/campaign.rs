@@ -209,6 +209,7 @@ impl Campaign {
             | Fault::Home
             | Fault::Stall
             | Fault::Rolling
+            | Fault::Upgrade
             | Fault::Start => &[],
         };
         let fault = self.draw.pick(drawn).unwrap_or(self.options.fault);
@@ -220,7 +221,9 @@ impl Campaign {
             Fault::Packets => self.packets(load),
             Fault::Home => self.home(load),
             Fault::Stall => self.stall(),
-            Fault::Rolling | Fault::Bank | Fault::Start => Err("not a fault of rounds".to_owned()),
+            Fault::Rolling | Fault::Upgrade | Fault::Bank | Fault::Start => {
+                Err("not a fault of rounds".to_owned())
+            }
         }
     }
 

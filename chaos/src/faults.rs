@@ -192,6 +192,7 @@ impl Campaign {
             | Fault::Home
             | Fault::Stall
             | Fault::Rolling
+            | Fault::Upgrade
             | Fault::Bank
             | Fault::Start => (both_ways(&[a], &order[1..]), vec![a], format!("{a} is alone")),
         }

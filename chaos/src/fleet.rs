@@ -16,9 +16,20 @@ use tokio::runtime::Runtime;
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_OF_A_CROWD: Duration = Duration::from_secs(2);
 
+/// Which program a node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// The program under test.
+    Current,
+    /// The last release.
+    Previous,
+}
+
 #[derive(Debug)]
 struct Member {
     address: Ipv4Addr,
+    /// What it runs from its next start on.
+    release: Release,
     child: Option<Child>,
 }
 
@@ -48,7 +59,11 @@ impl Fleet {
             starts: 0,
         };
         for place in 0..n {
-            fleet.members.push(Member { address: Ipv4Addr::UNSPECIFIED, child: None });
+            fleet.members.push(Member {
+                address: Ipv4Addr::UNSPECIFIED,
+                release: Release::Current,
+                child: None,
+            });
             fleet.move_away(place)?;
         }
         Ok(fleet)
@@ -71,6 +86,17 @@ impl Fleet {
         self.members.get(place).map_or(Ipv4Addr::UNSPECIFIED, |m| m.address)
     }
 
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.doors.all().iter().map(|d| d.endpoint.clone()).collect()
+    }
+
+    /// Chooses, by place, the program that each node runs from its next start on.
+    pub(crate) fn use_release(&mut self, release_at: impl Fn(usize) -> Release) {
+        for (place, member) in self.members.iter_mut().enumerate() {
+            member.release = release_at(place);
+        }
+    }
+
     /// Gives the place an address that no node had before, so that whatever starts there is a stranger.
     pub(crate) fn move_away(&mut self, place: usize) -> Res<()> {
         self.addresses_used += 1;
@@ -87,14 +113,19 @@ impl Fleet {
     /// Starts a node that joins at these addresses.
     pub(crate) fn start(&mut self, place: usize, join: &[Ipv4Addr]) -> Res<()> {
         let address = self.address(place);
+        let release = self.members.get(place).map_or(Release::Current, |m| m.release);
+        let program = match release {
+            Release::Current => binary::kvnode()?.to_owned(),
+            Release::Previous => binary::previous_release()?,
+        };
         self.starts += 1;
-        let path = self.logs.join(format!("{:04}-{place}-{address}.log", self.starts));
+        let path = self.logs.join(format!("{:04}-{place}-{address}-{release:?}.log", self.starts));
         let log = File::create(&path).map_err(|e| format!("cannot write {}: {e}", path.display()))?;
         let join: Vec<String> = join.iter().map(Ipv4Addr::to_string).collect();
         // `ip netns exec` becomes the program, so signals reach the node itself.
         let child = Command::new("ip")
             .args(["netns", "exec", &namespace(place)])
-            .arg(binary::kvnode()?)
+            .arg(program)
             .args(["--listen", &address.to_string(), "--join", &join.join(",")])
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())

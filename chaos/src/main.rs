@@ -18,9 +18,11 @@ mod rolling;
 mod sandbox;
 mod starts;
 mod statistics;
+mod upgrade;
 mod workload;
 
 use campaign::Campaign;
+use fleet::Release;
 use harness::{Res, binary};
 use options::{Fault, Options, USAGE};
 use std::path::PathBuf;
@@ -38,10 +40,15 @@ fn directory(options: &Options) -> PathBuf {
 fn run_here(options: Options) -> Res<ExitCode> {
     sandbox::bind_life(options.limit);
     let mut campaign = Campaign::new(options, directory(&options))?;
+    if options.is_mixed {
+        campaign.fleet.use_release(|place| if place % 2 == 0 { Release::Previous } else { Release::Current });
+    }
     if options.fault == Fault::Bank {
         campaign.bank()?;
     } else if options.fault == Fault::Rolling {
         campaign.rolling()?;
+    } else if options.fault == Fault::Upgrade {
+        campaign.upgrade()?;
     } else if options.fault == Fault::Start {
         campaign.starts()?;
     } else {

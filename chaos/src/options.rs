@@ -16,8 +16,10 @@ pub(crate) const USAGE: &str =
                        home             kill -9 of the first node, restarted with itself to join
                        stall            all nodes paused at once, or all links down, for --stall
                        rolling          every node in turn stopped and started; no call may fail
+                       upgrade          the same, from the last release to this one and back
                        bank             1 000 accounts under transactions, kills and partitions
                        start            the time from the start of all processes to a committed write, and until all serve
+  --versions NAME    current, or mixed: every second node runs the last release (current)
   --rounds N         how many rounds (10)
   --nodes N          how many nodes, 3 to 9 (5); up to 200 with --fault start
   --seed S           what is drawn from (1)
@@ -27,7 +29,8 @@ pub(crate) const USAGE: &str =
   --limit SECONDS    the run ends after this, whatever happens (3600)
 
 KVNODE_CHAOS_DIR names the directory for logs and evidence (target/chaos), WIRE_TEST_BINARY a program that is
-there already. Exit code 77: this machine cannot give the namespaces that a run needs.";
+there already. tests/build-previous builds the last release, or WIRE_TEST_PREVIOUS_BINARY names its program.
+Exit code 77: this machine cannot give the namespaces that a run needs.";
 
 /// What happens in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,11 +47,12 @@ pub(crate) enum Fault {
     Home,
     Stall,
     Rolling,
+    Upgrade,
     Bank,
     Start,
 }
 
-pub(crate) const NAMES: [(&str, Fault); 14] = [
+pub(crate) const NAMES: [(&str, Fault); 15] = [
     ("kill", Fault::Kill),
     ("pause", Fault::Pause),
     ("restart", Fault::Restart),
@@ -61,6 +65,7 @@ pub(crate) const NAMES: [(&str, Fault); 14] = [
     ("home", Fault::Home),
     ("stall", Fault::Stall),
     ("rolling", Fault::Rolling),
+    ("upgrade", Fault::Upgrade),
     ("bank", Fault::Bank),
     ("start", Fault::Start),
 ];
@@ -68,6 +73,8 @@ pub(crate) const NAMES: [(&str, Fault); 14] = [
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
     pub(crate) fault: Fault,
+    /// Whether every second node runs the last release.
+    pub(crate) is_mixed: bool,
     pub(crate) rounds: u64,
     pub(crate) nodes: usize,
     pub(crate) seed: u64,
@@ -82,6 +89,7 @@ impl Options {
     pub(crate) fn parse(args: &[String]) -> Result<Options, String> {
         let mut o = Options {
             fault: Fault::All,
+            is_mixed: false,
             rounds: 10,
             nodes: 5,
             seed: 1,
@@ -98,6 +106,7 @@ impl Options {
             let size = |text: &str| text.parse::<usize>().map_err(|_| wrong());
             match flag.as_str() {
                 "--fault" => o.fault = NAMES.iter().find(|n| n.0 == value).ok_or_else(wrong)?.1,
+                "--versions" if value == "mixed" || value == "current" => o.is_mixed = value == "mixed",
                 "--rounds" => o.rounds = number(value)?,
                 "--nodes" => o.nodes = size(value)?,
                 "--seed" => o.seed = number(value)?,

@@ -75,8 +75,9 @@ impl Campaign {
         Ok(())
     }
 
-    fn pass(&mut self, pass: u64) -> Res<()> {
-        let endpoints: Vec<String> = self.fleet.doors.all().iter().map(|d| d.endpoint.clone()).collect();
+    /// Restarts every node once, under load.
+    pub(crate) fn pass(&mut self, pass: u64) -> Res<()> {
+        let endpoints = self.fleet.endpoints();
         let (recorder, stop) = (Arc::new(Recorder::new()), Arc::new(AtomicBool::new(false)));
         let failures = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = Vec::new();

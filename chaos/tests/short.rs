@@ -15,6 +15,18 @@ const RUNS: &[(&str, &str)] = &[
     ("chaos::money_stays_the_same", "--fault bank --rounds 1 --limit 60"),
 ];
 
+/// Runs that also need the program of the last release.
+const MIXED_RUNS: &[(&str, &str)] = &[
+    (
+        "chaos::an_upgrade_and_its_rollback_fail_no_call",
+        "--fault upgrade --rounds 1 --nodes 3 --clients 8,0 --limit 120",
+    ),
+    (
+        "chaos::a_mixed_ring_survives_a_crash",
+        "--fault kill --versions mixed --rounds 1 --nodes 4 --clients 8,4 --limit 90",
+    ),
+];
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvnode-chaos");
 
 fn run(args: &str) -> Result<(), Failed> {
@@ -45,13 +57,19 @@ fn main() {
     // They measure times, and share few cores with the nodes they start.
     arguments.test_threads = Some(1);
     let reason = if arguments.list { None } else { missing() };
-    let trials = RUNS
+    let mixed_reason = reason.clone().or_else(|| binary::previous_release().err());
+    let runs: Vec<_> = RUNS
         .iter()
-        .map(|(name, args)| Trial::test(*name, move || run(args)).with_ignored_flag(reason.is_some()));
+        .map(|run| (run, &reason))
+        .chain(MIXED_RUNS.iter().map(|run| (run, &mixed_reason)))
+        .collect();
+    let trials = runs.iter().map(|&((name, args), reason)| {
+        Trial::test(*name, move || run(args)).with_ignored_flag(reason.is_some())
+    });
     let conclusion = libtest_mimic::run(&arguments, trials.collect());
-    if let Some(reason) = reason {
-        for (name, _) in RUNS {
-            println!("{name}: {reason}");
+    for ((name, _), reason) in runs {
+        if let Some(reason) = reason {
+            println!("skipped: {name}: {reason}");
         }
     }
     conclusion.exit();
