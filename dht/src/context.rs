@@ -4,6 +4,7 @@ use crate::api::{Effect, Event, Phase, Reply, RequestId, Weakness};
 use crate::config::Config;
 use crate::counters::{Rounds, Totals};
 use crate::message::Message;
+use crate::refusals::RefusedWrites;
 use crate::trace::Trace;
 use core::time::Duration;
 use paxos::Process;
@@ -53,6 +54,8 @@ pub(crate) struct Context {
     pub(crate) bytes_waiting: usize,
     /// What the process uses of the memory for data for something else.
     pub(crate) bytes_elsewhere: usize,
+    /// Writes refused for lack of memory, by this node as leader or to this node as gateway.
+    pub(crate) refused_writes: RefusedWrites,
     pub(crate) rounds: Rounds,
     pub(crate) totals: Totals,
     last_number: u64,
@@ -89,6 +92,7 @@ impl Context {
             trace: None,
             bytes_waiting: 0,
             bytes_elsewhere: 0,
+            refused_writes: RefusedWrites::default(),
             rounds: Rounds::default(),
             totals: Totals::default(),
             last_number: 0,

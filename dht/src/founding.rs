@@ -183,7 +183,7 @@ impl Founding {
     pub(crate) fn is_replaced(ctx: &Context, replicas: &Replicas, by: &RingInfo) -> bool {
         ctx.phase == Phase::Member
             && ctx.ring.is_some_and(|r| by.replaced.contains(&r))
-            && !replicas.iter().any(|p| p.may_have_data())
+            && !replicas.may_have_data()
     }
 
     /// Whether this node is to found its ring anew: nobody has anything of it, and nobody can come back who had.
@@ -236,5 +236,5 @@ fn lacks_quorum(ctx: &Context, p: &Partition) -> bool {
 
 /// Whether this node knows of nothing that was acknowledged in its ring.
 pub(crate) fn has_nothing(ctx: &Context, replicas: &Replicas) -> bool {
-    !ctx.members.has_data() && replicas.iter().all(|p| !p.may_have_data())
+    !ctx.members.has_data() && !replicas.may_have_data()
 }

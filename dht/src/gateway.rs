@@ -292,6 +292,10 @@ impl Gateway {
                     }
                     Denial::Busy => self.pause(ctx, name),
                     Denial::Full | Denial::Locked => {
+                        // As leader this node has counted the refusal already.
+                        if denial == Denial::Full && from.id != ctx.me.id {
+                            ctx.refused_writes.record(ctx.now);
+                        }
                         if o.unanswered.is_empty() {
                             self.end(ctx, name, End::Denied(denial));
                         } else {

@@ -213,8 +213,8 @@ impl Joining {
         let has_asked = self.asked_until > ctx.now && may_dissolve(ctx, replicas);
         if !lets_in || has_asked || ctx.ring.is_none() {
             self.remember_applicant(ctx, info, has_ring);
-            let still_has_keys = ctx.phase == Phase::Leaving && replicas.keys() > 0;
-            let refusal = if still_has_keys { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
+            let still_has_data = ctx.phase == Phase::Leaving && replicas.may_have_data();
+            let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
             return ctx.send(from, Message::JoinDenied(refusal));
         }
         let own = ctx.partitions.space().replicas();

@@ -15,13 +15,14 @@ use crate::context::Context;
 use crate::message::{Denial, Message, Outcome, Work};
 use crate::trace::Trace;
 use blocked::{Behind, Blocked};
+use core::time::Duration;
 use looking::Follower;
 use paxos::{Event, Index, Outbox, Replica};
 use reading::{Read, Wanted};
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::{BTreeMap, VecDeque};
-use store::terms::Terms;
-use store::{Action, Answer, Command, Records, TxId};
+use store::terms::{Mortal, Terms};
+use store::{Action, Answer, Command, Key, Records, TxId};
 
 /// Who is to be answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +173,16 @@ impl Partition {
         self.long_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
+    /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report the full TTL.
+    pub(crate) fn ttl(&self, ctx: &Context, key: &Key) -> Option<Duration> {
+        let (version, ttl_ms) = self.records.mortal().get(key)?;
+        let mortal = Mortal::Key(key.clone(), *version);
+        Some(match self.terms.as_ref().filter(|_| self.log.serves()) {
+            Some(terms) => terms.left(ctx.lived, &mortal).unwrap_or_default(),
+            None => Duration::from_millis(*ttl_ms),
+        })
+    }
+
     /// Operations that wait here.
     pub(crate) fn waiting(&self) -> usize {
         self.desk.reads.len() + self.desk.calls.len() + self.desk.blocked.len()
@@ -191,6 +202,7 @@ impl Partition {
             Work::Open(nonce) => self.propose(ctx, caller, Command::Open { gateway: caller.node.id, nonce }),
             Work::End(tx, commits) => self.propose(ctx, caller, Command::End { tx, commits }),
             Work::Do(_, action) if is_full && !action.shrinks() => {
+                ctx.refused_writes.record(ctx.now);
                 caller.answer(ctx, Outcome::Denied(Denial::Full));
                 Taken::Nothing
             }

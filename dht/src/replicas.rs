@@ -99,9 +99,19 @@ impl Replicas {
         self.bytes.saturating_add(others).saturating_add(bytes) >= ctx.config.memory_bytes_max
     }
 
-    /// Keys of all replicas.
+    /// Keys of all replicas, those of collections included.
     pub(crate) fn keys(&self) -> usize {
         self.keys
+    }
+
+    /// Leases of all replicas.
+    pub(crate) fn leases(&self) -> usize {
+        self.iter().map(|p| p.records.collections().lease_count()).sum()
+    }
+
+    /// Whether any replica holds client data, decided or not.
+    pub(crate) fn may_have_data(&self) -> bool {
+        self.iter().any(Partition::may_have_data)
     }
 
     /// Makes the first replicas of a new ring, as far as this founder is to have them.

@@ -201,6 +201,11 @@ impl Collection {
         self.leases.iter().map(|(id, l)| (*id, l))
     }
 
+    /// The number of leases.
+    pub fn lease_count(&self) -> usize {
+        self.leases.len()
+    }
+
     /// Whether there is nothing left to be told of it.
     pub fn is_over(&self) -> bool {
         self.live == 0 && self.leases.is_empty() && self.changes.is_empty()

@@ -37,12 +37,35 @@ pub struct Frame {
     pub(crate) leases: Vec<(LeaseId, Index, u64)>,
 }
 
+/// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Totals {
+    keys: usize,
+    leases: usize,
+    bytes: usize,
+}
+
+impl Totals {
+    fn add(&mut self, collection: &Collection) {
+        self.keys += collection.len();
+        self.leases += collection.lease_count();
+        self.bytes += collection.bytes();
+    }
+
+    fn subtract(&mut self, collection: &Collection) {
+        self.keys -= collection.len();
+        self.leases -= collection.lease_count();
+        self.bytes -= collection.bytes();
+    }
+}
+
 /// The collections of a partition.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collections {
     pub(crate) all: BTreeMap<Key, Collection>,
     /// The highest revision of any that was dropped.
     pub(crate) dropped: Index,
+    totals: Totals,
 }
 
 impl Collections {
@@ -63,7 +86,17 @@ impl Collections {
 
     /// Bytes that they take, about.
     pub fn bytes(&self) -> usize {
-        self.all.values().map(Collection::bytes).sum()
+        self.totals.bytes
+    }
+
+    /// Live keys in all of them.
+    pub fn key_count(&self) -> usize {
+        self.totals.keys
+    }
+
+    /// Leases in all of them.
+    pub fn lease_count(&self) -> usize {
+        self.totals.leases
     }
 
     /// Changes a collection. `note` hears of each key that is another one now.
@@ -102,6 +135,7 @@ impl Collections {
     ) -> T {
         let dropped = self.dropped;
         let collection = self.all.entry(name.clone()).or_insert_with(|| Collection::new(dropped));
+        self.totals.subtract(collection);
         let done = change(collection);
         if collection.revision() == index {
             collection.last_changed().iter().for_each(&mut note);
@@ -112,6 +146,8 @@ impl Collections {
         if collection.is_over() {
             self.dropped = dropped.max(collection.revision());
             self.all.remove(name);
+        } else {
+            self.totals.add(collection);
         }
         done
     }
@@ -125,9 +161,11 @@ impl Collections {
     /// Takes the last of what travelled.
     pub(crate) fn complete(&mut self, frames: Vec<Frame>, dropped: Index) {
         let mut before = core::mem::take(&mut self.all);
+        self.totals = Totals::default();
         for frame in frames {
             let mut collection = before.remove(&frame.name).unwrap_or_default();
             collection.complete(&frame);
+            self.totals.add(&collection);
             self.all.insert(frame.name, collection);
         }
         self.dropped = dropped;

@@ -86,14 +86,15 @@ impl Records {
         }
     }
 
-    /// How many keys there are.
+    /// The number of live keys: plain keys and the keys of all collections.
     pub fn len(&self) -> usize {
-        self.records.len()
+        self.records.len() + self.collections.key_count()
     }
 
-    /// Whether there is no key and no collection.
+    /// Whether there is no client data: no key, no collection (which may hold only leases or history), and no locked key whose
+    /// transaction may have committed.
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.collections.is_empty()
+        self.records.is_empty() && self.collections.is_empty() && self.locks.is_empty()
     }
 
     /// Keys that go after a time: the version that does, and how many milliseconds it stays.
@@ -126,7 +127,7 @@ impl Records {
         self.bytes + self.collections.bytes()
     }
 
-    /// All keys in their order.
+    /// The plain keys in order, without those of collections.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Record)> {
         self.records.iter()
     }

@@ -164,7 +164,7 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         match asker {
             Asker::Client(id) => {
-                if matches!(&end, End::Outcome(Outcome::Applied(Answer::Done { .. }))) {
+                if is_acknowledged_write(&end) {
                     ctx.members.set_has_data(true);
                 }
                 ctx.reply(id, reply(end));
@@ -310,6 +310,12 @@ impl DhtNode {
             self.forget_ring();
         }
     }
+}
+
+/// Whether a client is told that its write was applied. A gateway without a replica learns only from this that its ring has data.
+fn is_acknowledged_write(end: &End) -> bool {
+    let End::Outcome(Outcome::Applied(answer)) = end else { return false };
+    matches!(answer, Answer::Done { .. }) || matches!(answer, Answer::Edited(edited) if edited.is_ok())
 }
 
 /// What a client hears.

@@ -75,12 +75,16 @@ pub struct Status {
     pub partitions_without_quorum: usize,
     /// Partitions that the ring wants this node to have, and that it has not taken over yet.
     pub partitions_awaited: usize,
-    /// Keys in this node's memory, replicas of all partitions together.
+    /// Keys in this node's memory, those of collections included, replicas of all partitions together.
     pub keys: u64,
+    /// Leases in this node's memory. A lease without keys is data too.
+    pub leases: u64,
     /// Bytes in this node's memory.
     pub bytes: u64,
     /// The limit on them.
     pub bytes_max: u64,
+    /// Writes refused for lack of memory in the last minute, by this node as leader or to this node's clients.
+    pub writes_refused: u64,
     /// Replicas in this node's memory.
     pub replicas: usize,
     /// Operations open at this gateway.
@@ -209,6 +213,8 @@ pub struct Held {
     pub value: Value,
     /// Its version there.
     pub version: u64,
+    /// Its remaining TTL, if it has one. Only the leader counts it down; other replicas report the full TTL.
+    pub ttl: Option<Duration>,
 }
 
 /// Where a key lives.

@@ -14,12 +14,12 @@ fn name() -> Key {
     Key::new(b"services")
 }
 
-fn put(key: &str, lease: i64) -> Edit {
+pub(crate) fn put(key: &str, lease: i64) -> Edit {
     let (key, value) = (Key::new(key.as_bytes()), Some(Value::string("here")));
     Edit::Txn(Txn::just(Op::Put(Put { key, value, lease: Some(LeaseId(lease)), shows_before: false })))
 }
 
-fn edit(h: &mut Hosts, host: u16, edit: Edit) -> Edited {
+pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> Edited {
     let id = h.ask(host, Request::Edit { collection: name(), edit });
     match h.reply(id) {
         Some(Reply::Edited(edited)) => edited.expect("it fits"),

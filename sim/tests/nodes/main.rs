@@ -4,6 +4,7 @@
 
 mod collections;
 mod coordinator;
+mod counts;
 mod crowded;
 mod dissolve;
 mod growing;
