@@ -92,8 +92,10 @@ impl DhtNode {
             partitions_without_quorum: s.without_quorum,
             partitions_awaited: self.awaited(),
             keys: u64::try_from(self.replicas.keys()).unwrap_or(0),
+            leases: u64::try_from(self.replicas.leases()).unwrap_or(0),
             bytes: u64::try_from(self.replicas.bytes()).unwrap_or(0),
             bytes_max: u64::try_from(ctx.config.memory_bytes_max).unwrap_or(u64::MAX),
+            writes_refused: ctx.refused_writes.recent(ctx.now),
             replicas: self.replicas.iter().count(),
             operations_open: self.gateway.count(),
             foreign_ring: self.joining.foreign_ring(ctx).map(|f| f.ring),
@@ -190,7 +192,7 @@ impl DhtNode {
         after: Option<&(Position, Key)>,
     ) -> (Vec<Held>, bool) {
         let space = self.ctx.partitions.space();
-        let mut held: BTreeMap<(Position, Key), &Record> = BTreeMap::new();
+        let mut held: BTreeMap<(Position, Key), (&Partition, &Record)> = BTreeMap::new();
         let mut is_more = false;
         let held_here: Vec<(&Partition, Vec<NodeRef>)> =
             self.replicas.iter().map(|p| (p, self.in_slots(p.id))).collect();
@@ -211,7 +213,7 @@ impl DhtNode {
                     if at.0 < from || at.0 > to || after.is_some_and(|a| at <= *a) {
                         continue;
                     }
-                    held.insert(at, record);
+                    held.insert(at, (*p, record));
                     if held.len() > SCAN_MAX {
                         held.pop_last();
                         is_more = true;
@@ -219,8 +221,9 @@ impl DhtNode {
                 }
             }
         }
-        let view = |((position, key), r): ((Position, Key), &Record)| {
-            Some(Held { position, key, value: r.value.clone()?, version: r.version })
+        let view = |((position, key), (p, r)): ((Position, Key), (&Partition, &Record))| {
+            let ttl = p.ttl(&self.ctx, &key);
+            Some(Held { position, key, value: r.value.clone()?, version: r.version, ttl })
         };
         (held.into_iter().filter_map(view).collect(), is_more)
     }

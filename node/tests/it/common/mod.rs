@@ -325,8 +325,10 @@ impl Map {
             partitions_without_quorum: 0,
             partitions_awaited: 0,
             keys: u64::try_from(self.records.len()).unwrap(),
+            leases: 0,
             bytes: 100,
             bytes_max: 1 << 30,
+            writes_refused: 0,
             replicas: 16,
             operations_open: 0,
             foreign_ring: None,
@@ -425,7 +427,13 @@ impl Map {
             let Some(value) = &record.value else { continue };
             let replicas = self.locate(key).replicas;
             for (position, _) in replicas.into_iter().filter(|(p, _)| (from..=to).contains(p)) {
-                held.push(Held { position, key: key.clone(), value: value.clone(), version: record.version });
+                held.push(Held {
+                    position,
+                    key: key.clone(),
+                    value: value.clone(),
+                    version: record.version,
+                    ttl: None,
+                });
             }
         }
         held
