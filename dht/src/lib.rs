@@ -22,6 +22,7 @@ mod refusals;
 mod replicas;
 mod routing;
 mod salvage;
+mod stalls;
 pub mod tx;
 mod views;
 

@@ -23,20 +23,17 @@ use crate::pace::Pace;
 use crate::replicas::Replicas;
 use crate::routing::Routing;
 use crate::salvage::Salvages;
+use crate::stalls::{LATE_AFTER, Stalls};
 use crate::trace::Trace;
 use crate::tx::Transactions;
 use crate::tx::report::TxReport;
 use crate::tx::watch::Watches;
-use core::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::net::SocketAddr;
 use store::Action;
-
-/// Whoever is called so much later than planned has not lived through all of that time.
-const LATE_MAX: Duration = Duration::from_millis(200);
 
 /// One node without IO.
 #[derive(Debug)]
@@ -56,6 +53,7 @@ pub struct DhtNode {
     listings: Listings,
     salvages: Salvages,
     pace: Pace,
+    stalls: Stalls,
     next_load: Time,
     /// Members that were gone when it looked last.
     gone: usize,
@@ -120,6 +118,7 @@ impl DhtNode {
             listings: Listings::default(),
             salvages: Salvages::default(),
             pace: Pace::default(),
+            stalls: Stalls::default(),
             next_load: now,
             gone: 0,
             was_full: false,
@@ -160,9 +159,9 @@ impl DhtNode {
     /// Time has passed. Where it should have been called before, it was not running, or its clock has jumped.
     fn pass_to(&mut self, now: Time) {
         let passed = now.since(self.ctx.now);
-        let is_late = passed > LATE_MAX && self.next_timeout().is_some_and(|at| now.since(at) > LATE_MAX);
-        // A little counts, or nothing would ever end at a node that is always late.
-        self.ctx.lived = self.ctx.lived + if is_late { LATE_MAX / 4 } else { passed };
+        let is_late = passed > LATE_AFTER && self.next_timeout().is_some_and(|at| now.since(at) > LATE_AFTER);
+        let credit = self.stalls.credit(now, passed, is_late);
+        self.ctx.lived = self.ctx.lived + credit;
         self.ctx.now = now.max(self.ctx.now);
     }
 
@@ -350,7 +349,7 @@ impl DhtNode {
     }
 
     /// When each machine wants to be called.
-    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 14] {
+    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 15] {
         let ctx = &self.ctx;
         [
             ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
@@ -367,6 +366,7 @@ impl DhtNode {
             ("listings", self.listings.next_timeout()),
             ("salvages", self.salvages.next_timeout()),
             ("leaving", self.leaving.next_timeout(ctx)),
+            ("stalls", self.stalls.next_timeout()),
         ]
     }
 

@@ -17,6 +17,7 @@ mod turn;
 use crate::context::Context;
 use crate::message::{Denial, Outcome, Work};
 use crate::partition::{Caller, Partition, Taken};
+use core::time::Duration;
 use paxos::{Event, Index, Membership, Outbox, Replica, Snapshot, Wait};
 use ring::{Circle, NodeId, NodeRef, PartitionId, PartitionMap, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,8 @@ use turn::Due;
 const LOG_KEPT_MIN: u64 = 16;
 /// The same in bytes.
 const LOG_KEPT_BYTES: usize = 1 << 20;
+/// While something can expire, the node wakes at least this often. That bounds the clock jump that can go unnoticed.
+const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
 /// What the machines around the replicas have to know.
 #[derive(Debug, PartialEq, Eq)]
@@ -461,7 +464,8 @@ impl Replicas {
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         // Only who was to wake meanwhile notices that its clock has jumped.
-        let next_end = self.next_end.map(|at| at.min(ctx.now + ctx.config.ping_interval * 2));
+        let next_end =
+            self.next_end.map(|at| at.min(ctx.now + CLOCK_CHECK.min(ctx.config.ping_interval * 2)));
         self.next_election.into_iter().chain(self.next_tend).chain(next_end).min()
     }
 

@@ -7,6 +7,7 @@ mod coordinator;
 mod counts;
 mod crowded;
 mod dissolve;
+mod expiry;
 mod growing;
 mod home;
 mod hot;
