@@ -21,6 +21,7 @@ use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
 use ring::{Circle, NodeId, NodeRef, Position, RingId, Time, choose_position};
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 /// Applicants that are remembered; the others ask again by themselves.
 const APPLICANTS_MAX: usize = 64;
@@ -151,6 +152,11 @@ impl Founding {
         }
         self.founders = founders;
         self.lost_since = None;
+    }
+
+    /// The address of the node that bootstrapped this ring.
+    pub(crate) fn first_address(&self) -> Option<SocketAddr> {
+        self.founders.first().map(|(_, node)| node.addr)
     }
 
     /// Whether this process has made first replicas of a ring, in which it is no more.

@@ -1,6 +1,6 @@
 //! Join or found: how a node comes into a ring, and how lost ones are called home.
 //!
-//! A founder that names itself as known host waits a moment, on probation, to be called by a ring that lost it; members of a ring
+//! A founder that names itself as known host, or names none, waits a moment, on probation, to be called by a ring that lost it; members of a ring
 //! that lost somebody knock at the lost addresses and the configured ones. A called founder that is alone and has nothing asks to
 //! be let in, and gives its ring up to join. Two rings with data never merge by themselves.
 //!
@@ -9,6 +9,7 @@
 //! 2. Who serves gives its ring up only in the step in which it joins the other one: there is always a ring to be in.
 //! 3. Who asked to be let in elsewhere lets nobody in meanwhile, so that two do not go to each other.
 
+mod held;
 mod knocking;
 
 use crate::api::{Event, Phase};
@@ -17,6 +18,7 @@ use crate::founding::{Founding, has_nothing};
 use crate::message::{JoinRefusal, Message, Welcome};
 use crate::replicas::Replicas;
 use core::time::Duration;
+use held::HeldRequests;
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, RingId, Space, Time, choose_position};
@@ -40,8 +42,6 @@ pub(crate) struct ForeignRing {
 #[derive(Debug, Default)]
 pub(crate) struct Joining {
     seeds: Vec<SocketAddr>,
-    /// Whether this node founds a ring where there is none to join.
-    may_found: bool,
     replication_factor: Option<u8>,
     next_knock: Option<Time>,
     /// There is nobody to knock at: it is enough to look when something else is due.
@@ -57,6 +57,7 @@ pub(crate) struct Joining {
     foreign: Option<ForeignRing>,
     refusals_told: Vec<(SocketAddr, JoinRefusal)>,
     founding: Founding,
+    held: HeldRequests,
 }
 
 /// Long enough that a ring that lost this address has noticed, and knocked twice.
@@ -88,15 +89,15 @@ impl Joining {
         if ctx.phase != Phase::Idle {
             return;
         }
-        let names_itself = seeds.contains(&ctx.me.addr);
+        let may_found = seeds.is_empty() || seeds.contains(&ctx.me.addr);
+        self.held.until = seeds.is_empty().then(|| ctx.now + ctx.config.operation_deadline);
         self.seeds = seeds;
         self.seeds.retain(|a| *a != ctx.me.addr);
         self.replication_factor = replication_factor;
-        self.may_found = creates_at_once || names_itself || self.seeds.is_empty();
-        if creates_at_once || !names_itself && self.seeds.is_empty() {
+        if creates_at_once {
             self.founding.found(ctx, replicas, Vec::new());
             self.become_member(ctx, true);
-        } else if names_itself {
+        } else if may_found {
             self.begin_probation(ctx, replicas);
         } else {
             ctx.phase = Phase::Joining;
@@ -109,6 +110,14 @@ impl Joining {
         self.founding.found(ctx, replicas, Vec::new());
         ctx.phase = Phase::Probation;
         self.probation_until = ctx.now + probation(ctx);
+    }
+
+    /// The process was stalled for this long. It could not hear its old ring meanwhile, so that time is no part of its probation.
+    pub(crate) fn on_stall(&mut self, ctx: &Context, stall: Duration) {
+        if ctx.phase == Phase::Probation {
+            self.probation_until = self.probation_until + stall;
+            self.waits_until = self.waits_until + stall;
+        }
     }
 
     /// The known hosts, resolved again.

@@ -162,6 +162,7 @@ impl DhtNode {
         let is_late = passed > LATE_AFTER && self.next_timeout().is_some_and(|at| now.since(at) > LATE_AFTER);
         let credit = self.stalls.credit(now, passed, is_late);
         self.ctx.lived = self.ctx.lived + credit;
+        self.joining.on_stall(&self.ctx, passed.saturating_sub(credit));
         self.ctx.now = now.max(self.ctx.now);
     }
 
@@ -186,6 +187,7 @@ impl DhtNode {
     /// A request of a client or of the process.
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.enter(now);
+        let Some(request) = self.joining.hold(&self.ctx, id, request) else { return };
         let ctx = &mut self.ctx;
         match request {
             Request::Start { seeds, creates_at_once, replication_factor } => {
@@ -314,6 +316,9 @@ impl DhtNode {
     /// inputs of the same batch is put together at the first call.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         if self.needs_flush {
+            for (id, request) in self.joining.release_held(&self.ctx) {
+                self.handle_request(self.ctx.now, id, request);
+            }
             self.needs_flush = false;
             self.replicas.flush(&mut self.ctx);
             self.settle();

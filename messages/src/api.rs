@@ -28,7 +28,7 @@ pub enum Request {
     Start {
         /// Known hosts, resolved; the node's own address among them or none at all means: may create.
         seeds: Vec<SocketAddr>,
-        /// Creates a ring without probation.
+        /// Creates a ring without probation. For tests and benchmarks: after a restart this causes split brain.
         creates_at_once: bool,
         /// The replication factor it insists on; none takes the ring's.
         replication_factor: Option<u8>,

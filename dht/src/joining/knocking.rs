@@ -12,6 +12,7 @@ use crate::founding::{Founding, has_nothing};
 use crate::message::{Message, RingInfo};
 use crate::replicas::Replicas;
 use rand_core::RngCore;
+use ring::members::MemberState;
 use ring::{NodeId, NodeRef, RingId};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -139,6 +140,11 @@ impl Joining {
         // One that only does not answer may have been restarted, and be about to found a ring of its own.
         at.extend(infos().filter(|m| is_silent(m.node.id)).map(|m| m.node.addr));
         at.extend(self.seeds.iter().copied());
+        // The first node's settings tell it to bootstrap a ring, also after a graceful stop.
+        let has_left = |addr: &SocketAddr| {
+            ctx.members.iter().any(|m| m.info.state == MemberState::Left && m.info.node.addr == *addr)
+        };
+        at.extend(self.founding.first_address().filter(has_left));
         at.sort_unstable();
         at.dedup();
         at.retain(|a| !live.contains(a));

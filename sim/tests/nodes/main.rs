@@ -13,6 +13,7 @@ mod home;
 mod hot;
 mod meeting;
 mod outcomes;
+mod rejoin;
 mod restarts;
 mod routing;
 mod rules;
