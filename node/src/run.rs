@@ -131,7 +131,7 @@ impl Process {
         let dns_failures = Arc::new(Mutex::new(Vec::new()));
         let start = StartRequest {
             hosts: settings.join.clone(),
-            creates_at_once: settings.create || settings.join.is_empty(),
+            may_create: settings.create || settings.join.is_empty(),
             replication_factor: settings.replication_factor,
             own: (bound, addr),
         };
@@ -450,9 +450,9 @@ fn banner(settings: &Settings, node: NodeRef, client: SocketAddr, access: &str) 
     let is_own =
         |h: &HostPort| h.port == own.port() && h.host.parse::<IpAddr>().is_ok_and(|ip| ip == own.ip());
     let role = match settings.join.as_slice() {
-        _ if settings.create => "creates a ring".to_owned(),
-        [] => "creates a ring".to_owned(),
-        hosts if hosts.iter().any(is_own) => "creates a ring unless one calls it home".to_owned(),
+        hosts if settings.create || hosts.is_empty() || hosts.iter().any(is_own) => {
+            "creates a ring unless one calls it home".to_owned()
+        }
         hosts => {
             welcome::joining(&host_names(hosts));
             format!("joins a ring through {}", host_names(hosts))

@@ -95,8 +95,8 @@ pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
 pub struct StartRequest {
     /// The known hosts.
     pub hosts: Vec<HostPort>,
-    /// Creates a ring without waiting for one of them.
-    pub creates_at_once: bool,
+    /// Creates a ring unless an existing one admits or reclaims the node during its probation.
+    pub may_create: bool,
     /// The replication factor it insists on.
     pub replication_factor: Option<u8>,
     /// Where this node is bound, and the address that others are told: a host that is the first is the second.
@@ -130,7 +130,7 @@ pub async fn start_and_resolve(
         }
         note(&failures, failed);
         // Without any address the core would take itself for the first node.
-        if start.creates_at_once || !seeds.is_empty() {
+        if start.may_create || !seeds.is_empty() {
             if seeds != known {
                 info!(addresses = ?seeds, "join addresses");
                 known.clone_from(&seeds);
@@ -138,8 +138,11 @@ pub async fn start_and_resolve(
             let request = if is_started {
                 Request::Seeds(seeds)
             } else {
-                let StartRequest { creates_at_once, replication_factor, .. } = start;
-                Request::Start { seeds, creates_at_once, replication_factor }
+                // The core may create a ring if it is given no address, or its own among them.
+                if start.may_create && !seeds.is_empty() {
+                    seeds.push(start.own.1);
+                }
+                Request::Start { seeds, creates_at_once: false, replication_factor: start.replication_factor }
             };
             if handle.request(request).await.is_err() {
                 return;

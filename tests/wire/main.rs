@@ -23,6 +23,7 @@ mod memory;
 mod monitoring;
 mod processes;
 mod reflection;
+mod rejoin;
 mod scalaris;
 mod seeing;
 mod wrong_use;
@@ -96,6 +97,11 @@ const CASES: &[Case] = &[
     case("processes::the_first_comes_home_after_a_crash", processes::first_comes_home, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("clocks::nothing_ends_early_when_they_jump", clocks::nothing_ends_early, Need::Clocks),
+    case(
+        "rejoin::a_restarted_first_node_starts_no_second_ring",
+        rejoin::a_restarted_first_node,
+        Need::Nothing,
+    ),
     case("wrong_use::a_port_that_is_taken", wrong_use::port_taken, Need::Nothing),
     case("wrong_use::an_address_that_is_not_ours", wrong_use::foreign_address, Need::Nothing),
     case("wrong_use::a_host_that_does_not_resolve", wrong_use::unresolvable_host, Need::Nothing),

@@ -1,0 +1,32 @@
+//! A first node that is restarted with its original settings rejoins its ring and never reports an existing key as missing.
+
+use harness::grpc::Grpc;
+use harness::poll::{ensure, until};
+use harness::process::{Node, loopback};
+use harness::{Res, cli};
+use std::time::Duration;
+
+const WITHIN: Duration = Duration::from_secs(30);
+
+/// With `KVNODE_CREATE=true` left on, and without any join address.
+pub(crate) fn a_restarted_first_node() -> Res<()> {
+    let (first, ip) = (loopback(2), loopback(2).to_string());
+    let peer = loopback(3).to_string();
+    let create = [("KVNODE_CREATE", "true")];
+    let mut node = Node::start_with(first, &["--listen", &ip, "--join", &peer], &create)?;
+    node.wait_ready()?;
+    let others = [Node::start(loopback(3), first)?, Node::start(loopback(4), first)?];
+    until("a write", WITHIN, || cli::put(&node.endpoint(), "key", "kept"))?;
+    for (join, env) in [(peer.as_str(), &create[..]), ("", &create[..]), ("", &[][..])] {
+        for n in others.iter().chain([&node]) {
+            n.wait_members(3, WITHIN)?;
+            n.wait_full_strength()?;
+        }
+        node.kill()?;
+        node = Node::start_with(first, &["--listen", &ip, "--join", join], env)?;
+        let value = until("a read", WITHIN, || Grpc::new(&node.endpoint())?.value("key"))?;
+        let is_own_ring = node.log().contains("creator");
+        ensure(value.is_some() && !is_own_ring, || format!("--join '{join}', {env:?}: {}", node.log()))?;
+    }
+    Ok(())
+}
