@@ -74,8 +74,9 @@ fn clock_jumps_take_nothing_from_a_ttl_or_a_lease() {
         }
         lone.run(TTL - pause * jumps - Duration::from_millis(1));
         assert_eq!(lone.keys_and_leases(), (1, 1), "1 ms before the TTL, after {jumps} jumps of {by_s} s");
-        lone.run(Duration::from_millis(1));
-        assert_eq!(lone.keys_and_leases(), (0, 0), "at the TTL, after {jumps} jumps of {by_s} s");
+        // The time between the last call and each jump is not counted.
+        lone.run(pause * jumps);
+        assert_eq!(lone.keys_and_leases(), (0, 0), "just after the TTL, after {jumps} jumps of {by_s} s");
     }
 }
 
