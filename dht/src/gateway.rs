@@ -11,6 +11,7 @@
 //!
 //! Source: Lee et al. 2015 (RIFL); `docs/protocol.md`, "Once, and only once".
 
+mod acks;
 mod ask;
 mod lanes;
 
@@ -20,6 +21,7 @@ use crate::message::{Denial, Message, Outcome, Work};
 use crate::partition::Partition;
 use crate::replicas::Replicas;
 use crate::trace::Trace;
+use acks::Acks;
 pub(crate) use ask::{Ask, Asker, End};
 use core::time::Duration;
 pub(crate) use lanes::LaneId;
@@ -77,6 +79,7 @@ pub(crate) struct Gateway {
     bytes: usize,
     generation: u64,
     lanes: Lanes,
+    acks: Acks,
     /// When attempts that were sent are given up, in their order.
     timeouts: VecDeque<(Time, u64)>,
     /// When operations that pause go on.
@@ -372,6 +375,9 @@ impl Gateway {
             let lane = self.lanes.get(LaneId { partition: o.partition, decides: false });
             // What may still be done keeps its number: confirmed, a late attempt would be refused, and that is as well.
             lane.answered(t.table, t.number);
+            if let End::Outcome(Outcome::Applied(answer)) = &end {
+                self.acks.on_answer(ctx.now, o.partition, t, answer);
+            }
         }
         while self.timeouts.front().is_some_and(|t| !self.is_open(t.1)) {
             self.timeouts.pop_front();
@@ -395,7 +401,7 @@ impl Gateway {
 
     /// This node is in another ring now: what it knew of partitions is of no use.
     pub(crate) fn forget_ring(&mut self, ctx: &mut Context) {
-        self.lanes = Lanes::default();
+        (self.lanes, self.acks) = (Lanes::default(), Acks::default());
         let names: Vec<u64> = self.open.iter().flatten().map(|o| o.name).collect();
         for name in names {
             let now = ctx.now;
@@ -421,6 +427,7 @@ impl Gateway {
 
     /// Goes on with what has waited long enough, and gives up what waited too long.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        self.send_acks(ctx);
         let now = ctx.now;
         let mut due: Vec<u64> = Vec::new();
         while self.timeouts.front().is_some_and(|t| t.0 <= now) {
@@ -448,6 +455,6 @@ impl Gateway {
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         let first = self.timeouts.front().map(|t| t.0);
-        first.into_iter().chain(self.pauses.first().map(|p| p.0)).min()
+        first.into_iter().chain(self.pauses.first().map(|p| p.0)).chain(self.acks.due).min()
     }
 }

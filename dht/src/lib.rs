@@ -18,6 +18,7 @@ mod moving;
 pub mod node;
 mod pace;
 pub mod partition;
+mod reclaim;
 mod refusals;
 mod replicas;
 mod routing;

@@ -20,6 +20,7 @@ use crate::listing::Listings;
 use crate::message::Message;
 use crate::moving::Moving;
 use crate::pace::Pace;
+use crate::reclaim::Reclaim;
 use crate::replicas::Replicas;
 use crate::routing::Routing;
 use crate::salvage::Salvages;
@@ -52,6 +53,7 @@ pub struct DhtNode {
     inspections: Inspections,
     listings: Listings,
     salvages: Salvages,
+    reclaim: Reclaim,
     pace: Pace,
     stalls: Stalls,
     next_load: Time,
@@ -117,6 +119,7 @@ impl DhtNode {
             inspections: Inspections::default(),
             listings: Listings::default(),
             salvages: Salvages::default(),
+            reclaim: Reclaim::default(),
             pace: Pace::default(),
             stalls: Stalls::default(),
             next_load: now,
@@ -292,6 +295,7 @@ impl DhtNode {
         self.deaths.handle_timeout(ctx);
         self.routing.handle_timeout(ctx, &self.replicas);
         self.replicas.handle_timeout(ctx);
+        self.reclaim.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
         self.gateway.handle_timeout(ctx);
         self.fillings.handle_timeout(ctx, &mut self.replicas);
         self.moving.handle_timeout(ctx, &mut self.replicas, &mut self.fillings);
@@ -354,7 +358,7 @@ impl DhtNode {
     }
 
     /// When each machine wants to be called.
-    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 15] {
+    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 16] {
         let ctx = &self.ctx;
         [
             ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
@@ -362,6 +366,7 @@ impl DhtNode {
             ("deaths", self.deaths.next_timeout()),
             ("routing", self.routing.next_timeout()),
             ("replicas", self.replicas.next_timeout(ctx)),
+            ("reclaim", self.reclaim.next_timeout(ctx, &self.replicas)),
             ("gateway", self.gateway.next_timeout()),
             ("fillings", self.fillings.next_timeout()),
             ("moving", self.moving.next_timeout()),

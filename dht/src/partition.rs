@@ -13,6 +13,7 @@ mod reading;
 
 use crate::context::Context;
 use crate::message::{Denial, Message, Outcome, Work};
+use crate::replicas::Usage;
 use crate::trace::Trace;
 use blocked::{Behind, Blocked};
 use core::time::Duration;
@@ -99,18 +100,14 @@ pub struct Partition {
     pub(crate) trace: Option<Trace>,
     /// Something was sent since the leader last looked for members that lack something.
     pub(crate) was_busy: bool,
-    /// Its keys in the node's sum.
-    pub(crate) keys_counted: usize,
-    /// Bytes of its records in the node's sum.
-    pub(crate) bytes_counted: usize,
+    /// Its share in the node's sum.
+    pub(crate) counted: Usage,
     /// What was proposed here and is not in the records yet, about.
     coming_bytes: usize,
     /// What a short entry takes, about: smoothed over the latest ones.
     entry_bytes: usize,
     /// The long entries that the log keeps.
     long_entries: VecDeque<(Index, usize)>,
-    /// Bytes of its log in the node's sum.
-    pub(crate) log_bytes_counted: usize,
 }
 
 /// What came of an attempt at once.
@@ -135,12 +132,10 @@ impl Partition {
             is_busy: false,
             trace: None,
             was_busy: false,
-            keys_counted: 0,
-            bytes_counted: 0,
+            counted: Usage::default(),
             coming_bytes: 0,
             entry_bytes: 0,
             long_entries: VecDeque::new(),
-            log_bytes_counted: 0,
         }
     }
 
@@ -156,14 +151,18 @@ impl Partition {
         !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_asked(&e.command))
     }
 
-    /// Counts the bytes of its records, and of what was proposed here to be in them: now, and when they were counted before.
-    pub(crate) fn weigh(&mut self) -> (usize, usize) {
-        let bytes = self.records.bytes() + self.coming_bytes;
-        (bytes, core::mem::replace(&mut self.bytes_counted, bytes))
+    /// What it holds now.
+    pub(crate) fn usage(&mut self) -> Usage {
+        Usage {
+            keys: self.records.len(),
+            bytes: self.records.bytes() + self.coming_bytes,
+            history_bytes: self.records.collections().history_bytes(),
+            log_bytes: self.log_bytes(),
+        }
     }
 
     /// Bytes of the entries that its log keeps, about.
-    pub(crate) fn log_bytes(&mut self) -> usize {
+    fn log_bytes(&mut self) -> usize {
         let kept = self.log.kept();
         let cut = self.log.last() - kept;
         while self.long_entries.front().is_some_and(|(index, _)| *index <= cut) {
@@ -189,7 +188,7 @@ impl Partition {
     }
 
     /// Takes an attempt where this node leads.
-    pub(crate) fn take(&mut self, ctx: &mut Context, caller: Caller, work: Work, is_full: bool) -> Taken {
+    pub(crate) fn take(&mut self, ctx: &mut Context, caller: Caller, work: Work) -> Taken {
         if self.waiting() >= ctx.config.waiting_per_partition_max {
             caller.answer(ctx, Outcome::Denied(Denial::Busy));
             return Taken::Nothing;
@@ -201,11 +200,6 @@ impl Partition {
             Work::Look(collection, query) => self.look(ctx, caller, collection, query),
             Work::Open(nonce) => self.propose(ctx, caller, Command::Open { gateway: caller.node.id, nonce }),
             Work::End(tx, commits) => self.propose(ctx, caller, Command::End { tx, commits }),
-            Work::Do(_, action) if is_full && !action.shrinks() => {
-                ctx.refused_writes.record(ctx.now);
-                caller.answer(ctx, Outcome::Denied(Denial::Full));
-                Taken::Nothing
-            }
             Work::Do(ticket, action) => match self.lock_before(&action) {
                 Some(_) if !caller.waits => {
                     caller.answer(ctx, Outcome::Denied(Denial::Locked));

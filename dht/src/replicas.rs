@@ -12,7 +12,10 @@
 
 mod electing;
 mod ending;
+mod memory;
 mod turn;
+
+pub(crate) use memory::Usage;
 
 use crate::context::Context;
 use crate::message::{Denial, Outcome, Work};
@@ -62,9 +65,9 @@ pub(crate) struct Replicas {
     ends: BTreeMap<PartitionId, Time>,
     next_end: Option<Time>,
     due: Due,
-    keys: usize,
-    bytes: usize,
-    log_bytes: usize,
+    usage: Usage,
+    /// The largest write that waits for history or log to be freed.
+    pub(crate) deferred_bytes: usize,
     pub(crate) news: Vec<News>,
     out: Outbox<Command>,
 }
@@ -88,23 +91,17 @@ impl Replicas {
 
     /// Bytes of all records.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.usage.bytes
     }
 
     /// Bytes of what the logs keep.
     pub(crate) fn log_bytes(&self) -> usize {
-        self.log_bytes
-    }
-
-    /// Whether there is no memory for so many bytes more.
-    pub(crate) fn is_full(&self, ctx: &Context, bytes: usize) -> bool {
-        let others = self.log_bytes + ctx.bytes_waiting + ctx.bytes_elsewhere;
-        self.bytes.saturating_add(others).saturating_add(bytes) >= ctx.config.memory_bytes_max
+        self.usage.log_bytes
     }
 
     /// Keys of all replicas, those of collections included.
     pub(crate) fn keys(&self) -> usize {
-        self.keys
+        self.usage.keys
     }
 
     /// Leases of all replicas.
@@ -191,9 +188,7 @@ impl Replicas {
 
     fn take_out(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
         let mut p = self.all.remove(id)?;
-        self.keys -= p.keys_counted;
-        self.bytes = self.bytes.saturating_sub(p.bytes_counted);
-        self.log_bytes = self.log_bytes.saturating_sub(p.log_bytes_counted);
+        self.usage.replace(p.counted, Usage::default());
         p.dismiss_callers(ctx);
         Some(p)
     }
@@ -231,8 +226,7 @@ impl Replicas {
 
     /// An attempt of a gateway.
     pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, work: Work) {
-        let size = if let Work::Do(_, action) = &work { Some(action.size_bytes()) } else { None };
-        let has_no_memory = size.map(|size| self.is_full(ctx, size));
+        let denial = if let Work::Do(_, action) = &work { self.admit(ctx, id, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
             let leader = self.led_elsewhere.get(&id).copied().filter(|l| ctx.is_live(l.id));
             let hint = leader.or_else(|| ctx.wanted(id).first().copied());
@@ -243,15 +237,17 @@ impl Replicas {
             let leader = p.log.leader().filter(|l| ctx.is_live(l.id));
             return caller.answer(ctx, Outcome::Denied(Denial::NotLeader(leader)));
         }
-        let members = p.log.members();
-        let mut full = ctx.members.iter().filter(|m| m.info.is_full).map(|m| m.info.node.id);
-        let is_full = has_no_memory.is_some_and(move |here| here || full.any(|id| members.contains(id)));
-        match p.take(ctx, caller, work, is_full) {
+        if let Some(denial) = denial {
+            if denial == Denial::Full {
+                ctx.refused_writes.record(ctx.now);
+            }
+            return caller.answer(ctx, Outcome::Denied(denial));
+        }
+        match p.take(ctx, caller, work) {
             Taken::Proposed => {
                 self.due.proposed.push(id);
                 // Others are refused by it before it is applied.
-                let (now, before) = p.weigh();
-                self.bytes = (self.bytes + now).saturating_sub(before);
+                self.usage.recount(p);
             }
             Taken::Reading => {
                 self.due.is_asking = true;
@@ -352,17 +348,12 @@ impl Replicas {
         if !ctx.members.has_data() && p.may_have_data() {
             ctx.members.set_has_data(true);
         }
-        let (now, before) = p.weigh();
-        self.bytes = (self.bytes + now).saturating_sub(before);
-        self.keys = self.keys + p.records.len() - core::mem::replace(&mut p.keys_counted, p.records.len());
-        let is_long = p.log.kept() > LOG_KEPT_MIN || p.log_bytes_counted > LOG_KEPT_BYTES;
-        if self.log_bytes > ctx.config.log_bytes_max && is_long {
+        let is_long = p.log.kept() > LOG_KEPT_MIN || p.counted.log_bytes > LOG_KEPT_BYTES;
+        if self.usage.log_bytes > ctx.config.log_bytes_max && is_long {
             // Somebody lacks them, and is filled instead.
             p.log.shorten(p.log.kept() / 2);
         }
-        let log_bytes = p.log_bytes();
-        let counted = core::mem::replace(&mut p.log_bytes_counted, log_bytes);
-        self.log_bytes = (self.log_bytes + log_bytes).saturating_sub(counted);
+        self.usage.recount(p);
         self.due.note(p);
         if !p.records.is_without_transactions() && p.log.is_leader() {
             self.news.push(News::Transactions(id));

@@ -152,6 +152,11 @@ impl<M: Machine> Cluster<M> {
         &mut self.network
     }
 
+    /// The settings of processes that are started from now on.
+    pub fn config_mut(&mut self) -> &mut dht::Config {
+        &mut self.settings.config
+    }
+
     /// What was reached so far.
     pub fn coverage(&mut self) -> &mut Coverage {
         &mut self.coverage

@@ -153,6 +153,9 @@ impl Settings {
             // What collections were is forgotten while it is read and followed.
             s.config.history_time = d.millis(500, 20_000);
             s.config.history_revisions_max = d.index(200) + 3;
+        } else if scenario == Scenario::Collections && d.chance(500) {
+            // Memory is so short that history and retained log are freed all the time.
+            s.config.memory_bytes_max = d.index(30_000) + 10_000;
         }
         s
     }

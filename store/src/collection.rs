@@ -13,6 +13,7 @@
 mod history;
 mod item;
 mod query;
+mod reclaim;
 #[cfg(test)]
 mod tests;
 mod travel;
@@ -154,8 +155,11 @@ pub struct Collection {
     /// Earlier revisions are not shown.
     compacted: Index,
     live: usize,
+    /// Bytes of the live keys and their current versions.
     live_bytes: usize,
     bytes: usize,
+    /// The revision at which this replica last had no more history to free. Local: it is no part of a snapshot.
+    released: Index,
 }
 
 impl Collection {
@@ -296,7 +300,7 @@ impl Collection {
         };
         if let Some(before) = history.live() {
             self.live -= 1;
-            self.live_bytes = self.live_bytes.saturating_sub(before.size_bytes());
+            self.live_bytes = self.live_bytes.saturating_sub(key.as_bytes().len() + before.size_bytes());
             if before.lease != lease
                 && let Some(l) = self.leases.get_mut(&before.lease)
             {
@@ -305,7 +309,7 @@ impl Collection {
         }
         if version.value.is_some() {
             self.live += 1;
-            self.live_bytes += size;
+            self.live_bytes += key.as_bytes().len() + size;
             if let Some(l) = self.leases.get_mut(&lease) {
                 l.keys.insert(key.clone());
             }

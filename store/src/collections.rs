@@ -43,6 +43,7 @@ struct Totals {
     keys: usize,
     leases: usize,
     bytes: usize,
+    history_bytes: usize,
 }
 
 impl Totals {
@@ -50,12 +51,14 @@ impl Totals {
         self.keys += collection.len();
         self.leases += collection.lease_count();
         self.bytes += collection.bytes();
+        self.history_bytes += collection.history_bytes();
     }
 
     fn subtract(&mut self, collection: &Collection) {
         self.keys -= collection.len();
         self.leases -= collection.lease_count();
         self.bytes -= collection.bytes();
+        self.history_bytes -= collection.history_bytes();
     }
 }
 
@@ -87,6 +90,20 @@ impl Collections {
     /// Bytes that they take, about.
     pub fn bytes(&self) -> usize {
         self.totals.bytes
+    }
+
+    /// The part of their bytes that is history and can be freed.
+    pub fn history_bytes(&self) -> usize {
+        self.totals.history_bytes
+    }
+
+    /// See [`Collection::release`].
+    pub(crate) fn release(&mut self, name: &Key) {
+        if let Some(collection) = self.all.get_mut(name) {
+            self.totals.subtract(collection);
+            collection.release();
+            self.totals.add(collection);
+        }
     }
 
     /// Live keys in all of them.

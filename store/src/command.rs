@@ -170,6 +170,20 @@ pub enum Answer {
     Closed,
 }
 
+impl Answer {
+    /// Approximate bytes of the keys and values in it.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Answer::Done { value, .. } | Answer::Refused { value, .. } => {
+                value.as_ref().map_or(0, |v| v.as_bytes().len())
+            }
+            Answer::Edited(edited) => edited.as_ref().as_ref().map_or(0, Edited::size_bytes),
+            Answer::Conflict(keys) => keys.iter().map(|k| k.as_bytes().len()).sum(),
+            Answer::Locked(_) | Answer::Aborted | Answer::Committed | Answer::Closed => 0,
+        }
+    }
+}
+
 impl Command {
     /// Bytes that it takes in a log and on its way, about.
     pub fn size_bytes(&self) -> usize {

@@ -107,6 +107,12 @@ impl Records {
         &self.collections
     }
 
+    /// Frees the values that a collection's latest revision replaced, if it is compacted up to there. No command can see them, so this
+    /// needs no log entry.
+    pub fn release_history(&mut self, collection: &Key) {
+        self.collections.release(collection);
+    }
+
     /// Whether no lock and no decision is left.
     pub fn has_no_transactions(&self) -> bool {
         self.locks.is_empty() && self.decisions.is_empty()

@@ -26,6 +26,13 @@ pub struct Table {
     answers: Vec<(u64, Answer)>,
 }
 
+impl Table {
+    /// Approximate bytes of keys and values in the cached responses.
+    pub fn size_bytes(&self) -> usize {
+        self.answers.iter().map(|(_, answer)| answer.size_bytes()).sum()
+    }
+}
+
 /// What a table says of a number.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Known {

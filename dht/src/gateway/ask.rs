@@ -20,6 +20,10 @@ pub(crate) enum Asker {
     Watch(PartitionId, TxId),
     /// A committed transaction without a coordinator, which is ended in this partition.
     Orphan(TxId, PartitionId),
+    /// This node, which is short of memory, for a compaction in this partition.
+    Compaction(PartitionId),
+    /// This gateway, to acknowledge large responses.
+    Ack,
 }
 
 /// What is asked of a partition.

@@ -56,6 +56,11 @@ impl Lane {
         self.open.get(at).filter(|_| self.table == Some(ticket.table)).map(|(_, operation)| *operation)
     }
 
+    /// Whether an earlier operation of the same session is still open.
+    pub(super) fn is_open_before(&self, ticket: Ticket) -> bool {
+        self.table == Some(ticket.table) && self.low(ticket.table) < ticket.number
+    }
+
     /// The table was closed: a new one is needed.
     pub(super) fn closed(&mut self, table: Index) {
         if self.table == Some(table) {

@@ -176,7 +176,8 @@ impl DhtNode {
             Asker::Orphan(tx, part) => {
                 self.watches.on_orphan(ctx, &mut self.replicas, &mut self.gateway, (tx, part), &end);
             }
-            Asker::Lane(_) => {}
+            Asker::Compaction(partition) => self.reclaim.on_end(partition),
+            Asker::Lane(_) | Asker::Ack => {}
         }
     }
 
@@ -298,7 +299,7 @@ impl DhtNode {
         let (keys, bytes) = (count(self.replicas.keys()), count(self.replicas.bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         // For a moment it may be by what comes and goes.
-        let is_full_now = self.replicas.is_full(ctx, 0);
+        let is_full_now = self.replicas.is_full(ctx);
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
         let (late_ms, packet_bytes) = (self.pace.late_ms(ctx.now), self.pace.packet_bytes(ctx));
         ctx.members.update_me(ctx.now, |m| {

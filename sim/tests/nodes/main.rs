@@ -12,6 +12,7 @@ mod growing;
 mod home;
 mod hot;
 mod meeting;
+mod memory;
 mod outcomes;
 mod rejoin;
 mod restarts;

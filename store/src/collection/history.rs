@@ -121,6 +121,14 @@ impl History {
         freed
     }
 
+    /// Drops the versions that were replaced before `revision`, and returns their bytes.
+    pub(super) fn drop_replaced_before(&mut self, revision: Index) -> usize {
+        let replaced = self.iter().skip(1).take_while(|next| next.changed < revision).count();
+        let freed = self.older.drain(..replaced).map(|v| v.size_bytes()).sum();
+        self.trim();
+        freed
+    }
+
     fn trim(&mut self) {
         if self.older.capacity() > 2 * self.older.len() {
             self.older.shrink_to_fit();

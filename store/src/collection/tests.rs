@@ -82,6 +82,21 @@ fn however_much_a_revision_has_changed_little_is_forgotten_at_once() {
 }
 
 #[test]
+fn versions_that_are_compacted_during_a_snapshot_transfer_do_not_stay_at_the_receiver() {
+    let (mut records, mut filling) = (Records::default(), Filling::default());
+    records.apply(1, &Command::Open { gateway: ring::NodeId(1), nonce: 1 });
+    for (index, name) in (2..).zip(["a", "a", "a", "b"]) {
+        let action = Action::Edit { collection: key("c"), edit: Edit::Txn(Txn::just(put(name, "value"))) };
+        records.apply(index, &Command::Do { ticket: Ticket { table: 1, number: index, low: 0 }, action });
+    }
+    records.begin_filling(1);
+    assert!(filling.take(records.next_part(1, 1).expect("the first key")).is_none());
+    records.apply(6, &Command::Tidy { collection: key("c"), first: 5 });
+    let arrived = filling.take(records.next_part(1, usize::MAX).expect("the rest")).expect("it is whole");
+    assert_eq!(arrived.collections(), records.collections());
+}
+
+#[test]
 fn a_transaction_looks_first_and_reads_what_it_has_written() {
     let mut c = Collection::default();
     let is_new =

@@ -51,7 +51,9 @@ impl Collection {
         self.leases = frame.leases.iter().map(|(id, granted, ttl)| (*id, lease(*granted, *ttl))).collect();
         (self.live, self.live_bytes, self.bytes) = (0, 0, KEY_BYTES * self.leases.len());
         let mut changes: BTreeMap<Index, BTreeMap<u32, Key>> = BTreeMap::new();
-        for (key, history) in &self.histories {
+        for (key, history) in &mut self.histories {
+            // They were compacted during the transfer, and no later compaction would come across them.
+            history.drop_replaced_before(self.compacted);
             self.bytes += KEY_BYTES + key.as_bytes().len();
             for version in history.iter() {
                 self.bytes += version.size_bytes();
@@ -63,7 +65,7 @@ impl Collection {
             }
             if let Some(live) = history.live() {
                 self.live += 1;
-                self.live_bytes += live.size_bytes();
+                self.live_bytes += key.as_bytes().len() + live.size_bytes();
                 if let Some(l) = self.leases.get_mut(&live.lease) {
                     l.keys.insert(key.clone());
                 }

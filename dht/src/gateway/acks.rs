@@ -1,0 +1,52 @@
+//! Acknowledges large responses, so that replicas do not keep them in this gateway's client session.
+//!
+//! A session caches each response until the gateway's next write to that partition acknowledges it, which may be never. A response can
+//! hold megabytes of values that have since been deleted. After a large one the gateway therefore sends an empty commit.
+
+use super::{Ask, Asker, Gateway, LaneId};
+use crate::context::Context;
+use core::time::Duration;
+use ring::{PartitionId, Time};
+use std::collections::BTreeMap;
+use store::{Action, Answer, Ticket};
+
+/// Smaller responses wait for the next write.
+const LARGE_BYTES: usize = 4 << 10;
+/// One acknowledgement covers a partition's responses of this time.
+const DELAY: Duration = Duration::from_millis(200);
+
+/// The large responses that are still to be acknowledged.
+#[derive(Debug, Default)]
+pub(super) struct Acks {
+    /// The latest one of each partition.
+    pending: BTreeMap<PartitionId, Ticket>,
+    pub(super) due: Option<Time>,
+}
+
+impl Acks {
+    pub(super) fn on_answer(&mut self, now: Time, partition: PartitionId, ticket: Ticket, answer: &Answer) {
+        if answer.size_bytes() >= LARGE_BYTES {
+            let latest = self.pending.entry(partition).or_insert(ticket);
+            *latest = ticket.max(*latest);
+            self.due.get_or_insert(now + DELAY);
+        }
+    }
+}
+
+impl Gateway {
+    pub(super) fn send_acks(&mut self, ctx: &mut Context) {
+        if self.acks.due.is_none_or(|at| at > ctx.now) {
+            return;
+        }
+        for (partition, ticket) in core::mem::take(&mut self.acks.pending) {
+            if self.lanes.get(LaneId { partition, decides: false }).is_open_before(ticket) {
+                // Acknowledgements are cumulative.
+                self.acks.pending.insert(partition, ticket);
+            } else {
+                let empty = Action::Commit { keys: Vec::new(), op: None };
+                self.begin(ctx, Asker::Ack, partition, Ask::Do(empty));
+            }
+        }
+        self.acks.due = (!self.acks.pending.is_empty()).then(|| ctx.now + DELAY);
+    }
+}

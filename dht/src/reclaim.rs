@@ -1,0 +1,116 @@
+//! Frees retained log and the history of collections when memory is short.
+//!
+//! Each node looks after its own limit, as leader or follower. It trims its logs by itself. History is replicated state, so the node
+//! asks the collection's leader for a compaction, as a client would.
+//!
+//! Invariants:
+//! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`].
+//! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost a quiet one its history.
+//!
+//! Source: `docs/protocol.md`, "Memory".
+
+use crate::api::Phase;
+use crate::context::Context;
+use crate::gateway::{Ask, Asker, Gateway};
+use crate::replicas::Replicas;
+use core::cmp::Reverse;
+use core::time::Duration;
+use ring::{PartitionId, Time};
+use store::{Action, Edit, Key};
+
+/// The least time between two passes over the replicas.
+const PASS_INTERVAL: Duration = Duration::from_millis(10);
+/// Collections that one pass compacts.
+const COMPACTIONS_MAX: usize = 64;
+
+/// The compactions that this node has asked for.
+#[derive(Debug, Default)]
+pub(crate) struct Reclaim {
+    /// The partition of each one that is not answered yet.
+    open: Vec<PartitionId>,
+    next_pass: Time,
+}
+
+impl Reclaim {
+    pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
+        let is_over = replicas.reclaimable_bytes() > replicas.reclaimable_bytes_max(ctx);
+        (is_over && matches!(ctx.phase, Phase::Member | Phase::Leaving)).then(|| self.next_pass.max(ctx.now))
+    }
+
+    pub(crate) fn handle_timeout(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        gateway: &mut Gateway,
+    ) {
+        if self.next_timeout(ctx, replicas).is_none_or(|at| at > ctx.now) {
+            return;
+        }
+        self.next_pass = ctx.now + PASS_INTERVAL;
+        // Going a quarter below the limit makes passes rare.
+        let target = replicas.reclaimable_bytes_max(ctx) / 4 * 3;
+        replicas.deferred_bytes = 0;
+        // A lost log costs a lagging member a snapshot, while lost history costs clients an error. So the log gets the smaller share.
+        let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes();
+        replicas.trim_logs(target.saturating_sub(history_bytes).max(target / 4));
+        // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up for them.
+        let history_max = target - replicas.log_bytes().min(target / 4);
+        for (id, name, excess) in self.oversized(ctx, replicas, history_max) {
+            let point =
+                replicas.get(id).and_then(|p| p.records.collections().get(&name).compaction_point(excess));
+            match point {
+                Some(revision) => {
+                    self.open.push(id);
+                    let action = Action::Edit { collection: name, edit: Edit::Compact { revision } };
+                    gateway.begin(ctx, Asker::Compaction(id), id, Ask::Do(action));
+                }
+                None => replicas.release_history(id, &name),
+            }
+        }
+    }
+
+    /// The collections to compact now so that all histories fit into `bytes_max`, and the bytes to free in each.
+    fn oversized(
+        &self,
+        ctx: &Context,
+        replicas: &Replicas,
+        bytes_max: usize,
+    ) -> Vec<(PartitionId, Key, usize)> {
+        let members = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
+        let mut all: Vec<_> = members
+            .flat_map(|p| {
+                p.records.collections().iter().map(move |(name, c)| (c.history_bytes(), p.id, name, c))
+            })
+            .filter(|(bytes, ..)| *bytes > 0)
+            .collect();
+        all.sort_by_key(|(bytes, ..)| Reverse(*bytes));
+        let share = fair_share(all.iter().rev().map(|(bytes, ..)| *bytes), bytes_max);
+        all.into_iter()
+            .take_while(|(bytes, ..)| *bytes > share)
+            // Their last compaction is still under way.
+            .filter(|(_, id, _, collection)| !self.open.contains(id) && !collection.has_leftovers())
+            .take(COMPACTIONS_MAX)
+            .map(|(bytes, id, name, _)| (id, name.clone(), bytes - share))
+            .collect()
+    }
+
+    /// A compaction was answered or has failed. The next pass sees what is left to do.
+    pub(crate) fn on_end(&mut self, id: PartitionId) {
+        if let Some(at) = self.open.iter().position(|open| *open == id) {
+            self.open.swap_remove(at);
+        }
+    }
+}
+
+/// The highest cap under which sizes, given in ascending order, add up to at most `total` (max-min fairness).
+fn fair_share(ascending: impl ExactSizeIterator<Item = usize>, total: usize) -> usize {
+    let (mut left, count) = (total, ascending.len());
+    for (done, size) in ascending.enumerate() {
+        let share = left / (count - done);
+        if size > share {
+            return share;
+        }
+        left -= size;
+    }
+    usize::MAX
+}
