@@ -29,7 +29,7 @@ pub enum Listen {
 pub struct Settings {
     /// The overlay address.
     pub listen: Listen,
-    /// Known hosts; none creates a ring at once.
+    /// Join addresses; without any the node creates a ring.
     pub join: Vec<HostPort>,
     /// The client port's address; none takes the overlay address and [`super::CLIENT_PORT`].
     pub http_listen: Option<SocketAddr>,
