@@ -6,11 +6,17 @@
 //! [`Clients::new`] was called in, so that nothing of it delays a small write.
 
 mod admission;
+mod authority;
 mod calls;
 mod deadline;
+mod drain;
+mod frames;
 mod front;
+mod http1;
+mod inbound;
 mod kept;
 mod lingering;
+mod liveness;
 mod pages;
 mod posts;
 mod readiness;
@@ -21,6 +27,7 @@ mod silent;
 mod stream;
 
 pub(crate) use deadline::late;
+pub use drain::Drain;
 pub(crate) use lingering::lingering;
 pub use readiness::{Check, PROBE_KEY, Readiness};
 pub(crate) use relay::{ClientBody, has_room};
@@ -35,8 +42,6 @@ use admission::{Admission, Admitted, Places, REFUSAL_TIME};
 use calls::Calls;
 use core::pin::pin;
 use front::Front;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use posts::Posts;
 use shown::Shown;
 use silent::Silent;
@@ -47,8 +52,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use stream::{Protocol, Stream};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic_health::server::HealthReporter;
 
@@ -65,6 +72,11 @@ const LAST_CONNECTIONS: Duration = Duration::from_millis(20);
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 /// How long the body of a request to a page may take to come.
 pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a client that has closed its sending side may wait for responses: longer than the deadline of an operation. TCP does
+/// not distinguish it from a client that has gone.
+const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
+/// How long an exiting node waits for the first request of a new HTTP/2 connection.
+const FIRST_REQUEST_AT_EXIT: Duration = Duration::from_millis(250);
 /// How long open calls may take to end after the shutdown began.
 const DRAIN_MAX: Duration = Duration::from_secs(6);
 
@@ -87,7 +99,12 @@ impl Clients {
     /// To be called within the runtime that shall answer whatever may take long. `shutdown` ends the listening, and each
     /// connection after its open calls.
     pub fn new(handle: NodeHandle, info: ServerInfo, shutdown: CancellationToken) -> io::Result<Clients> {
-        let info = Arc::new(ServerInfo { shutdown: shutdown.clone(), ..info });
+        let info = Arc::new(ServerInfo { shutdown: shutdown.child_token(), ..info });
+        let (drain, streams) = (info.drain.clone(), info.shutdown.clone());
+        task::spawn(async move {
+            streams.run_until_cancelled(drain.exiting()).await;
+            streams.cancel();
+        });
         let health = HealthReporter::new();
         let readiness = Readiness::new(handle.clone(), Arc::clone(&info));
         task::spawn(readiness.clone().run(health.clone(), shutdown.clone()));
@@ -163,6 +180,7 @@ impl Clients {
     }
 
     async fn connection(self: Rc<Self>, stream: TcpStream, event_loop: EventLoop, served: Arc<DropGuard>) {
+        let opened_at = Instant::now();
         // Its first call may be on the way: that one is refused, rather than left in doubt.
         let too_late = async {
             self.shutdown.cancelled().await;
@@ -184,6 +202,7 @@ impl Clients {
         let mut front = self.front.clone();
         front.shown = shown;
         front.share = share;
+        front.opened_at = opened_at;
         front.refused_above = (!admitted.is_served).then(|| self.admission.limit());
         let ended = match begun {
             (Protocol::JsonRpc, stream) if front.shown != Shown::Plaintext => {
@@ -198,9 +217,7 @@ impl Clients {
                 return self.hand_over(stream, front, closing, (admitted, served));
             }
             (Protocol::Http2, stream) => {
-                let clients = Rc::clone(&self);
-                let (closing_now, lasting) = (closing.clone(), Default::default());
-                let calls = Calls { clients, front, event_loop, closing: closing_now, lasting };
+                let calls = Calls::new(Rc::clone(&self), front, event_loop, closing.clone());
                 let connection = async { calls::serve(stream, calls).await.map_err(io::Error::other) };
                 limited(&admitted, &self.shutdown, &closing, connection).await
             }
@@ -228,7 +245,11 @@ impl Clients {
             Some(secure) if secure.accepts_plain() => (tls::Stream::Plain(socket), Shown::Nothing),
             Some(_) => (tls::Stream::Plain(socket), Shown::Plaintext),
         };
-        Stream::begin(socket).await.map(|begun| (begun, shown))
+        let (protocol, mut stream) = Stream::begin(socket).await?;
+        if protocol == Protocol::Http2 && self.api.info().drain.is_exiting() {
+            refuse_unless_used(&mut stream).await?;
+        }
+        Some(((protocol, stream), shown))
     }
 
     /// Has a connection of HTTP/1.1 served where nothing waits for the event loop's thread.
@@ -243,9 +264,10 @@ impl Clients {
             Ok(parts) => parts,
             Err(e) => return tracing::debug!(error = %e, "a client's connection cannot be handed over"),
         };
-        let shutdown = self.shutdown.clone();
+        let (shutdown, drain) = (self.shutdown.clone(), self.api.info().drain.clone());
         task::spawn_on(&self.runtime, async move {
-            let connection = async { serve_http1(Stream::from_parts(stream)?, front, closing.clone()).await };
+            let connection =
+                async { http1::serve(Stream::from_parts(stream)?, front, drain, closing.clone()).await };
             if let Err(e) = limited(&held.0, &shutdown, &closing, connection).await {
                 tracing::debug!(error = %e, "a client's connection ended");
             }
@@ -278,24 +300,18 @@ async fn limited<T: Default>(
     }
 }
 
-/// Serves a connection of HTTP/1.1 until it ends.
-async fn serve_http1(stream: Stream, service: Front, shutdown: CancellationToken) -> io::Result<()> {
-    // Whoever ends their side is taken for gone (no `half_close`): nothing else tells of the end of a client that watches or waits.
-    // Scalaris' server writes the names of headers so.
-    let mut connection = core::pin::pin!(
-        http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .title_case_headers(true)
-            .serve_connection(TokioIo::new(stream), service)
-    );
-    tokio::select! {
-        // One that is told to end before it has read anything ends without an answer.
-        biased;
-        ended = connection.as_mut() => return ended.map_err(io::Error::other),
-        () = shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
+/// Keeps gRPC load balancers off an exiting node; none if the connection was refused.
+///
+/// They reconnect right after GOAWAY, and send calls to every connection on which the server's SETTINGS have arrived. Without
+/// SETTINGS their attempt fails, and they use the other endpoints. A client that sends a request without waiting is served.
+async fn refuse_unless_used(stream: &mut Stream) -> Option<()> {
+    if tokio::time::timeout(FIRST_REQUEST_AT_EXIT, stream.read_until_request()).await == Ok(true) {
+        return Some(());
     }
-    connection.await.map_err(io::Error::other)
+    // A request may be on its way, and this tells its client that a retry is safe.
+    stream.write_all(frames::GOAWAY_UNPROCESSED).await.ok()?;
+    stream.shutdown().await.ok()?;
+    None
 }
 
 /// The memory that no data take: a quarter, or so much that the longest value can be written, which is there three times meanwhile.

@@ -8,7 +8,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, Connection, ServerConfig};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
@@ -35,6 +35,24 @@ impl Stream {
         let Stream::Tls(stream) = self else { return None };
         let first = stream.get_ref().1.peer_certificates()?.first()?;
         Certificate::read(first).ok()
+    }
+
+    /// The underlying socket.
+    pub fn socket(&self) -> &TcpStream {
+        match self {
+            Stream::Plain(socket) => socket,
+            Stream::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// Ready when the next read would return end of file or fail. Consumes nothing, and registers no waker while there is unread
+    /// data.
+    pub fn poll_eof(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let available = match self {
+            Stream::Plain(socket) => socket.poll_peek(context, &mut ReadBuf::new(&mut [0])),
+            Stream::Tls(stream) => Pin::new(&mut **stream).poll_fill_buf(context).map_ok(<[u8]>::len),
+        };
+        if matches!(available, Poll::Ready(Ok(0) | Err(_))) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// The socket, and what encrypts and decrypts beside it.

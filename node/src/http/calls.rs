@@ -4,6 +4,9 @@
 //! and answered when the core replies, without a task or a channel. Whatever is unusual, long, compressed or of another
 //! service is answered by [`Front`] elsewhere.
 
+use super::drain::DrainGuard;
+use super::inbound::Inbound;
+use super::liveness::Liveness;
 use super::relay::{self, ClientBody, Received};
 use super::stream::Stream;
 use super::{Clients, Front, Shown, deadline};
@@ -17,19 +20,16 @@ use crate::traces::parent_in;
 use bytes::{Bytes, BytesMut};
 use core::cell::RefCell;
 use core::future::poll_fn;
-use core::pin::{Pin, pin};
-use core::sync::atomic::Ordering;
+use core::pin::Pin;
 use core::task::{Context, Poll, ready};
-use core::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
-use h2::{Ping, RecvStream};
 use http::Request;
 use http::header::CONTENT_TYPE;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// Streams that one connection may have open.
@@ -41,8 +41,9 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// Calls that a client may give up before they were looked at: as many as it may have begun. With fewer, one that gives
 /// up many calls at once would lose its connection, and the calls of others on it.
 const GIVEN_UP_MAX: usize = 4096;
-/// A silent connection is pinged after this, and closed if it stays silent as long again.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
+/// `h2` charges each buffered DATA frame up to 256 bytes, and closes the connection beyond this budget. Its default allows about 2,100
+/// frames. This allows a whole window of 12-byte frames, so that flow control slows a burst of lease renewals or watch requests first.
+const DATA_FRAME_BUDGET_BYTES: usize = (1 << 20) / 12 * 256;
 /// What stands before a message: a flag, and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
 /// A call of which only a part has come takes about so much, whatever it says.
@@ -54,31 +55,36 @@ type Lasting = Pin<Box<dyn Future<Output = ()>>>;
 
 /// What all calls of a connection are taken with.
 pub(super) struct Calls {
-    pub(super) clients: Rc<Clients>,
-    pub(super) front: Front,
-    pub(super) event_loop: EventLoop,
+    clients: Rc<Clients>,
+    front: Front,
+    event_loop: EventLoop,
     /// Tells that the connection is to end after its open calls.
-    pub(super) closing: CancellationToken,
+    closing: CancellationToken,
     /// Calls that are answered for as long as their clients listen. What many of them are told at once leaves in one write.
-    pub(super) lasting: RefCell<FuturesUnordered<Lasting>>,
+    lasting: RefCell<FuturesUnordered<Lasting>>,
+    /// Set if the client should move to another node when this one leaves. Administration and health checks are meant for this node.
+    drain_guard: RefCell<Option<DrainGuard>>,
 }
 
 /// Serves a connection until it ends.
 pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error> {
     let calls = Rc::new(calls);
-    let has_read = stream.has_read();
+    let (inbound, reads) = Inbound::new(stream);
     let mut connection = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
-        .handshake::<_, Bytes>(stream)
+        .data_frame_budget(DATA_FRAME_BUDGET_BYTES)
+        .handshake::<_, Bytes>(inbound)
         .await?;
     let mut ticket = Ticket::default();
-    let mut pings = connection.ping_pong();
-    let (mut closing, mut silence) = (pin!(task::seldom(calls.closing.cancelled())), pin!(sleep(KEEP_ALIVE)));
-    let (mut is_closing, mut is_pinged) = (false, false);
+    let mut liveness = Liveness::new(connection.ping_pong());
+    let drain = &calls.clients.api.info().drain;
+    let mut closing = task::seldom(calls.closing.cancelled());
+    let mut expired = task::seldom(drain.expired(calls.front.opened_at));
+    let (mut is_closing, mut is_expired) = (false, false);
     poll_fn(|context| {
         loop {
             // Under overload clients wait where they cost nothing: what they send is not even read.
@@ -95,24 +101,18 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
                 Poll::Pending => {}
             }
-            if !is_closing && closing.as_mut().poll(context).is_ready() {
-                is_closing = true;
-                connection.graceful_shutdown();
-                continue;
+            if !is_closing {
+                is_expired = is_expired || Pin::new(&mut expired).poll(context).is_ready();
+                let is_drained = is_expired && (calls.drain_guard.borrow().is_some() || drain.is_exiting());
+                if is_drained || Pin::new(&mut closing).poll(context).is_ready() {
+                    is_closing = true;
+                    connection.graceful_shutdown();
+                    continue;
+                }
             }
-            if silence.as_mut().poll(context).is_pending() {
-                return Poll::Pending;
-            }
-            if has_read.swap(false, Ordering::Relaxed) {
-                is_pinged = false;
-            } else if is_pinged {
+            if !reads.next_batch() && !ready!(liveness.poll(&connection, &reads, context)) {
                 return Poll::Ready(Ok(()));
-            } else if let Some(pings) = &mut pings {
-                // The answer to the one before has been read.
-                let _ = pings.poll_pong(context);
-                is_pinged = pings.send_ping(Ping::opaque()).is_ok();
             }
-            silence.as_mut().reset(Instant::now() + KEEP_ALIVE);
         }
     })
     .await
@@ -161,6 +161,7 @@ fn take(
     context: &mut Context<'_>,
 ) {
     let usual = usual(&calls.front, &request);
+    calls.note_path(request.uri().path());
     let (head, mut body) = request.into_parts();
     let mut request = Request::from_parts(head, ());
     calls.front.shown.introduce(&mut request);
@@ -187,6 +188,33 @@ fn take(
 }
 
 impl Calls {
+    pub(super) fn new(
+        clients: Rc<Clients>,
+        front: Front,
+        event_loop: EventLoop,
+        closing: CancellationToken,
+    ) -> Calls {
+        Calls {
+            clients,
+            front,
+            event_loop,
+            closing,
+            lasting: RefCell::default(),
+            drain_guard: RefCell::default(),
+        }
+    }
+
+    /// Decides from a call whether draining applies to the connection.
+    fn note_path(&self, path: &str) {
+        let guard = &mut *self.drain_guard.borrow_mut();
+        if path == "/kvnode.v1.Cluster/Leave" {
+            // Its client repeats the call on this connection until the handover is complete.
+            *guard = None;
+        } else if guard.is_none() && !path.starts_with("/kvnode.v1.Cluster/") && !path.starts_with("/grpc.") {
+            *guard = Some(self.clients.api.info().drain.guard());
+        }
+    }
+
     fn answer(
         &self,
         method: Called,

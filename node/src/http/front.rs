@@ -21,6 +21,7 @@ use http::{HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
 use std::io;
 use std::sync::Arc;
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic_health::pb::health_server::HealthServer;
@@ -55,6 +56,8 @@ pub(super) struct Front {
     /// Calls are refused: so many connections are open already.
     pub(super) refused_above: Option<usize>,
     pub(super) shown: Shown,
+    /// When this connection was accepted.
+    pub(super) opened_at: Instant,
 }
 
 impl Front {
@@ -88,6 +91,7 @@ impl Front {
             refused_above: None,
             share: Share::default(),
             shown: Shown::Nothing,
+            opened_at: Instant::now(),
             scalaris: Arc::new(JsonRpc::new(&api)),
             etcd: Arc::new(Endpoint::new(&api, readiness.clone())?),
             pages: Arc::new(pages::Pages::new(readiness)),

@@ -11,7 +11,7 @@ mod head;
 mod line;
 
 use super::stream::Stream;
-use super::{Clients, Front, HEAD_TIMEOUT};
+use super::{Clients, Front, HALF_CLOSED_MAX, HEAD_TIMEOUT};
 use crate::buffer::rewind;
 use crate::event_loop::{EventLoop, Ticket};
 use crate::jsonrpc::{JsonRpc, Replied, Taken};
@@ -20,7 +20,7 @@ use crate::task::seldom;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
 use core::future::poll_fn;
-use core::pin::pin;
+use core::pin::{Pin, pin};
 use core::task::{Context, Poll};
 use core::time::Duration;
 use dht::Request;
@@ -33,7 +33,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// A usual call has no more headers, no longer head, and no longer body.
@@ -70,6 +70,8 @@ struct Reader {
     came: BytesMut,
     /// The latest head, as it came and as it was read: the next one is mostly the same.
     known: (Vec<u8>, Option<Head>),
+    /// Runs from the moment the client closed its sending side.
+    half_closed: Option<Pin<Box<Sleep>>>,
 }
 
 impl Reader {
@@ -87,9 +89,13 @@ impl Reader {
         timeout_at(until, poll_fn(|context| self.poll_more(context))).await.ok()?.then_some(())
     }
 
-    /// Whether the client has ended its side without asking for more: nothing else tells of the end of one that waits.
+    /// Whether the client closed its sending side so long ago that it no longer gets its response.
     fn is_gone(&mut self, context: &mut Context<'_>) -> bool {
-        self.came.is_empty() && self.poll_more(context) == Poll::Ready(false)
+        if self.half_closed.is_none() && self.came.is_empty() && self.poll_more(context) == Poll::Ready(false)
+        {
+            self.half_closed = Some(Box::pin(sleep(HALF_CLOSED_MAX)));
+        }
+        self.half_closed.as_mut().is_some_and(|timer| timer.as_mut().poll(context).is_ready())
     }
 
     /// What is left of the open call when it has its reply; none if the client goes before. Where the task `may_rest` and nothing
@@ -101,7 +107,8 @@ impl Reader {
                 return Poll::Ready(left);
             }
             // Whatever wakes it before the reply has to be looked at after it.
-            self.line.rests.set(core::mem::take(&mut may_rest) && self.came.is_empty());
+            let awaits_more = self.came.is_empty() && self.half_closed.is_none();
+            self.line.rests.set(core::mem::take(&mut may_rest) && awaits_more);
             Poll::Pending
         })
         .await
@@ -129,7 +136,7 @@ impl Posts<'_> {
     /// Serves a connection until it ends, or gives it back at its first unusual request.
     pub(super) async fn serve(self, stream: Stream) -> io::Result<Option<Stream>> {
         let (line, came) = (Rc::new(Line::new(stream).await), BytesMut::with_capacity(READ_BYTES));
-        let mut reader = Reader { line, came, known: (Vec::new(), None) };
+        let mut reader = Reader { line, came, known: (Vec::new(), None), half_closed: None };
         let used_at = Cell::new(self.event_loop.now());
         let (mut ending, mut is_ending) = (seldom(self.ending(&used_at)), false);
         let mut poll_ending = |context: &mut Context<'_>| {
@@ -152,6 +159,7 @@ impl Posts<'_> {
             // Under overload clients wait where they cost little.
             self.event_loop.room(&mut Ticket::default()).await;
             post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
+            post.head.is_last |= self.clients.api.info().drain.has_expired(self.front.opened_at);
             if !self.answer(&mut reader, post, &used_at).await? {
                 break;
             }

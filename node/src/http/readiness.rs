@@ -84,9 +84,11 @@ impl Readiness {
             let reason = format!("the event loop did not answer within {STATUS_TIMEOUT:?}");
             return vec![Check { name: "loop", is_ok: false, reason }];
         };
-        let joined = match (s.phase, s.ring) {
+        let phase =
+            if s.phase == Phase::Member && self.info.drain.has_started() { Phase::Leaving } else { s.phase };
+        let joined = match (phase, s.ring) {
             (Phase::Member, Some(ring)) => format!("member of ring {ring}"),
-            _ => format!("the node is {}", phase_text(s.phase)),
+            _ => format!("the node is {}", phase_text(phase)),
         };
         let members = format!("{} alive, {} lost", s.members_alive, s.members_lost);
         if s.phase != Phase::Member {
@@ -110,7 +112,7 @@ impl Readiness {
             Some(p) => (true, format!("a read succeeded {} ms ago", p.at.elapsed().as_millis())),
         };
         vec![
-            Check { name: "joined", is_ok: s.phase == Phase::Member, reason: joined },
+            Check { name: "joined", is_ok: phase == Phase::Member, reason: joined },
             Check { name: "members", is_ok: s.members_alive > 0, reason: members },
             Check { name: "filled", is_ok: is_filled, reason: filled },
             Check { name: "quorum", is_ok: probe_ok, reason: probe },
@@ -145,6 +147,12 @@ impl Readiness {
             if status.as_ref().is_some_and(|s| s.phase == Phase::Member) {
                 self.probe().await;
             }
+            let drain = &self.info.drain;
+            let is_draining = drain.has_started();
+            if is_draining && status.as_ref().is_some_and(|s| s.phase == Phase::Left) {
+                // Streams would get no more events here, so their clients must resume elsewhere.
+                self.info.shutdown.cancel();
+            }
             let is_ready = self.checks_of(status.as_ref()).iter().all(|c| c.is_ok);
             let now = Some((is_ready, status.is_some()));
             if told != now {
@@ -160,6 +168,7 @@ impl Readiness {
             events.mark_unchanged();
             tokio::select! {
                 () = shutdown.cancelled() => break,
+                () = drain.started(), if !is_draining => {}
                 Ok(()) = events.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }

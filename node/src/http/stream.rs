@@ -1,17 +1,16 @@
 //! A client's socket, of which the first bytes were read to tell the protocol.
 
+use super::frames::{self, PREFACE};
 use bytes::{Buf, Bytes, BytesMut};
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::io::{self, IoSlice};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tls::Stream as Socket;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// What a client of HTTP/2 begins with.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The preface and the frames that precede a client's first request are far shorter than this.
+const OPENING_BYTES_MAX: usize = 4 << 10;
 
 /// What a client speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,10 +32,8 @@ fn is_json_rpc(first: &[u8]) -> bool {
 /// The socket, which gives what was read already before it reads on.
 #[derive(Debug)]
 pub(super) struct Stream {
-    protocol: Protocol,
     first: Bytes,
     socket: Socket,
-    has_read: Arc<AtomicBool>,
 }
 
 /// A stream on its way to another runtime.
@@ -69,7 +66,7 @@ impl Stream {
                 true if first.len() == PREFACE.len() => Protocol::Http2,
                 true => continue,
             };
-            let stream = Stream { protocol, first: first.freeze(), socket, has_read: Arc::default() };
+            let stream = Stream { first: first.freeze(), socket };
             return Some((protocol, stream));
         }
     }
@@ -80,9 +77,29 @@ impl Stream {
         Stream { first: bytes.freeze(), ..self }
     }
 
-    /// Tells whether anything of HTTP/2 was read since it was last set to false.
-    pub(super) fn has_read(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.has_read)
+    /// Reads ahead until an HTTP/2 client has started a request; false if it disconnects or sends too much else.
+    pub(super) async fn read_until_request(&mut self) -> bool {
+        let mut opening = BytesMut::from(&self.first[..]);
+        while !frames::has_request(&opening) {
+            if opening.len() > OPENING_BYTES_MAX
+                || !self.socket.read_buf(&mut opening).await.is_ok_and(|n| n > 0)
+            {
+                return false;
+            }
+        }
+        self.first = opening.freeze();
+        true
+    }
+
+    /// Ready when everything was read and the client will send no more. Consumes nothing, and registers no waker while there is
+    /// unread data.
+    pub(super) fn poll_eof(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.first.is_empty() { self.socket.poll_eof(context) } else { Poll::Pending }
+    }
+
+    /// The socket's pending error. After end of file, this is the only sign that the client has reset the connection.
+    pub(super) fn take_error(&self) -> Option<io::Error> {
+        self.socket.socket().take_error().unwrap_or_else(Some)
     }
 
     /// To be made anew by another runtime.
@@ -100,7 +117,7 @@ impl Stream {
             Moved::Plain(socket) => Socket::Plain(TcpStream::from_std(socket)?),
             Moved::Tls(secure) => secure,
         };
-        Ok(Stream { protocol: Protocol::Http1, first, socket, has_read: Arc::default() })
+        Ok(Stream { first, socket })
     }
 }
 
@@ -115,11 +132,11 @@ impl AsyncRead for Stream {
             buffer.put_slice(&self.first.split_to(n));
             return Poll::Ready(Ok(()));
         }
-        let read = Pin::new(&mut self.socket).poll_read(context, buffer);
-        if read.is_ready() && self.protocol == Protocol::Http2 {
-            self.has_read.store(true, Ordering::Relaxed);
+        match Pin::new(&mut self.socket).poll_read(context, buffer) {
+            // A TLS client may half-close without close_notify. HTTP's own framing detects a truncated request.
+            Poll::Ready(Err(e)) if e.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            read => read,
         }
-        read
     }
 }
 
@@ -138,11 +155,6 @@ impl AsyncWrite for Stream {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.socket).poll_write_vectored(context, parts)
-    }
-
-    /// HTTP/2 then copies values up to 1 KiB beside what is around them, and writes an answer once and not twice.
-    fn is_write_vectored(&self) -> bool {
-        self.protocol != Protocol::Http2
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -3,8 +3,10 @@
 mod cli;
 mod collections;
 mod common;
+mod connections;
 mod crowds;
 mod doors;
+mod draining;
 mod ending;
 mod excess;
 mod grpc;

@@ -1,0 +1,108 @@
+//! Moves clients to other nodes before this one leaves its ring.
+//!
+//! The core serves requests until it has handed its replicas over, and refuses them from then on. Draining starts before the
+//! handover: the node reports itself as not ready, HTTP/2 connections get GOAWAY, and HTTP/1 responses say `Connection: close`.
+//!
+//! Invariants:
+//! 1. The listener stays open until the process exits, for probes, `kvnode status` and clients that have no other endpoint.
+//! 2. A node that has started draining also starts leaving, even if the client that asked for it disconnects.
+
+use crate::access::Caller;
+use crate::handle::{Closed, NodeHandle};
+use core::time::Duration;
+use dht::{Reply, Request};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+/// How long the handover waits for clients to close their HTTP/2 connections.
+const GRACE: Duration = Duration::from_millis(500);
+/// How long a connection that opens during draining may be used. Its client has no other endpoint, or came through a load
+/// balancer that will soon pick another node.
+const CONNECTION_AGE_MAX: Duration = Duration::from_millis(500);
+
+/// The draining state of the client ports. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Drain(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    started_at: OnceLock<Instant>,
+    started: CancellationToken,
+    exiting: CancellationToken,
+    /// Has one receiver per [`DrainGuard`].
+    connections: watch::Sender<()>,
+}
+
+/// Held by a connection that the handover waits for.
+#[derive(Debug)]
+pub(super) struct DrainGuard {
+    _receiver: watch::Receiver<()>,
+}
+
+impl Drain {
+    /// Drains, then asks the core to leave the ring. The process keeps running.
+    pub(crate) async fn leave(&self, node: &NodeHandle) -> Result<Reply, Closed> {
+        node.caller().may_ask(&Request::Leave).map_err(|report| Closed::Refused(Box::new(report)))?;
+        let (drain, node) = (self.clone(), node.on_behalf_of(Caller::default()));
+        let leaving = tokio::spawn(async move {
+            drain.run().await;
+            node.request(Request::Leave).await
+        });
+        leaving.await.unwrap_or(Err(Closed::NotAnswered))
+    }
+
+    /// Drains a process that is about to exit. This also ends watches and other long-lived streams, and keeps gRPC load
+    /// balancers from picking the node again.
+    pub(crate) async fn before_exit(&self) {
+        self.0.exiting.cancel();
+        self.run().await;
+    }
+
+    async fn run(&self) {
+        let started_at = *self.0.started_at.get_or_init(Instant::now);
+        self.0.started.cancel();
+        // A connection that outlasts the grace period has had its GOAWAY.
+        let _ = timeout_at(started_at + GRACE, self.0.connections.closed()).await;
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.0.started_at.get().is_some()
+    }
+
+    pub(super) async fn started(&self) {
+        self.0.started.cancelled().await;
+    }
+
+    pub(super) fn is_exiting(&self) -> bool {
+        self.0.exiting.is_cancelled()
+    }
+
+    pub(super) async fn exiting(&self) {
+        self.0.exiting.cancelled().await;
+    }
+
+    pub(super) fn guard(&self) -> DrainGuard {
+        DrainGuard { _receiver: self.0.connections.subscribe() }
+    }
+
+    /// When the client of a connection is told to reconnect; none before draining has started.
+    fn expiry(&self, opened_at: Instant) -> Option<Instant> {
+        let started_at = *self.0.started_at.get()?;
+        Some(if opened_at <= started_at { started_at } else { opened_at + CONNECTION_AGE_MAX })
+    }
+
+    /// Whether the client of a connection should be told to reconnect.
+    pub(super) fn has_expired(&self, opened_at: Instant) -> bool {
+        self.expiry(opened_at).is_some_and(|at| at <= Instant::now())
+    }
+
+    /// Completes when [`Drain::has_expired`] becomes true.
+    pub(super) async fn expired(&self, opened_at: Instant) {
+        self.started().await;
+        if let Some(at) = self.expiry(opened_at).filter(|at| *at > Instant::now()) {
+            sleep_until(at).await;
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! HTTP/1 connections that hyper serves, off the event loop's thread.
+
+use super::stream::Stream;
+use super::{Drain, Front, HALF_CLOSED_MAX, HEAD_TIMEOUT};
+use core::future::poll_fn;
+use core::pin::{Pin, pin};
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::{Context, Poll};
+use futures_util::TryFutureExt;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request};
+use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use std::io::{self, IoSlice};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// Serves a connection until it ends. `closing` ends it after the request in flight.
+pub(super) async fn serve(
+    stream: Stream,
+    front: Front,
+    drain: Drain,
+    closing: CancellationToken,
+) -> io::Result<()> {
+    let (stream, is_queued) = (Mutex::new(stream), AtomicBool::new(false));
+    let service = service_fn(|request: Request<Incoming>| {
+        is_queued.store(waits_for_a_lock(request.uri().path()), Ordering::Relaxed);
+        front.call(request).map_ok(|mut response| {
+            // Closing an idle connection instead would race with the client's next request.
+            if drain.has_expired(front.opened_at) {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            response
+        })
+    });
+    let mut connection = pin!(
+        Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIMEOUT)
+            .half_close(true)
+            // Scalaris' server writes the names of headers so.
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(Shared(&stream)), service)
+    );
+    let mut abandoned = pin!(async {
+        poll_fn(|context| stream.lock().poll_eof(context)).await;
+        if !is_queued.load(Ordering::Relaxed) {
+            sleep(HALF_CLOSED_MAX).await;
+        }
+    });
+    let mut is_closing = false;
+    loop {
+        tokio::select! {
+            // One that is told to end before it has read anything ends without an answer.
+            biased;
+            ended = connection.as_mut() => return ended.map_err(io::Error::other),
+            () = &mut abandoned => return Ok(()),
+            () = closing.cancelled(), if !is_closing => {
+                is_closing = true;
+                connection.as_mut().graceful_shutdown();
+            }
+        }
+    }
+}
+
+/// Whether a request queues for a lock or an election of etcd's gateway. End of file cancels it at once, as in etcd: a client that
+/// has gone must not be granted the lock.
+fn waits_for_a_lock(path: &str) -> bool {
+    path.ends_with("/lock/lock") || path.ends_with("/election/campaign")
+}
+
+/// The socket, shared within one task by hyper and the check for end of file.
+struct Shared<'a>(&'a Mutex<Stream>);
+
+impl AsyncRead for Shared<'_> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Shared<'_> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_shutdown(context)
+    }
+}

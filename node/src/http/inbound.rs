@@ -1,0 +1,126 @@
+//! The socket of an HTTP/2 connection, as `h2` reads it.
+//!
+//! Left alone, `h2` reads all available bytes before it yields a request, and drops every open stream at end of file. Here the
+//! connection's loop decides when it may read on, and when it sees the end.
+
+use super::authority::AuthorityFilter;
+use super::stream::Stream;
+use bytes::{Buf, BytesMut};
+use core::cell::Cell;
+use core::pin::Pin;
+use core::task::{Context, Poll, ready};
+use std::io;
+use std::rc::Rc;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Reading pauses after this many bytes until their requests have been accepted. `h2` closes a connection with too many cancelled
+/// requests that were not accepted yet, and a backlog after a pause of the node can hold any number of them.
+const BATCH_BYTES: usize = 32 << 10;
+
+/// What the socket and the connection's loop share.
+#[derive(Debug, Default)]
+pub(super) struct ReadState {
+    /// Something was read since the loop last cleared this.
+    pub(super) has_read: Cell<bool>,
+    /// The client has closed its sending side.
+    pub(super) is_at_eof: Cell<bool>,
+    /// `h2` may see that, which closes the connection.
+    pub(super) reports_eof: Cell<bool>,
+    batch_bytes: Cell<usize>,
+}
+
+impl ReadState {
+    /// Starts the next batch. Returns whether reading had paused: no waker is registered then, so the caller must poll again.
+    pub(super) fn next_batch(&self) -> bool {
+        self.batch_bytes.take() >= BATCH_BYTES
+    }
+}
+
+pub(super) struct Inbound {
+    stream: Stream,
+    state: Rc<ReadState>,
+    filter: Option<AuthorityFilter>,
+    /// Output of the filter that `h2` has not read yet.
+    filtered: BytesMut,
+}
+
+impl Inbound {
+    pub(super) fn new(stream: Stream) -> (Inbound, Rc<ReadState>) {
+        let (state, filter) = (Rc::<ReadState>::default(), Some(AuthorityFilter::new()));
+        (Inbound { stream, state: Rc::clone(&state), filter, filtered: BytesMut::new() }, state)
+    }
+
+    /// Registers no waker: the loop polls periodically while it holds the end of file back.
+    fn poll_eof(&self) -> Poll<io::Result<()>> {
+        if self.state.reports_eof.get() {
+            return Poll::Ready(Ok(()));
+        }
+        self.stream.take_error().map_or(Poll::Pending, |reset| Poll::Ready(Err(reset)))
+    }
+}
+
+impl AsyncRead for Inbound {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        while this.filtered.is_empty() {
+            if this.state.is_at_eof.get() {
+                return this.poll_eof();
+            }
+            if this.state.batch_bytes.get() >= BATCH_BYTES {
+                return Poll::Pending;
+            }
+            let start = buffer.filled().len();
+            ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
+            let read = &buffer.filled()[start..];
+            if read.is_empty() {
+                this.state.is_at_eof.set(true);
+                continue;
+            }
+            this.state.has_read.set(true);
+            this.state.batch_bytes.update(|bytes| bytes + read.len());
+            let Some(filter) = &mut this.filter else { return Poll::Ready(Ok(())) };
+            if !filter.push(read, &mut this.filtered) {
+                this.filter = None;
+            }
+            buffer.set_filled(start);
+        }
+        let length = this.filtered.len().min(buffer.remaining());
+        buffer.put_slice(&this.filtered[..length]);
+        this.filtered.advance(length);
+        if this.filtered.is_empty() {
+            this.filtered = BytesMut::new();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Not vectored: `h2` then copies values of up to 1 KiB next to their frame headers, and a response takes one write.
+impl AsyncWrite for Inbound {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
