@@ -15,7 +15,7 @@ use crate::dashboard::Journal;
 use crate::event_loop::{self, Begin, Clock, Running};
 use crate::grpc::ServerInfo;
 use crate::handle::NodeHandle;
-use crate::http::Clients;
+use crate::http::{Clients, Drain};
 use crate::listen::Sockets;
 use crate::logging::START;
 use crate::notify;
@@ -92,6 +92,7 @@ struct Process {
     events: mpsc::Receiver<Event>,
     journal: Journal,
     shutdown: CancellationToken,
+    drain: Drain,
     joined: watch::Sender<bool>,
     dns_failures: Arc<Mutex<Vec<String>>>,
     denied: Option<String>,
@@ -162,6 +163,7 @@ impl Process {
             etcd_collection: settings.etcd_collection.clone(),
             ..ServerInfo::new(addr, client_addr)
         };
+        let drain = info.drain.clone();
         let internal = |e: std::io::Error| RunError::Internal { cause: e.to_string() };
         let answering = Clients::new(handle.clone(), info, shutdown.clone()).map_err(internal)?;
         let answering = answering.also_at(etcd).map_err(internal)?;
@@ -197,6 +199,7 @@ impl Process {
             events,
             journal,
             shutdown,
+            drain,
             joined,
             dns_failures,
             denied: None,
@@ -383,8 +386,10 @@ impl Process {
         let is_last = self.is_last().await;
         let what = if is_last { "ending" } else { "leaving: hands everything over" };
         info!(?signal, "{what}; a second signal ends at once");
+        let clients = self.drain.clone();
         // The core answers after a while how far it is, and goes on.
         let hand_over = async {
+            clients.before_exit().await;
             loop {
                 match handle.request(Request::Leave).await {
                     Ok(Reply::Left { is_clean: false }) => {}

@@ -158,7 +158,7 @@ impl Api {
                 return Err(last_of_ring(&own).into());
             }
         }
-        let reply = self.ask(Ask::Leave).await?;
+        let reply = self.info.drain.leave(&self.handle).await.map_err(closed)?;
         let Reply::Left { is_clean } = reply else {
             return Err(not_done("the node did not leave", &reply).into());
         };

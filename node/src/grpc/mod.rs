@@ -24,6 +24,7 @@ use crate::collections::Collections;
 use crate::config::SettingShown;
 use crate::dashboard::{History, Journal};
 use crate::handle::NodeHandle;
+use crate::http::Drain;
 use crate::logging::Tail;
 use crate::metrics::Traffic;
 use crate::peer::Peers;
@@ -89,8 +90,10 @@ pub struct ServerInfo {
     pub etcd_collection: String,
     /// Who may ask for what.
     pub access: Arc<Access>,
-    /// The client port ends: so does whatever clients wait for without an end.
+    /// Ends watches and other long-lived calls: the process is about to exit, or the node has left its ring.
     pub shutdown: CancellationToken,
+    /// Moves clients to other nodes before this one leaves.
+    pub drain: Drain,
 }
 
 impl ServerInfo {
@@ -122,6 +125,7 @@ impl ServerInfo {
             etcd_collection: "etcd".to_owned(),
             access: Arc::default(),
             shutdown: CancellationToken::new(),
+            drain: Drain::default(),
         }
     }
 
