@@ -232,15 +232,8 @@ impl Clients {
         let (socket, shown) = match self.api.info().secure() {
             None => (tls::Stream::Plain(socket), Shown::Nothing),
             Some(secure) if tls::speaks_tls(&socket).await.ok()? => {
-                match secure.accept_client(socket).await {
-                    Ok((socket, None)) => (socket, Shown::Nothing),
-                    Ok((socket, Some(names))) => (socket, Shown::Certificate(names)),
-                    Err(e) => {
-                        let why = secure.explain(&e).map_or_else(|| e.to_string(), |e| e.to_string());
-                        tracing::debug!("a client's connection did not become secure: {why}");
-                        return None;
-                    }
-                }
+                let (socket, names) = secure.accept_client(socket).await.ok()?;
+                (socket, names.map_or(Shown::Nothing, Shown::Certificate))
             }
             Some(secure) if secure.accepts_plain() => (tls::Stream::Plain(socket), Shown::Nothing),
             Some(_) => (tls::Stream::Plain(socket), Shown::Plaintext),

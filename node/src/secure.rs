@@ -8,7 +8,8 @@ use crate::identity::CertificateNames;
 use crate::task;
 pub use base::security::{Accepts, Security};
 use core::time::Duration;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use tls::{Certificate, ClientConfig, Contents, Credentials, ServerConfig, Stream
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info, warn};
 
 /// How often it is looked whether the files have changed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
@@ -26,6 +27,9 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// From so long before a certificate expires the log says so, once a day.
 const RENEW_BEFORE: i64 = 14 * 86_400;
 const REMIND_INTERVAL: i64 = 86_400;
+
+/// Failed handshakes of clients are logged as a warning at most this often per error code.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What follows from the files.
 #[derive(Debug)]
@@ -54,6 +58,8 @@ pub struct Secure {
     security: Security,
     present: RwLock<Arc<Configs>>,
     runtime: Handle,
+    /// When a client's failed handshake was last logged, by error code.
+    warned_at: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
 impl Secure {
@@ -62,7 +68,8 @@ impl Secure {
         let contents = security.files.contents()?;
         let configs = Configs::new(&security.files.load_from(&contents)?, security.accepts)?;
         let present = RwLock::new(Arc::new(configs));
-        let secure = Arc::new(Secure { security, present, runtime: Handle::current() });
+        let secure =
+            Arc::new(Secure { security, present, runtime: Handle::current(), warned_at: Mutex::default() });
         let following = Arc::downgrade(&secure);
         task::spawn(async move {
             let (mut contents, mut last, mut reminded) = (contents, None, 0);
@@ -155,9 +162,24 @@ impl Secure {
         &self,
         socket: TcpStream,
     ) -> io::Result<(Stream, Option<CertificateNames>)> {
-        let stream = self.accept(Arc::clone(&self.present().for_clients), socket).await?;
+        let from = socket.peer_addr()?;
+        let accepted = self.accept(Arc::clone(&self.present().for_clients), socket).await;
+        let stream = accepted.inspect_err(|e| self.log_failure(from, e))?;
         let names = stream.peer().map(|c| CertificateNames { names: c.names.into(), is_node: c.is_node });
         Ok((stream, names))
+    }
+
+    /// Logs why a client's handshake failed. The client itself sees only an alert.
+    fn log_failure(&self, from: SocketAddr, e: &io::Error) {
+        let Some(cause) = self.explain(e) else {
+            return debug!(%from, "TLS handshake with a client failed: {e}");
+        };
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.get(cause.code()).is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+            return debug!(%from, code = cause.code(), "TLS handshake with a client failed: {cause}");
+        }
+        warned_at.insert(cause.code(), Instant::now());
+        warn!(%from, code = cause.code(), fix = cause.fix(), "TLS handshake with a client failed: {cause}");
     }
 
     /// Begins TLS with a node that has connected.

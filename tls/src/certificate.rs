@@ -4,7 +4,7 @@ use crate::Error;
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 use x509_parser::time::ASN1Time;
 
 /// The facts of a certificate.
@@ -14,6 +14,14 @@ pub struct Certificate {
     pub names: Vec<String>,
     /// Whether it is one of a server, which makes its owner a node.
     pub is_node: bool,
+    /// Whether its extended key usage allows client authentication.
+    pub is_client: bool,
+    /// Whether it is a CA's own certificate.
+    pub is_ca: bool,
+    /// Whether it has X.509 version 3.
+    pub is_version_3: bool,
+    /// Its distinguished name.
+    pub subject: String,
     /// Who issued it.
     pub issuer: String,
     /// The seconds since 1970 from which it is valid.
@@ -38,11 +46,33 @@ impl Certificate {
         let usage = parsed.extended_key_usage().ok().flatten();
         Ok(Certificate {
             names,
-            is_node: usage.is_none_or(|u| u.value.server_auth),
+            is_node: usage.as_ref().is_none_or(|u| u.value.server_auth),
+            is_client: usage.is_none_or(|u| u.value.client_auth),
+            is_ca: parsed.is_ca(),
+            is_version_3: parsed.version() == X509Version::V3,
+            subject: parsed.subject().to_string(),
             issuer: parsed.issuer().to_string(),
             not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),
         })
+    }
+
+    /// Why no verifier accepts it from a node or a client, whoever issued it.
+    pub(crate) fn defect(&self, whose: &str) -> Option<Error> {
+        let (why, fix) = if !self.is_version_3 {
+            (
+                "is not an X.509 version 3 certificate",
+                "issue it with extensions ('openssl x509 -req -extfile ...'), or with 'kvnode certs'",
+            )
+        } else if self.is_ca {
+            (
+                "is a CA certificate (CA:TRUE), which cannot identify a node or a client",
+                "pass it as --ca-file, and issue a separate certificate for --cert-file, as 'kvnode certs' does",
+            )
+        } else {
+            return None;
+        };
+        Some(Error::Unsupported { whose: whose.to_owned(), why, fix })
     }
 
     /// Its names as a list.

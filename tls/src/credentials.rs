@@ -1,9 +1,9 @@
 //! What was read from the files, and the configurations that follow.
 
+use crate::Error;
 use crate::certificate::Certificate;
-use crate::error::of_rustls;
+use crate::diagnosis::{Diagnosing, diagnose};
 use crate::node::NodeVerifier;
-use crate::{Error, node};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -11,14 +11,22 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use std::sync::Arc;
+
+type Versions = &'static [&'static SupportedProtocolVersion];
+
+static NODE_VERSIONS: Versions = &[&TLS13];
+/// etcdctl 3.5.0 to 3.5.7, among others, offers nothing newer than TLS 1.2.
+static CLIENT_VERSIONS: Versions = &[&TLS13, &TLS12];
 
 /// Who is trusted, and the certificate to show to others.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     roots: Arc<RootCertStore>,
+    /// The subjects of `roots`, for error messages.
+    trusted: Arc<[String]>,
     own: Option<(Arc<CertifiedKey>, Certificate)>,
 }
 
@@ -44,11 +52,12 @@ impl Credentials {
         authorities: Vec<CertificateDer<'static>>,
         own: Option<(Arc<CertifiedKey>, Certificate)>,
     ) -> Result<Credentials, Error> {
+        let trusted = authorities.iter().filter_map(|a| Some(Certificate::read(a).ok()?.subject)).collect();
         let mut roots = RootCertStore::empty();
         for authority in authorities {
             roots.add(authority).map_err(|e| Error::Malformed(e.to_string()))?;
         }
-        Ok(Credentials { roots: Arc::new(roots), own })
+        Ok(Credentials { roots: Arc::new(roots), trusted, own })
     }
 
     /// The certificate that is shown to others.
@@ -58,13 +67,12 @@ impl Credentials {
 
     /// Whether the certificate makes its owner a node, as others will see it.
     pub fn check_node(&self) -> Result<(), Error> {
-        let Some((key, facts)) = &self.own else { return self.shown().map(|_| ()) };
+        let Some((key, _)) = &self.own else { return self.shown().map(|_| ()) };
         let (first, between) =
             key.cert.split_first().ok_or_else(|| other("a certificate without content"))?;
         let verifier = NodeVerifier::new(&self.roots, provider());
-        let whose = format!("the certificate of this node, which is for {},", facts.names_text());
         let checked = verifier.check(first, between, UnixTime::now());
-        checked.map_err(|e| of_rustls(&node::with_issuer(e, first), || None, &whose))
+        checked.map_err(|e| diagnose(&e, first, between, &self.trusted, "the certificate of this node"))
     }
 
     fn shown(&self) -> Result<Arc<SingleCertAndKey>, Error> {
@@ -75,9 +83,11 @@ impl Credentials {
     fn connecting(
         &self,
         verifier: Arc<dyn ServerCertVerifier>,
+        versions: Versions,
         protocols: &[&str],
     ) -> Result<Arc<ClientConfig>, Error> {
-        let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let verifier = Arc::new(Diagnosing { verifier, trusted: Arc::clone(&self.trusted) });
+        let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(versions);
         let builder = builder.map_err(other)?.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &self.own {
             Some(_) => builder.with_client_cert_resolver(self.shown()?),
@@ -91,9 +101,11 @@ impl Credentials {
     fn accepting(
         &self,
         verifier: Arc<dyn ClientCertVerifier>,
+        versions: Versions,
         protocols: &[&str],
     ) -> Result<Arc<ServerConfig>, Error> {
-        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let verifier = Arc::new(Diagnosing { verifier, trusted: Arc::clone(&self.trusted) });
+        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
         let builder = builder.map_err(other)?.with_client_cert_verifier(verifier);
         let mut config = builder.with_cert_resolver(self.shown()?);
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -107,23 +119,23 @@ impl Credentials {
     pub fn to_server(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
         let usual = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let usual = usual.build().map_err(other)?;
-        self.connecting(Arc::new(node::Telling(usual)), protocols)
+        self.connecting(usual, CLIENT_VERSIONS, protocols)
     }
 
     /// For a connection to a node, whatever its name is.
     pub fn to_node(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
-        self.connecting(Arc::new(NodeVerifier::new(&self.roots, provider())), protocols)
+        self.connecting(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, protocols)
     }
 
     /// For clients, which may or must have a certificate.
     pub fn for_clients(&self, is_certificate_required: bool) -> Result<Arc<ServerConfig>, Error> {
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let verifier = if is_certificate_required { verifier } else { verifier.allow_unauthenticated() };
-        self.accepting(verifier.build().map_err(other)?, &["h2", "http/1.1"])
+        self.accepting(verifier.build().map_err(other)?, CLIENT_VERSIONS, &["h2", "http/1.1", "http/1.0"])
     }
 
     /// For other nodes, which must have the certificate of a node.
     pub fn for_nodes(&self) -> Result<Arc<ServerConfig>, Error> {
-        self.accepting(Arc::new(NodeVerifier::new(&self.roots, provider())), &[])
+        self.accepting(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, &[])
     }
 }

@@ -1,9 +1,14 @@
 //! What is wrong with certificates and connections: a stable code, the cause with names and dates, and the fix.
 
 use crate::certificate::{Certificate, date, list, now};
-use rustls::{AlertDescription, CertificateError};
+use rustls::{AlertDescription, CertificateError, ExtendedKeyPurpose, PeerMisbehaved};
 use std::io;
 use std::path::PathBuf;
+
+const TRUST_FIX: &str = "give both sides the same CA certificate with --ca-file (KVNODE_CA_FILE); if the issuer is an intermediate CA, \
+    append its certificate to the certificate file";
+const SAME_NAME_FIX: &str =
+    "if the CA was recreated, reissue all certificates from the new one and distribute it as --ca-file";
 
 /// Why TLS cannot be spoken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,6 +53,43 @@ pub enum Error {
         /// The certificate's names.
         names: String,
     },
+    /// The key needs a passphrase.
+    #[error("the key in {} is encrypted with a passphrase", path.display())]
+    EncryptedKey {
+        /// The key's file.
+        path: PathBuf,
+    },
+    /// The key is damaged, or of a type that rustls cannot sign with.
+    #[error("the key in {} is not a valid RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key", path.display())]
+    UnsupportedKey {
+        /// The key's file.
+        path: PathBuf,
+    },
+    /// A certificate that rustls accepts from nobody.
+    #[error("{whose} {why}")]
+    Unsupported {
+        /// Names the certificate.
+        whose: String,
+        /// What is wrong with it.
+        why: &'static str,
+        /// How to issue one that works.
+        fix: &'static str,
+    },
+    /// The other side finds a certificate out of date that is valid by the local clock.
+    #[error(
+        "it rejects {whose} as expired or not yet valid, but that is valid from {} to {}, and the clock here says {}",
+        date(*not_before), date(*not_after), date(*now)
+    )]
+    ClockSkew {
+        /// Names the certificate.
+        whose: String,
+        /// The start of its validity.
+        not_before: i64,
+        /// The end of its validity.
+        not_after: i64,
+        /// The local time.
+        now: i64,
+    },
     /// A certificate was valid.
     #[error("{whose} expired on {}; the clock here says {}", date(*not_after), date(*now))]
     Expired {
@@ -77,15 +119,36 @@ pub enum Error {
         presented: String,
     },
     /// The certificate was issued by somebody who is not trusted.
-    #[error("{whose} was issued by \"{issuer}\", which is not the authority that is trusted")]
+    #[error("{whose} chains to \"{issuer}\", but only \"{trusted}\" is trusted")]
     UnknownAuthority {
         /// Which one.
         whose: String,
         /// Who issued it.
         issuer: String,
+        /// The subjects of the trusted CAs.
+        trusted: String,
     },
+    /// The issuer has the name of a trusted CA, but another key.
+    #[error(
+        "{whose} was issued by a CA named \"{issuer}\", but the trusted CA of that name has a different key"
+    )]
+    OtherAuthorityKey {
+        /// Names the certificate.
+        whose: String,
+        /// The name that both CAs have.
+        issuer: String,
+    },
+    /// A client presented a certificate that is not for clients.
+    #[error("{whose} lacks the extended key usage clientAuth")]
+    NotForClients {
+        /// Names the certificate.
+        whose: String,
+    },
+    /// The other side had to present a certificate, and did not.
+    #[error("it presented no certificate")]
+    NoCertificate,
     /// A certificate that is for clients only.
-    #[error("{whose} is for a client, which makes no node")]
+    #[error("{whose} lacks the extended key usage serverAuth: a client's certificate makes no node")]
     OfClient {
         /// Which one.
         whose: String,
@@ -106,6 +169,8 @@ pub enum Error {
         whose: String,
         /// What it said.
         why: String,
+        /// What to change.
+        fix: &'static str,
     },
     /// Anything else.
     #[error("{0}")]
@@ -117,18 +182,24 @@ impl Error {
     pub fn code(&self) -> &'static str {
         match self {
             Error::Expired { .. } => "KV-TLS-001",
-            Error::NotYetValid { .. } => "KV-TLS-002",
+            Error::NotYetValid { .. } | Error::ClockSkew { .. } => "KV-TLS-002",
             Error::OtherName { .. } => "KV-TLS-003",
             Error::OtherKey { .. } => "KV-TLS-004",
-            Error::UnknownAuthority { .. } => "KV-TLS-005",
+            Error::UnknownAuthority { .. } | Error::OtherAuthorityKey { .. } => "KV-TLS-005",
             Error::NoTls => "KV-TLS-006",
             Error::OnlyTls => "KV-TLS-007",
-            Error::CertificateRequired | Error::Refused { .. } | Error::OfClient { .. } => "KV-TLS-008",
+            Error::CertificateRequired
+            | Error::NoCertificate
+            | Error::NotForClients { .. }
+            | Error::Refused { .. }
+            | Error::OfClient { .. } => "KV-TLS-008",
             Error::Unreadable { .. }
             | Error::Missing { .. }
             | Error::Incomplete { .. }
+            | Error::EncryptedKey { .. }
+            | Error::UnsupportedKey { .. }
             | Error::Malformed(_) => "KV-TLS-009",
-            Error::Other(_) => "KV-TLS-010",
+            Error::Unsupported { .. } | Error::Other(_) => "KV-TLS-010",
         }
     }
 
@@ -145,8 +216,16 @@ impl Error {
             Error::OtherKey { .. } => {
                 "name the two files that were made together with --cert-file and --key-file"
             }
-            Error::UnknownAuthority { .. } => {
-                "give both sides the certificate of the same authority with --ca-file (KVNODE_CA_FILE)"
+            Error::UnknownAuthority { .. } => TRUST_FIX,
+            Error::OtherAuthorityKey { .. } => SAME_NAME_FIX,
+            Error::ClockSkew { .. } => {
+                "correct the clock of one side; if both are right, renew the intermediate CA certificate"
+            }
+            Error::EncryptedKey { .. } => "decrypt it: 'openssl pkey -in KEY -out NEW'",
+            Error::UnsupportedKey { .. } => "generate a key of one of these types, as 'kvnode certs' does",
+            Error::NotForClients { .. } => "use a client certificate: 'kvnode certs client NAME' issues one",
+            Error::NoCertificate => {
+                "give it a certificate of the trusted CA; clients written in Go send none if theirs is from another CA"
             }
             Error::NoTls => "use http:// in the endpoint, or give the server a certificate with --cert-file",
             Error::OnlyTls => {
@@ -156,16 +235,16 @@ impl Error {
                 "name one with --cert-file and --key-file; 'kvnode certs client NAME' makes it"
             }
             Error::OfClient { .. } => "make one for nodes: 'kvnode certs node NAME...'",
-            Error::Refused { .. } => {
-                "show a certificate of the authority that the other side trusts: 'kvnode certs client NAME' makes one"
-            }
+            Error::Refused { fix, .. } | Error::Unsupported { fix, .. } => fix,
             Error::Unreadable { .. } | Error::Missing { .. } | Error::Malformed(_) => {
                 "name a readable PEM file; 'kvnode certs' makes them"
             }
             Error::Incomplete { .. } => {
                 "name the authority, the certificate and its key: --ca-file, --cert-file, --key-file"
             }
-            Error::Other(_) => "check that both sides are kvnode, or speak TLS 1.3",
+            Error::Other(_) => {
+                "see the log of the other side; clients need TLS 1.2 or 1.3, and nodes TLS 1.3"
+            }
         }
     }
 }
@@ -186,7 +265,13 @@ pub(crate) fn of_rustls(e: &rustls::Error, own: impl FnOnce() -> Option<Certific
         rustls::Error::InvalidCertificate(e) => of_certificate(e, theirs),
         rustls::Error::AlertReceived(alert) => of_alert(*alert, own().as_ref()),
         rustls::Error::InvalidMessage(_) => Error::NoTls,
-        rustls::Error::NoCertificatesPresented => Error::CertificateRequired,
+        rustls::Error::NoCertificatesPresented => Error::NoCertificate,
+        rustls::Error::PeerIncompatible(why) => {
+            Error::Other(format!("the two sides have no TLS version, cipher suite or key type in common ({why:?})"))
+        }
+        rustls::Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => Error::Other(
+            "its server name (SNI) is not a host name; set one in the client, as with gRPC's grpc.ssl_target_name_override".to_owned(),
+        ),
         other => Error::Other(other.to_string()),
     }
 }
@@ -204,17 +289,24 @@ fn of_certificate(e: &CertificateError, theirs: &str) -> Error {
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names: Vec<String> = presented.iter().map(|n| bare(n)).collect();
-            Error::OtherName { expected: expected.to_str().into_owned(), presented: list(&names) }
+            let presented = match names.is_empty() {
+                true => "no host: it has no subjectAltName, and the common name does not count".to_owned(),
+                false => list(&names),
+            };
+            Error::OtherName { expected: expected.to_str().into_owned(), presented }
+        }
+        CertificateError::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {
+            Error::NotForClients { whose }
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             Error::OfClient { whose }
         }
-        CertificateError::UnknownIssuer => {
-            Error::UnknownAuthority { whose, issuer: "somebody else".to_owned() }
-        }
-        CertificateError::Other(inner) => {
-            inner.0.downcast_ref::<Error>().cloned().unwrap_or_else(|| Error::Other(e.to_string()))
-        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Error::Unsupported {
+            whose,
+            why: "is signed with an unsupported algorithm, such as SHA-1 or P-521",
+            fix: "sign it with SHA-256 or stronger, by a CA with an RSA, P-256, P-384 or Ed25519 key",
+        },
         other => Error::Other(format!("{theirs} cannot be taken: {other}")),
     }
 }
@@ -225,6 +317,7 @@ fn bare(name: &str) -> String {
     inner.unwrap_or(name).trim_matches('"').to_owned()
 }
 
+#[allow(clippy::wildcard_enum_match_arm, reason = "an enum of another crate, which may grow")]
 fn of_alert(alert: AlertDescription, own: Option<&Certificate>) -> Error {
     let is_of_certificate = [
         AlertDescription::BadCertificate,
@@ -243,19 +336,37 @@ fn of_alert(alert: AlertDescription, own: Option<&Certificate>) -> Error {
     let Some(own) = own.filter(|_| is_of_certificate) else {
         return Error::Other(format!("the other side ended the handshake: {alert:?}"));
     };
-    let whose = format!("this certificate, which is for {}", own.names_text());
-    if alert == AlertDescription::CertificateExpired {
-        if own.not_before > now() {
-            return Error::NotYetValid { whose, not_before: own.not_before, now: now() };
-        }
-        return Error::Expired { whose, not_after: own.not_after, now: now() };
+    let whose = format!("this certificate, which is for {},", own.names_text());
+    if let Some(defect) = own.defect(&whose) {
+        return defect;
     }
-    let why = if alert == AlertDescription::UnknownCA {
-        format!("it does not trust who issued it, \"{}\"", own.issuer)
-    } else if alert == AlertDescription::UnsupportedCertificate {
-        "it is not made for this use: one of a client does not make a node".to_owned()
-    } else {
-        format!("{alert:?}")
+    let (not_before, not_after, now) = (own.not_before, own.not_after, now());
+    let (why, fix) = match alert {
+        AlertDescription::CertificateExpired if now < not_before => {
+            return Error::NotYetValid { whose, not_before, now };
+        }
+        AlertDescription::CertificateExpired if now > not_after => {
+            return Error::Expired { whose, not_after, now };
+        }
+        AlertDescription::CertificateExpired => {
+            return Error::ClockSkew { whose, not_before, not_after, now };
+        }
+        AlertDescription::UnsupportedCertificate if !own.is_client => return Error::NotForClients { whose },
+        AlertDescription::UnsupportedCertificate if !own.is_node => return Error::OfClient { whose },
+        AlertDescription::UnknownCA => {
+            (format!("it does not trust the issuer \"{}\"", own.issuer), TRUST_FIX)
+        }
+        AlertDescription::DecryptError => (
+            format!(
+                "the signature does not verify: its CA named \"{}\" has a different key, or the algorithm is unsupported",
+                own.issuer
+            ),
+            SAME_NAME_FIX,
+        ),
+        _ => (
+            format!("the alert {alert:?} does not say why"),
+            "see the error of the other side; the usual causes are a host name that is not in the certificate, and an untrusted CA",
+        ),
     };
-    Error::Refused { whose, why }
+    Error::Refused { whose: whose.trim_end_matches(',').to_owned(), why, fix }
 }

@@ -63,11 +63,23 @@ impl Files {
                     chain.first().ok_or(Error::Missing { path: certificate.clone(), what: "certificate" })?;
                 let facts = Certificate::read(first)?;
                 check_dates(certificate, &facts)?;
+                if !facts.is_version_3 {
+                    // rustls would blame the key.
+                    facts
+                        .defect(&format!("the certificate in {}", certificate.display()))
+                        .map_or(Ok(()), Err)?;
+                }
+                if is_encrypted(&contents.key) {
+                    return Err(Error::EncryptedKey { path: key.clone() });
+                }
                 let secret = PrivateKeyDer::from_pem_slice(&contents.key)
                     .map_err(|_| Error::Missing { path: key.clone(), what: "private key" })?;
                 let signer = Credentials::signer(chain, secret).map_err(|e| {
+                    if matches!(e, rustls::Error::InvalidCertificate(_)) {
+                        return Error::Unreadable { path: certificate.clone(), cause: e.to_string() };
+                    }
                     if !matches!(e, rustls::Error::InconsistentKeys(_)) {
-                        return Error::Unreadable { path: key.clone(), cause: e.to_string() };
+                        return Error::UnsupportedKey { path: key.clone() };
                     }
                     let (certificate, key) = (certificate.clone(), key.clone());
                     Error::OtherKey { certificate, key, names: facts.names_text() }
@@ -86,6 +98,12 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
         return Err(Error::Missing { path: path.to_owned(), what: "certificate" });
     }
     Ok(all)
+}
+
+/// Whether a PEM key needs a passphrase, in PKCS#8 or in OpenSSL's traditional format.
+fn is_encrypted(pem: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(pem);
+    text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED")
 }
 
 fn check_dates(path: &Path, facts: &Certificate) -> Result<(), Error> {

@@ -2,11 +2,12 @@
 //! and dates in question.
 //!
 //! Keeps:
-//! 1. Only TLS 1.3 is spoken, and no certificate is taken that was not checked.
+//! 1. Nodes use TLS 1.3 among themselves; clients may also use TLS 1.2. Every certificate is verified.
 //! 2. Certificates are checked at each connection: no session is taken up again.
 
 mod certificate;
 mod credentials;
+mod diagnosis;
 mod error;
 mod files;
 mod node;

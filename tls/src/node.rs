@@ -3,17 +3,13 @@
 //! Nodes come and go at any address, and each may speak of any key. So it matters that one is a node, and not at which
 //! address it is.
 
-use crate::{Certificate, Error};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, PeerIncompatible, RootCertStore,
-    SignatureScheme,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, PeerIncompatible, RootCertStore, SignatureScheme};
 use std::sync::Arc;
 
 /// Checks the certificate of a node, on either side of a connection.
@@ -51,7 +47,7 @@ impl NodeVerifier {
     }
 }
 
-/// Only TLS 1.3 is spoken.
+/// Connections to and between nodes that this verifies use only TLS 1.3.
 fn too_old() -> rustls::Error {
     PeerIncompatible::Tls13RequiredForQuic.into()
 }
@@ -65,8 +61,7 @@ impl ServerCertVerifier for NodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let checked = self.check(end_entity, intermediates, now);
-        checked.map(|()| ServerCertVerified::assertion()).map_err(|e| with_issuer(e, end_entity))
+        self.check(end_entity, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -103,7 +98,6 @@ impl ClientCertVerifier for NodeVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        // The other side is told by an alert, which has no room for the issuer.
         self.check(end_entity, intermediates, now).map(|()| ClientCertVerified::assertion())
     }
 
@@ -128,55 +122,4 @@ impl ClientCertVerifier for NodeVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
     }
-}
-
-/// The usual check of a server's certificate, which also tells who issued one that is not trusted.
-#[derive(Debug)]
-pub(crate) struct Telling(pub(crate) Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for Telling {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let checked = self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        checked.map_err(|e| with_issuer(e, end_entity))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
-}
-
-/// Tells of a certificate that is not trusted who issued it.
-pub(crate) fn with_issuer(e: rustls::Error, certificate: &CertificateDer<'_>) -> rustls::Error {
-    if e != rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) {
-        return e;
-    }
-    let Ok(facts) = Certificate::read(certificate) else { return e };
-    let whose = format!("its certificate, which is for {},", facts.names_text());
-    let told = Error::UnknownAuthority { whose, issuer: facts.issuer };
-    CertificateError::Other(OtherError(Arc::new(told))).into()
 }

@@ -1,5 +1,6 @@
 //! A connection that may be secure.
 
+use crate::diagnosis::diagnosed;
 use crate::{Certificate, Error};
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -83,13 +84,14 @@ pub async fn speaks_tls(socket: &TcpStream) -> io::Result<bool> {
 pub async fn connect(config: Arc<ClientConfig>, host: &str, socket: TcpStream) -> io::Result<Stream> {
     let name = ServerName::try_from(host.to_owned())
         .map_err(|e| io::Error::other(Error::Other(format!("{host} is no name or address: {e}"))))?;
-    let stream = TlsConnector::from(config).connect(name, socket).await?;
-    Ok(Stream::Tls(Box::new(stream.into())))
+    let (connected, diagnosis) = diagnosed(TlsConnector::from(config).connect(name, socket)).await;
+    connected.map(|stream| Stream::Tls(Box::new(stream.into()))).map_err(|e| diagnosis.unwrap_or(e))
 }
 
 /// Begins TLS with whoever has connected, and tells it why if that fails.
 pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Stream> {
-    match TlsAcceptor::from(config).accept(socket).into_fallible().await {
+    let (accepted, diagnosis) = diagnosed(TlsAcceptor::from(config).accept(socket).into_fallible()).await;
+    match accepted {
         Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
         Err((e, mut socket)) => {
             // What is still unread when a socket is closed makes the system throw away the answer, too.
@@ -97,7 +99,7 @@ pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<
             let mut unread = [0u8; 1024];
             let reading = async { while socket.read(&mut unread).await.is_ok_and(|n| n > 0) {} };
             let _ = timeout(LINGER, reading).await;
-            Err(e)
+            Err(diagnosis.unwrap_or(e))
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The program around its core: processes of it, its ports, and what is behind them, as one program of tests.
 
+mod certificates;
 mod cli;
 mod collections;
 mod common;

@@ -37,7 +37,7 @@ pub(crate) fn run(command: &mut Command) -> Said {
 pub(crate) struct Folder(PathBuf);
 
 impl Folder {
-    fn new(name: &str) -> Folder {
+    pub(crate) fn new(name: &str) -> Folder {
         let dir = std::env::temp_dir().join(format!("kvnode-secure-{}-{name}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir).unwrap();
@@ -138,7 +138,7 @@ impl Node {
         Node { child, last, log }
     }
 
-    fn says(&self) -> String {
+    pub(crate) fn says(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
