@@ -1,7 +1,7 @@
 //! `certs`: an authority for a ring, and certificates of it for nodes and clients.
 //!
 //! Keeps:
-//! 1. A key is readable by its owner alone from the first byte on, and is replaced only by command.
+//! 1. A new key is readable only by its owner. A key is replaced only with `--force`, and keeps its permissions.
 //! 2. A certificate is written after its key, and each file at once, since nodes read them as soon as they change.
 
 use super::output::{Output, rows};
@@ -14,7 +14,7 @@ use rcgen::{
 use serde_json::json;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use time::{Duration, OffsetDateTime};
 
@@ -207,11 +207,20 @@ impl Place {
     }
 }
 
-/// Writes a file that is there at once or not at all.
+/// Writes a file atomically. One that is replaced keeps its owner, group and mode, and a symlink to it stays a symlink: the node
+/// that reads it may run as another user.
 fn write(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let new = path.with_extension(format!("new-{}", std::process::id()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-    let written =
-        file.write_all(content).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&new, path));
-    written.inspect_err(|_| drop(fs::remove_file(&new)))
+    let mut replace = || {
+        if let Ok(old) = fs::metadata(&path) {
+            fchown(&file, Some(old.uid()), Some(old.gid()))?;
+            file.set_permissions(old.permissions())?;
+        }
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&new, &path)
+    };
+    replace().inspect_err(|_| drop(fs::remove_file(&new)))
 }
