@@ -307,10 +307,11 @@ async fn refuse_unless_used(stream: &mut Stream) -> Option<()> {
     None
 }
 
-/// The memory that no data take: a quarter, or so much that the longest value can be written, which is there three times meanwhile.
+/// Bytes reserved for requests and responses: a quarter of the limit, but no more than three of the longest values. On a small node
+/// up to a third, so that any value it could accept can be read.
 fn kept_for_clients(info: &ServerInfo) -> usize {
     let longest = info.message_bytes_max();
-    longest.max((info.memory_bytes_max / 4).min(3 * longest)).min(info.memory_bytes_max / 2)
+    longest.min(info.memory_bytes_max / 3).max((info.memory_bytes_max / 4).min(3 * longest))
 }
 
 /// Has the system let nobody else connect. Connections that nobody has accepted are reset when their listener is closed, and whoever
