@@ -4,8 +4,10 @@
 //! 1. A range is of one revision, however many pages it takes.
 //! 2. *Not done* and *unknown* are told apart: see [`Trouble`].
 
+mod changes;
 mod hub;
 mod list;
+mod range;
 mod watch;
 
 pub(crate) use hub::{Hub, Listener};
@@ -14,22 +16,22 @@ pub use watch::{News, Watch};
 
 use crate::access::{Caller, Right};
 use crate::handle::{Closed, NodeHandle};
+use crate::room::Room;
 use core::time::Duration;
 use dht::collections::{LeaseView, Looked, Query, View};
 use dht::{Failure, Reply, Request};
 use hub::Hubs;
 use std::sync::Arc;
-use store::collection::{Budget, Page, Range, Ranged, Shows, Span};
+use store::collection::{Budget, Page, Range, Shows, Span, Txn};
 use store::{Edit, Edited, Fault, Key, LeaseId};
 use tokio::sync::Semaphore;
 
 /// What one page of a range may cost its leader.
 const PAGE: Budget = Budget { keys_max: 10_000, bytes_max: 1 << 20 };
-/// Bytes that the answer to one range may have.
+/// The largest page of a range with a limit. A range without a limit may always be this large.
 pub const RANGE_BYTES_MAX: usize = 64 << 20;
-/// So many answers of more than [`LONG_BYTES`] are put together at once. Others wait for their turn with that.
-const LONG_RANGES_MAX: usize = 2;
-const LONG_BYTES: usize = 2 << 20;
+/// How many large responses are assembled at once. Others wait for a permit.
+const LARGE_RANGES_MAX: usize = 2;
 /// A range that is compacted while it is read is begun anew so often.
 const TRIES_MAX: usize = 3;
 
@@ -42,7 +44,7 @@ pub enum Trouble {
     Failure(Failure),
     /// This node stopped.
     Closed(Closed),
-    /// The answer has more than [`RANGE_BYTES_MAX`] bytes.
+    /// The response to a range without a limit is too large.
     TooMuch,
     /// The core gave an answer that does not belong to the question.
     Unexpected,
@@ -57,6 +59,11 @@ impl Trouble {
 /// What the core has replied to a change.
 pub(crate) fn edited(reply: Reply) -> Result<Edited, Trouble> {
     if let Reply::Edited(edited) = reply { Ok((*edited)?) } else { Err(Trouble::of(reply)) }
+}
+
+/// The edit's transaction, if it only reads.
+pub(crate) fn read_only_txn(edit: &Edit) -> Option<&Txn> {
+    if let Edit::Txn(txn) = edit { txn.only_reads().then_some(txn) } else { None }
 }
 
 /// What the core has replied to a question.
@@ -98,13 +105,32 @@ impl From<Fault> for Trouble {
 pub struct Collections {
     handle: NodeHandle,
     hubs: Arc<Hubs>,
-    turns: Arc<Semaphore>,
+    large_ranges: Arc<Semaphore>,
+    /// The node's memory budget, which determines how large a response may be.
+    memory: Arc<Room>,
+    unlimited_bytes_max: usize,
 }
 
 impl Collections {
     /// Those of the ring in which this node is.
     pub fn new(handle: NodeHandle) -> Collections {
-        Collections { handle, hubs: Arc::default(), turns: Arc::new(Semaphore::new(LONG_RANGES_MAX)) }
+        Collections::with_memory(handle, Arc::default())
+    }
+
+    /// The same, with responses sized to fit a memory budget.
+    pub(crate) fn with_memory(handle: NodeHandle, memory: Arc<Room>) -> Collections {
+        Collections {
+            handle,
+            hubs: Arc::default(),
+            large_ranges: Arc::new(Semaphore::new(LARGE_RANGES_MAX)),
+            memory,
+            unlimited_bytes_max: range::UNLIMITED_BYTES_MAX,
+        }
+    }
+
+    /// The same for responses that are converted to JSON, which takes several times their size.
+    pub(crate) fn for_json(self) -> Collections {
+        Collections { unlimited_bytes_max: RANGE_BYTES_MAX, ..self }
     }
 
     /// The same for what `caller` asks.
@@ -120,6 +146,14 @@ impl Collections {
 
     /// Changes a collection.
     pub async fn edit(&self, collection: &Key, edit: Edit) -> Result<Edited, Trouble> {
+        let read_only = read_only_txn(&edit).cloned();
+        match (self.propose(collection, edit).await, read_only) {
+            (Err(Trouble::Fault(Fault::TooMuch)), Some(txn)) => self.read_large_txn(collection, &txn).await,
+            (edited, _) => edited,
+        }
+    }
+
+    async fn propose(&self, collection: &Key, edit: Edit) -> Result<Edited, Trouble> {
         let collection = collection.clone();
         edited(self.handle.request(Request::Edit { collection, edit }).await?)
     }
@@ -153,72 +187,6 @@ impl Collections {
     pub async fn revision(&self, collection: &Key) -> Result<u64, Trouble> {
         let range = Range { shows: Shows::Count, ..Range::of(Span::one(Key::new(b"\0"))) };
         Ok(self.look(collection, Query::Page(range, PAGE)).await?.revision)
-    }
-
-    /// Reads a range, page by page.
-    pub async fn range(&self, collection: &Key, range: &Range) -> Result<Ranged, Trouble> {
-        self.range_after(collection, range, None).await
-    }
-
-    /// The same, of which the first page is there already.
-    pub(crate) async fn range_after(
-        &self,
-        collection: &Key,
-        range: &Range,
-        mut first: Option<Page>,
-    ) -> Result<Ranged, Trouble> {
-        let mut tries = 0;
-        loop {
-            let found = self.pages(collection, range, first.take()).await;
-            tries += 1;
-            let may_try = range.revision == 0 && tries < TRIES_MAX;
-            if !matches!(found, Err(Trouble::Fault(Fault::Compacted(_)))) || !may_try {
-                return Ok(range.arrange(found?));
-            }
-        }
-    }
-
-    async fn pages(&self, collection: &Key, range: &Range, mut first: Option<Page>) -> Result<Page, Trouble> {
-        let mut next = range.clone();
-        let mut all: Option<Page> = None;
-        let (mut bytes, mut turn) = (0, None);
-        loop {
-            let page = match first.take() {
-                Some(page) => page,
-                None => {
-                    let View::Page(page) = self.look(collection, first_page(next.clone())).await?.view else {
-                        return Err(Trouble::Unexpected);
-                    };
-                    page
-                }
-            };
-            bytes += page.items.iter().map(store::collection::Item::size_bytes).sum::<usize>();
-            if bytes > RANGE_BYTES_MAX {
-                return Err(Trouble::TooMuch);
-            }
-            let all = match &mut all {
-                Some(all) => {
-                    all.append(page);
-                    all
-                }
-                None => all.insert(page),
-            };
-            let Some(from) = all.next.take() else { return Ok(core::mem::take(all)) };
-            if turn.is_none() && bytes > LONG_BYTES {
-                // Nobody closes it.
-                turn = self.turns.acquire().await.ok();
-            }
-            next.span.from = from;
-            next.revision = if range.revision == 0 { all.revision } else { range.revision };
-            let found = u64::try_from(all.items.len()).unwrap_or(u64::MAX);
-            if range.limit > 0 && range.order == Default::default() {
-                // What is over the limit is only counted.
-                next.limit = range.limit.saturating_sub(found).max(1);
-                if found >= range.limit {
-                    next.shows = Shows::Count;
-                }
-            }
-        }
     }
 
     /// Lets a lease last as long as at first. Gives the revision from before that, and how many seconds it lasts, if it is there.
@@ -259,24 +227,6 @@ impl Collections {
         let now = self.revision(collection).await?;
         // It goes on for others when this caller may not watch any more.
         Ok((self.hubs.of(&self.on_behalf_of(Caller::default()), collection, now), now))
-    }
-
-    /// What has changed after a revision, or the first part of it: nothing if the ring gives no answer at present.
-    pub(crate) async fn history(
-        &self,
-        collection: &Key,
-        after: u64,
-        shows_before: bool,
-    ) -> Result<News, Trouble> {
-        match self.look(collection, Query::Changes { after, shows_before }).await {
-            Ok(Looked { view: View::Changes { revisions, up_to }, .. }) => Ok(News { revisions, up_to }),
-            Ok(_) => Err(Trouble::Unexpected),
-            Err(Trouble::Failure(f)) if !matches!(f, Failure::KeyTooLong { .. } | Failure::KeyReserved) => {
-                Collections::pause().await;
-                Ok(News { revisions: Vec::new(), up_to: after })
-            }
-            Err(why) => Err(why),
-        }
     }
 
     /// The pause before something is tried again.

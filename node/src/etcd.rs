@@ -76,6 +76,7 @@ impl Identity {
 struct Etcd {
     /// For whoever asks.
     api: Api,
+    collections: Collections,
     /// For what everybody is told who is let in: which nodes there are, and who answers.
     node: NodeHandle,
     collection: Key,
@@ -92,16 +93,18 @@ impl Etcd {
             (api.on_behalf_of(Caller::default()).handle().clone(), api.info().shutdown.clone());
         let collection = Key::new(api.info().etcd_collection.as_bytes());
         let (identity, untaken_bytes) = Default::default();
-        Etcd { api: api.clone(), node, collection, identity, shutdown, untaken_bytes }
+        let collections = api.collections().clone();
+        Etcd { api: api.clone(), collections, node, collection, identity, shutdown, untaken_bytes }
     }
 
     /// The same for what `caller` asks.
     fn on_behalf_of(&self, caller: Caller) -> Etcd {
-        Etcd { api: self.api.on_behalf_of(caller), ..self.clone() }
+        let api = self.api.on_behalf_of(caller);
+        Etcd { collections: api.collections().clone(), api, ..self.clone() }
     }
 
     fn collections(&self) -> &Collections {
-        self.api.collections()
+        &self.collections
     }
 
     /// What the node and its ring are called.

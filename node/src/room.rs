@@ -56,6 +56,11 @@ impl Room {
         self.held().max(self.least.load(Ordering::Relaxed))
     }
 
+    /// Bytes that further requests and responses may use.
+    pub(crate) fn available(&self) -> usize {
+        self.all().saturating_sub(self.held())
+    }
+
     fn all(&self) -> usize {
         let beside_data =
             self.limit.load(Ordering::Relaxed).saturating_sub(self.data.load(Ordering::Relaxed));

@@ -13,6 +13,10 @@ use store::{Action, Change, Command, Edit, Fault, Key, LeaseId};
 
 /// Bytes of changes that are told at once, about.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
+/// A larger revision is sent without previous values. The receiver reads them in pages if it needs them.
+const WITH_PREVIOUS_BYTES_MAX: usize = 32 << 20;
+/// A revision that is still larger does not fit into a peer message of 64 MiB.
+const REVISION_BYTES_MAX: usize = 60 << 20;
 
 /// Somebody who waits for a collection to change.
 #[derive(Debug)]
@@ -206,7 +210,17 @@ impl Partition {
 }
 
 fn changes(collection: &store::Collection, after: Index, shows_before: bool) -> Result<View, Fault> {
-    let revisions = collection.changes(after, shows_before, CHANGES_BYTES_MAX)?;
+    let mut revisions = collection.changes(after, shows_before, CHANGES_BYTES_MAX)?;
+    // Only the last revision can be large, since it ends the batch.
+    if let Some(last) = revisions.last_mut().filter(|r| r.size_bytes() > WITH_PREVIOUS_BYTES_MAX) {
+        last.events.iter_mut().for_each(|event| event.before = None);
+    }
+    if let Some(oversized) = revisions.pop_if(|r| r.size_bytes() > REVISION_BYTES_MAX)
+        && revisions.is_empty()
+    {
+        // It cannot be delivered. Watchers respond to a compaction by listing again.
+        return Err(Fault::Compacted(oversized.revision + 1));
+    }
     let is_all = revisions.last().is_none_or(|r| r.revision == collection.revision());
     let up_to = if is_all { collection.revision() } else { revisions.last().map_or(after, |r| r.revision) };
     Ok(View::Changes { revisions, up_to: up_to.max(after) })

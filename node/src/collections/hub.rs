@@ -9,11 +9,10 @@
 //! 3. A change costs those who wait for it, and not all who wait for some single key.
 //! 4. Those whom a revision concerns are woken when all of them have it, so that it can leave in few writes.
 
-use super::{Collections, Trouble};
+use super::{Collections, News, Trouble};
 use crate::task;
 use core::fmt::Debug;
 use core::time::Duration;
-use dht::collections::{Query, View};
 use http::Extensions;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -183,13 +182,13 @@ impl Hub {
     }
 
     /// The hub lacks something that was forgotten: each watcher is to see for itself.
-    fn lose_all(&self, from: u64) {
+    fn lose_all(&self, first: u64) {
         let state = &mut *self.0.lock();
         for live in core::mem::take(&mut state.live).into_values() {
             live.listener.fall_behind(state.up_to.max(live.after));
         }
         state.spans = Spans::default();
-        state.up_to = state.up_to.max(from);
+        state.up_to = state.up_to.max(first.saturating_sub(1));
     }
 }
 
@@ -197,13 +196,13 @@ async fn follow(collections: Collections, name: Key, hub: Weak<Hub>) {
     loop {
         let Some(after) = hub.upgrade().map(|hub| hub.0.lock().up_to) else { return };
         // Watchers that do not want to see keys as they were leave that out.
-        let looked = collections.look(&name, Query::Changes { after, shows_before: true }).await;
+        let changes = collections.changes(&name, after, true).await;
         let Some(now) = hub.upgrade() else { return };
-        match looked.map(|l| l.view) {
-            Ok(View::Changes { revisions, up_to }) => now.give(revisions, up_to),
+        match changes {
+            Ok(News { revisions, up_to }) => now.give(revisions, up_to),
             Err(Trouble::Fault(Fault::Compacted(first))) => now.lose_all(first),
             Err(Trouble::Closed(_)) => return,
-            Ok(_) | Err(_) => {
+            Err(_) => {
                 drop(now);
                 Collections::pause().await;
             }

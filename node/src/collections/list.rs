@@ -1,5 +1,6 @@
 //! Keys page by page, for whoever does not need to know how many there are.
 
+use super::range::{fitting, size_bytes};
 use super::{Collections, PAGE, RANGE_BYTES_MAX, TRIES_MAX, Trouble};
 use dht::collections::{Query, View};
 use store::collection::{Budget, Item, Range, Shows};
@@ -12,7 +13,7 @@ pub struct Listed {
     pub items: Vec<Item>,
     /// How many were gone through: all of the range, unless there are more.
     pub count: u64,
-    /// Whether there are more than the limit.
+    /// Whether more keys follow. A page that would be too large ends before the limit.
     pub is_more: bool,
     /// The revision that is shown.
     pub revision: u64,
@@ -34,6 +35,7 @@ impl Collections {
 
     async fn list_once(&self, collection: &Key, mut next: Range) -> Result<Listed, Trouble> {
         let limit = if next.limit == 0 || next.shows == Shows::Count { u64::MAX } else { next.limit };
+        let page_bytes_max = (next.limit > 0).then(|| self.size_limits().page_bytes);
         next.limit = 0;
         let (mut listed, mut bytes) = (Listed::default(), 0);
         loop {
@@ -49,14 +51,18 @@ impl Collections {
             }
             listed.revision = next.revision;
             listed.count += page.count;
-            bytes += page.items.iter().map(Item::size_bytes).sum::<usize>();
+            bytes += size_bytes(&page.items);
             listed.items.extend(page.items);
+            let limit = match page_bytes_max.filter(|max| bytes > *max) {
+                Some(max) => limit.min(u64::try_from(fitting(&listed.items, max)).unwrap_or(u64::MAX)),
+                None => limit,
+            };
             if listed.count > limit {
                 listed.items.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
                 (listed.count, listed.is_more) = (limit, true);
                 return Ok(listed);
             }
-            if bytes > RANGE_BYTES_MAX {
+            if page_bytes_max.is_none() && bytes > RANGE_BYTES_MAX {
                 return Err(Trouble::TooMuch);
             }
             let Some(from) = page.next else { return Ok(listed) };

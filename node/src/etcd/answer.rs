@@ -16,9 +16,24 @@ pub(super) fn number(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
+/// Values above this size are shared with the store instead of copied.
+const COPIED_BYTES_MAX: usize = 1 << 10;
+
+/// The content of a string or bytes value, without its type tag.
+struct Content(Value);
+
+impl AsRef<[u8]> for Content {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_bytes().get(1..).unwrap_or_default()
+    }
+}
+
 /// Texts and bytes are shown as they are, everything else as JSON.
 fn bytes(value: &Value) -> Bytes {
     match value.type_name() {
+        "string" | "bytes" if value.as_bytes().len() > COPIED_BYTES_MAX => {
+            Bytes::from_owner(Content(value.clone()))
+        }
         "string" | "bytes" => Bytes::copy_from_slice(value.as_bytes().get(1..).unwrap_or_default()),
         _ => to_json(&value.decode()).to_string().into(),
     }

@@ -7,7 +7,7 @@ use super::kv::{self, Change};
 use super::problem::trouble;
 use super::{Identity, answer, request};
 use crate::aside;
-use crate::collections::{Trouble, edited, first_page, page};
+use crate::collections::{Trouble, edited, first_page, page, read_only_txn};
 use crate::event_loop::{EventLoop, Late};
 use crate::grpc::{Asked, Responder};
 use crate::handle::Closed;
@@ -19,6 +19,7 @@ use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
 use std::sync::Arc;
+use store::Fault;
 use store::collection::Item;
 use tonic::Status;
 
@@ -95,7 +96,25 @@ impl Call<'_> {
             Err(status) => return self.responder.send_status(status),
         };
         let (identity, collection) = (self.identity, self.endpoint.etcd.collection.clone());
-        self.ask(Ask::Edit { collection, edit }, move |reply, responder| {
+        let read_only = read_only_txn(&edit)
+            .map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.asked.caller.clone()));
+        self.ask(Ask::Edit { collection, edit }, move |reply, mut responder| {
+            if let Some((txn, endpoint, caller)) = read_only
+                && matches!(&reply, Reply::Edited(edited) if **edited == Err(Fault::TooMuch))
+            {
+                task::spawn_on(&responder.runtime().clone(), async move {
+                    let etcd = endpoint.etcd.on_behalf_of(caller);
+                    let read = tokio::select! {
+                        read = etcd.collections().read_large_txn(&etcd.collection, &txn) => read,
+                        () = responder.given_up() => return,
+                    };
+                    responder.send_made(true, read.as_ref().map_or(0, |e| e.size_bytes()), move || {
+                        let edited = read.map_err(trouble)?;
+                        answer(Some(identity.header(edited.revision)), edited)
+                    });
+                });
+                return;
+            }
             responder.send_made(aside::is_much(&reply), aside::size(&reply), move || {
                 let edited = edited(reply).map_err(trouble)?;
                 answer(Some(identity.header(edited.revision)), edited)

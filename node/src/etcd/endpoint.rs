@@ -52,6 +52,7 @@ impl Endpoint {
         };
         let etcd = self.etcd.on_behalf_of(caller);
         if !is_service {
+            let etcd = Etcd { collections: etcd.collections.for_json(), ..etcd };
             let answer = self.gateway.answer(&etcd, &mut request).await;
             return lingering(answer, request.into_body());
         }

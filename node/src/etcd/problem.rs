@@ -2,13 +2,13 @@
 //!
 //! Keeps: a change that may have been done is UNAVAILABLE with a text of a timeout; clients do not repeat it by themselves.
 
-use crate::collections::{RANGE_BYTES_MAX, Trouble};
+use crate::collections::Trouble;
 use crate::error::NOT_KNOWN;
 use crate::handle::Closed;
 use dht::Failure;
 use store::Fault;
 use store::collection::{KEYS_MAX, SHOWN_BYTES_MAX};
-use tonic::{Code, Status};
+use tonic::Status;
 
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 pub(super) const STOPPED: &str = "etcdserver: server stopped";
@@ -78,12 +78,8 @@ pub(super) fn trouble(trouble: Trouble) -> Status {
         Trouble::Closed(Closed::Refused(_)) => Status::permission_denied(DENIED),
         Trouble::Closed(Closed::NotTaken) => Status::unavailable(STOPPED),
         Trouble::Closed(Closed::NotAnswered) => Status::unavailable(LOST),
-        Trouble::TooMuch => Status::new(
-            Code::ResourceExhausted,
-            format!(
-                "etcdserver: the answer has more than {} MiB; ask for it in parts, by limit",
-                RANGE_BYTES_MAX >> 20
-            ),
+        Trouble::TooMuch => Status::resource_exhausted(
+            "etcdserver: the response is too large for this node's memory; set a limit and read the range in pages",
         ),
         Trouble::Unexpected => Status::internal("the core gave an answer to another question"),
     }

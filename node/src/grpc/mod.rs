@@ -165,7 +165,8 @@ pub struct Api {
 impl Api {
     /// The services of the node behind `handle`.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
-        Api { collections: Collections::new(handle.clone()), handle, info }
+        let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.traffic.room));
+        Api { collections, handle, info }
     }
 
     /// The ring's collections.

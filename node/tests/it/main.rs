@@ -9,6 +9,7 @@ mod crowds;
 mod doors;
 mod draining;
 mod ending;
+mod etcd;
 mod excess;
 mod grpc;
 mod manual;

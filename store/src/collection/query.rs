@@ -81,23 +81,28 @@ impl Range {
         is_in(self.created, created) && is_in(self.changed, changed)
     }
 
+    /// Sorts items into the order of this range. Items that compare equal keep their order, which is that of their keys.
+    pub fn sort(&self, items: &mut [Item]) {
+        let order = self.order;
+        if order.is_that_of_keys() {
+            return;
+        }
+        items.sort_by(|a, b| {
+            let (a, b) = if order.is_descending { (b, a) } else { (a, b) };
+            match order.by {
+                By::Key => a.key.cmp(&b.key),
+                By::Puts => a.puts.cmp(&b.puts),
+                By::Created => a.created.cmp(&b.created),
+                By::Changed => a.changed.cmp(&b.changed),
+                By::Value => a.value.as_ref().map(plain).cmp(&b.value.as_ref().map(plain)),
+            }
+        });
+    }
+
     /// Puts what was found in order, and leaves out what is over the limit.
     pub fn arrange(&self, page: Page) -> Ranged {
         let Page { mut items, count, matches, revision, next: _ } = page;
-        if !self.order.is_that_of_keys() {
-            let order = self.order;
-            // Stable, and in the order of keys before.
-            items.sort_by(|a, b| {
-                let (a, b) = if order.is_descending { (b, a) } else { (a, b) };
-                match order.by {
-                    By::Key => a.key.cmp(&b.key),
-                    By::Puts => a.puts.cmp(&b.puts),
-                    By::Created => a.created.cmp(&b.created),
-                    By::Changed => a.changed.cmp(&b.changed),
-                    By::Value => a.value.as_ref().map(plain).cmp(&b.value.as_ref().map(plain)),
-                }
-            });
-        }
+        self.sort(&mut items);
         if let (1.., Ok(limit)) = (self.limit, usize::try_from(self.limit)) {
             items.truncate(limit);
         }

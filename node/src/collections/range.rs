@@ -1,0 +1,192 @@
+//! Ranges and read-only transactions, assembled from pages that the leader can produce cheaply.
+//!
+//! Invariants:
+//! 1. All pages of one response are read at the same revision.
+//! 2. A range with a limit is never refused for its size. It returns a prefix of the full result, at least one key long,
+//!    with `is_more` set and the full count.
+//! 3. A range without a limit is complete or refused, because its client does not look at `is_more`.
+
+use super::{Collections, RANGE_BYTES_MAX, TRIES_MAX, Trouble, first_page};
+use dht::collections::View;
+use store::collection::{Done, Item, Op, Order, Page, Range, Ranged, Shows, Span, Txn, TxnDone};
+use store::{Edit, Edited, Fault, Key};
+
+/// A response larger than this waits for one of the node's permits before it grows further.
+const LARGE_BYTES: usize = 2 << 20;
+/// The largest response to a range without a limit. gRPC clients accept messages below 2 GiB.
+pub(super) const UNLIMITED_BYTES_MAX: usize = 1792 << 20;
+/// One response may use this fraction of the free memory: it exists twice while it is encoded, and two are assembled at once.
+const MEMORY_DIVISOR: usize = 4;
+
+/// How large the response to a range may be.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SizeLimits {
+    /// A range with a limit is cut off here.
+    pub(super) page_bytes: usize,
+    /// A range without a limit is refused above this.
+    pub(super) unlimited_bytes: usize,
+}
+
+pub(super) fn size_bytes(items: &[Item]) -> usize {
+    items.iter().map(Item::size_bytes).sum()
+}
+
+/// How many of the first items fit into `bytes_max`. The first one always does, so that a paging client makes progress.
+pub(super) fn fitting(items: &[Item], bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    let fits = |item: &&Item| {
+        bytes += item.size_bytes();
+        bytes <= bytes_max
+    };
+    items.iter().take_while(fits).count().max(1)
+}
+
+impl Collections {
+    pub(super) fn size_limits(&self) -> SizeLimits {
+        let share = self.memory.available() / MEMORY_DIVISOR;
+        SizeLimits {
+            page_bytes: share.min(RANGE_BYTES_MAX),
+            unlimited_bytes: share.min(self.unlimited_bytes_max).max(RANGE_BYTES_MAX),
+        }
+    }
+
+    /// Reads a range, page by page.
+    pub async fn range(&self, collection: &Key, range: &Range) -> Result<Ranged, Trouble> {
+        self.range_after(collection, range, None).await
+    }
+
+    /// Reads a range whose first page may have been read already.
+    pub(crate) async fn range_after(
+        &self,
+        collection: &Key,
+        range: &Range,
+        mut first: Option<Page>,
+    ) -> Result<Ranged, Trouble> {
+        let mut tries = 0;
+        loop {
+            let found = self.pages(collection, range, first.take(), self.size_limits()).await;
+            tries += 1;
+            let may_retry = range.revision == 0 && tries < TRIES_MAX;
+            if !matches!(found, Err(Trouble::Fault(Fault::Compacted(_)))) || !may_retry {
+                return found;
+            }
+        }
+    }
+
+    /// Reads one page.
+    pub(super) async fn page(&self, collection: &Key, range: &Range) -> Result<Page, Trouble> {
+        let looked = self.look(collection, first_page(range.clone())).await?;
+        if let View::Page(page) = looked.view { Ok(page) } else { Err(Trouble::Unexpected) }
+    }
+
+    async fn pages(
+        &self,
+        collection: &Key,
+        range: &Range,
+        first: Option<Page>,
+        limits: SizeLimits,
+    ) -> Result<Ranged, Trouble> {
+        let mut all = match first {
+            Some(page) => page,
+            None => self.page(collection, range).await?,
+        };
+        let revision = if range.revision == 0 { all.revision } else { range.revision };
+        let mut next = Range { revision, ..range.clone() };
+        let mut limit = usize::try_from(range.limit).unwrap_or(usize::MAX);
+        let (mut bytes, mut permit) = (size_bytes(&all.items), None);
+        loop {
+            if limit == 0 && bytes > limits.unlimited_bytes {
+                return Err(Trouble::TooMuch);
+            }
+            if limit > 0 && (all.items.len() > limit || bytes > limits.page_bytes) {
+                range.sort(&mut all.items);
+                // The limit only shrinks. Otherwise a later key could take a place behind one that was dropped here.
+                limit = limit.min(fitting(&all.items, limits.page_bytes));
+                all.items.truncate(limit);
+                bytes = size_bytes(&all.items);
+            }
+            let Some(from) = all.next.take() else { return Ok(range.arrange(all)) };
+            if permit.is_none() && bytes > LARGE_BYTES {
+                // The semaphore is never closed.
+                permit = self.large_ranges.acquire().await.ok();
+            }
+            next.span.from = from;
+            if limit > 0 && range.order == Order::default() {
+                // Keys beyond the limit are only counted.
+                match limit.saturating_sub(all.items.len()) {
+                    0 => next.shows = Shows::Count,
+                    missing => next.limit = u64::try_from(missing).unwrap_or(u64::MAX),
+                }
+            }
+            let page = self.page(collection, &next).await?;
+            bytes += size_bytes(&page.items);
+            all.append(page);
+        }
+    }
+
+    /// Runs a read-only transaction that is too large for one log entry. The log evaluates only its compares, and the ranges
+    /// of the chosen branches are then read at that revision.
+    pub(crate) async fn read_large_txn(&self, collection: &Key, txn: &Txn) -> Result<Edited, Trouble> {
+        let mut tries = 0;
+        loop {
+            let mut edited = self.propose(collection, Edit::Txn(without_ranges(txn))).await?;
+            let done = edited.txn.as_mut().ok_or(Trouble::Unexpected)?;
+            let read = self.fill_ranges(collection, edited.revision, txn, done).await;
+            tries += 1;
+            if !matches!(read, Err(Trouble::Fault(Fault::Compacted(_)))) || tries == TRIES_MAX {
+                return read.map(|()| edited);
+            }
+        }
+    }
+
+    async fn fill_ranges(
+        &self,
+        collection: &Key,
+        revision: u64,
+        txn: &Txn,
+        done: &mut TxnDone,
+    ) -> Result<(), Trouble> {
+        let mut limits = self.size_limits();
+        for (range, result) in chosen_ranges(txn, done) {
+            if range.revision > revision {
+                return Err(Fault::Future(revision).into());
+            }
+            let at = if range.revision == 0 { revision } else { range.revision };
+            let ranged =
+                self.pages(collection, &Range { revision: at, ..range.clone() }, None, limits).await?;
+            let bytes = size_bytes(&ranged.items);
+            limits.page_bytes = limits.page_bytes.saturating_sub(bytes);
+            limits.unlimited_bytes = limits.unlimited_bytes.saturating_sub(bytes);
+            *result = Ranged { revision, ..ranged };
+        }
+        Ok(())
+    }
+}
+
+/// The same transaction with each range replaced by one that costs nothing.
+fn without_ranges(txn: &Txn) -> Txn {
+    let strip = |op: &Op| match op {
+        Op::Range(_) => Op::Range(Range { shows: Shows::Count, ..Range::of(Span::one(Key::new(b"\0"))) }),
+        Op::Txn(nested) => Op::Txn(Box::new(without_ranges(nested))),
+        Op::Put(_) | Op::Delete { .. } => op.clone(),
+    };
+    Txn {
+        compares: txn.compares.clone(),
+        success: txn.success.iter().map(strip).collect(),
+        failure: txn.failure.iter().map(strip).collect(),
+    }
+}
+
+/// The ranges in the branches that were taken, each with the place of its result.
+fn chosen_ranges<'a>(txn: &'a Txn, done: &'a mut TxnDone) -> Vec<(&'a Range, &'a mut Ranged)> {
+    let ops = if done.succeeded { &txn.success } else { &txn.failure };
+    let mut ranges = Vec::new();
+    for pair in ops.iter().zip(&mut done.results) {
+        match pair {
+            (Op::Range(range), Done::Range(result)) => ranges.push((range, result)),
+            (Op::Txn(nested), Done::Txn(done)) => ranges.extend(chosen_ranges(nested, done)),
+            _ => {}
+        }
+    }
+    ranges
+}

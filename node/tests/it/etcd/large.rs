@@ -1,0 +1,106 @@
+//! Ranges, transactions and watch events that exceed the size of one page or one peer message.
+
+use super::{Watch, everything, kv, put, range_op, ring, watch_everything};
+use bytes::Bytes;
+use client::{Client, Span};
+use proto::etcd::etcdserverpb::kv_client::KvClient;
+use proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proto::etcd::etcdserverpb::response_op::Response;
+use proto::etcd::etcdserverpb::{
+    Compare, DeleteRangeRequest, RangeRequest, RangeResponse, TxnRequest, WatchCreateRequest,
+};
+use tonic::transport::Channel;
+
+const VALUE_BYTES: usize = 1 << 20;
+
+/// Writes `count` large values, the last key first, and returns the keys in ascending order.
+async fn fill(kv: &mut KvClient<Channel>, count: usize) -> Vec<String> {
+    let keys: Vec<String> = (0..count).map(|n| format!("k{n:03}")).collect();
+    let value = Bytes::from(vec![0xff; VALUE_BYTES]);
+    for key in keys.iter().rev() {
+        put(kv, key, value.clone()).await;
+    }
+    keys
+}
+
+fn keys_of(range: &RangeResponse) -> Vec<String> {
+    range.kvs.iter().map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
+}
+
+/// Lists all keys as kube-apiserver does, and checks that it takes more than one page.
+async fn assert_lists_in_pages(kv: &mut KvClient<Channel>, keys: &[String]) {
+    let mut request = RangeRequest { limit: 10_000, ..everything() };
+    let (mut listed, mut pages) = (Vec::new(), 0);
+    loop {
+        let page = kv.range(request.clone()).await.unwrap().into_inner();
+        assert_eq!(usize::try_from(page.count).unwrap(), keys.len() - listed.len());
+        assert!(!page.kvs.is_empty() && page.kvs.iter().all(|kv| kv.value.len() == VALUE_BYTES));
+        listed.extend(keys_of(&page));
+        pages += 1;
+        if !page.more {
+            break;
+        }
+        request.key = format!("{}\0", listed.last().unwrap()).into();
+        request.revision = page.header.unwrap().revision;
+    }
+    assert_eq!(listed, keys);
+    assert!(pages > 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
+    // With two nodes, one of them gets everything from the other in peer messages.
+    let nodes = ring(200, 2, &[]);
+    let mut kv = kv(&nodes[0]);
+    let keys = fill(&mut kv, 70).await;
+    assert_lists_in_pages(&mut kv, &keys).await;
+
+    let all = kv.range(everything()).await.unwrap().into_inner();
+    assert_eq!((keys_of(&all), all.more), (keys.clone(), false), "a range without a limit is never cut");
+
+    let oldest_first = RangeRequest {
+        limit: 10_000,
+        sort_target: SortTarget::Create.into(),
+        sort_order: SortOrder::Ascend.into(),
+        ..everything()
+    };
+    let txn = TxnRequest {
+        compare: vec![Compare { key: "k000".into(), ..Default::default() }],
+        success: Vec::new(),
+        failure: vec![range_op(RangeRequest { limit: 1, ..oldest_first.clone() }), range_op(oldest_first)],
+    };
+    let done = kv.txn(txn).await.unwrap().into_inner();
+    assert!(!done.succeeded && done.responses.len() == 2);
+    for (op, lengths) in done.responses.into_iter().zip([1..2, 50..64]) {
+        let Some(Response::ResponseRange(page)) = op.response else { panic!("not a range") };
+        assert!(page.more && page.count == 70 && lengths.contains(&page.kvs.len()), "{}", page.kvs.len());
+        assert!(keys_of(&page).iter().eq(keys.iter().rev().take(page.kvs.len())));
+    }
+
+    let mut watches = Vec::new();
+    for node in &nodes {
+        let create = WatchCreateRequest { prev_kv: true, ..watch_everything() };
+        watches.push(Watch::open(node, create, &[]).await.unwrap().0);
+    }
+    let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    kv.delete_range(delete).await.unwrap();
+    for watch in &mut watches {
+        let events = watch.next().await.unwrap().events;
+        let previous: Vec<_> = events.iter().map(|e| e.prev_kv.as_ref().map(|kv| kv.value.len())).collect();
+        assert_eq!(previous, [Some(VALUE_BYTES); 70]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_shrink_to_the_free_memory() {
+    let nodes = ring(202, 1, &["--max-memory", "100MiB"]);
+    let mut kv = kv(&nodes[0]);
+    let keys = fill(&mut kv, 36).await;
+    assert_lists_in_pages(&mut kv, &keys).await;
+
+    let native = Client::connect([format!("{}:8000", nodes[0].ip)]).await.unwrap().collection("etcd");
+    let page = native.range(client::Range::of(Span::all()).limit(1000)).await.unwrap();
+    assert!(page.is_more && (1..keys.len()).contains(&page.items.len()), "{}", page.items.len());
+    let listed = native.list(Span::all()).await.unwrap();
+    assert!(listed.items.iter().map(|item| &item.key).eq(&keys));
+}
