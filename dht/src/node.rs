@@ -222,6 +222,7 @@ impl DhtNode {
                 let ask = if is_near { Ask::Near } else { Ask::Look };
                 self.operate(id, refused, at, ask(collection, query));
             }
+            Request::LookLocal { collection, query } => self.look_local(id, &collection, &query),
             Request::Transact(asked) => match self.not_ready() {
                 None => self.tx.begin(&mut self.ctx, &mut self.gateway, id, *asked),
                 Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
@@ -412,6 +413,18 @@ impl DhtNode {
     fn not_ready(&self) -> Option<Failure> {
         let phase = if self.leaving.is_done(&self.ctx) { Phase::Left } else { self.ctx.phase };
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
+    }
+
+    /// Answers a query from this node's replica, without a quorum.
+    fn look_local(&mut self, id: RequestId, collection: &store::Key, query: &crate::collections::Query) {
+        let replica = self.replicas.get(self.ctx.partition(collection));
+        let reply = match (self.not_ready(), replica.and_then(|p| p.look_local(&self.ctx, collection, query)))
+        {
+            (Some(failure), _) => Reply::Failed(failure),
+            (None, Some(looked)) => Reply::Looked(Box::new(looked)),
+            (None, None) => Reply::Failed(Failure::Unavailable { waited: core::time::Duration::ZERO }),
+        };
+        self.ctx.reply(id, reply);
     }
 
     /// Begins a client's operation, unless there is a reason to refuse it at once.

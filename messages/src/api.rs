@@ -61,6 +61,13 @@ pub enum Request {
         /// What.
         query: Query,
     },
+    /// Like `Look`, but answered at once from this node's replica, which may be stale. Fails if the node has no replica.
+    LookLocal {
+        /// The collection's name.
+        collection: Key,
+        /// A range, or the list of leases.
+        query: Query,
+    },
     /// Operations of a transaction, and its commit.
     Transact(Box<Transact>),
     /// The node's and the ring's state in short.

@@ -4,6 +4,7 @@ use super::{Caller, Partition, Taken, Wanted};
 use crate::collections::{LeaseView, Looked, Query, View};
 use crate::context::Context;
 use crate::message::Outcome;
+use crate::views::{LINEAGE_SHIFT, lineage};
 use core::time::Duration;
 use paxos::Index;
 use ring::Time;
@@ -57,7 +58,9 @@ impl Partition {
         };
         let view = match &query {
             Query::Page(range, budget) => collection.page(range, *budget).map(View::Page),
-            Query::Changes { after, shows_before } => changes(&collection, *after, *shows_before),
+            Query::Changes { after, shows_before } => {
+                changes(&collection, self.log.chosen(), *after, *shows_before)
+            }
             Query::Leases => Ok(View::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Lease(id) => match term(*id) {
                 Some((_, _, None)) => {
@@ -107,6 +110,24 @@ impl Partition {
         Some(page.map(|view| Looked { revision: collection.revision(), view }))
     }
 
+    /// Answers a query from this replica's state, which may be stale. Only ranges and the list of leases need no leader.
+    pub(crate) fn look_local(
+        &self,
+        ctx: &Context,
+        name: &Key,
+        query: &Query,
+    ) -> Option<Result<Looked, Fault>> {
+        if !self.log.is_member(&ctx.process) {
+            return None;
+        }
+        if *query != Query::Leases {
+            return self.page(name, query);
+        }
+        let collection = self.records.collections().get(name);
+        let view = View::Leases(collection.leases().map(|(id, _)| id).collect());
+        Some(Ok(Looked { revision: collection.revision(), view }))
+    }
+
     /// Tells those who wait for changes what has come.
     pub(super) fn tell_followers(&mut self, ctx: &mut Context) {
         let (collections, chosen) = (self.records.collections(), self.log.chosen());
@@ -116,7 +137,7 @@ impl Partition {
         for f in told {
             let collection = collections.get(&f.collection);
             let revision = collection.revision();
-            let view = changes(&collection, f.after, f.shows_before);
+            let view = changes(&collection, chosen, f.after, f.shows_before);
             let looked = view.map(|view| Looked { revision, view });
             f.caller.answer(ctx, Outcome::Looked(Box::new(looked)));
         }
@@ -209,7 +230,25 @@ impl Partition {
     }
 }
 
-fn changes(collection: &store::Collection, after: Index, shows_before: bool) -> Result<View, Fault> {
+/// Whether a watcher that has seen revision `after` may have seen writes that a forced recovery has since lost. It cannot be
+/// told which, so the history counts as compacted for it.
+fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
+    let has_seen_writes = after > 1;
+    has_seen_writes
+        && lineage(after) < lineage(chosen)
+        && (after > revision || lineage(after) < lineage(revision))
+}
+
+/// The first changes after revision `after`. `chosen` is the last entry of the partition's log.
+fn changes(
+    collection: &store::Collection,
+    chosen: Index,
+    after: Index,
+    shows_before: bool,
+) -> Result<View, Fault> {
+    if crosses_recovery(chosen, collection.revision(), after) {
+        return Err(Fault::Compacted((lineage(chosen) << LINEAGE_SHIFT) + 1));
+    }
     let mut revisions = collection.changes(after, shows_before, CHANGES_BYTES_MAX)?;
     // Only the last revision can be large, since it ends the batch.
     if let Some(last) = revisions.last_mut().filter(|r| r.size_bytes() > WITH_PREVIOUS_BYTES_MAX) {

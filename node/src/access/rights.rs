@@ -107,10 +107,15 @@ impl Caller {
                 return Ok(());
             }
             // A collection is one thing to whoever may open it, and its name stands among the keys.
+            Request::Edit { collection, edit: store::Edit::Txn(txn) } if txn.only_reads() => {
+                Right::Read(collection.as_bytes())
+            }
             Request::Look { collection, query: Query::Renew(_) } | Request::Edit { collection, .. } => {
                 Right::Write(collection.as_bytes())
             }
-            Request::Look { collection, .. } => Right::Read(collection.as_bytes()),
+            Request::Look { collection, .. } | Request::LookLocal { collection, .. } => {
+                Right::Read(collection.as_bytes())
+            }
             Request::Scan { .. } | Request::List => Right::Read(&[]),
             Request::Status
             | Request::Insight

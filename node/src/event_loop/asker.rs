@@ -40,7 +40,10 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Edit { .. } => Some(OperationKind::Change),
         // Whoever waits for changes does not wait for this node.
         Request::Look { query: Query::Changes { .. }, .. } => None,
-        Request::Look { .. } => Some(OperationKind::Get),
+        Request::Look { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
+            Some(OperationKind::Probe)
+        }
+        Request::Look { .. } | Request::LookLocal { .. } => Some(OperationKind::Get),
         Request::Start { .. }
         | Request::Seeds(_)
         | Request::Status

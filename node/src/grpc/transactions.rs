@@ -43,6 +43,7 @@ impl Api {
             | Ask::Seeds(_)
             | Ask::Edit { .. }
             | Ask::Look { .. }
+            | Ask::LookLocal { .. }
             | Ask::Transact(_)
             | Ask::Status
             | Ask::Insight

@@ -286,7 +286,9 @@ impl Map {
                 }
             }
             // Collections are tested with whole rings.
-            Request::Edit { .. } | Request::Look { .. } => Reply::Failed(Failure::Busy),
+            Request::Edit { .. } | Request::Look { .. } | Request::LookLocal { .. } => {
+                Reply::Failed(Failure::Busy)
+            }
             Request::Status => Reply::Status(Box::new(self.status())),
             Request::Members => Reply::Members(vec![self.member()]),
             Request::Ring => Reply::Ring(self.partitions()),
