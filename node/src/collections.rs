@@ -34,6 +34,18 @@ pub const RANGE_BYTES_MAX: usize = 64 << 20;
 const LARGE_RANGES_MAX: usize = 2;
 /// A range that is compacted while it is read is begun anew so often.
 const TRIES_MAX: usize = 3;
+/// A watch may start at most this many revisions in the future.
+const FUTURE_REVISIONS_MAX: u64 = 100;
+
+/// Whether a watch from revision `from` must be taken for one that resumes from an earlier ring.
+///
+/// Revisions start again when a ring is recreated, and such a watch would silently skip everything up to its old revision. A
+/// request does not name its ring, so only its distance from the current revision tells it apart from a watch that waits for a
+/// future revision on purpose.
+pub(crate) fn is_from_earlier_ring(from: u64, now: u64) -> bool {
+    let is_unwritten = now <= 1;
+    from > now + if is_unwritten { 1 } else { FUTURE_REVISIONS_MAX }
+}
 
 /// Why there is no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,6 +121,8 @@ pub struct Collections {
     /// The node's memory budget, which determines how large a response may be.
     memory: Arc<Room>,
     unlimited_bytes_max: usize,
+    /// Reads go to this node's replica instead of the leader.
+    is_local: bool,
 }
 
 impl Collections {
@@ -125,7 +139,13 @@ impl Collections {
             large_ranges: Arc::new(Semaphore::new(LARGE_RANGES_MAX)),
             memory,
             unlimited_bytes_max: range::UNLIMITED_BYTES_MAX,
+            is_local: false,
         }
+    }
+
+    /// The same with reads that this node's replica serves without a quorum. They may be stale.
+    pub(crate) fn local(self) -> Collections {
+        Collections { is_local: true, ..self }
     }
 
     /// The same for responses that are converted to JSON, which takes several times their size.
@@ -180,7 +200,11 @@ impl Collections {
     /// Asks once.
     pub async fn look(&self, collection: &Key, query: Query) -> Result<Looked, Trouble> {
         let collection = collection.clone();
-        looked(self.handle.request(Request::Look { collection, query }).await?)
+        let request = match self.is_local {
+            true => Request::LookLocal { collection, query },
+            false => Request::Look { collection, query },
+        };
+        looked(self.handle.request(request).await?)
     }
 
     /// The revision that the collection has now.
@@ -218,6 +242,9 @@ impl Collections {
         shows_before: bool,
     ) -> Result<Watch, Trouble> {
         let (hub, now) = self.follow(collection).await?;
+        if from.is_some_and(|from| is_from_earlier_ring(from, now)) {
+            return Err(Fault::Future(now).into());
+        }
         let after = from.map_or(now, |from| from.saturating_sub(1));
         Ok(Watch::begin(self.clone(), (collection.clone(), hub), span, (now, after), shows_before))
     }

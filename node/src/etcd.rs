@@ -14,7 +14,9 @@ mod dump;
 mod election;
 mod endpoint;
 mod gateway;
+mod health;
 mod kv;
+mod leadership;
 mod lease;
 mod lock;
 mod maintenance;
@@ -28,6 +30,7 @@ mod watch;
 
 pub(crate) use direct::Method;
 pub(crate) use endpoint::Endpoint;
+pub(crate) use leadership::requires_leader;
 pub(crate) use renewing::RENEWALS;
 pub(crate) use watch::WATCHES;
 
@@ -36,8 +39,10 @@ use crate::collections::Collections;
 use crate::grpc::Api;
 use crate::handle::NodeHandle;
 use core::sync::atomic::AtomicUsize;
+use dht::api::Phase;
 use dht::{Reply, Request as Ask};
-use problem::NO_LEADER;
+use leadership::Leadership;
+use problem::NOT_SERVING;
 use proto::etcd::etcdserverpb::ResponseHeader;
 use proto::etcd::etcdserverpb::auth_server::AuthServer;
 use proto::etcd::etcdserverpb::cluster_server::ClusterServer;
@@ -83,6 +88,9 @@ struct Etcd {
     identity: Arc<OnceCell<Identity>>,
     /// Whoever waits for something is told when the node ends.
     shutdown: CancellationToken,
+    leadership: Arc<Leadership>,
+    /// The request has `hasleader` metadata: it must fail rather than wait if the node has no leader.
+    requires_leader: bool,
     /// What all clients that watch have still to take.
     untaken_bytes: Arc<AtomicUsize>,
 }
@@ -93,8 +101,17 @@ impl Etcd {
             (api.on_behalf_of(Caller::default()).handle().clone(), api.info().shutdown.clone());
         let collection = Key::new(api.info().etcd_collection.as_bytes());
         let (identity, untaken_bytes) = Default::default();
-        let collections = api.collections().clone();
-        Etcd { api: api.clone(), collections, node, collection, identity, shutdown, untaken_bytes }
+        Etcd {
+            api: api.clone(),
+            collections: api.collections().clone(),
+            leadership: Arc::new(Leadership::new(node.clone(), collection.clone())),
+            requires_leader: false,
+            node,
+            collection,
+            identity,
+            shutdown,
+            untaken_bytes,
+        }
     }
 
     /// The same for what `caller` asks.
@@ -111,10 +128,11 @@ impl Etcd {
     async fn identity(&self) -> Result<Identity, Status> {
         let ask = || async {
             match self.node.request(Ask::Status).await {
-                Ok(Reply::Status(s)) if s.ring.is_some() => {
+                // A ring on probation may still be given up for the one that this node belonged to.
+                Ok(Reply::Status(s)) if s.ring.is_some() && s.phase != Phase::Probation => {
                     Ok(Identity { ring: s.ring.map_or(0, |r| r.0), node: s.node.id.0 })
                 }
-                _ => Err(Status::unavailable(NO_LEADER)),
+                _ => Err(Status::unavailable(NOT_SERVING)),
             }
         };
         self.identity.get_or_try_init(ask).await.copied()

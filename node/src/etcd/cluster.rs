@@ -1,7 +1,8 @@
 //! The nodes of the ring: `etcdserverpb.Cluster`. They come and go by themselves.
 
 use super::Etcd;
-use super::problem::{NO_LEADER, missing};
+use super::problem::{NOT_SERVING, TIMED_OUT, missing};
+use dht::api::{Location, MemberView};
 use dht::{Reply, Request as Ask};
 use proto::etcd::etcdserverpb::cluster_server::Cluster;
 use proto::etcd::etcdserverpb::{
@@ -12,21 +13,60 @@ use proto::etcd::etcdserverpb::{
 use ring::members::MemberState;
 use tonic::{Request, Response, Status, async_trait};
 
+/// Whether clients should know a member. As in etcd, one that does not respond stays a member: it may be this node that is
+/// cut off. It is dropped once a later process has taken its address.
+fn is_listed(member: &MemberView, all: &[MemberView]) -> bool {
+    let replaces = |other: &MemberView| {
+        other.info.node.addr == member.info.node.addr
+            && other.info.node.id != member.info.node.id
+            && (matches!(other.info.state, MemberState::Alive | MemberState::Leaving)
+                || other.heard_ago < member.heard_ago)
+    };
+    match member.info.state {
+        MemberState::Alive | MemberState::Leaving => true,
+        MemberState::Dead => !all.iter().any(replaces),
+        MemberState::Left => false,
+    }
+}
+
+impl Etcd {
+    /// This node's member table.
+    pub(super) async fn members(&self) -> Result<Vec<MemberView>, Status> {
+        match self.node.request(Ask::Members).await {
+            Ok(Reply::Members(members)) => Ok(members),
+            _ => Err(Status::unavailable(NOT_SERVING)),
+        }
+    }
+
+    /// The collection's partition and replicas.
+    pub(super) async fn location(&self) -> Result<Location, Status> {
+        match self.node.request(Ask::Locate { key: self.collection.clone() }).await {
+            Ok(Reply::Located(location)) => Ok(*location),
+            _ => Err(Status::unavailable(NOT_SERVING)),
+        }
+    }
+}
+
 #[async_trait]
 impl Cluster for Etcd {
     async fn member_list(
         &self,
         _: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        let Ok(Reply::Members(mut all)) = self.node.request(Ask::Members).await else {
-            return Err(Status::unavailable(NO_LEADER));
-        };
-        all.retain(|m| matches!(m.info.state, MemberState::Alive | MemberState::Leaving));
+        let known = self.members().await?;
+        if self.leadership.is_missing() {
+            // After a long isolation the node has forgotten its peers. An error makes clients keep their endpoints.
+            let mut replicas = self.location().await?.replicas.into_iter().filter_map(|(_, owner)| owner);
+            if replicas.any(|owner| known.iter().all(|m| m.info.node.addr != owner.addr)) {
+                return Err(Status::unavailable(TIMED_OUT));
+            }
+        }
+        let mut all: Vec<&MemberView> = known.iter().filter(|m| is_listed(m, &known)).collect();
         all.sort_by_key(|m| m.info.node.id);
         // Clients replace the addresses that they were given by these.
         let scheme = if self.api.info().secure().is_some() { "https" } else { "http" };
         let url = |a: std::net::SocketAddr| format!("{scheme}://{a}");
-        let member = |m: dht::api::MemberView| Member {
+        let member = |m: &MemberView| Member {
             id: m.info.node.id.0,
             name: m.info.node.id.to_string(),
             peer_ur_ls: vec![url(m.info.node.addr)],

@@ -49,11 +49,6 @@ impl Method {
 const TAKEN_APART: usize = 16;
 
 impl Endpoint {
-    /// Whether it can say who answers, without asking for that: it can after the first call.
-    pub(crate) fn knows_itself(&self) -> bool {
-        self.etcd.identity.initialized()
-    }
-
     /// Gives the core what `message` asks, and the client what comes of it.
     pub(crate) fn answer_directly(
         self: &Arc<Endpoint>,

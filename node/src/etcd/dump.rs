@@ -3,7 +3,7 @@
 use super::Etcd;
 use super::problem::trouble;
 use crate::collections::Trouble;
-use dht::collections::{Query, View};
+use dht::collections::{Looked, Query, View};
 use sha2::{Digest, Sha256};
 use store::Fault;
 use store::collection::{Budget, Item, Range, Shows, Span};
@@ -27,8 +27,7 @@ impl Dump {
     /// The next keys and the collection's revision; none after the last.
     pub(super) async fn next(&mut self) -> Result<Option<(Vec<Item>, u64)>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
-        let query = Query::Page(range.clone(), PAGE);
-        let looked = self.etcd.collections().look(&self.etcd.collection, query).await.map_err(trouble)?;
+        let looked = self.etcd.look_serializable(&Query::Page(range.clone(), PAGE)).await?;
         let View::Page(page) = looked.view else { return Err(trouble(Trouble::Unexpected)) };
         if let Some(from) = page.next {
             range.span.from = from;
@@ -40,6 +39,10 @@ impl Dump {
 }
 
 impl Etcd {
+    async fn look_serializable(&self, query: &Query) -> Result<Looked, Status> {
+        self.read_serializable(|c| async move { c.look(&self.collection, query.clone()).await }).await
+    }
+
     /// The collection's revision, and a sum over all keys of the one that is asked for, which is the same at all nodes.
     pub(super) async fn sum(&self, revision: u64) -> Result<(u64, u32), Status> {
         let (mut dump, mut sum, mut now) = (Dump::new(self.clone(), revision), Sha256::new(), 0);
@@ -63,10 +66,14 @@ impl Etcd {
     pub(super) async fn compacted(&self) -> Result<Option<u64>, Status> {
         let range =
             Range { revision: 1, shows: Shows::Count, ..Range::of(Span::one(store::Key::new(b"\0"))) };
-        match self.collections().look(&self.collection, Query::Page(range, PAGE)).await {
-            Ok(_) => Ok(None),
-            Err(Trouble::Fault(Fault::Compacted(first))) => Ok(Some(first)),
-            Err(e) => Err(trouble(e)),
-        }
+        let range = &range;
+        self.read_serializable(|c| async move {
+            match c.range(&self.collection, range).await {
+                Ok(_) => Ok(None),
+                Err(Trouble::Fault(Fault::Compacted(first))) => Ok(Some(first)),
+                Err(e) => Err(e),
+            }
+        })
+        .await
     }
 }

@@ -1,7 +1,7 @@
 //! Elections that the server waits for: `v3electionpb.Election`.
 
 use super::answer::{key_value, number};
-use super::problem::{STOPPED, trouble};
+use super::problem::trouble;
 use super::queue::{Place, bytes, queue, uncoded};
 use super::{Etcd, request};
 use crate::task;
@@ -47,11 +47,7 @@ impl Etcd {
         let watch = self.collections().watch(&self.collection, queue(name), Some(began + 1), false).await;
         let mut watch = watch.map_err(trouble)?;
         loop {
-            let news = tokio::select! {
-                news = watch.next() => news.map_err(trouble)?,
-                () = answers.closed() => return Ok(()),
-                () = self.shutdown.cancelled() => return Err(Status::unavailable(STOPPED)),
-            };
+            let news = watch.next().await.map_err(trouble)?;
             for revision in news.revisions {
                 let (now, _) = self.owner(name, revision.revision).await?;
                 if let Some(item) = now.as_ref().filter(|_| now != owner) {
@@ -102,9 +98,14 @@ impl Election for Etcd {
         let (answers, stream) = mpsc::channel(ANSWERS_WAITING_MAX);
         let (etcd, name) = (self.clone(), r.into_inner().name);
         task::spawn(async move {
-            if let Err(status) = etcd.observe_into(&name, &answers).await {
-                // Whoever has gone does not want to know.
-                let _ = answers.send(Err(uncoded(status))).await;
+            let ended = tokio::select! {
+                ended = etcd.observe_into(&name, &answers) => ended.map_err(uncoded),
+                status = etcd.interrupted() => Err(status),
+                () = answers.closed() => return,
+            };
+            if let Err(status) = ended {
+                // This fails only if the client has gone.
+                let _ = answers.send(Err(status)).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))

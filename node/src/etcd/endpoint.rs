@@ -2,7 +2,7 @@
 
 use super::gateway::{self, Gateway};
 use super::problem::{INVALID_TOKEN, NO_NAME};
-use super::{Etcd, MESSAGE_BYTES_MAX, WATCHES};
+use super::{Etcd, MESSAGE_BYTES_MAX, WATCHES, requires_leader};
 use crate::access::Caller;
 use crate::aside::Asked;
 use crate::grpc::Api;
@@ -16,8 +16,15 @@ use tower_service::Service;
 
 /// What all paths of the services begin with.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
-/// What is told to whoever asks, or makes it known.
-const OPEN: [&str; 4] = ["/version", "/health", "/auth/authenticate", "/etcdserverpb.Auth/Authenticate"];
+/// Paths that need no login. Clients such as Patroni list the members before they authenticate.
+const OPEN: [&str; 6] = [
+    "/version",
+    "/health",
+    "/auth/authenticate",
+    "/etcdserverpb.Auth/Authenticate",
+    "/cluster/member/list",
+    "/etcdserverpb.Cluster/MemberList",
+];
 
 /// etcd's API at a node's port.
 pub(crate) struct Endpoint {
@@ -39,6 +46,12 @@ impl Endpoint {
         is_service(path) || Gateway::serves(path)
     }
 
+    /// Whether the event loop may answer calls itself. It cannot wait for the node's identity, and it handles neither
+    /// `hasleader` nor serializable reads without a leader.
+    pub(crate) fn has_fast_path(&self) -> bool {
+        self.etcd.identity.initialized() && self.etcd.leadership.is_present()
+    }
+
     /// Answers a request for which [`Endpoint::serves`] holds.
     pub(crate) async fn answer(&self, mut request: Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
@@ -50,7 +63,9 @@ impl Endpoint {
             Err(status) if is_service => return status.into_http(),
             Err(status) => return lingering(gateway::refusal(&status), request.into_body()),
         };
-        let etcd = self.etcd.on_behalf_of(caller);
+        self.etcd.leadership.start();
+        let etcd =
+            Etcd { requires_leader: requires_leader(request.headers()), ..self.etcd.on_behalf_of(caller) };
         if !is_service {
             let etcd = Etcd { collections: etcd.collections.for_json(), ..etcd };
             let answer = self.gateway.answer(&etcd, &mut request).await;
@@ -82,6 +97,9 @@ impl Endpoint {
 impl Etcd {
     /// Answers a call of gRPC.
     pub(super) async fn call(&self, request: Request<Body>) -> Response<Body> {
+        if let Err(status) = self.check_leader().await {
+            return status.into_http();
+        }
         let path = request.uri().path();
         if path == WATCHES {
             return self.watch(request);

@@ -8,7 +8,7 @@
 use super::Etcd;
 use super::maintenance::VERSION;
 use super::messages::Messages;
-use crate::http::{BODY_TIME_MAX, Check, ClientBody, Readiness};
+use crate::http::{BODY_TIME_MAX, ClientBody, Readiness};
 use crate::task;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
@@ -159,7 +159,9 @@ impl Gateway {
                 let version = json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" });
                 return respond(StatusCode::OK, JSON, version.to_string());
             }
-            "/health" if is_read => return self.health().await,
+            "/health" if is_read => {
+                return self.health(etcd, request.uri().query().unwrap_or_default()).await;
+            }
             _ => {}
         }
         let named = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
@@ -181,14 +183,10 @@ impl Gateway {
         })
     }
 
-    async fn health(&self) -> Response<Body> {
-        let checks = self.readiness.checks().await;
-        let wrong = checks.iter().find(|c: &&Check| !c.is_ok);
-        let (code, reason) = match wrong {
-            None => (StatusCode::OK, ""),
-            Some(check) => (StatusCode::SERVICE_UNAVAILABLE, check.reason.as_str()),
-        };
-        let health = json!({ "health": wrong.is_none().to_string(), "reason": reason });
+    async fn health(&self, etcd: &Etcd, query: &str) -> Response<Body> {
+        let reason = etcd.unhealthy(&self.readiness, query).await;
+        let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let health = json!({ "health": reason.is_none().to_string(), "reason": reason.unwrap_or_default() });
         respond(code, JSON, health.to_string())
     }
 }

@@ -81,7 +81,12 @@ impl Etcd {
 impl Kv for Etcd {
     async fn range(&self, r: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let range = request::range(r.get_ref())?;
-        let ranged = self.collections().range(&self.collection, &range).await.map_err(trouble)?;
+        let range = &range;
+        let ranged = if r.get_ref().serializable {
+            self.read_serializable(|c| async move { c.range(&self.collection, range).await }).await?
+        } else {
+            self.collections().range(&self.collection, range).await.map_err(trouble)?
+        };
         Ok(Response::new(answer::range(self.header(ranged.revision).await?, &ranged)))
     }
 

@@ -2,7 +2,7 @@
 
 use super::Etcd;
 use super::answer::number;
-use super::problem::{STOPPED, TTL_TOO_LARGE, trouble};
+use super::problem::{TTL_TOO_LARGE, trouble};
 use crate::task;
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::lease_server::Lease;
@@ -31,26 +31,16 @@ impl Etcd {
     }
 
     async fn renew_all(
-        self,
+        &self,
         mut requests: Streaming<LeaseKeepAliveRequest>,
-        answers: mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
-    ) {
-        loop {
-            let request = tokio::select! {
-                request = requests.message() => request,
-                () = answers.closed() => return,
-                () = self.shutdown.cancelled() => Err(Status::unavailable(STOPPED)),
-            };
-            let answer = match request {
-                Ok(Some(LeaseKeepAliveRequest { id })) => self.renewed(id).await,
-                Ok(None) => return,
-                Err(status) => Err(status),
-            };
-            let is_last = answer.is_err();
-            if answers.send(answer).await.is_err() || is_last {
-                return;
+        answers: &mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
+    ) -> Result<(), Status> {
+        while let Some(LeaseKeepAliveRequest { id }) = requests.message().await? {
+            if answers.send(Ok(self.renewed(id).await?)).await.is_err() {
+                break;
             }
         }
+        Ok(())
     }
 }
 
@@ -87,7 +77,18 @@ impl Lease for Etcd {
         r: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (sender, answers) = mpsc::channel(ANSWERS_WAITING_MAX);
-        task::spawn(self.clone().renew_all(r.into_inner(), sender));
+        let etcd = self.clone();
+        task::spawn(async move {
+            let ended = tokio::select! {
+                ended = etcd.renew_all(r.into_inner(), &sender) => ended,
+                status = etcd.interrupted() => Err(status),
+                () = sender.closed() => return,
+            };
+            if let Err(status) = ended {
+                // This fails only if the client has gone.
+                let _ = sender.send(Err(status)).await;
+            }
+        });
         Ok(Response::new(ReceiverStream::new(answers)))
     }
 
@@ -114,7 +115,8 @@ impl Lease for Etcd {
         &self,
         _: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let (revision, leases) = self.collections().leases(&self.collection).await.map_err(trouble)?;
+        let (revision, leases) =
+            self.read_serializable(|c| async move { c.leases(&self.collection).await }).await?;
         let leases = leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect();
         Ok(Response::new(LeaseLeasesResponse { header: self.header(revision).await?, leases }))
     }

@@ -2,8 +2,9 @@
 
 use super::answer::{key_value, number};
 use super::dump::Dump;
-use super::problem::{NO_LEADER, missing, trouble};
+use super::problem::{NO_LEADER, NOT_SERVING, missing, trouble};
 use super::{Etcd, TERM};
+use crate::collections::Collections;
 use crate::task;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,6 +17,7 @@ use proto::etcd::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
+use ring::members::MemberState;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use store::collection::Item;
@@ -48,16 +50,45 @@ impl Etcd {
     async fn node_status(&self) -> Result<NodeStatus, Status> {
         match self.node.request(Ask::Status).await {
             Ok(Reply::Status(s)) => Ok(*s),
-            _ => Err(Status::unavailable(NO_LEADER)),
+            _ => Err(Status::unavailable(NOT_SERVING)),
         }
     }
 
-    /// The node that leads the collection.
+    /// The node that leads the collection. A node without a replica names the live replica that is preferred as the leader.
     async fn leader(&self) -> Result<u64, Status> {
-        let located = self.node.request(Ask::Locate { key: self.collection.clone() }).await;
-        let Ok(Reply::Located(l)) = located else { return Err(Status::unavailable(NO_LEADER)) };
-        let owner = l.replicas.get(usize::from(l.home)).and_then(|r| r.1);
-        owner.map(|n| n.id.0).ok_or_else(|| Status::unavailable(NO_LEADER))
+        let location = self.location().await?;
+        let Ok(Reply::Ring(partitions)) = self.node.request(Ask::Ring).await else {
+            return Err(Status::unavailable(NOT_SERVING));
+        };
+        let leader = partitions.iter().find(|p| p.partition == location.partition).and_then(|p| {
+            let from_home = p.members.iter().skip(usize::from(location.home)).chain(&p.members);
+            p.leader.or_else(|| from_home.filter(|(_, is_alive)| *is_alive).map(|(node, _)| *node).next())
+        });
+        Ok(leader.map_or(0, |node| node.id.0))
+    }
+
+    /// The collection's revision and leader. Without a leader: the last revision that this node knows, and 0.
+    async fn revision_and_leader(&self) -> Result<(u64, u64), Status> {
+        // Any user may ask for the status, so this is read on the node's own behalf.
+        let collections = Collections::new(self.node.clone());
+        tokio::select! {
+            biased;
+            () = self.leadership.missing() => {}
+            revision = collections.revision(&self.collection) => {
+                return Ok((revision.map_err(trouble)?, self.leader().await?));
+            }
+        }
+        let local = collections.local().revision(&self.collection).await.unwrap_or(0);
+        Ok((local.max(self.leadership.last_revision()), 0))
+    }
+
+    /// A NOSPACE alarm for each member whose memory is full.
+    pub(super) async fn alarms(&self) -> Result<Vec<AlarmMember>, Status> {
+        let members = self.members().await?.into_iter().map(|m| m.info);
+        let full = members.filter(|m| m.is_full && m.state == MemberState::Alive);
+        Ok(full
+            .map(|m| AlarmMember { member_id: m.node.id.0, alarm: i32::from(AlarmType::Nospace) })
+            .collect())
     }
 
     async fn snapshot_into(self, parts: &Parts) -> Result<(), Status> {
@@ -92,27 +123,28 @@ impl Maintenance for Etcd {
         if r.get_ref().action == i32::from(AlarmAction::Activate) {
             return missing("Alarm with ACTIVATE");
         }
-        let s = self.node_status().await?;
-        let full = AlarmMember { member_id: s.node.id.0, alarm: i32::from(AlarmType::Nospace) };
-        let is_shown = s.bytes > s.bytes_max && r.get_ref().action == i32::from(AlarmAction::Get);
-        let alarms = is_shown.then_some(full).into_iter().collect();
+        let is_get = r.get_ref().action == i32::from(AlarmAction::Get);
+        let alarms = if is_get { self.alarms().await? } else { Vec::new() };
         Ok(Response::new(AlarmResponse { header: self.header(0).await?, alarms }))
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let s = self.node_status().await?;
-        let revision = self.collections().revision(&self.collection).await.map_err(trouble)?;
+        let (revision, leader) = self.revision_and_leader().await?;
+        let alarms =
+            self.alarms().await?.into_iter().map(|a| format!("memberID:{} alarm:NOSPACE ", a.member_id));
+        let errors = (leader == 0).then(|| NO_LEADER.to_owned()).into_iter().chain(alarms).collect();
         let size = number(s.bytes.max(1));
         Ok(Response::new(StatusResponse {
             header: self.header(revision).await?,
             version: VERSION.to_owned(),
             db_size: size,
             db_size_in_use: size,
-            leader: self.leader().await?,
+            leader,
             raft_index: revision,
             raft_applied_index: revision,
             raft_term: TERM,
-            errors: Vec::new(),
+            errors,
             is_learner: false,
         }))
     }

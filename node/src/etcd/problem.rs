@@ -10,8 +10,12 @@ use store::Fault;
 use store::collection::{KEYS_MAX, SHOWN_BYTES_MAX};
 use tonic::Status;
 
+/// Only for requests with `hasleader` metadata, and for `Status`: clientv3 does not resume a watch after this error.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 pub(super) const STOPPED: &str = "etcdserver: server stopped";
+/// The node is joining or has left, and has certainly done nothing. This exact text is what makes clientv3 retry even a write
+/// at its next endpoint (`isSafeRetryMutableRPC`), so it must never be used for a request that may have been applied.
+pub(super) const NOT_SERVING: &str = "there is no connection available";
 pub(super) const EMPTY_KEY: &str = "etcdserver: key is not provided";
 pub(super) const KEY_NOT_FOUND: &str = "etcdserver: key not found";
 pub(super) const VALUE_PROVIDED: &str = "etcdserver: value is provided";
@@ -30,7 +34,7 @@ const NO_LEASE: &str = "etcdserver: requested lease not found";
 const LEASE_EXISTS: &str = "etcdserver: lease already exists";
 const BUSY: &str = "etcdserver: too many requests";
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
-const TIMED_OUT: &str = "etcdserver: request timed out";
+pub(super) const TIMED_OUT: &str = "etcdserver: request timed out";
 const LOST: &str = "etcdserver: request timed out, possibly due to connection lost";
 
 /// A method that is not there. Clients go on without some of them.
@@ -54,8 +58,8 @@ fn of_fault(fault: Fault) -> Status {
 
 fn of_failure(failure: &Failure) -> Status {
     match failure {
-        Failure::NotReady { .. } | Failure::Unavailable { .. } => Status::unavailable(NO_LEADER),
-        Failure::Unknown { .. } => Status::unavailable(TIMED_OUT),
+        Failure::NotReady { .. } => Status::unavailable(NOT_SERVING),
+        Failure::Unavailable { .. } | Failure::Unknown { .. } => Status::unavailable(TIMED_OUT),
         Failure::Busy => Status::resource_exhausted(BUSY),
         Failure::Full => Status::resource_exhausted(FULL),
         Failure::KeyTwice => Status::invalid_argument(DUPLICATE_KEY),
@@ -76,7 +80,7 @@ pub(super) fn trouble(trouble: Trouble) -> Status {
         // Whoever was let in and is not known any more logs in again.
         Trouble::Closed(Closed::Refused(r)) if r.code == NOT_KNOWN => Status::unauthenticated(INVALID_TOKEN),
         Trouble::Closed(Closed::Refused(_)) => Status::permission_denied(DENIED),
-        Trouble::Closed(Closed::NotTaken) => Status::unavailable(STOPPED),
+        Trouble::Closed(Closed::NotTaken) => Status::unavailable(NOT_SERVING),
         Trouble::Closed(Closed::NotAnswered) => Status::unavailable(LOST),
         Trouble::TooMuch => Status::resource_exhausted(
             "etcdserver: the response is too large for this node's memory; set a limit and read the range in pages",

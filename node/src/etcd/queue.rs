@@ -8,6 +8,7 @@ use super::answer::number;
 use super::problem::trouble;
 use crate::collections::Trouble;
 use bytes::Bytes;
+use core::pin::pin;
 use store::collection::{By, Compare, Done, Item, Op, Order, Put, Range, Relation, Span, Target, Txn};
 use store::{Edit, Key, LeaseId, Value};
 use tokio::runtime::Handle;
@@ -119,10 +120,11 @@ impl Etcd {
         let span = Span::one(key);
         let watch = self.collections().watch(&self.collection, span, Some(revision + 1), false).await;
         let mut watch = watch.map_err(trouble)?;
+        let mut interrupted = pin!(self.interrupted());
         loop {
             let news = tokio::select! {
                 news = watch.next() => news,
-                () = self.shutdown.cancelled() => return Err(Status::unavailable(super::problem::STOPPED)),
+                status = &mut interrupted => return Err(status),
             };
             match news {
                 Ok(news) => {

@@ -1,16 +1,17 @@
 //! `LeaseKeepAlive` on the thread of the event loop: one answer after another, for as long as the client asks.
 
+use super::Etcd;
 use super::answer::number;
 use super::endpoint::Endpoint;
-use super::problem::{STOPPED, TOO_LARGE, trouble};
+use super::problem::{TOO_LARGE, trouble};
 use crate::access::Caller;
 use crate::collections::{Trouble, renewed};
 use crate::event_loop::{EventLoop, Ticket};
 use crate::grpc::framed;
 use crate::handle::Closed;
 use crate::http::has_room;
+use crate::task;
 use bytes::{Buf, Bytes, BytesMut};
-use core::pin::pin;
 use dht::Request as Ask;
 use dht::collections::Query;
 use h2::server::SendResponse;
@@ -53,13 +54,19 @@ impl Endpoint {
         self: Arc<Endpoint>,
         event_loop: EventLoop,
         caller: Caller,
+        requires_leader: bool,
         requests: RecvStream,
         mut respond: SendResponse<Bytes>,
     ) {
         let mut head = Response::new(());
         head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         let Ok(mut answers) = respond.send_response(head, false) else { return };
-        let ended = self.renew_all(&event_loop, &caller, requests, &mut answers).await;
+        let etcd = Etcd { requires_leader, ..self.etcd.on_behalf_of(caller.clone()) };
+        let ended = tokio::select! {
+            biased;
+            ended = self.renew_all(&event_loop, &caller, requests, &mut answers) => ended,
+            status = task::seldom(etcd.interrupted()) => Err(status),
+        };
         let status = ended.err().unwrap_or_else(|| Status::new(Code::Ok, ""));
         let mut trailers = HeaderMap::new();
         // Whoever has gone does not want to know.
@@ -73,7 +80,6 @@ impl Endpoint {
         mut requests: RecvStream,
         answers: &mut SendStream<Bytes>,
     ) -> Result<(), Status> {
-        let mut stopped = pin!(self.etcd.shutdown.cancelled());
         let mut came = BytesMut::new();
         loop {
             while let Some(LeaseKeepAliveRequest { id }) = next(&mut came)? {
@@ -82,11 +88,7 @@ impl Endpoint {
                 has_room(answers, answer.len()).await.map_err(gone)?;
                 answers.send_data(answer, false).map_err(|e| gone(e.into()))?;
             }
-            let data = tokio::select! {
-                data = requests.data() => data,
-                () = &mut stopped => return Err(Status::unavailable(STOPPED)),
-            };
-            let Some(Ok(data)) = data else { return Ok(()) };
+            let Some(Ok(data)) = requests.data().await else { return Ok(()) };
             // Fails only where the call has been given up.
             let _ = requests.flow_control().release_capacity(data.len());
             came.extend_from_slice(&data);

@@ -8,14 +8,15 @@
 //! 1. A watcher's creation is answered before its first change, and nothing follows the answer to its end.
 //! 2. All changes of one revision come in one message, or in fragments if the client takes them. Several short revisions may
 //!    come together.
-//! 3. A message without changes names a revision up to which everything was told.
+//! 3. A progress notification names a revision up to which every event was sent. None is sent while the node cannot confirm
+//!    that its view is current.
 //! 4. Changes are encoded once for all watchers of a node that are shown the same ones as they come.
 
 use super::answer::{event, number};
 use super::outbox::{Outbox, Taken};
-use super::problem::{COMPACTED, STOPPED, trouble};
+use super::problem::{COMPACTED, trouble};
 use super::{Etcd, Identity, MESSAGE_BYTES_MAX as REQUEST_BYTES_MAX, request};
-use crate::collections::{Hub, Listener, News, Trouble};
+use crate::collections::{Hub, Listener, News, Trouble, is_from_earlier_ring};
 use crate::task;
 use bytes::Bytes;
 use core::future::poll_fn;
@@ -37,12 +38,14 @@ use store::{Fault, Key};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::body::Body;
 use tonic::codec::Codec as _;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 /// Where clients watch.
 pub(crate) const WATCHES: &str = "/etcdserverpb.Watch/Watch";
 /// A watcher that wants to know is told this often that nothing has changed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The leader responds to the hub every three seconds even if nothing changes. After this silence the hub may be stale.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The longest message, about, if no single revision is longer, or no change where a revision may come in parts.
 const MESSAGE_BYTES_MAX: usize = 3 << 19;
 /// The watcher of messages that concern none, or all.
@@ -195,8 +198,26 @@ struct Stream {
 }
 
 impl Stream {
-    async fn run(mut self, mut requests: Streaming<WatchRequest>) {
-        let (client, shutdown) = (Arc::clone(&self.client), self.client.etcd.shutdown.clone());
+    async fn run(mut self, requests: Streaming<WatchRequest>) {
+        let client = Arc::clone(&self.client);
+        let ended = tokio::select! {
+            biased;
+            status = task::seldom(client.etcd.interrupted()) => Err(status),
+            ended = self.serve(requests) => ended,
+        };
+        match ended {
+            Ok(()) => {}
+            // clientv3 resumes a watch after UNAVAILABLE, and gives it up after RESOURCE_EXHAUSTED.
+            Err(status) if status.code() == Code::ResourceExhausted => {
+                client.outbox.end(Status::unavailable(status.message()));
+            }
+            Err(status) => client.outbox.end(status),
+        }
+    }
+
+    /// Serves the stream until the client has gone.
+    async fn serve(&mut self, mut requests: Streaming<WatchRequest>) -> Result<(), Status> {
+        let client = Arc::clone(&self.client);
         let outbox = &client.outbox;
         let mut idle = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
         idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -212,7 +233,6 @@ impl Stream {
             });
             let done = tokio::select! {
                 biased;
-                () = shutdown.cancelled() => Err(Status::unavailable(STOPPED)),
                 request = requests.message(), if is_asking && outbox.has_room() => match request {
                     Ok(Some(WatchRequest { request_union })) => self.take(request_union).await,
                     // It goes on to listen.
@@ -232,10 +252,9 @@ impl Stream {
                     Ok(())
                 }
             };
-            if let Err(status) = done {
-                return outbox.end(status);
-            }
+            done?;
         }
+        Ok(())
     }
 
     async fn take(&mut self, request: Option<RequestUnion>) -> Result<(), Status> {
@@ -285,7 +304,14 @@ impl Stream {
             self.id_next += 1;
         }
         let etcd = &self.client.etcd;
-        let (hub, began) = etcd.collections().follow(&etcd.collection).await.map_err(trouble)?;
+        let (hub, began) = match etcd.collections().follow(&etcd.collection).await.map_err(trouble) {
+            Err(status) if status.code() == Code::PermissionDenied => {
+                return self
+                    .refuse(&format!("rpc error: code = PermissionDenied desc = {}", status.message()))
+                    .await;
+            }
+            followed => followed?,
+        };
         let hides = |f: FilterType| r.filters.contains(&i32::from(f));
         let watcher = Arc::new(Watcher {
             client: Arc::clone(&self.client),
@@ -300,6 +326,15 @@ impl Stream {
         });
         self.tells_progress |= r.progress_notify;
         self.answer(WatchResponse { created: true, ..watcher.answer(began) });
+        if is_from_earlier_ring(from, began) {
+            // Clients respond to a compaction by listing again.
+            self.answer(WatchResponse {
+                canceled: true,
+                compact_revision: number(began),
+                ..watcher.answer(0)
+            });
+            return Ok(());
+        }
         let skips_to = if from > 0 { from - 1 } else { began };
         let told = skips_to.min(began);
         self.watchers.insert(id, Watched { watcher, hub, live: None, began, told, skips_to });
@@ -389,6 +424,9 @@ impl Stream {
     /// is not called while one has not caught up.
     fn at_rest(&self, tell: impl FnOnce(&mut dyn Iterator<Item = (&Watched, u64)>)) {
         let Some(any) = self.watchers.values().next().filter(|_| self.behind.is_empty()) else { return };
+        if self.client.etcd.leadership.is_missing() || any.hub.silence() > SILENCE_MAX {
+            return;
+        }
         any.hub.at_rest(|up_to| {
             let mut told = self.watchers.values().map(|w| (w, w.told.max(up_to)));
             let has_caught_up = |(w, told): (&Watched, u64)| told >= w.began;
@@ -401,7 +439,11 @@ impl Stream {
     /// Says up to where every watcher of the stream was told everything.
     fn tell_progress(&self) {
         self.at_rest(|all| {
-            if let Some((watched, told)) = all.min_by_key(|(_, told)| *told) {
+            // A client resumes after the revision that it is told, so that must not lie before a watcher's start.
+            let all: Vec<_> = all.collect();
+            if let Some(&(watched, told)) = all.iter().min_by_key(|(_, told)| *told)
+                && all.iter().all(|(w, _)| told >= w.skips_to)
+            {
                 self.answer(WatchResponse { watch_id: NO_WATCHER, ..watched.watcher.answer(told) });
             }
         });
@@ -411,7 +453,7 @@ impl Stream {
     fn tell_idle(&self) {
         if self.client.outbox.is_empty() {
             self.at_rest(|all| {
-                all.filter(|(w, _)| w.watcher.wants_progress)
+                all.filter(|(w, told)| w.watcher.wants_progress && *told >= w.skips_to)
                     .for_each(|(w, told)| self.answer(w.watcher.answer(told)));
             });
         }

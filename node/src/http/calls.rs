@@ -145,7 +145,7 @@ fn usual(front: &Front, request: &Request<RecvStream>) -> Option<Usual> {
         return None;
     } else if let Some(method) = Method::at(path) {
         return Some(Usual::Call(Called::Kv(method)));
-    } else if !front.etcd.knows_itself() {
+    } else if !front.etcd.has_fast_path() {
         return None;
     }
     if path == etcd::RENEWALS {
@@ -258,8 +258,9 @@ impl Calls {
         match etcd.caller(request.headers(), request.extensions()) {
             Ok(caller) => {
                 let (event_loop, in_use) = (self.event_loop.clone(), self.front.share.of_call());
+                let requires_leader = etcd::requires_leader(request.headers());
                 task::spawn_local(async move {
-                    etcd.renew_directly(event_loop, caller, body, respond).await;
+                    etcd.renew_directly(event_loop, caller, requires_leader, body, respond).await;
                     drop(in_use);
                 });
             }

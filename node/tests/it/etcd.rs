@@ -6,6 +6,8 @@
 )]
 
 mod large;
+mod leader;
+mod users;
 
 use crate::processes::{Node, address, wait};
 use bytes::Bytes;

@@ -1,0 +1,150 @@
+//! What clients see at a node that has lost its quorum, has left the ring, or belongs to a new ring.
+
+use super::{PATIENCE, Watch, channel, everything, kv, put, ring, watch_everything, with_metadata};
+use crate::processes::{Node, wait};
+use proto::etcd::etcdserverpb::cluster_client::ClusterClient;
+use proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use proto::etcd::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, MemberListRequest, PutRequest, RangeRequest, StatusRequest,
+    StatusResponse, WatchCreateRequest, WatchProgressRequest,
+};
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+use tokio_stream::StreamExt;
+use tonic::{Code, Status};
+
+const HAS_LEADER: &[(&str, &str)] = &[("hasleader", "true")];
+const NO_LEADER: &str = "etcdserver: no leader";
+
+#[track_caller]
+fn assert_unavailable(status: &Status, message: &str) {
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, message));
+}
+
+async fn status(node: &Node) -> StatusResponse {
+    MaintenanceClient::new(channel(node)).status(StatusRequest {}).await.unwrap().into_inner()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_none() {
+    let nodes = ring(204, 3, &[]);
+    let node = &nodes[0];
+    let mut kv = kv(node);
+    let mut leases = LeaseClient::new(channel(node));
+    let id = leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap().into_inner().id;
+    let renewals = tokio_stream::once(LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
+    let mut renewed =
+        leases.lease_keep_alive(with_metadata(renewals, HAS_LEADER)).await.unwrap().into_inner();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+    let revision = put(&mut kv, "k", "before").await;
+    let (mut strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
+    let (mut patient, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
+
+    nodes[1..].iter().for_each(|other| other.signal("STOP"));
+    let mut writer = kv.clone();
+    let write = tokio::spawn(async move {
+        writer.put(PutRequest { key: "in doubt".into(), ..Default::default() }).await.unwrap_err()
+    });
+    assert_unavailable(&strict.next().await.unwrap_err(), NO_LEADER);
+    assert_unavailable(&timeout(PATIENCE, renewed.message()).await.unwrap().unwrap_err(), NO_LEADER);
+    assert_unavailable(&Watch::open(node, watch_everything(), HAS_LEADER).await.err().unwrap(), NO_LEADER);
+    assert_unavailable(&kv.range(with_metadata(everything(), HAS_LEADER)).await.unwrap_err(), NO_LEADER);
+    // A progress notification would claim that the revision is still the current one.
+    patient.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+
+    let cut_off = status(node).await;
+    assert_eq!((cut_off.leader, cut_off.header.unwrap().revision), (0, revision));
+    assert_eq!(cut_off.errors, [NO_LEADER]);
+    let stale = kv.range(RangeRequest { serializable: true, ..everything() }).await.unwrap().into_inner();
+    assert_eq!(stale.kvs[0].value, "before");
+    assert!(node.asks("/health").contains("RAFT NO LEADER"));
+    assert!(node.asks("/health?serializable=true").starts_with("HTTP/1.1 200"));
+    let (read, watch) = tokio::join!(kv.range(everything()), Watch::open(node, watch_everything(), &[]));
+    for status in [read.unwrap_err(), watch.err().unwrap(), write.await.unwrap()] {
+        assert_unavailable(&status, "etcdserver: request timed out");
+    }
+    let members = ClusterClient::new(channel(node)).member_list(MemberListRequest::default()).await;
+    assert_eq!(members.unwrap().into_inner().members.len(), 3);
+
+    nodes[1..].iter().for_each(|other| other.signal("CONT"));
+    let deadline = Instant::now() + PATIENCE;
+    while kv.range(with_metadata(everything(), HAS_LEADER)).await.is_err() {
+        assert!(Instant::now() < deadline, "the leader does not come back");
+        sleep(Duration::from_millis(100)).await;
+    }
+    put(&mut kv, "k", "after").await;
+    loop {
+        let response = patient.next().await.unwrap();
+        if response.events.last().expect("a progress notification").kv.as_ref().unwrap().value == "after" {
+            break;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_left_sends_its_clients_elsewhere() {
+    let nodes = ring(208, 2, &[]);
+    let node = &nodes[1];
+    let (strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
+    let (patient, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
+    assert_eq!(node.runs(&["leave"]).0, Some(0));
+    for mut watch in [strict, patient] {
+        assert_unavailable(&watch.next().await.unwrap_err(), "etcdserver: server stopped");
+    }
+    // This is the one error on which clientv3 retries a write.
+    let refused = kv(node).put(PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
+    assert_unavailable(&refused, "there is no connection available");
+    // A client that knows no other node must not retry in silence for ever.
+    let deadline = Instant::now() + PATIENCE;
+    while Watch::open(node, watch_everything(), HAS_LEADER).await.err().unwrap().message() != NO_LEADER {
+        assert!(Instant::now() < deadline, "the node never reports that it has no leader");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_resumes_at_a_revision_of_an_earlier_ring_is_canceled() {
+    let nodes = ring(210, 1, &[]);
+    let from = |start_revision| WatchCreateRequest { start_revision, ..watch_everything() };
+    let assert_canceled = async |start_revision| {
+        let (mut watch, _) = Watch::open(&nodes[0], from(start_revision), &[]).await.unwrap();
+        let response = watch.next().await.unwrap();
+        assert!(response.canceled && response.compact_revision > 0, "{response:?}");
+    };
+    assert_canceled(50).await;
+    let mut kv = kv(&nodes[0]);
+    let revision = put(&mut kv, "k", "v").await;
+    assert_canceled(revision + 5000).await;
+
+    // A watch may wait for a revision in the near future, as in etcd. No progress is reported before that revision.
+    let (mut watch, _) = Watch::open(&nodes[0], from(revision + 3), &[]).await.unwrap();
+    watch.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+    sleep(Duration::from_millis(200)).await;
+    let mut last = revision;
+    while last < revision + 3 {
+        last = put(&mut kv, "k", "v").await;
+    }
+    assert_eq!(watch.next().await.unwrap().events[0].kv.as_ref().unwrap().mod_revision, last);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_does_not_continue_across_a_salvage() {
+    let mut nodes = ring(212, 3, &[]);
+    let mut kv = kv(&nodes[0]);
+    put(&mut kv, "k", "before").await;
+    let (mut watch, _) = Watch::open(&nodes[0], watch_everything(), &[]).await.unwrap();
+    nodes[1..].iter().for_each(|other| other.signal("STOP"));
+    nodes.truncate(1);
+    wait("the ring is salvaged", || {
+        nodes[0].runs(&["salvage", "--yes"]);
+        nodes[0].runs(&["put", "k", "after", "--collection", "etcd"]).0 == Some(0)
+    });
+    let response = watch.next().await.unwrap();
+    assert!(response.canceled && response.compact_revision > 0, "{response:?}");
+
+    let resumed = WatchCreateRequest { start_revision: response.compact_revision, ..watch_everything() };
+    let (mut watch, _) = Watch::open(&nodes[0], resumed, &[]).await.unwrap();
+    assert_eq!(watch.next().await.unwrap().events[0].kv.as_ref().unwrap().value, "after");
+}
