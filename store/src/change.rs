@@ -243,21 +243,12 @@ fn add_number(current: Option<&Value>, by: &Value) -> Outcome {
     let wrong = |v: &Value| {
         Outcome::Refused(Refusal::WrongType { found: v.type_name(), needed: "integer or double" })
     };
-    let Some(current) = current else {
-        return match by.decode() {
-            Data::Int(_) | Data::Double(_) => Outcome::Write(Some(by.clone())),
-            Data::Null
-            | Data::Bool(_)
-            | Data::String(_)
-            | Data::Bytes(_)
-            | Data::List(_)
-            | Data::Object(_) => wrong(by),
-        };
-    };
-    // A list of millions of items is not taken apart to learn that it is none.
-    if !matches!(current.type_name(), "integer" | "double") {
-        return wrong(current);
+    // A list of millions of items is not decoded only to learn that it is no number.
+    let is_number = |v: &&Value| matches!(v.type_name(), "integer" | "double");
+    if let Some(other) = current.into_iter().chain([by]).find(|v| !is_number(v)) {
+        return wrong(other);
     }
+    let Some(current) = current else { return Outcome::Write(Some(by.clone())) };
     let sum = match (current.decode(), by.decode()) {
         (Data::Int(a), Data::Int(b)) => {
             if b == BigInt::ZERO {

@@ -8,6 +8,10 @@
 //!    integers in the fewest bytes, one not-a-number).
 //! 2. Decoding bytes from outside never panics and never nests deeper than [`DEPTH_MAX`].
 
+mod view;
+
+pub use view::{Elements, Members, Shape, View};
+
 use crate::varint;
 use num_bigint::BigInt;
 use serde::de::{Error, Visitor};
@@ -74,18 +78,19 @@ impl Value {
 
     /// A text value, without a detour through [`Data`].
     pub fn string(text: &str) -> Value {
-        let mut out = Vec::with_capacity(text.len() + 1);
-        out.push(STRING);
-        out.extend_from_slice(text.as_bytes());
-        Value(out.into())
+        Value::tagged(STRING, text.as_bytes())
     }
 
     /// A bytes value.
     pub fn bytes(bytes: &[u8]) -> Value {
-        let mut out = Vec::with_capacity(bytes.len() + 1);
-        out.push(BYTES);
-        out.extend_from_slice(bytes);
-        Value(out.into())
+        Value::tagged(BYTES, bytes)
+    }
+
+    /// Allocates once: going through a `Vec` would hold a second copy of a large value.
+    fn tagged(kind: u8, content: &[u8]) -> Value {
+        let mut encoding: Arc<[u8]> = core::iter::repeat_n(kind, 1 + content.len()).collect();
+        Arc::make_mut(&mut encoding)[1..].copy_from_slice(content);
+        Value(encoding)
     }
 
     /// An integer value.
@@ -380,7 +385,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn data() -> impl Strategy<Value = Data> {
+    pub(super) fn data() -> impl Strategy<Value = Data> {
         let leaf = prop_oneof![
             Just(Data::Null),
             any::<bool>().prop_map(Data::Bool),
