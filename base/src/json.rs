@@ -9,9 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
 use num_bigint::BigInt;
 use scalaris::value::INTEGER_DIGITS_MAX;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Number, Value as Json};
 use std::collections::BTreeMap;
-use store::value::DEPTH_MAX;
+use store::value::{DEPTH_MAX, View};
 
 const BYTES_KEY: &str = "$bytes";
 /// Longer integers are written with the base 16: with 10 it takes time that grows with the square.
@@ -34,6 +35,28 @@ pub fn to_json(data: &Data) -> Json {
         }
         Data::List(l) => Json::Array(l.iter().map(to_json).collect()),
         Data::Object(m) => Json::Object(m.iter().map(|(k, v)| (k.clone(), to_json(v))).collect()),
+    }
+}
+
+/// The text of [`to_json`], written without a tree of the value.
+pub fn to_text(value: &Value) -> String {
+    serde_json::to_string(&Streamed(value.view())).unwrap_or_default()
+}
+
+struct Streamed<'a>(View<'a>);
+
+impl Serialize for Streamed<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self.0.clone() {
+            View::Null => to.serialize_unit(),
+            View::Bool(b) => to.serialize_bool(b),
+            View::Int(i) => to_json(&Data::Int(i)).serialize(to),
+            View::Double(d) => to_json(&Data::Double(d)).serialize(to),
+            View::String(s) => to.serialize_str(s),
+            View::Bytes(b) => to.collect_map([(BYTES_KEY, STANDARD.encode(b))]),
+            View::List(elements) => to.collect_seq(elements.map(Streamed)),
+            View::Object(members) => to.collect_map(members.map(|(name, member)| (name, Streamed(member)))),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the collection answers, as clients take it.
 
-use base::json::to_json;
+use base::json::to_text;
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::response_op::Response;
 use proto::etcd::etcdserverpb::{
@@ -35,7 +35,7 @@ fn bytes(value: &Value) -> Bytes {
             Bytes::from_owner(Content(value.clone()))
         }
         "string" | "bytes" => Bytes::copy_from_slice(value.as_bytes().get(1..).unwrap_or_default()),
-        _ => to_json(&value.decode()).to_string().into(),
+        _ => to_text(value).into(),
     }
 }
 
