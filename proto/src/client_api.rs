@@ -3,15 +3,15 @@
 //! Keeps:
 //! 1. `value_from_wire(value_to_wire(v))` is `v` for every value the store takes.
 //! 2. Bytes from a client never panic: what is not a value is a [`WireError`].
-//! 3. Texts and bytes, the usual values, are not taken apart on the way.
+//! 3. No conversion builds a [`Data`] tree: the only tree is the protobuf message, whose size is known beforehand.
 
+use crate::scan::{MAP_FIRST_BYTES, MAP_NEXT_BYTES};
 use crate::v1;
 use crate::v1::condition::Kind as ConditionKind;
 use crate::v1::value::Kind;
 use bytes::Bytes;
 use num_bigint::BigInt;
-use std::collections::BTreeMap;
-use store::value::DEPTH_MAX;
+use store::value::{DEPTH_MAX, View};
 use store::{Condition, Data, Value, ValueError};
 
 /// Values nested deeper than this travel as `encoded_value`: three messages a level, and most protobuf
@@ -46,40 +46,53 @@ pub enum WireError {
 
 /// The store's form of a client's value.
 pub fn value_from_wire(wire: Option<v1::Value>) -> Result<Value, WireError> {
-    match wire.and_then(|v| v.kind).ok_or(WireError::NoValue)? {
-        Kind::StringValue(s) => Ok(Value::string(&s)),
-        Kind::BytesValue(b) => Ok(Value::bytes(&b)),
-        Kind::IntegerValue(i) => Ok(Value::int(i)),
-        Kind::EncodedValue(b) => Ok(Value::try_from_bytes(&b)?),
-        kind @ (Kind::BigIntegerValue(_)
-        | Kind::DoubleValue(_)
-        | Kind::BoolValue(_)
-        | Kind::NullValue(_)
-        | Kind::ListValue(_)
-        | Kind::ObjectValue(_)) => Ok(Value::encode(&data(kind, 0)?)),
-    }
+    Ok(match wire.and_then(|v| v.kind).ok_or(WireError::NoValue)? {
+        Kind::StringValue(s) => Value::string(&s),
+        Kind::BytesValue(b) => Value::bytes(&b),
+        Kind::IntegerValue(i) => Value::int(i),
+        Kind::EncodedValue(b) => Value::try_from_bytes(&b)?,
+        Kind::BigIntegerValue(b) if b.is_empty() => return Err(WireError::EmptyInteger),
+        Kind::BigIntegerValue(b) => Value::encode(&Data::Int(BigInt::from_signed_bytes_be(&b))),
+        Kind::DoubleValue(d) => Value::encode(&Data::Double(d)),
+        Kind::BoolValue(b) => Value::encode(&Data::Bool(b)),
+        Kind::NullValue(0) => Value::encode(&Data::Null),
+        Kind::NullValue(_) => return Err(WireError::BadNull),
+        Kind::ListValue(list) => list_from_wire(list.values)?,
+        Kind::ObjectValue(object) => {
+            Value::try_object(object.fields, |v| value_from_wire(Some(v))).map_err(of_container)?
+        }
+    })
 }
 
 /// The store's form of a client's list.
 pub fn list_from_wire(wire: Vec<v1::Value>) -> Result<Value, WireError> {
-    Ok(Value::encode(&Data::List(items(wire, 0)?)))
+    Value::try_list(wire, |v| value_from_wire(Some(v))).map_err(of_container)
+}
+
+/// Excessive depth is an error of the whole value, not of an `encoded_value` inside it.
+fn of_container(e: WireError) -> WireError {
+    if e == WireError::Encoded(ValueError::TooDeep) { WireError::TooDeep } else { e }
 }
 
 /// A client's form of a stored value.
 pub fn value_to_wire(value: &Value) -> v1::Value {
-    let kind = if let Some(s) = value.as_str() {
-        Kind::StringValue(s.to_owned())
-    } else if value.type_name() == "bytes" {
-        Kind::BytesValue(Bytes::copy_from_slice(value.as_bytes().get(1..).unwrap_or_default()))
-    } else {
-        let d = value.decode();
-        if depth(&d) > INLINE_DEPTH_MAX {
-            Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))
-        } else {
-            kind(d)
-        }
-    };
-    v1::Value { kind: Some(kind) }
+    if value.shape().depth > INLINE_DEPTH_MAX {
+        return v1::Value { kind: Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))) };
+    }
+    view_to_wire(value.view())
+}
+
+/// The memory that [`value_to_wire`] takes for lists and objects, without the contents of strings and bytes.
+pub fn wire_tree_bytes(value: &Value) -> usize {
+    let shape = value.shape();
+    if shape.depth > INLINE_DEPTH_MAX {
+        return 0;
+    }
+    // The allocation of a short string is rounded up to eight bytes.
+    let element_bytes = size_of::<v1::Value>() + 8;
+    shape.elements * element_bytes
+        + shape.objects * MAP_FIRST_BYTES
+        + (shape.members - shape.objects) * MAP_NEXT_BYTES
 }
 
 /// The core's form of a condition; none means always.
@@ -102,68 +115,30 @@ pub fn condition_to_wire(condition: Condition) -> Option<v1::Condition> {
     Some(v1::Condition { kind: Some(kind) })
 }
 
-fn items(wire: Vec<v1::Value>, level: usize) -> Result<Vec<Data>, WireError> {
-    wire.into_iter().map(|v| data(v.kind.ok_or(WireError::NoValue)?, level + 1)).collect()
-}
-
-fn data(kind: Kind, level: usize) -> Result<Data, WireError> {
-    if level > DEPTH_MAX {
-        return Err(WireError::TooDeep);
-    }
-    Ok(match kind {
-        Kind::StringValue(s) => Data::String(s),
-        Kind::BytesValue(b) => Data::Bytes(b.into()),
-        Kind::IntegerValue(i) => Data::Int(i.into()),
-        Kind::BigIntegerValue(b) if b.is_empty() => return Err(WireError::EmptyInteger),
-        Kind::BigIntegerValue(b) => Data::Int(BigInt::from_signed_bytes_be(&b)),
-        Kind::DoubleValue(d) => Data::Double(d),
-        Kind::BoolValue(b) => Data::Bool(b),
-        Kind::NullValue(0) => Data::Null,
-        Kind::NullValue(_) => return Err(WireError::BadNull),
-        Kind::ListValue(l) => Data::List(items(l.values, level)?),
-        Kind::ObjectValue(o) => {
-            let mut members = BTreeMap::new();
-            for (name, v) in o.fields {
-                members.insert(name, data(v.kind.ok_or(WireError::NoValue)?, level + 1)?);
-            }
-            Data::Object(members)
-        }
-        Kind::EncodedValue(b) => {
-            let d = Value::try_from_bytes(&b)?.decode();
-            if level + depth(&d) > DEPTH_MAX {
-                return Err(WireError::TooDeep);
-            }
-            d
-        }
-    })
-}
-
-/// How many lists and objects are nested, at most.
-fn depth(d: &Data) -> usize {
-    match d {
-        Data::List(l) => 1 + l.iter().map(depth).max().unwrap_or(0),
-        Data::Object(m) => 1 + m.values().map(depth).max().unwrap_or(0),
-        Data::Null | Data::Bool(_) | Data::Int(_) | Data::Double(_) | Data::String(_) | Data::Bytes(_) => 0,
-    }
-}
-
-fn kind(d: Data) -> Kind {
-    let wrap = |d| v1::Value { kind: Some(kind(d)) };
-    match d {
-        Data::Null => Kind::NullValue(0),
-        Data::Bool(b) => Kind::BoolValue(b),
-        Data::Int(i) => match i64::try_from(&i) {
+/// A client's form of a part of a value, however deep it is.
+pub fn view_to_wire(view: View<'_>) -> v1::Value {
+    let kind = match view {
+        View::Null => Kind::NullValue(0),
+        View::Bool(b) => Kind::BoolValue(b),
+        View::Int(i) => match i64::try_from(&i) {
             Ok(i) => Kind::IntegerValue(i),
             Err(_) => Kind::BigIntegerValue(i.to_signed_bytes_be().into()),
         },
-        Data::Double(d) => Kind::DoubleValue(d),
-        Data::String(s) => Kind::StringValue(s),
-        Data::Bytes(b) => Kind::BytesValue(b.into()),
-        Data::List(l) => Kind::ListValue(v1::ListValue { values: l.into_iter().map(wrap).collect() }),
-        Data::Object(m) => Kind::ObjectValue(v1::ObjectValue {
-            fields: m.into_iter().map(|(name, d)| (name, wrap(d))).collect(),
-        }),
-    }
+        View::Double(d) => Kind::DoubleValue(d),
+        View::String(s) => Kind::StringValue(s.to_owned()),
+        View::Bytes(b) => Kind::BytesValue(Bytes::copy_from_slice(b)),
+        View::List(elements) => {
+            let mut values = Vec::with_capacity(elements.clone().count());
+            values.extend(elements.map(view_to_wire));
+            Kind::ListValue(v1::ListValue { values })
+        }
+        View::Object(members) => {
+            let mut object = v1::ObjectValue::default();
+            object.fields.extend(members.map(|(name, member)| (name.to_owned(), view_to_wire(member))));
+            Kind::ObjectValue(object)
+        }
+    };
+    v1::Value { kind: Some(kind) }
 }
 
 #[cfg(test)]
@@ -171,6 +146,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use prost::Message;
+    use std::collections::BTreeMap;
 
     fn any_data() -> impl Strategy<Value = Data> {
         let leaf = prop_oneof![

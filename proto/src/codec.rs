@@ -136,7 +136,7 @@ impl<U: Incoming> Decoder for MessageDecoder<U> {
 }
 
 /// What a request is answered that is not the expected message.
-pub fn malformed(e: &prost::DecodeError) -> Status {
+pub fn malformed(e: &dyn core::error::Error) -> Status {
     let fix = "send the message of this method as in proto/kvnode/v1; keys and strings are UTF-8, \
                and at most 100 messages may be nested";
     let metadata = HashMap::from([

@@ -7,6 +7,7 @@ pub mod codec;
 pub mod collections;
 pub mod direct;
 pub mod peer;
+pub mod scan;
 pub mod transaction_log;
 pub mod unary;
 

@@ -14,6 +14,8 @@ use messages::tx::TxLog;
 const VERSION: u8 = 2;
 /// Longer values that were only read are not carried.
 const READ_BYTES_MAX: usize = 1024;
+/// An entry is at least the length of its key, what was seen, and two options.
+const ENTRY_BYTES_MIN: usize = 4;
 
 /// The log as bytes; empty if nothing is in it.
 pub fn encode(log: &TxLog) -> Vec<u8> {
@@ -32,6 +34,12 @@ fn leave_out(log: &mut TxLog) {
     for e in log.entries.values_mut() {
         e.value.take_if(|v| v.as_ref().is_some_and(|v| v.as_bytes().len() > READ_BYTES_MAX));
     }
+}
+
+/// The number of keys in an encoded log, without decoding it. For a malformed log it is an upper bound.
+pub fn keys(bytes: &[u8]) -> usize {
+    let Some((&VERSION, rest)) = bytes.split_first() else { return 0 };
+    postcard::take_from_bytes::<usize>(rest).map_or(0, |(keys, rest)| keys.min(rest.len() / ENTRY_BYTES_MIN))
 }
 
 /// The log that these bytes are.
@@ -75,6 +83,7 @@ mod tests {
             let entries: BTreeMap<Key, LogEntry> = entries.into_iter().map(|(k, e)| (key(k), e)).collect();
             let is_of_one_moment = is_of_one_moment && !entries.is_empty();
             let log = TxLog { entries, failed: failed.map(key), is_of_one_moment };
+            prop_assert_eq!(keys(&encode(&log)), log.entries.len());
             prop_assert_eq!(decode(&encode(&log)), Ok(log));
         }
 

@@ -5,6 +5,7 @@
 
 use crate::codec::{AnyMessage, Codec, Encoded, malformed};
 use prost::Message;
+use std::sync::Arc;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -14,6 +15,19 @@ use tonic::{Request, Response, Status};
 
 type AnyCodec = Codec<AnyMessage, Encoded>;
 type Answer = BoxFuture<Response<AnyMessage>, Status>;
+
+type Check = dyn Fn(&str, &[u8]) -> Result<(), Status> + Send + Sync;
+
+/// A request extension with which a server refuses a message before it is decoded.
+#[derive(Clone)]
+pub struct RequestCheck(Arc<Check>);
+
+impl RequestCheck {
+    /// `check` gets the path of the method and the encoded message.
+    pub fn new(check: impl Fn(&str, &[u8]) -> Result<(), Status> + Send + Sync + 'static) -> RequestCheck {
+        RequestCheck(Arc::new(check))
+    }
+}
 
 /// A method of a service.
 struct Method<'a>(&'a mut (dyn FnMut(Request<Encoded>) -> Answer + Send));
@@ -41,14 +55,16 @@ where
     B: HttpBody + Send + 'static,
     B::Error: Into<StdError> + Send,
 {
+    let uri = request.uri().clone();
     let mut call = |request: Request<Encoded>| -> Answer {
         let (metadata, extensions, Encoded(bytes)) = request.into_parts();
-        match M::decode(bytes) {
+        let checked = extensions.get::<RequestCheck>().map_or(Ok(()), |check| (check.0)(uri.path(), &bytes));
+        match checked.and_then(|()| M::decode(bytes).map_err(|e| malformed(&e))) {
             Ok(message) => {
                 let answer = method.call(Request::from_parts(metadata, extensions, message));
                 Box::pin(async { answer.await.map(|response| response.map(AnyMessage::new)) })
             }
-            Err(e) => Box::pin(core::future::ready(Err(malformed(&e)))),
+            Err(status) => Box::pin(core::future::ready(Err(status))),
         }
     };
     grpc.unary(Method(&mut call), request).await

@@ -13,12 +13,14 @@
 //! Source: `proto/kvnode/peer/v1/peer.proto`; `docs/protocol.md`.
 
 mod address;
+mod bounded;
 mod handshake;
 mod size;
 
 pub use handshake::{Hello, PROTOCOL_MAX, PROTOCOL_MIN, Refusal, Welcome};
 pub use size::size_estimate;
 
+use bounded::Budget;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use core::num::NonZeroU64;
 use messages::{Message, Trace};
@@ -43,6 +45,9 @@ pub enum WireError {
     /// The frame ends within a message.
     #[error("the frame ends early")]
     Short,
+    /// The messages of the frame take too much memory when decoded.
+    #[error("the decoded frame takes more than {0} bytes of memory")]
+    TooLarge(usize),
     /// A field that a message cannot do without is not there.
     #[error("the field `{0}` is missing")]
     Missing(&'static str),
@@ -132,6 +137,17 @@ pub struct Taken {
 /// [`WireError::Short`] for a frame that ends early. A message that is none is counted and passed over: those around it are
 /// sound.
 pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
+    take_frame_within(frame, usize::MAX)
+}
+
+/// The same, with a limit on the memory for the messages and their lists. Keys and values are not charged: the length of the
+/// frame bounds those.
+///
+/// # Errors
+///
+/// Also [`WireError::TooLarge`], as soon as the limit is exceeded.
+pub fn take_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Taken, WireError> {
+    let budget = Budget::new(decoded_bytes_max);
     let mut frame = &frame[..];
     let mut taken = Taken { messages: Vec::with_capacity(MESSAGES_USUAL), ..Taken::default() };
     if frame.remaining() < 8 {
@@ -158,11 +174,12 @@ pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
             let id = [body.get_u64_le(), body.get_u64_le()];
             trace = NonZeroU64::new(body.get_u64_le()).map(|span| Trace { id, span });
         }
-        match postcard::from_bytes::<Message>(body) {
+        match budget.decode::<Message>(body) {
             Ok(message) => {
                 taken.traces.extend(trace.map(|t| (taken.messages.len(), t)));
                 taken.messages.push(message);
             }
+            Err(_) if budget.is_exceeded() => return Err(WireError::TooLarge(decoded_bytes_max)),
             Err(_) => taken.unknown += 1,
         }
     }
