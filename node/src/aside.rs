@@ -10,9 +10,9 @@
 //! 2. As many large calls are polled at once as there are processors. A call takes its turn and gives it back within
 //!    one poll, so that none has a turn while it waits for something else.
 
-use crate::config::VALUE_BYTES_TOP;
+use crate::allocator::reclaim_freed_blocks;
 use crate::error::Report;
-use crate::grpc::Problem;
+use crate::grpc::{Problem, TRANSACTION_BYTES_MAX};
 use crate::http::ClientBody;
 use bytes::Bytes;
 use core::cell::Cell;
@@ -43,8 +43,8 @@ pub(crate) const TAKEN_APART_MAX: usize = 16 << 10;
 pub(crate) const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
 /// What stands before a message of gRPC: a flag, and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
-/// No node can be set to take longer messages.
-const MESSAGE_BYTES_TOP: usize = VALUE_BYTES_TOP + (1 << 20);
+/// Copies of shorter messages are covered by what every call reserves when it begins.
+const UNCOUNTED_BYTES: usize = 4 << 10;
 
 /// What is known of a call.
 #[derive(Default)]
@@ -184,6 +184,7 @@ fn aside<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Po
         return Poll::Pending;
     }
     let _turn = ready!(Turn::poll_take(context));
+    reclaim_freed_blocks();
     if has_threads() { tokio::task::block_in_place(|| poll(context)) } else { poll(context) }
 }
 
@@ -206,6 +207,10 @@ pub(crate) async fn convert_at_once<T: Send + 'static>(
     if !is_large(bytes) {
         return convert();
     }
+    let convert = || {
+        reclaim_freed_blocks();
+        convert()
+    };
     match tokio::task::spawn_blocking(convert).await {
         Ok(converted) => converted,
         // It panicked, or the runtime ends, and with it whoever waits here.
@@ -312,33 +317,76 @@ impl HttpBody for Large {
 /// back until the call is polled aside.
 pub(crate) struct Asked {
     body: ClientBody,
-    came_bytes: usize,
-    /// The length of the message with its prefix.
-    whole_bytes: usize,
+    framing: Framing,
     held: Option<Frame<Bytes>>,
 }
 
 impl Asked {
     pub(crate) fn new(body: ClientBody) -> Asked {
-        Asked { body, came_bytes: 0, whole_bytes: 0, held: None }
+        Asked { body, framing: Framing::default(), held: None }
     }
 
-    /// Counts what becomes of a long message before the rest of it has come: it is there as it came, as a value, and as it goes to other
-    /// nodes. One that is longer than any may be is refused for that.
-    fn make_room(&self) -> Result<(), Report> {
-        match self.body.lease() {
-            Some(lease) if (LARGE_BYTES..=MESSAGE_BYTES_TOP).contains(&self.whole_bytes) => {
-                lease.grow(2 * self.whole_bytes)
+    /// Reserves memory for each message as soon as its length is known, because tonic allocates that length at once. Returns the
+    /// length of the messages that `data` completes.
+    fn admit(&mut self, data: &[u8]) -> Result<usize, Report> {
+        let body = &self.body;
+        self.framing.advance(data, |length| {
+            let copies = match length {
+                // Besides the bytes that arrive: the value, and the frame that goes to other nodes.
+                LARGE_BYTES..=TRANSACTION_BYTES_MAX => 2,
+                UNCOUNTED_BYTES..LARGE_BYTES => 1,
+                // A longer one is refused by every service, for its length.
+                _ => return Ok(()),
+            };
+            if is_large(length) {
+                reclaim_freed_blocks();
             }
-            _ => Ok(()),
-        }
+            body.lease().map_or(Ok(()), |lease| lease.grow(copies * length))
+        })
     }
 }
 
-/// The length of a message and its prefix. One that does not begin with a whole prefix counts as large.
-fn whole_bytes(first: &[u8]) -> usize {
-    let length = first.get(1..PREFIX_BYTES).and_then(|b| b.try_into().ok()).map(u32::from_be_bytes);
-    length.and_then(|n| usize::try_from(n).ok()).map_or(LARGE_BYTES + 1, |n| n.saturating_add(PREFIX_BYTES))
+/// Follows the boundaries of the gRPC messages in a body, however it is split into frames.
+#[derive(Default)]
+struct Framing {
+    prefix: [u8; PREFIX_BYTES],
+    /// How much of the current message has arrived, including its prefix.
+    arrived_bytes: usize,
+}
+
+impl Framing {
+    /// Calls `announced` with the length of each message whose prefix ends in `data`, and returns the length of those that end
+    /// in it.
+    fn advance<E>(
+        &mut self,
+        mut data: &[u8],
+        announced: impl Fn(usize) -> Result<(), E>,
+    ) -> Result<usize, E> {
+        let mut completed_bytes = 0;
+        while let Some((&first, rest)) = data.split_first() {
+            if let Some(slot) = self.prefix.get_mut(self.arrived_bytes) {
+                (*slot, data) = (first, rest);
+                self.arrived_bytes += 1;
+                if self.arrived_bytes < PREFIX_BYTES {
+                    continue;
+                }
+                announced(self.length())?;
+            }
+            let missing = self.length() - (self.arrived_bytes - PREFIX_BYTES);
+            let taken = missing.min(data.len());
+            data = &data[taken..];
+            self.arrived_bytes += taken;
+            if taken == missing {
+                completed_bytes += core::mem::take(&mut self.arrived_bytes);
+            }
+        }
+        Ok(completed_bytes)
+    }
+
+    fn length(&self) -> usize {
+        let [_, length @ ..] = self.prefix;
+        usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX)
+    }
 }
 
 impl HttpBody for Asked {
@@ -352,29 +400,23 @@ impl HttpBody for Asked {
         if let Some(frame) = self.held.take() {
             return Poll::Ready(Some(Ok(frame)));
         }
-        let next = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(Ok(frame)) = next {
-            if let Some(data) = frame.data_ref() {
-                if self.came_bytes == 0 {
-                    self.whole_bytes = whole_bytes(data);
-                    if let Err(report) = self.make_room() {
-                        return Poll::Ready(Some(Err(Box::new(Status::from(Problem::from(report))))));
-                    }
-                }
-                self.came_bytes += data.len();
-                if self.came_bytes >= self.whole_bytes {
-                    self.whole_bytes = usize::MAX;
-                    count(self.came_bytes);
-                    if is_in_the_way() {
-                        self.held = Some(frame);
-                        context.waker().wake_by_ref();
-                        return Poll::Pending;
-                    }
+        let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            Some(Ok(frame)) => frame,
+            other => return Poll::Ready(other),
+        };
+        match frame.data_ref().map_or(Ok(0), |data| self.admit(data)) {
+            Err(report) => return Poll::Ready(Some(Err(Box::new(Status::from(Problem::from(report)))))),
+            Ok(0) => {}
+            Ok(completed_bytes) => {
+                count(completed_bytes);
+                if is_in_the_way() {
+                    self.held = Some(frame);
+                    context.waker().wake_by_ref();
+                    return Poll::Pending;
                 }
             }
-            return Poll::Ready(Some(Ok(frame)));
         }
-        Poll::Ready(next)
+        Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -430,8 +472,17 @@ mod tests {
     }
 
     #[test]
-    fn the_length_of_a_message_is_that_of_its_prefix() {
-        assert_eq!(whole_bytes(&[0, 0, 0, 1, 2, 9]), 258 + PREFIX_BYTES);
-        assert!(whole_bytes(&[0, 0]) > LARGE_BYTES);
+    fn every_message_is_announced_wherever_the_body_is_split() {
+        let body = [&[0, 0, 0, 0, 2, 7, 7][..], &[0; 5], &[0, 0, 0, 1, 2, 9]].concat();
+        for frame_bytes in 1..=body.len() {
+            let (mut framing, lengths) = (Framing::default(), Mutex::new(Vec::new()));
+            let announced = |length| {
+                lengths.lock().push(length);
+                Ok::<_, Infallible>(())
+            };
+            let completed = body.chunks(frame_bytes).map(|data| framing.advance(data, announced));
+            assert_eq!(completed.sum::<Result<usize, _>>(), Ok(12));
+            assert_eq!(*lengths.lock(), [2, 0, 258]);
+        }
     }
 }

@@ -30,6 +30,7 @@ mod watch;
 
 pub(crate) use direct::Method;
 pub(crate) use endpoint::Endpoint;
+pub(crate) use gateway::encode as encode_json;
 pub(crate) use leadership::requires_leader;
 pub(crate) use renewing::RENEWALS;
 pub(crate) use watch::WATCHES;

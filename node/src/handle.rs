@@ -9,6 +9,7 @@
 
 use crate::access::Caller;
 use crate::aside;
+use crate::budget;
 use crate::error::Report;
 use crate::traces::Parent;
 use dht::{Reply, Request};
@@ -35,7 +36,7 @@ pub struct Call {
 /// Why there is no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Closed {
-    /// Whoever asks may not: nothing was done.
+    /// The caller lacks permission, or there is no memory for the answer. The report says whether anything was done.
     #[error("{}", .0.message)]
     Refused(Box<Report>),
     /// It did not take the request: nothing was done.
@@ -56,6 +57,7 @@ impl Pending {
         let reply = self.0.await.map_err(|_| Closed::NotAnswered)?;
         // Whoever asked makes something else of it, which may take long.
         aside::convert(aside::size(&reply)).await;
+        budget::reserve_reply(&reply).map_err(|report| Closed::Refused(Box::new(report)))?;
         Ok(reply)
     }
 }

@@ -2,11 +2,13 @@
 
 use crate::access::{Caller, Right};
 use crate::aside;
+use crate::budget;
 use crate::error::Report;
 use crate::grpc::{Api, Problem, ServerInfo, VALUES_BYTES_MAX, closed, failure, refusal, unexpected};
 use crate::handle::NodeHandle;
 use crate::http::{BODY_TIME_MAX, ClientBody, lingering};
 use crate::moment::Moment;
+use crate::room::Share;
 use crate::virtual_nodes::VirtualNodes;
 use bytes::Bytes;
 use core::time::Duration;
@@ -102,10 +104,10 @@ impl JsonRpc {
             Some(Asked::Other(calls)) => calls,
             Some(Asked::Simple(..)) | None => {
                 let (this, body) = (Arc::clone(self), body.to_vec());
-                return Taken::Other(here(
-                    runtime,
-                    async move { this.0.answer_body(page, kind, &body).await },
-                ));
+                // The connection has one call at a time, so a share for this call equals the connection's.
+                let lease = Share::new(&self.0.node().info.traffic.room).lease();
+                let answer = async move { this.0.answer_body(page, kind, &body).await };
+                return Taken::Other(here(runtime, budget::scope(lease, false, answer)));
             }
         };
         let this = Arc::clone(self);
@@ -221,6 +223,10 @@ impl scalaris::Node for Node {
             | Call::WaitForRingSize { .. } => may(Right::Watch),
             Call::Benchmark(_) => may(Right::Administer("benchmark")),
         }
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        budget::reserve(bytes).map_err(|report| explained(&report))
     }
 
     fn convert(&self, bytes: usize) -> impl Future<Output = ()> + Send {

@@ -3,7 +3,9 @@
 //! Everything that touches the operating system is here; what a node decides is decided in `dht`.
 
 pub mod access;
+mod allocator;
 mod aside;
+mod budget;
 mod buffer;
 pub mod collections;
 pub mod dashboard;

@@ -166,6 +166,11 @@ impl Lease {
         self.take(bytes).map_err(|full| full.request())
     }
 
+    /// Holds more for building an answer, if there is room.
+    pub(crate) fn grow_answer(&self, bytes: usize) -> Result<(), Report> {
+        if bytes <= SMALL_BYTES { Ok(()) } else { self.take(bytes).map_err(|full| full.answer()) }
+    }
+
     /// Lasts as long as these bytes, which it was made for.
     pub(crate) fn kept_with(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Kept { bytes, _lease: self })

@@ -11,6 +11,8 @@
 use crate::body::{self, Kind};
 use crate::call::{Call, Page, Reject, call};
 use crate::json::{Json, parse};
+use crate::log::Log;
+use crate::scan;
 use crate::value::{NotShown, write_typed};
 use store::Value;
 
@@ -77,26 +79,71 @@ pub enum Calls {
     Batch(Vec<Item>),
 }
 
+/// Reserves so many bytes of memory, or says why not.
+pub type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Error>;
+
 /// Takes a body apart.
 pub fn calls(page: Page, kind: Kind, bytes: &[u8]) -> Calls {
-    calls_in(page, body::text(kind, bytes).as_deref())
+    calls_within(page, kind, bytes, &|_| Ok(()))
 }
 
-/// The same for its text, if it has one.
+/// The same, reserving the memory for trees and logs before they are built. If that fails, the body is answered with the error.
+pub fn calls_within(page: Page, kind: Kind, bytes: &[u8], reserve: Reserve<'_>) -> Calls {
+    calls_or_error(page, body::text(kind, bytes).as_deref(), reserve)
+}
+
+/// The same for the text of a short body, if it has one.
 pub(crate) fn calls_in(page: Page, text: Option<&str>) -> Calls {
-    let Some(json) = text.and_then(|text| parse(text).ok()) else {
-        return Calls::One(protocol_error(-32700));
+    calls_or_error(page, text, &|_| Ok(()))
+}
+
+fn calls_or_error(page: Page, text: Option<&str>, reserve: Reserve<'_>) -> Calls {
+    let calls = text.ok_or_else(|| Error::usual(-32700)).and_then(|text| parse_calls(page, text, reserve));
+    calls.unwrap_or_else(|error| Calls::One(Item::Error { id: Json::Null, error }))
+}
+
+fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Error> {
+    // A shorter text cannot hold more calls than a batch may have.
+    const { assert!(scan::SCANNED_BYTES_MIN <= 2 * BATCH_MAX) };
+    if text.len() >= scan::SCANNED_BYTES_MIN {
+        let mut batch = 0;
+        let tree_bytes = scan::tree_bytes(text.as_bytes(), |array| {
+            if array.depth == 0 {
+                batch = array.elements;
+            }
+        });
+        if batch > BATCH_MAX {
+            let data = format!("a batch of {batch} calls, the limit is {BATCH_MAX}; nothing was done");
+            return Err(Error { data: Some(Json::String(data)), ..Error::usual(-32600) });
+        }
+        // The strings are copied into the tree, and from there into values.
+        reserve(tree_bytes.saturating_add(2 * text.len()))?;
+    }
+    let json = parse(text).map_err(|_| Error::usual(-32700))?;
+    let Json::Array(items) = json else {
+        reserve(log_bytes(&json))?;
+        return Ok(Calls::One(item(page, &json)));
     };
-    let Json::Array(items) = json else { return Calls::One(item(page, &json)) };
     if items.is_empty() {
-        return Calls::One(protocol_error(-32600));
+        return Err(Error::usual(-32600));
     }
-    if items.len() > BATCH_MAX {
-        let data = format!("a batch of {} calls, the limit is {BATCH_MAX}; nothing was done", items.len());
-        let error = Error { data: Some(Json::String(data)), ..Error::usual(-32600) };
-        return Calls::One(Item::Error { id: Json::Null, error });
+    reserve(items.iter().map(log_bytes).sum())?;
+    Ok(Calls::Batch(items.iter().map(|j| item(page, j)).collect()))
+}
+
+/// The memory for the transaction log that a call carries, if it is a long one.
+fn log_bytes(call: &Json) -> usize {
+    let Json::Object(members) = call else { return 0 };
+    let member = |name: &str| members.iter().find(|(n, _)| n == name).map(|(_, j)| j);
+    match (member("method"), member("params")) {
+        (Some(Json::String(method)), Some(Json::Array(params))) if method == "req_list" => match params
+            .first()
+        {
+            Some(Json::String(token)) if token.len() >= scan::SCANNED_BYTES_MIN => Log::entries_bytes(token),
+            _ => 0,
+        },
+        _ => 0,
     }
-    Calls::Batch(items.iter().map(|j| item(page, j)).collect())
 }
 
 fn protocol_error(code: i32) -> Item {

@@ -31,6 +31,8 @@ pub enum Json {
     Array(Vec<Json>),
     /// An object; a name may occur twice.
     Object(Vec<(String, Json)>),
+    /// An object that is already written as text, which is far smaller than its tree. The parser never returns it.
+    Written(Box<str>),
 }
 
 /// The text is not JSON.
@@ -61,7 +63,7 @@ impl Json {
     pub fn size(&self) -> usize {
         match self {
             Json::Null | Json::Bool(_) => 4,
-            Json::Number(text) => text.len(),
+            Json::Number(text) | Json::Written(text) => text.len(),
             Json::String(text) => text.len() + 2,
             Json::Array(items) => items.iter().map(|j| j.size() + 1).sum::<usize>() + 2,
             Json::Object(members) => members.iter().map(|(n, j)| n.len() + j.size() + 4).sum::<usize>() + 2,
@@ -80,7 +82,7 @@ impl Json {
         match self {
             Json::Null => out.push_str("null"),
             Json::Bool(b) => out.push_str(if *b { "true" } else { "false" }),
-            Json::Number(text) => out.push_str(text),
+            Json::Number(text) | Json::Written(text) => out.push_str(text),
             Json::String(text) => write_string(out, text),
             Json::Array(items) => {
                 out.push('[');

@@ -15,6 +15,7 @@ pub mod log;
 pub mod node;
 pub mod outcome;
 mod parameters;
+pub mod scan;
 pub mod server;
 pub mod simple;
 pub mod transaction;

@@ -17,6 +17,8 @@ const FORMAT: u8 = 1;
 const EXISTS: u8 = 1;
 const FAILED: u8 = 2;
 const WRITES: u8 = 4;
+/// An entry in a half-full node of the map, and the allocations of a short key and value.
+const ENTRY_BYTES: usize = 192;
 
 /// What a transaction knows of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,6 +64,14 @@ impl Log {
             }
         }
         base64_of_bytes(&out)
+    }
+
+    /// Estimates the memory for the entries of a token, without building them.
+    pub fn entries_bytes(token: &str) -> usize {
+        let bytes = bytes_of_base64(token).unwrap_or_default();
+        let mut rest = bytes.get(1..).unwrap_or_default();
+        let skip_entry = || take_bytes(&mut rest).map(drop).and_then(|()| take_entry(&mut rest)).ok();
+        core::iter::from_fn(skip_entry).count() * ENTRY_BYTES
     }
 
     /// The log that a client's text stands for.

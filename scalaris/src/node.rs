@@ -48,6 +48,9 @@ pub trait Node: Clone + Send + Sync + 'static {
     /// Refuses a call as a whole, before any of it is done, if whoever asks may not make it.
     fn admit(&self, call: &Call) -> Result<(), Error>;
 
+    /// Counts so many bytes towards the node's memory until the body is answered, or refuses the body.
+    fn reserve(&self, bytes: usize) -> Result<(), Error>;
+
     /// To be awaited before so many bytes are converted: others may have to go on meanwhile.
     fn convert(&self, bytes: usize) -> impl Future<Output = ()> + Send;
 

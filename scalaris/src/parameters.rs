@@ -35,7 +35,12 @@ pub(crate) fn requests(list: &Json) -> Result<Vec<Request>, Reject> {
             [(name, inner)] => Some((name.as_str(), inner)),
             _ => None,
         },
-        Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Array(_) => None,
+        Json::Null
+        | Json::Bool(_)
+        | Json::Number(_)
+        | Json::String(_)
+        | Json::Array(_)
+        | Json::Written(_) => None,
     });
     named.map(|(name, inner)| request(name, inner)).collect()
 }
@@ -106,7 +111,12 @@ fn members<'a>(name: &str, inner: &'a Json, names: [&str; 3]) -> Result<[&'a Jso
 pub(crate) fn natural(json: &Json, what: &str) -> Result<u64, Reject> {
     match json {
         Json::Number(text) => text.parse().ok(),
-        Json::Null | Json::Bool(_) | Json::String(_) | Json::Array(_) | Json::Object(_) => None,
+        Json::Null
+        | Json::Bool(_)
+        | Json::String(_)
+        | Json::Array(_)
+        | Json::Object(_)
+        | Json::Written(_) => None,
     }
     .ok_or_else(|| {
         Reject::invalid(format!("{what} is an integer from 0 to {}, not {}", u64::MAX, shown(json)))
@@ -131,9 +141,12 @@ pub(crate) fn position(json: &Json) -> Result<u128, Reject> {
 fn shown(json: &Json) -> String {
     match json {
         Json::Number(text) => text.chars().take(40).collect(),
-        other @ (Json::Null | Json::Bool(_) | Json::String(_) | Json::Array(_) | Json::Object(_)) => {
-            kind(other).to_owned()
-        }
+        other @ (Json::Null
+        | Json::Bool(_)
+        | Json::String(_)
+        | Json::Array(_)
+        | Json::Object(_)
+        | Json::Written(_)) => kind(other).to_owned(),
     }
 }
 

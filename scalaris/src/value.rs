@@ -5,10 +5,10 @@
 //! members; an object that would look like one is wrapped once more in `as_is`.
 //!
 //! Keeps:
-//! 1. `data_of_json(json_of_data(d))` is `d` for every value within the limits whose texts have no U+0000, which
+//! 1. A value that is written and parsed again is the same, for every value within the limits whose texts have no U+0000, which
 //!    Scalaris refuses: nothing is lost between this
 //!    interface and gRPC.
-//! 2. `json_of_data(data_of_json(j))` says the same as `j` for every JSON of a client.
+//! 2. A client's JSON that is stored and written again says the same.
 //!
 //! Differs from Scalaris: a list and a string are never the same thing; arrays inside objects are lists too.
 
@@ -19,13 +19,18 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use num_bigint::BigInt;
 use std::collections::BTreeMap;
-use store::value::DEPTH_MAX;
+use store::value::{DEPTH_MAX, Members, View};
 use store::{Data, Value};
 
 /// Integers with more digits do not travel: writing one down takes time that grows with the square.
 pub const INTEGER_DIGITS_MAX: usize = 1 << 16;
 /// The bits of the largest integer with so many digits: what can be written can be read.
 const INTEGER_BITS_MAX: u64 = 217_706;
+
+/// What stands before a value of the type `as_is`.
+const AS_IS: &str = r#"{"type":"as_is","value":"#;
+/// Room for that, quotation marks and the closing brace.
+const TYPE_BYTES: usize = 32;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
@@ -88,26 +93,20 @@ pub fn value_of_json(json: &Json) -> Result<Value, Reject> {
 
 /// A stored value for a client.
 pub fn typed_of_value(value: &Value) -> Result<Json, NotShown> {
-    let data = value.decode();
-    if let Data::Bytes(b) = &data {
-        return Ok(typed("as_bin", Json::String(base64_of_bytes(b))));
-    }
-    Ok(typed("as_is", json_of_data(data, 0)?))
+    let mut out = String::with_capacity(value.as_bytes().len() + TYPE_BYTES);
+    write_typed(&mut out, value)?;
+    Ok(Json::Written(out.into()))
 }
 
 /// Appends the text of [`typed_of_value`].
 pub(crate) fn write_typed(out: &mut String, value: &Value) -> Result<(), NotShown> {
-    if let Some(text) = value.as_str() {
-        out.push_str(r#"{"type":"as_is","value":"#);
-        write_string(out, text);
-        out.push('}');
-    } else if let Some(bytes) = value.as_binary() {
-        out.push_str(r#"{"type":"as_bin","value":""#);
-        BASE64.encode_string(bytes, out);
-        out.push_str("\"}");
-    } else {
-        typed_of_value(value)?.write_to(out);
+    let view = value.view();
+    if let View::Bytes(_) = view {
+        return write_view(out, view, true);
     }
+    out.push_str(AS_IS);
+    write_view(out, view, true)?;
+    out.push('}');
     Ok(())
 }
 
@@ -123,7 +122,7 @@ pub fn kind(json: &Json) -> &'static str {
         Json::Number(_) => "a number",
         Json::String(_) => "a string",
         Json::Array(_) => "an array",
-        Json::Object(_) => "an object",
+        Json::Object(_) | Json::Written(_) => "an object",
     }
 }
 
@@ -148,6 +147,7 @@ fn data_of_json(json: &Json, level: usize) -> Result<Data, Reject> {
         Json::Bool(b) => Data::Bool(*b),
         Json::Number(text) => number(text)?,
         Json::String(text) => Data::String(text.clone()),
+        Json::Written(_) => return Err(Reject::invalid("a value that was not parsed")),
         Json::Array(items) => {
             Data::List(items.iter().map(|j| data_of_json(j, level + 1)).collect::<Result<_, _>>()?)
         }
@@ -209,27 +209,62 @@ fn marked(members: &[(String, Json)], is_outermost: bool) -> Option<Marked<'_>> 
     }
 }
 
-fn json_of_data(data: Data, level: usize) -> Result<Json, NotShown> {
-    let inner = |d| json_of_data(d, level + 1);
-    Ok(match data {
-        Data::Null => Json::Null,
-        Data::Bool(b) => Json::Bool(b),
-        Data::Int(i) if i.bits() > INTEGER_BITS_MAX => return Err(NotShown),
-        Data::Int(i) => Json::integer(i),
-        Data::Double(d) => double(d),
-        Data::String(text) => Json::String(text),
-        Data::Bytes(b) => typed("as_bin", Json::String(base64_of_bytes(&b))),
-        Data::List(items) => Json::Array(items.into_iter().map(inner).collect::<Result<_, _>>()?),
-        Data::Object(members) => {
-            let members: Vec<(String, Json)> = members
-                .into_iter()
-                .map(|(name, d)| Ok((name, inner(d)?)))
-                .collect::<Result<_, NotShown>>()?;
-            let is_mark = marked(&members, level == 0).is_some();
-            let object = Json::Object(members);
-            if is_mark { typed("as_is", object) } else { object }
+/// Appends a value without building a tree of it.
+fn write_view(out: &mut String, view: View<'_>, is_outermost: bool) -> Result<(), NotShown> {
+    match view {
+        View::Null => Json::Null.write_to(out),
+        View::Bool(b) => Json::Bool(b).write_to(out),
+        View::Int(i) if i.bits() > INTEGER_BITS_MAX => return Err(NotShown),
+        View::Int(i) => out.push_str(&i.to_string()),
+        View::Double(d) => double(d).write_to(out),
+        View::String(text) => write_string(out, text),
+        View::Bytes(bytes) => {
+            out.push_str(r#"{"type":"as_bin","value":""#);
+            BASE64.encode_string(bytes, out);
+            out.push_str("\"}");
         }
-    })
+        View::List(elements) => {
+            out.push('[');
+            for (i, element) in elements.enumerate() {
+                out.push_str(if i > 0 { "," } else { "" });
+                write_view(out, element, false)?;
+            }
+            out.push(']');
+        }
+        View::Object(members) => {
+            let is_wrapped = looks_marked(members.clone(), is_outermost);
+            out.push_str(if is_wrapped { AS_IS } else { "" });
+            out.push('{');
+            for (i, (name, member)) in members.enumerate() {
+                out.push_str(if i > 0 { "," } else { "" });
+                write_string(out, name);
+                out.push(':');
+                write_view(out, member, false)?;
+            }
+            out.push_str(if is_wrapped { "}}" } else { "}" });
+        }
+    }
+    Ok(())
+}
+
+/// Whether [`marked`] would take the JSON of these members for a mark.
+fn looks_marked(mut members: Members<'_>, is_outermost: bool) -> bool {
+    let (Some(("type", View::String(name))), Some(("value", inner)), None) =
+        (members.next(), members.next(), members.next())
+    else {
+        return false;
+    };
+    match (name, inner) {
+        ("as_is", View::Object(inner)) => looks_marked(inner, is_outermost),
+        // These two are written as marks themselves.
+        ("as_is", View::Bytes(_)) => !is_outermost,
+        ("as_is", View::Double(d)) => !d.is_finite(),
+        ("as_bin" | "as_double", View::String(text)) => {
+            let members = [("type", name), ("value", text)].map(|(n, v)| (n.to_owned(), Json::string(v)));
+            marked(&members, is_outermost).is_some()
+        }
+        _ => false,
+    }
 }
 
 /// A double as Erlang writes it.

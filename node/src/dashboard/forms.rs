@@ -9,6 +9,7 @@
 //! Source: Scalaris, `docroot/index.yaws` and `src/webhelpers.erl`.
 
 use super::keys;
+use crate::budget;
 use crate::error::{self, Report};
 use crate::grpc::Api;
 use http::{HeaderMap, header};
@@ -52,6 +53,7 @@ fn decoded(text: &str) -> Option<String> {
 
 /// The form in a body.
 pub(super) fn parse(body: &str) -> Result<Form, Report> {
+    budget::reserve_text(body.len())?;
     let field = |name: &str| {
         let found = body.split('&').find_map(|pair| {
             let (n, value) = pair.split_once('=').unwrap_or((pair, ""));

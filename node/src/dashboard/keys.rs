@@ -2,6 +2,8 @@
 //!
 //! Values travel as a type and a text, so that a browser's numbers never touch an integer of any size.
 
+use super::transact;
+use crate::budget;
 use crate::error::{self, Report};
 use crate::grpc::{Api, Problem, closed, failure, refusal, unexpected};
 use base::json as typed;
@@ -10,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use dht::api::{InspectedReplica, ReplicaSight};
 use dht::{Reply, Request};
 use serde_json::{Value as Json, json};
+use store::value::View;
 use store::{Change, Condition, Data, Key, Value};
 
 /// A value longer than this is shown in part.
@@ -37,17 +40,25 @@ pub(super) fn problem(p: &Problem) -> Answer {
     report_json(p.report())
 }
 
+/// Checks the counts in a request's JSON and reserves the memory for parsing it.
+pub(super) fn admit(verb: &str, body: &[u8]) -> Result<(), Answer> {
+    let (tree_bytes, operations) = budget::scan_json(body, |array| {
+        verb == "transact" && array.depth == 1 && array.name == b"operations"
+    });
+    transact::check_operations(operations)?;
+    budget::reserve_text(body.len()).and_then(|()| budget::reserve(tree_bytes)).map_err(|r| report_json(&r))
+}
+
 /// A value as its type and a text.
 pub(super) fn value_json(value: &Value) -> Json {
-    let data = value.decode();
-    let (kind, mut text) = match &data {
-        Data::String(s) => ("string", s.clone()),
-        Data::Bytes(b) => ("bytes", STANDARD.encode(b)),
-        Data::Int(i) => ("integer", i.to_string()),
-        Data::Double(_) => ("double", typed::to_json(&data).to_string()),
-        Data::Bool(b) => ("bool", b.to_string()),
-        Data::Null => ("null", "null".to_owned()),
-        Data::List(_) | Data::Object(_) => ("json", typed::to_json(&data).to_string()),
+    let (kind, mut text) = match value.view() {
+        View::String(s) => ("string", s.to_owned()),
+        View::Bytes(b) => ("bytes", STANDARD.encode(b)),
+        View::Int(i) => ("integer", i.to_string()),
+        View::Double(_) => ("double", typed::to_text(value)),
+        View::Bool(b) => ("bool", b.to_string()),
+        View::Null => ("null", "null".to_owned()),
+        View::List(_) | View::Object(_) => ("json", typed::to_text(value)),
     };
     let size = value.as_bytes().len();
     let is_whole = text.len() <= SHOWN_BYTES_MAX;
@@ -67,7 +78,7 @@ pub(super) fn value_of(json: &Json) -> Result<Value, Answer> {
         return Err(wrong("a value has a \"type\" and a \"text\""));
     };
     let data = match kind {
-        "string" => Data::String(text.to_owned()),
+        "string" => return Ok(Value::string(text)),
         "bytes" => Data::Bytes(STANDARD.decode(text.trim()).map_err(|e| wrong(format!("base64: {e}")))?),
         "integer" | "double" => match (kind, typed::number(text.trim()).map_err(wrong)?) {
             ("integer", Data::Double(_)) => return Err(wrong(format!("\"{text}\" is not an integer"))),
@@ -83,7 +94,11 @@ pub(super) fn value_of(json: &Json) -> Result<Value, Answer> {
             other => return Err(wrong(format!("\"{other}\" is neither true nor false"))),
         },
         "null" => Data::Null,
-        "json" => return typed::parse(text).map_err(|e| wrong(format!("JSON: {e}"))),
+        "json" => {
+            let (tree_bytes, _) = budget::scan_json(text.as_bytes(), |_| false);
+            budget::reserve(tree_bytes).map_err(|report| report_json(&report))?;
+            return typed::parse(text).map_err(|e| wrong(format!("JSON: {e}")));
+        }
         other => return Err(wrong(format!("there is no type \"{other}\""))),
     };
     Ok(Value::encode(&data))

@@ -303,6 +303,9 @@ impl Dashboard {
             Err(report) => return keys::report_json(&report),
         };
         aside::convert(body.len()).await;
+        if let Err(refusal) = keys::admit(verb, &body) {
+            return refusal;
+        }
         let body: Json = match serde_json::from_slice(&body) {
             Ok(json) => json,
             Err(e) => return keys::report_json(&no_request(e.to_string(), "send a JSON object")),

@@ -4,7 +4,7 @@
 //! changed meanwhile. The log is opaque to the page, as to every client.
 
 use super::keys::{Answer, problem, reply_json, value_of, wrong};
-use crate::grpc::{Api, closed, failure, unexpected};
+use crate::grpc::{Api, check_log_keys, closed, failure, unexpected};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dht::api::{Transact, Transacted, TxOutcome};
@@ -19,6 +19,14 @@ use tokio::time::Instant;
 const OPERATIONS_MAX: usize = 100;
 /// A commit of which nobody told the outcome is asked for so often.
 const TRIES_MAX: u32 = 3;
+
+/// Refuses a call with too many operations.
+pub(super) fn check_operations(operations: usize) -> Result<(), Answer> {
+    if operations > OPERATIONS_MAX {
+        return Err(wrong(format!("it has {operations} operations, the limit is {OPERATIONS_MAX}")));
+    }
+    Ok(())
+}
 
 fn text<'a>(json: &'a Json, name: &str) -> Option<&'a str> {
     json.get(name).and_then(Json::as_str)
@@ -42,6 +50,7 @@ fn step(json: &Json) -> Result<(String, Step), Answer> {
 fn log_of(body: &Json) -> Result<TxLog, Answer> {
     let bytes =
         STANDARD.decode(text(body, "log").unwrap_or_default()).map_err(|e| wrong(format!("log: {e}")))?;
+    check_log_keys(&bytes).map_err(|f| problem(&failure(&f, "")))?;
     transaction_log::decode(&bytes).map_err(|e| wrong(format!("log: {e}")))
 }
 
@@ -64,9 +73,7 @@ async fn go(api: &Api, body: &Json) -> Result<Answer, Answer> {
     let Some(operations) = body.get("operations").and_then(Json::as_array) else {
         return Err(wrong("\"operations\" is missing"));
     };
-    if operations.len() > OPERATIONS_MAX {
-        return Err(wrong(format!("it has {} operations, the limit is {OPERATIONS_MAX}", operations.len())));
-    }
+    check_operations(operations.len())?;
     let (names, steps): (Vec<String>, Vec<Step>) =
         operations.iter().map(step).collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
     let commit = body.get("commit").and_then(Json::as_bool).unwrap_or(false);

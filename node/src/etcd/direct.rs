@@ -4,12 +4,12 @@
 
 use super::endpoint::Endpoint;
 use super::kv::{self, Change};
-use super::problem::trouble;
+use super::problem::{TOO_MANY_OPERATIONS, trouble};
 use super::{Identity, answer, request};
 use crate::aside;
 use crate::collections::{Trouble, edited, first_page, page, read_only_txn};
 use crate::event_loop::{EventLoop, Late};
-use crate::grpc::{Asked, Responder};
+use crate::grpc::{Asked, Responder, check_counts};
 use crate::handle::Closed;
 use crate::http::late;
 use crate::task;
@@ -49,6 +49,15 @@ impl Method {
 const TAKEN_APART: usize = 16;
 
 impl Endpoint {
+    /// Refuses a transaction with too many operations, as counted before it is decoded.
+    pub(crate) fn check_operations(operations: usize) -> Result<(), Status> {
+        if operations > request::OPERATIONS_MAX {
+            Err(Status::invalid_argument(TOO_MANY_OPERATIONS))
+        } else {
+            Ok(())
+        }
+    }
+
     /// Gives the core what `message` asks, and the client what comes of it.
     pub(crate) fn answer_directly(
         self: &Arc<Endpoint>,
@@ -66,7 +75,7 @@ impl Endpoint {
             Method::Range => call.range(message),
             Method::Put => call.change(message, kv::put),
             Method::DeleteRange => call.change(message, kv::delete),
-            Method::Txn => call.change(message, kv::txn),
+            Method::Txn => call.txn(message),
         }
     }
 }
@@ -80,6 +89,15 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
+    fn txn(mut self, message: Bytes) {
+        let operations_max = self.endpoint.etcd.api.info().batch_operations_max;
+        let decoded_bytes = check_counts("/etcdserverpb.KV/Txn", &message, operations_max);
+        match decoded_bytes.and_then(|bytes| self.responder.reserve_request(bytes)) {
+            Ok(()) => self.change(message, kv::txn),
+            Err(status) => self.responder.send_status(status),
+        }
+    }
+
     fn change<R: Message + Default, T: Message + 'static>(
         self,
         message: Bytes,

@@ -5,11 +5,12 @@
 //!
 //! Source: etcd 3.5's gateway, for paths, codes and the shape of errors.
 
-use super::Etcd;
 use super::maintenance::VERSION;
 use super::messages::Messages;
+use super::{Endpoint, Etcd};
+use crate::grpc::{Problem, request_check};
 use crate::http::{BODY_TIME_MAX, ClientBody, Readiness};
-use crate::task;
+use crate::{aside, budget, task};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -195,7 +196,7 @@ impl Gateway {
 async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result<Response<Body>, Status> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
-    let request = request.body(Body::new(Full::new(messages)));
+    let request = request.extension(request_check(etcd.api.info())).body(Body::new(Full::new(messages)));
     let request = request.map_err(|e| Status::internal(e.to_string()))?;
     let mut answers = Messages::new(etcd.call(request).await);
     let output = method.output();
@@ -237,6 +238,17 @@ async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, 
     let body = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
     let body = body.map_err(|_| Status::deadline_exceeded("the body of the request does not come"))?;
     let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?.to_bytes();
+    aside::convert(body.len()).await;
+    encode(&body, kind)
+}
+
+/// Converts each JSON object of a body to a framed message, within the limits on operations and memory.
+pub(crate) fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
+    let is_txn = kind.name() == "TxnRequest";
+    let (tree_bytes, operations) =
+        budget::scan_json(body, |array| is_txn && matches!(array.name, b"compare" | b"success" | b"failure"));
+    Endpoint::check_operations(operations)?;
+    budget::reserve_text(body.len()).and_then(|()| budget::reserve(tree_bytes)).map_err(Problem::from)?;
     let invalid = |e: &dyn std::error::Error| Status::invalid_argument(e.to_string());
     let mut messages = BytesMut::new();
     let mut add = |json: Json| {
@@ -249,7 +261,7 @@ async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, 
         Ok::<_, Status>(())
     };
     let mut is_empty = true;
-    for json in serde_json::Deserializer::from_slice(&body).into_iter::<Json>() {
+    for json in serde_json::Deserializer::from_slice(body).into_iter::<Json>() {
         add(json.map_err(|e| invalid(&e))?)?;
         is_empty = false;
     }

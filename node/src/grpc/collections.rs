@@ -7,8 +7,10 @@ use super::kv::malformed;
 use super::problem::failure;
 use super::{Api, Problem, closed, unexpected};
 use crate::aside;
+use crate::budget;
 use crate::collections::{Trouble, Watch};
 use crate::error::{self, Code, Report, size_text};
+use crate::room::Share;
 use crate::task;
 use core::time::Duration;
 use dht::Reply;
@@ -220,12 +222,12 @@ impl Service for Api {
         let watch = watch.map_err(|t| trouble(&name, t))?;
         // What a client does not take is not made.
         let (news, stream) = mpsc::channel(1);
-        let shutdown = self.info.shutdown.clone();
+        let (shutdown, share) = (self.info.shutdown.clone(), Share::new(&self.info.traffic.room));
         task::spawn(async move {
             let end = tokio::select! {
                 () = shutdown.cancelled() => closed(crate::handle::Closed::NotTaken),
                 () = news.closed() => return,
-                end = tell(watch, &name, &news) => end,
+                end = tell(watch, &name, &news, &share) => end,
             };
             // Who has not taken what was before it sees the end without the reason.
             let _ = news.try_send(Err(end.into()));
@@ -251,6 +253,7 @@ async fn tell(
     mut watch: Watch,
     name: &Key,
     news: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
+    share: &Share,
 ) -> Problem {
     let gone = || closed(crate::handle::Closed::NotTaken);
     let progress = |watch: &Watch| v1::WatchResponse { revision: watch.told_up_to(), events: Vec::new() };
@@ -273,8 +276,15 @@ async fn tell(
             }
         };
         for revision in next.revisions {
-            let made =
-                aside::convert_at_once(revision.size_bytes(), move || revision_to_wire(&revision)).await;
+            let (bytes, share) = (revision.size_bytes(), share.clone());
+            let convert = move || {
+                let trees = share.reserve(budget::revision_tree_bytes(&revision));
+                trees.map(|trees| (revision_to_wire(&revision), trees))
+            };
+            let (made, _trees) = match aside::convert_at_once(bytes, convert).await {
+                Ok(converted) => converted,
+                Err(report) => return report.into(),
+            };
             if news.send(Ok(made)).await.is_err() {
                 return gone();
             }

@@ -2,11 +2,13 @@
 //!
 //! What they mean is said in [`super::kv`]; here nothing waits, and a long answer is made on another runtime.
 
-use super::found::found;
+use super::found::{found, found_nested};
 use super::kv::{Finisher, InList, Prepared, Results, VALUES_BYTES_MAX, fits};
-use super::{Api, Problem};
+use super::{Api, Problem, check_counts};
 use crate::access::Caller;
+use crate::allocator::reclaim_freed_blocks;
 use crate::aside;
+use crate::budget;
 use crate::error::Report;
 use crate::event_loop::{EventLoop, Late};
 use crate::http::late;
@@ -24,7 +26,7 @@ use proto::codec;
 use proto::direct::{self, Usual};
 use proto::v1::{BatchRequest, BatchResponse, Operation};
 use std::rc::Rc;
-use store::Condition;
+use store::{Condition, Value};
 use tokio::runtime::Handle;
 use tonic::Status;
 
@@ -93,11 +95,35 @@ pub(crate) struct Responder {
     share: Share,
     /// What the answer has of it already.
     lease: Option<Lease>,
+    /// What the decoded request holds until it is answered.
+    request: Option<Lease>,
 }
 
 impl Responder {
     pub(crate) fn new(respond: SendResponse<Bytes>, runtime: Handle, share: Share) -> Responder {
-        Responder { respond, runtime, share, lease: None }
+        Responder { respond, runtime, share, lease: None, request: None }
+    }
+
+    /// Counts the decoded request towards the node's memory until it is answered.
+    pub(crate) fn reserve_request(&mut self, bytes: usize) -> Result<(), Status> {
+        if bytes > 0 {
+            self.request.insert(self.share.lease()).grow(bytes).map_err(Problem::from)?;
+        }
+        Ok(())
+    }
+
+    /// Sends a large list or object as the answer to a get. It is encoded on another thread.
+    fn send_nested(mut self, value: Value, version: u64) {
+        self.runtime.clone().spawn_blocking(move || {
+            reclaim_freed_blocks();
+            match found_nested(&value, version, |bytes| self.share.reserve(bytes)) {
+                Ok((message, lease)) => {
+                    self.lease = lease;
+                    self.send_parts([message]);
+                }
+                Err(report) => self.refuse(report),
+            }
+        });
     }
 
     /// Sends what `make` makes, which is made elsewhere if it is much. Of values of `value_bytes` nothing is made if there is no
@@ -113,7 +139,10 @@ impl Responder {
             Err(report) => return self.refuse(report),
         }
         if is_much {
-            self.runtime.clone().spawn_blocking(move || self.send(make()));
+            self.runtime.clone().spawn_blocking(move || {
+                reclaim_freed_blocks();
+                self.send(make());
+            });
         } else {
             self.send(make());
         }
@@ -217,6 +246,7 @@ impl Api {
     /// What the operations of a batch ask.
     fn operations(&self, message: Bytes) -> Result<Vec<Result<InList, Problem>>, Status> {
         let Some(parts) = direct::batch(&message) else {
+            check_counts("/kvnode.v1.Kv/Batch", &message, self.info.batch_operations_max)?;
             let request = BatchRequest::decode(message).map_err(|e| codec::malformed(&e))?;
             self.check_batch(request.operations.len())?;
             return Ok(request.operations.into_iter().map(|o| self.operation(o)).collect());
@@ -268,7 +298,11 @@ impl Call<'_> {
             {
                 return responder.send_parts(parts);
             }
-            responder.send_made(aside::is_much(&reply), value_bytes(&reply), move || finish.answer(reply));
+            let is_much = aside::is_much(&reply);
+            if is_much && let Reply::Value { value: Some(value), version } = reply {
+                return responder.send_nested(value, version);
+            }
+            responder.send_made(is_much, value_bytes(&reply), move || finish.answer(reply));
         };
         event_loop.ask(ask, asked.parent, asked.within, Box::new(answer));
     }
@@ -317,6 +351,8 @@ struct Batch {
     waiting: usize,
     /// The length of all values that were read.
     value_bytes: usize,
+    /// The length of those that are neither strings nor bytes.
+    nested_bytes: usize,
     /// Whether its answer is to be made elsewhere.
     is_much: bool,
     /// None once it is answered.
@@ -326,7 +362,14 @@ struct Batch {
 impl Batch {
     fn new(n: usize, responder: Responder) -> Batch {
         let parts = (0..n).map(|_| Part::Waiting).collect();
-        Batch { parts, waiting: n, value_bytes: 0, is_much: false, responder: Some(responder) }
+        Batch {
+            parts,
+            waiting: n,
+            value_bytes: 0,
+            nested_bytes: 0,
+            is_much: false,
+            responder: Some(responder),
+        }
     }
 
     fn set(this: &RefCell<Batch>, i: usize, part: Part) {
@@ -336,7 +379,8 @@ impl Batch {
         }
         if let Part::Reply(_, reply) = &part {
             this.value_bytes += value_bytes(reply);
-            this.is_much |= aside::is_much(reply) || aside::is_large(this.value_bytes);
+            this.nested_bytes += aside::size(reply);
+            this.is_much |= this.nested_bytes > aside::TAKEN_APART_MAX || aside::is_large(this.value_bytes);
         }
         if let Some(place) = this.parts.get_mut(i) {
             *place = part;
@@ -346,10 +390,12 @@ impl Batch {
         }
         this.waiting -= 1;
         if this.waiting == 0
-            && let Some(responder) = this.responder.take()
+            && let Some(mut responder) = this.responder.take()
         {
             let parts = core::mem::take(&mut this.parts);
-            responder.send_made(this.is_much, this.value_bytes, move || response(parts));
+            // The trees of a small batch are gone before the event loop does anything else.
+            let trees = this.is_much.then(|| responder.request.insert(responder.share.lease()).clone());
+            responder.send_made(this.is_much, this.value_bytes, move || response(parts, trees.as_ref()));
         }
     }
 
@@ -379,11 +425,17 @@ fn value_bytes(reply: &Reply) -> usize {
     if let Reply::Value { value: Some(value), .. } = reply { value.as_bytes().len() } else { 0 }
 }
 
-fn response(parts: Vec<Part>) -> Result<BatchResponse, Problem> {
+/// `trees` counts the lists and objects of the response. A value for which it has no room is left out.
+fn response(parts: Vec<Part>, trees: Option<&Lease>) -> Result<BatchResponse, Problem> {
     let mut results = Results::new(parts.len());
     for part in parts {
         match part {
-            Part::Reply(finish, reply) => results.add_reply(finish, reply)?,
+            Part::Reply(finish, reply) => {
+                match trees.map_or(Ok(()), |lease| lease.grow_answer(budget::reply_tree_bytes(&reply))) {
+                    Ok(()) => results.add_reply(finish, reply)?,
+                    Err(report) => results.add(Err(report.into()))?,
+                }
+            }
             Part::Problem(problem) => results.add(Err(problem))?,
             Part::LeftOut => results.leave_out()?,
             // All have come.

@@ -1,13 +1,21 @@
-//! The answer to a get of a long text, or of long bytes: the value goes out from where it is kept.
+//! The answer to a get of a large value, without a protobuf tree: a string or bytes go out from where they are stored, and a
+//! list or object is encoded straight from its stored form.
 //!
 //! Source: the encoding of Protocol Buffers; `proto/kvnode/v1/kv.proto` and `value.proto` for the numbers of fields.
 
+use super::framed;
 use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use proto::client_api::{INLINE_DEPTH_MAX, value_to_wire, view_to_wire};
+use proto::v1::GetResponse;
 use store::Value;
+use store::value::{Elements, Members, View};
 
 /// What its bytes begin with says of which type the value is.
 const TYPE_BYTES: usize = 1;
+/// A gRPC message is preceded by a flag and its length in four bytes.
+const PREFIX_BYTES: usize = 5;
 
 struct Kept(Value);
 
@@ -44,15 +52,159 @@ pub(super) fn found(value: &Value, version: u64) -> Option<[Bytes; 3]> {
     Some([head.freeze(), content, tail.freeze()])
 }
 
+/// A `GetResponse` with any other value, and what `reserve` returned for its length before it was allocated.
+pub(super) fn found_nested<R, E>(
+    value: &Value,
+    version: u64,
+    reserve: impl FnOnce(usize) -> Result<R, E>,
+) -> Result<(Bytes, R), E> {
+    if !(1..=INLINE_DEPTH_MAX).contains(&value.shape().depth) {
+        let reserved = reserve(value.as_bytes().len())?;
+        return Ok((framed(&GetResponse { value: Some(value_to_wire(value)), version }), reserved));
+    }
+    let tail = GetResponse { value: None, version };
+    let mut counted = Count(0);
+    counted.put_delimited(1, &value.view());
+    let size = counted.0 + tail.encoded_len();
+    let reserved = reserve(size)?;
+    let mut message = Vec::with_capacity(PREFIX_BYTES + size);
+    message.put_u8(0);
+    message.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
+    message.put_delimited(1, &value.view());
+    message.put_message(&tail);
+    Ok((message.into(), reserved))
+}
+
+/// Where a message is written, or only measured.
+trait Sink: Sized {
+    fn put_bytes_of(&mut self, bytes: &[u8]);
+    fn put_message(&mut self, message: &impl Message);
+    /// Writes a length-delimited field whose number is below 16.
+    fn put_delimited(&mut self, number: u32, content: &impl Content);
+}
+
+/// The content of a length-delimited field.
+trait Content {
+    fn write(&self, to: &mut impl Sink);
+
+    fn length(&self) -> usize {
+        let mut counted = Count(0);
+        self.write(&mut counted);
+        counted.0
+    }
+}
+
+struct Count(usize);
+
+impl Sink for Count {
+    fn put_bytes_of(&mut self, bytes: &[u8]) {
+        self.0 += bytes.len();
+    }
+
+    fn put_message(&mut self, message: &impl Message) {
+        self.0 += message.encoded_len();
+    }
+
+    fn put_delimited(&mut self, _: u32, content: &impl Content) {
+        let length = content.length();
+        self.0 += 1 + prost::length_delimiter_len(length) + length;
+    }
+}
+
+impl Sink for Vec<u8> {
+    fn put_bytes_of(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+
+    fn put_message(&mut self, message: &impl Message) {
+        // A `Vec` always has room.
+        let _ = message.encode(self);
+    }
+
+    fn put_delimited(&mut self, number: u32, content: &impl Content) {
+        encode_key(number, WireType::LengthDelimited, self);
+        encode_varint(u64::try_from(content.length()).unwrap_or(u64::MAX), self);
+        content.write(self);
+    }
+}
+
+impl Content for &[u8] {
+    fn write(&self, to: &mut impl Sink) {
+        to.put_bytes_of(self);
+    }
+}
+
+/// A `Value`.
+impl Content for View<'_> {
+    fn write(&self, to: &mut impl Sink) {
+        match self {
+            View::String(text) => to.put_delimited(1, &text.as_bytes()),
+            View::Bytes(bytes) => to.put_delimited(2, bytes),
+            View::List(elements) => to.put_delimited(8, elements),
+            View::Object(members) => to.put_delimited(9, members),
+            View::Null | View::Bool(_) | View::Int(_) | View::Double(_) => {
+                to.put_message(&view_to_wire(self.clone()));
+            }
+        }
+    }
+}
+
+/// A `ListValue`.
+impl Content for Elements<'_> {
+    fn write(&self, to: &mut impl Sink) {
+        self.clone().for_each(|element| to.put_delimited(1, &element));
+    }
+}
+
+/// An `ObjectValue`.
+impl Content for Members<'_> {
+    fn write(&self, to: &mut impl Sink) {
+        self.clone().for_each(|member| to.put_delimited(1, &member));
+    }
+}
+
+/// An entry of its map.
+impl Content for (&str, View<'_>) {
+    fn write(&self, to: &mut impl Sink) {
+        if !self.0.is_empty() {
+            to.put_delimited(1, &self.0.as_bytes());
+        }
+        to.put_delimited(2, &self.1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::framed;
     use proptest::prelude::*;
-    use proto::client_api::value_to_wire;
-    use proto::v1::GetResponse;
+    use store::Data;
+
+    fn any_data() -> impl Strategy<Value = Data> {
+        let leaf = prop_oneof![
+            Just(Data::Null),
+            any::<bool>().prop_map(Data::Bool),
+            any::<i128>().prop_map(|i| Data::Int(i.into())),
+            any::<i8>().prop_map(|i| Data::Int(i.into())),
+            any::<f64>().prop_map(Data::Double),
+            ".{0,60}".prop_map(Data::String),
+            proptest::collection::vec(any::<u8>(), 0..12).prop_map(Data::Bytes),
+        ];
+        leaf.prop_recursive(5, 48, 5, |inner| {
+            prop_oneof![
+                proptest::collection::vec(inner.clone(), 0..5).prop_map(Data::List),
+                proptest::collection::btree_map(".{0,2}", inner, 0..5).prop_map(Data::Object),
+            ]
+        })
+    }
 
     proptest! {
+        #[test]
+        fn lists_and_objects_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
+            let value = Value::encode(&data);
+            let (message, _) = found_nested(&value, version, Ok::<_, ()>).expect("nothing refuses it");
+            prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version }));
+        }
+
         #[test]
         fn it_is_what_the_generated_code_writes(text in ".{0,300}", bytes: Vec<u8>, version: u64) {
             for (value, version) in [(Value::string(&text), version), (Value::bytes(&bytes), 0)] {

@@ -242,14 +242,18 @@ impl Api {
 
     /// Refuses a list of operations that is too long.
     pub(super) fn check_length(&self, n: usize, fix: &str) -> Result<(), Problem> {
-        let limit = self.info.batch_operations_max;
-        if n <= limit {
-            return Ok(());
-        }
-        let cause = format!("it has {n} operations, the limit is {limit}");
-        let message = "the list of operations is too long; nothing was done";
-        Err(Report::new(error::TOO_MANY_OPERATIONS, message, cause, fix).into())
+        check_operations(n, self.info.batch_operations_max, fix)
     }
+}
+
+/// Refuses more than `limit` operations.
+pub(super) fn check_operations(n: usize, limit: usize, fix: &str) -> Result<(), Problem> {
+    if n <= limit {
+        return Ok(());
+    }
+    let cause = format!("it has {n} operations, the limit is {limit}");
+    let message = "the list of operations is too long; nothing was done";
+    Err(Report::new(error::TOO_MANY_OPERATIONS, message, cause, fix).into())
 }
 
 /// The results of a batch, in its order.

@@ -9,15 +9,17 @@ mod direct;
 mod found;
 mod held;
 mod kv;
+mod limits;
 mod problem;
 mod transactions;
 
 pub(crate) use collections::trouble;
 pub(crate) use direct::{Asked, Method, Responder, framed};
 pub(crate) use kv::VALUES_BYTES_MAX;
+pub(crate) use limits::{admit, check_counts, request_check};
 pub(crate) use problem::phase_text;
 pub use problem::{Problem, closed, failure, refusal, unexpected};
-pub(crate) use transactions::{NoRoom, TRANSACTION_BYTES_MAX};
+pub(crate) use transactions::{NoRoom, TRANSACTION_BYTES_MAX, check_log_keys};
 
 use crate::access::{Access, Caller};
 use crate::collections::Collections;

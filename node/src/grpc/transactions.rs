@@ -6,13 +6,15 @@
 use super::kv::{InList, VALUES_BYTES_MAX, answer_too_long, fits, malformed};
 use super::problem::{closed, failure, transaction_conflict, unexpected};
 use super::{Api, Problem};
+use crate::budget;
 use crate::config::VALUE_BYTES_TOP;
 use crate::error::{LOG_MALFORMED, REQUEST_MALFORMED, Report, TOO_MANY_CONNECTIONS};
 use crate::traces::Parent;
 use core::time::Duration;
 use dht::api::{Transact, TxOutcome};
-use dht::tx::Step;
+use dht::tx::{Step, TxLog};
 use dht::{Failure, Reply, Request as Ask};
+use prost::Message;
 use proto::client_api::WireError;
 use proto::transaction_log;
 use proto::v1;
@@ -20,10 +22,15 @@ use proto::v1::operation_result::Kind as Done;
 use proto::v1::transactions_server::Transactions;
 use proto::v1::{ExecuteRequest, ExecuteResponse, OperationResult};
 use sha2::{Digest, Sha256};
+use std::sync::LazyLock;
 use store::{OpId, SessionId};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, async_trait};
 
+/// The path of the service's only method.
+pub(super) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
+/// A decoded entry of a log in a half-full node of its map.
+const LOG_ENTRY_BYTES: usize = 192;
 const COMMIT_ID_BYTES: usize = 16;
 
 /// An operation of a transaction, and what makes its result of the core's reply.
@@ -108,13 +115,44 @@ impl NoRoom {
     }
 }
 
+/// The one field of an `ExecuteRequest` that decides how it is refused.
+#[derive(Message)]
+struct RetryFlag {
+    #[prost(bool, tag = "6")]
+    repeated_commit: bool,
+}
+
+/// Refuses an encoded `ExecuteRequest`. For a retried commit the outcome is unknown: the first attempt may have committed.
+pub(super) fn refusal_before_decoding(message: &[u8], report: Report) -> Problem {
+    if RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit) {
+        return failure(&Failure::Unknown { waited: Duration::ZERO }, "");
+    }
+    report.into()
+}
+
+/// Refuses an encoded log with more keys than the core takes, before it is decoded.
+pub(crate) fn check_log_keys(log: &[u8]) -> Result<(), Failure> {
+    static KEYS_MAX: LazyLock<usize> = LazyLock::new(|| dht::Config::default().transaction_keys_max);
+    let (keys, keys_max) = (transaction_log::keys(log), *KEYS_MAX);
+    if keys > keys_max { Err(Failure::TooManyKeys { keys, keys_max }) } else { Ok(()) }
+}
+
+fn decode_log(r: &ExecuteRequest) -> Result<TxLog, Problem> {
+    let reserve = || budget::reserve(transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(Problem::from);
+    if let Err(refused) = check_log_keys(&r.log).map_err(|f| failure(&f, "")).and_then(|()| reserve()) {
+        let unknown = Failure::Unknown { waited: Duration::ZERO };
+        return Err(if r.repeated_commit { failure(&unknown, "") } else { refused });
+    }
+    transaction_log::decode(&r.log).map_err(|e| {
+        let fix = "send the bytes that the last answer had as its log, or none to begin";
+        Report::new(LOG_MALFORMED, "the log is not one of a transaction", e.to_string(), fix).into()
+    })
+}
+
 impl Api {
     async fn transact(&self, parent: Option<Parent>, r: ExecuteRequest) -> Result<ExecuteResponse, Problem> {
         self.check_length(r.operations.len(), "send them in several calls, with the log of the one before")?;
-        let log = transaction_log::decode(&r.log).map_err(|e| {
-            let fix = "send the bytes that the last answer had as its log, or none to begin";
-            Report::new(LOG_MALFORMED, "the log is not one of a transaction", e.to_string(), fix)
-        })?;
+        let log = decode_log(&r)?;
         // With an empty log and operations the id is refused: what is read anew cannot be told from a repetition.
         let is_nothing = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_nothing { None } else { commit_id(&r.commit_id)? };

@@ -8,10 +8,11 @@ use super::refusal::refuse;
 use super::{ClientBody, Readiness, Shown, admission, deadline, lingering, pages};
 use crate::access::Caller;
 use crate::aside::{self, Asked};
+use crate::budget;
 use crate::dashboard::Dashboard;
 use crate::error::{self, Report};
 use crate::etcd::Endpoint;
-use crate::grpc::{Api, NoRoom, Problem, TRANSACTION_BYTES_MAX};
+use crate::grpc::{Api, NoRoom, Problem, TRANSACTION_BYTES_MAX, request_check};
 use crate::jsonrpc::JsonRpc;
 use crate::room::Share;
 use core::convert::Infallible;
@@ -19,6 +20,7 @@ use core::pin::Pin;
 use core::time::Duration;
 use http::{HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
+use proto::unary::RequestCheck;
 use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -51,6 +53,7 @@ pub(super) struct Front {
     scalaris: Arc<JsonRpc>,
     pub(super) etcd: Arc<Endpoint>,
     message_bytes_max: usize,
+    request_check: RequestCheck,
     /// What this connection holds of the node's memory.
     pub(super) share: Share,
     /// Calls are refused: so many connections are open already.
@@ -88,6 +91,7 @@ impl Front {
                 open("/grpc.reflection.v1alpha.ServerReflection/", v1alpha),
             ]),
             message_bytes_max: api.info().message_bytes_max(),
+            request_check: request_check(api.info()),
             refused_above: None,
             share: Share::default(),
             shown: Shown::Nothing,
@@ -191,10 +195,12 @@ impl Front {
     }
 
     /// Answers a request. It counts towards the node's memory until it is answered, and then its answer until that is taken.
-    pub(super) fn answer(&self, request: Request<ClientBody>) -> Answer {
+    pub(super) fn answer(&self, mut request: Request<ClientBody>) -> Answer {
         let (share, is_grpc) = (self.share.clone(), is_grpc(&request));
-        let lease = request.body().lease();
-        let answer = self.begin(request);
+        let lease = request.body().lease().unwrap_or_else(|| share.lease());
+        let builds_value_trees = request.uri().path().starts_with("/kvnode.v1.");
+        request.extensions_mut().insert(self.request_check.clone());
+        let answer = budget::scope(lease.clone(), builds_value_trees, self.begin(request));
         Box::pin(async move { answer.await.map(|response| kept(response, lease, share, is_grpc)) })
     }
 

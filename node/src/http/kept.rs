@@ -11,18 +11,14 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// The answer to a request, of which the bytes counted until now.
-pub(super) fn kept(
-    answer: Response<Body>,
-    request: Option<Lease>,
-    share: Share,
-    is_grpc: bool,
-) -> Response<Body> {
-    drop(request);
-    answer.map(|inner| Body::new(Kept { inner, share, is_grpc, has_failed: false }))
+pub(super) fn kept(answer: Response<Body>, request: Lease, share: Share, is_grpc: bool) -> Response<Body> {
+    answer.map(|inner| Body::new(Kept { inner, request: Some(request), share, is_grpc, has_failed: false }))
 }
 
 struct Kept {
     inner: Body,
+    /// Held until the first frame: gRPC keeps the response as a tree until it encodes it.
+    request: Option<Lease>,
     share: Share,
     is_grpc: bool,
     has_failed: bool,
@@ -39,7 +35,9 @@ impl HttpBody for Kept {
         if self.has_failed {
             return Poll::Ready(None);
         }
-        let frame = match ready!(Pin::new(&mut self.inner).poll_frame(context)) {
+        let next = ready!(Pin::new(&mut self.inner).poll_frame(context));
+        self.request = None;
+        let frame = match next {
             Some(Ok(frame)) => frame,
             other => return Poll::Ready(other),
         };

@@ -195,7 +195,8 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
             buffer.advance(frame::HEAD_BYTES);
             peers.traffic().frame_received(size + frame::HEAD_BYTES);
             let bytes = buffer.split_to(size).freeze();
-            match convert_at_once(size, || frame::take(bytes)).await {
+            let decoded_bytes_max = peers.options.decoded_bytes_max;
+            match convert_at_once(size, move || frame::take(bytes, decoded_bytes_max)).await {
                 Ok(taken) => {
                     if taken.unknown > 0 {
                         let unknown = taken.unknown;

@@ -7,7 +7,7 @@ use crate::buffer::rewind;
 use bytes::{BufMut, Bytes, BytesMut};
 use dht::counters::MessageKind;
 use dht::{Message, Trace};
-use proto::peer::{Taken, WireError, put_padding, put_ring, put_traced_message, take_traced_frame};
+use proto::peer::{Taken, WireError, put_padding, put_ring, put_traced_message, take_frame_within};
 use ring::NodeRef;
 use tracing::warn;
 
@@ -116,8 +116,8 @@ pub(super) fn size(buffer: &[u8]) -> Option<usize> {
 }
 
 /// The messages of a frame without its head.
-pub(super) fn take(frame: Bytes) -> Result<Taken, WireError> {
-    take_traced_frame(frame)
+pub(super) fn take(frame: Bytes, decoded_bytes_max: usize) -> Result<Taken, WireError> {
+    take_frame_within(frame, decoded_bytes_max)
 }
 
 #[cfg(test)]

@@ -34,6 +34,9 @@ use ring::{NodeRef, RingId};
 use std::rc::Rc;
 use std::sync::Arc;
 
+/// However small a node is, it decodes the largest transaction that a client can send through another node.
+const DECODED_BYTES_MIN: usize = 64 << 20;
+
 /// What the transport tells the event loop.
 #[derive(Debug)]
 pub enum PeerInput {
@@ -64,6 +67,8 @@ pub type Hear = Rc<dyn Fn(PeerInput)>;
 pub struct PeerOptions {
     /// A longer frame is not written, and ends the connection that brings it.
     pub frame_bytes_max: usize,
+    /// A frame whose messages and lists take more memory when decoded ends the connection that brings it.
+    pub decoded_bytes_max: usize,
     /// Messages are put together into frames of about this size.
     pub batch_bytes_max: usize,
     /// What waits for one peer.
@@ -96,6 +101,7 @@ impl Default for PeerOptions {
     fn default() -> PeerOptions {
         PeerOptions {
             frame_bytes_max: 64 << 20,
+            decoded_bytes_max: usize::MAX,
             batch_bytes_max: 1 << 20,
             queue_bytes_max: 64 << 20,
             coming_bytes_max: usize::MAX,
@@ -119,6 +125,7 @@ impl PeerOptions {
     pub fn within(self, memory_bytes: usize) -> PeerOptions {
         PeerOptions {
             queue_bytes_max: self.queue_bytes_max.min(memory_bytes / 8),
+            decoded_bytes_max: (memory_bytes / 2).max(DECODED_BYTES_MIN),
             coming_bytes_max: memory_bytes / 8,
             going_bytes_max: memory_bytes / 16,
             ..self

@@ -50,7 +50,8 @@ impl<N: Node> Server<N> {
     /// The JSON that answers a body which was posted to `page`, and is within the limit.
     pub async fn answer_body(&self, page: Page, kind: Kind, body: &[u8]) -> String {
         self.node.convert(body.len()).await;
-        self.answer_calls(envelope::calls(page, kind, body)).await
+        let calls = envelope::calls_within(page, kind, body, &|bytes| self.node.reserve(bytes));
+        self.answer_calls(calls).await
     }
 
     /// The same for a body that was taken apart already.

@@ -1,0 +1,119 @@
+//! Counts what a call decodes towards the node's memory budget.
+//!
+//! Every call runs in a [`scope`] with the lease that already counts its bytes on the wire. Code that is about to build something
+//! much larger than those bytes reserves it first, and fails the call if the budget has no room. Reservations last until the
+//! call is answered.
+
+use crate::error::Report;
+use crate::room::{Lease, Room, Share};
+use dht::Reply;
+use dht::collections::View;
+use proto::client_api::wire_tree_bytes;
+use scalaris::scan::{self, Array};
+use std::sync::Arc;
+use store::collection::{Done, Item, Revision, TxnDone};
+
+/// A text request is copied this often after it was received: into one buffer, into parsed strings, and into a value.
+const TEXT_COPIES: usize = 3;
+
+struct Call {
+    lease: Lease,
+    /// Whether values in the core's replies become trees of `kvnode.v1.Value`. Other protocols write them without a tree.
+    builds_value_trees: bool,
+}
+
+tokio::task_local! {
+    static CALL: Call;
+}
+
+/// Runs a call whose reservations are added to `lease`.
+pub(crate) fn scope<F: Future>(
+    lease: Lease,
+    builds_value_trees: bool,
+    call: F,
+) -> impl Future<Output = F::Output> {
+    CALL.scope(Call { lease, builds_value_trees }, call)
+}
+
+/// Runs a decoder with a budget of its own, outside of any node.
+pub(crate) fn within<T>(bytes: usize, decode: impl FnOnce() -> T) -> T {
+    let room = Arc::new(Room::default());
+    // A connection gets half.
+    room.set(2 * bytes, 0);
+    let lease = Share::new(&room).hold(1);
+    CALL.sync_scope(Call { lease, builds_value_trees: false }, decode)
+}
+
+/// Reserves memory for decoding the current call's request.
+pub(crate) fn reserve(bytes: usize) -> Result<(), Report> {
+    if bytes == 0 {
+        return Ok(());
+    }
+    // The node's own requests run outside of any call.
+    CALL.try_with(|call| call.lease.grow(bytes)).unwrap_or(Ok(()))
+}
+
+/// Reserves memory for the copies of a request in a text encoding.
+pub(crate) fn reserve_text(bytes: usize) -> Result<(), Report> {
+    reserve(if bytes < scan::SCANNED_BYTES_MIN { 0 } else { bytes.saturating_mul(TEXT_COPIES) })
+}
+
+/// Scans a JSON text: the memory for its trees, and the length of the longest array for which `is_limited` holds.
+pub(crate) fn scan_json(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) -> (usize, usize) {
+    if text.len() < scan::SCANNED_BYTES_MIN {
+        return (0, 0);
+    }
+    let mut longest = 0;
+    let tree_bytes = scan::tree_bytes(text, |array| {
+        if is_limited(&array) {
+            longest = longest.max(array.elements);
+        }
+    });
+    (tree_bytes, longest)
+}
+
+/// Reserves memory for turning `reply` into the current call's response.
+pub(crate) fn reserve_reply(reply: &Reply) -> Result<(), Report> {
+    let reserve = |call: &Call| match call.builds_value_trees {
+        true => call.lease.grow_answer(reply_tree_bytes(reply)),
+        false => Ok(()),
+    };
+    CALL.try_with(reserve).unwrap_or(Ok(()))
+}
+
+/// The memory for the lists and objects of a reply as `kvnode.v1.Value`.
+pub(crate) fn reply_tree_bytes(reply: &Reply) -> usize {
+    if let Reply::Value { value, .. } = reply {
+        value.as_ref().map_or(0, wire_tree_bytes)
+    } else if let Reply::Transacted(done) = reply {
+        done.results.iter().map(reply_tree_bytes).sum()
+    } else if let Reply::Edited(edited) = reply {
+        edited.iter().flat_map(|e| &e.txn).map(txn_tree_bytes).sum()
+    } else if let Reply::Looked(looked) = reply
+        && let Ok(looked) = looked.as_ref()
+        && let View::Page(page) = &looked.view
+    {
+        items_tree_bytes(&page.items)
+    } else {
+        0
+    }
+}
+
+/// The same for the events of a watch.
+pub(crate) fn revision_tree_bytes(revision: &Revision) -> usize {
+    revision.events.iter().map(|e| items_tree_bytes([&e.now]) + items_tree_bytes(&e.before)).sum()
+}
+
+fn txn_tree_bytes(txn: &TxnDone) -> usize {
+    let of = |done: &Done| match done {
+        Done::Range(ranged) => items_tree_bytes(&ranged.items),
+        Done::Put { before } => items_tree_bytes(before),
+        Done::Deleted { before, .. } => items_tree_bytes(before),
+        Done::Txn(nested) => txn_tree_bytes(nested),
+    };
+    txn.results.iter().map(of).sum()
+}
+
+fn items_tree_bytes<'a>(items: impl IntoIterator<Item = &'a Item>) -> usize {
+    items.into_iter().flat_map(|item| &item.value).map(wire_tree_bytes).sum()
+}

@@ -1,0 +1,52 @@
+//! The limits that every unary gRPC request passes before it is decoded, whichever service it is for.
+//!
+//! A request over a count limit gets the same error as from the check after decoding, which still covers short requests.
+
+use super::kv::check_operations;
+use super::problem::failure;
+use super::transactions::{EXECUTE, refusal_before_decoding};
+use super::{Problem, ServerInfo};
+use crate::budget;
+use crate::etcd::Endpoint;
+use dht::Failure;
+use proto::codec::malformed;
+use proto::scan::{SCANNED_BYTES_MIN, Schema};
+use proto::unary::RequestCheck;
+use store::REMOVED_ITEMS_MAX;
+use tonic::Status;
+
+/// Checks the counts in the request of the method at `path`, and returns the memory that decoding it takes.
+pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) -> Result<usize, Status> {
+    if message.len() < SCANNED_BYTES_MIN {
+        return Ok(0);
+    }
+    let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
+    let fix = match path {
+        EXECUTE => "send them in several calls, with the log of the one before",
+        "/kvnode.v1.Collections/Edit" => "send it as several changes",
+        _ => "send it as several batches",
+    };
+    check_operations(tally.operations, operations_max, fix)?;
+    Endpoint::check_operations(tally.etcd_operations)?;
+    if tally.removed_items > REMOVED_ITEMS_MAX {
+        let too_many = Failure::TooManyRemoved { items: tally.removed_items, items_max: REMOVED_ITEMS_MAX };
+        return Err(failure(&too_many, "").into());
+    }
+    Ok(tally.decoded_bytes)
+}
+
+/// The request extension that has [`admit`] called before a message is decoded.
+pub(crate) fn request_check(info: &ServerInfo) -> RequestCheck {
+    // Built now, so that no call waits for it.
+    Schema::get();
+    let operations_max = info.batch_operations_max;
+    RequestCheck::new(move |path, message| admit(path, message, operations_max))
+}
+
+/// Checks the counts, and reserves the decoded size in the current call's budget.
+pub(crate) fn admit(path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
+    budget::reserve(check_counts(path, message, operations_max)?).map_err(|report| match path {
+        EXECUTE => refusal_before_decoding(message, report).into(),
+        _ => Problem::from(report).into(),
+    })
+}
