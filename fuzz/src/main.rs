@@ -3,27 +3,46 @@
 //! To look at what an input has reached takes longer than most decoders take for it. So each input that libFuzzer makes stands for
 //! [`INPUTS`]: itself, and changes of it that its first bytes choose. Where one of them reaches new code libFuzzer keeps the input,
 //! and goes on from there with the same changes.
+//!
+//! Each input must stay within the decoder's allocation bound. Short inputs cannot exceed it, so some are also stretched: a part
+//! of the input is repeated, which turns one element of a list into thousands.
 #![no_main]
 
-use kvnode::decoders::{ALL, Decoder};
+use kvnode::decoders::{self, ALL, Decoder};
 use std::sync::LazyLock;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// What the decoder is given for each input of libFuzzer's.
 const INPUTS: usize = 32;
 /// The first bytes, which choose the changes.
 const SEED_BYTES: usize = 2;
+/// One in so many inputs is also stretched, by about so many bytes.
+const STRETCHED_ONE_IN: usize = 32;
+const STRETCHED_BYTES: usize = 32 << 10;
 /// Bytes that mean something to a decoder more often than others.
 const SIGNS: &[u8] = b"\"\\{}[]:,;=#%$.+- \n\r\t0129aefknu/\0\x01\x7f\x80\xff";
 
-static DECODER: LazyLock<Decoder> = LazyLock::new(|| {
+static DECODER: LazyLock<(&str, Decoder)> = LazyLock::new(|| {
+    decoders::prepare();
     let wanted = std::env::var("DECODER").unwrap_or_default();
     let names: Vec<&str> = ALL.iter().map(|(name, _)| *name).collect();
     let found = ALL.iter().find(|(name, _)| *name == wanted);
-    found.unwrap_or_else(|| panic!("DECODER is to be one of {}", names.join(", "))).1
+    *found.unwrap_or_else(|| panic!("DECODER is to be one of {}", names.join(", ")))
 });
+
+/// Runs the decoder and asserts its allocation bound.
+fn decode(bytes: &[u8]) {
+    let (name, decoder) = *DECODER;
+    let peak = allocation_counter::measure(|| decoder(bytes)).bytes_max;
+    let bound = decoders::allocation_bytes_max(name, bytes.len());
+    assert!(peak <= bound, "{} bytes allocate {peak}, the bound is {bound}", bytes.len());
+}
+
+/// The input, which is not empty, with one part repeated.
+fn stretched(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
+    let (before, rest) = bytes.split_at(numbers.below(bytes.len()));
+    let (part, after) = rest.split_at(1 + numbers.below(rest.len()));
+    [before, &part.repeat(STRETCHED_BYTES.div_ceil(part.len())), after].concat()
+}
 
 /// Numbers that follow from the first one.
 struct Numbers(u32);
@@ -63,7 +82,7 @@ fn change(bytes: &mut Vec<u8>, numbers: &mut Numbers) {
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let (seed, bytes) = input.split_at(input.len().min(SEED_BYTES));
-    DECODER(bytes);
+    decode(bytes);
     let mut numbers = Numbers(seed.iter().fold(1, |n, b| n << 8 | u32::from(*b)));
     let mut changed = Vec::new();
     for _ in 1..INPUTS {
@@ -72,6 +91,9 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         for _ in 0..=numbers.below(3) {
             change(&mut changed, &mut numbers);
         }
-        DECODER(&changed);
+        decode(&changed);
+    }
+    if !bytes.is_empty() && numbers.below(STRETCHED_ONE_IN) == 0 {
+        decode(&stretched(bytes, &mut numbers));
     }
 });

@@ -16,6 +16,7 @@ mod discovery;
 mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
+mod expansion;
 mod hosts;
 mod kubernetes;
 mod malformed;
@@ -96,6 +97,8 @@ const CASES: &[Case] = &[
     case("processes::a_ready_node_stands_in_for_the_next", processes::ready_with_data, Need::Nothing),
     case("processes::the_first_comes_home_after_a_crash", processes::first_comes_home, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
+    case("expansion::requests_are_refused_before_they_are_decoded", expansion::requests, Need::Nothing),
+    case("expansion::stored_lists_are_read_within_the_memory", expansion::stored_values, Need::Nothing),
     case("clocks::nothing_ends_early_when_they_jump", clocks::nothing_ends_early, Need::Clocks),
     case(
         "rejoin::a_restarted_first_node_starts_no_second_ring",

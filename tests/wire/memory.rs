@@ -8,16 +8,16 @@ use proto::v1::Value;
 use proto::v1::value::Kind;
 use std::time::{Duration, Instant};
 
-const LIMIT: &str = "200MiB";
+pub(crate) const LIMIT: &str = "200MiB";
 /// What a container has that is given this limit.
-const CONTAINER_KIB: u64 = 286 << 10;
+pub(crate) const CONTAINER_KIB: u64 = 286 << 10;
 const CLIENTS: usize = 6;
 const VALUE_BYTES: usize = 8 << 20;
 /// By then the memory has been full for a while.
 const WRITES_FOR: Duration = Duration::from_secs(20);
 
 /// The most memory that a node ever had.
-fn peak_kib(node: &Node) -> Res<u64> {
+pub(crate) fn peak_kib(node: &Node) -> Res<u64> {
     let path = format!("/proc/{}/status", node.pid());
     let text = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
     let peak = text.lines().find_map(|l| l.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());

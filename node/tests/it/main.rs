@@ -1,6 +1,7 @@
 //! The program around its core: processes of it, its ports, and what is behind them, as one program of tests.
 
 mod certificates;
+mod allocation;
 mod cli;
 mod collections;
 mod common;

@@ -1,0 +1,149 @@
+//! Requests and values that are small on the wire and huge when decoded, sent to every interface of a node with little memory.
+
+use crate::memory::{CONTAINER_KIB, LIMIT, peak_kib};
+use harness::Res;
+use harness::grpc::Grpc;
+use harness::poll::ensure;
+use harness::process::{Node, start_ring_with};
+use proto::v1::Value;
+use proto::v1::value::Kind;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+const GRPC: &str = "application/grpc";
+const JSON: &str = "application/json";
+const TOO_MANY_OPERATIONS: &str = "KV-REQ-002";
+const TOO_MANY_ETCD_OPERATIONS: &str = "too many operations in txn request";
+const NO_MEMORY_FOR_REQUEST: &str = "KV-REQ-007";
+const NO_MEMORY_FOR_ANSWER: &str = "KV-REQ-008";
+/// Objects in the stored list: as a tree they take twice the node's memory.
+const OBJECTS: usize = 600_000;
+/// A `kvnode.v1.Value` that is null.
+const NULL: [u8; 2] = [7 << 3, 0];
+
+/// A length-delimited protobuf field.
+fn field(number: u8, content: &[u8]) -> Vec<u8> {
+    [&[number << 3 | 2][..], &varint(content.len()), content].concat()
+}
+
+fn varint(number: usize) -> Vec<u8> {
+    let low = number.to_le_bytes()[0] & 0x7f;
+    if number < 0x80 { vec![low] } else { [vec![low | 0x80], varint(number >> 7)].concat() }
+}
+
+/// `content` inside fields with these numbers, the outermost first.
+fn nested(numbers: &[u8], content: &[u8]) -> Vec<u8> {
+    numbers.iter().rev().fold(content.to_vec(), |inner, number| field(*number, &inner))
+}
+
+/// A list of [`OBJECTS`] times `{"":null}`, as values are stored.
+fn stored_list() -> Vec<u8> {
+    [&[7][..], &[4, 8, 0, 1, 0].repeat(OBJECTS)].concat()
+}
+
+/// Posts a request and checks that the answer, headers included, contains `expected` and that the node stayed within its bound.
+fn post(node: &Node, path: &str, kind: &str, body: &[u8], expected: &str) -> Res<()> {
+    let fail = |e: std::io::Error| format!("{path}: {e}");
+    let length = u32::try_from(body.len()).map_err(|e| e.to_string())?;
+    let prefix = if kind == GRPC { [&[0][..], &length.to_be_bytes()].concat() } else { Vec::new() };
+    let head = format!(
+        "POST {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
+        node.client_addr(),
+        prefix.len() + body.len()
+    );
+    let mut stream = TcpStream::connect(node.client_addr()).map_err(fail)?;
+    stream.set_read_timeout(Some(Duration::from_secs(120))).map_err(fail)?;
+    stream.write_all(&[head.as_bytes(), &prefix, body].concat()).map_err(fail)?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).map_err(fail)?;
+    let answer = String::from_utf8_lossy(&answer).replace("%20", " ");
+    within_bound(node, path)?;
+    ensure(answer.contains(expected), || format!("{path} does not answer {expected:?}: {answer:.600}"))
+}
+
+fn within_bound(node: &Node, after: &str) -> Res<()> {
+    let peak = peak_kib(node)?;
+    ensure(peak <= CONTAINER_KIB, || format!("{after}: the node took {peak} KiB, more than {CONTAINER_KIB}"))
+}
+
+fn small_node() -> Res<Node> {
+    let mut nodes =
+        start_ring_with(1, &[("KVNODE_MAX_MEMORY", LIMIT), ("KVNODE_JSONRPC_BYTES_MAX", "16MiB")])?;
+    nodes.pop().ok_or_else(|| "no node was started".to_owned())
+}
+
+/// A request over a count limit gets that limit's error, and any other that does not fit into memory is refused for that.
+pub(crate) fn requests() -> Res<()> {
+    let node = small_node()?;
+    let empty = |number, count| field(number, b"").repeat(count);
+    let log = [&[2][..], &varint(3_000_000), &[0, 2, 0, 0].repeat(3_000_000)].concat();
+    let objects = field(1, &nested(&[9, 1, 2], &NULL)).repeat(500_000);
+    for (path, message, expected) in [
+        ("/kvnode.v1.Kv/Batch", empty(1, 4_000_000), TOO_MANY_OPERATIONS),
+        ("/kvnode.v1.Transactions/Execute", empty(2, 4_000_000), TOO_MANY_OPERATIONS),
+        ("/kvnode.v1.Transactions/Execute", field(1, &log), "too many keys"),
+        ("/kvnode.v1.Collections/Edit", nested(&[3, 4], &empty(4, 4_000_000)), TOO_MANY_OPERATIONS),
+        ("/kvnode.v1.Kv/AddDelOnList", field(3, &NULL).repeat(2_000_000), TOO_MANY_OPERATIONS),
+        ("/kvnode.v1.Kv/Put", nested(&[2, 8], &objects), NO_MEMORY_FOR_REQUEST),
+        ("/kvnode.v1.Collections/PutFor", nested(&[1, 2, 8], &objects), NO_MEMORY_FOR_REQUEST),
+        ("/etcdserverpb.KV/Txn", empty(2, 1_000_000), TOO_MANY_ETCD_OPERATIONS),
+        ("/etcdserverpb.KV/Txn", nested(&[2, 4], &empty(1, 1_000_000)), TOO_MANY_ETCD_OPERATIONS),
+        ("/etcdserverpb.Cluster/MemberAdd", empty(1, 2_000_000), NO_MEMORY_FOR_REQUEST),
+    ] {
+        post(&node, path, GRPC, &message, expected)?;
+    }
+    // The node did nothing, but the commit's first attempt may have.
+    let retried = [nested(&[2, 2, 2, 8], &objects), vec![6 << 3, 1]].concat();
+    post(&node, "/kvnode.v1.Transactions/Execute", GRPC, &retried, "KV-OP-002")?;
+
+    let list = |element: &str| format!("[{}{element}]", format!("{element},").repeat(420_000));
+    let (objects, escaped) = (list(r#"{"":0}"#), list(r#"{\"\":0}"#));
+    for (path, body, expected) in [
+        ("/v3/kv/txn", format!(r#"{{"success":{objects}}}"#), TOO_MANY_ETCD_OPERATIONS),
+        ("/v3/kv/put", format!(r#"{{"unknown":{objects}}}"#), NO_MEMORY_FOR_REQUEST),
+        ("/api/tx.yaws", objects.clone(), "the limit is 1000"),
+        ("/api/tx.yaws", format!(r#"{{"id":0,"method":"nop","params":[{objects}]}}"#), NO_MEMORY_FOR_REQUEST),
+        ("/ui/api/transact", format!(r#"{{"operations":{objects}}}"#), "the limit is 100"),
+        ("/ui/api/get", objects.clone(), NO_MEMORY_FOR_REQUEST),
+        (
+            "/ui/api/put",
+            format!(r#"{{"key":"k","value":{{"type":"json","text":"{escaped}"}}}}"#),
+            NO_MEMORY_FOR_REQUEST,
+        ),
+    ] {
+        post(&node, path, JSON, body.as_bytes(), expected)?;
+    }
+    let numbers = [field(1, b"numbers"), nested(&[2, 8], &field(1, &[3 << 3, 2]).repeat(300_000))].concat();
+    post(&node, "/kvnode.v1.Kv/Put", GRPC, &numbers, "200 OK")?;
+    let read = Grpc::new(&node.endpoint())?.value("numbers")?;
+    let is_whole = matches!(read, Some(Kind::ListValue(list)) if list.values.len() == 300_000);
+    ensure(is_whole, || "a large list that fits was not stored".to_owned())
+}
+
+/// A stored list is read through every interface without a tree of it, or the read is refused.
+pub(crate) fn stored_values() -> Res<()> {
+    let node = small_node()?;
+    let client = Grpc::new(&node.endpoint())?;
+    let list = Value { kind: Some(Kind::EncodedValue(stored_list().into())) };
+    client.put_value("k", list).map_err(|status| status.message().to_owned())?;
+    let (key, value) = (field(1, b"k"), field(10, &stored_list()));
+    let item = [field(1, b"etcd"), nested(&[3, 1], &[key.clone(), field(2, &value)].concat())].concat();
+    for (path, message, expected) in [
+        ("/kvnode.v1.Collections/Edit", item, "200 OK"),
+        ("/kvnode.v1.Collections/Range", field(1, b"etcd"), NO_MEMORY_FOR_ANSWER),
+        ("/kvnode.v1.Kv/Batch", nested(&[1, 1], &key), NO_MEMORY_FOR_ANSWER),
+        ("/kvnode.v1.Transactions/Execute", nested(&[2, 1], &key), NO_MEMORY_FOR_ANSWER),
+        ("/kvnode.v1.Kv/AddOnNumber", [field(1, b"n"), field(2, &value)].concat(), "found list"),
+        ("/kvnode.v1.Kv/Put", [field(1, b"outer"), nested(&[2, 8, 1], &value)].concat(), "200 OK"),
+        ("/etcdserverpb.KV/Range", key.clone(), r#"[{"":null},{"":null},"#),
+    ] {
+        post(&node, path, GRPC, &message, expected)?;
+    }
+    let read = r#"{"id":0,"method":"req_list","params":[[{"read":"k"}]]}"#;
+    post(&node, "/api/tx.yaws", JSON, read.as_bytes(), r#"{"":null},{"":null}]"#)?;
+    post(&node, "/ui/api/get", JSON, br#"{"key":"k"}"#, r#""whole":false"#)?;
+    let is_whole = matches!(client.value("k")?, Some(Kind::ListValue(list)) if list.values.len() == OBJECTS);
+    ensure(is_whole, || "Get does not return the list".to_owned())?;
+    within_bound(&node, "Get")
+}
