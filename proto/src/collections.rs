@@ -156,7 +156,8 @@ pub fn revision_to_wire(revision: &Revision) -> v1::WatchResponse {
         item: Some(item_to_wire(&e.now)),
         before: e.before.as_ref().map(item_to_wire),
     };
-    v1::WatchResponse { revision: revision.revision, events: revision.events.iter().map(event).collect() }
+    let events = revision.events.iter().map(event).collect();
+    v1::WatchResponse { revision: revision.revision, events, ring: String::new() }
 }
 
 #[cfg(test)]

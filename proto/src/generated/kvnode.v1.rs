@@ -3016,6 +3016,11 @@ pub struct WatchResponse {
     /// All that it changed in the span; no key twice.
     #[prost(message, repeated, tag = "2")]
     pub events: ::prost::alloc::vec::Vec<Event>,
+    /// In the first message: the ID of the ring. A recreated ring has another ID
+    /// and reuses revision numbers, so a client that resumes a watch must compare
+    /// it, and read the keys again if it differs. Older nodes leave it empty.
+    #[prost(string, tag = "3")]
+    pub ring: ::prost::alloc::string::String,
 }
 /// A change of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
