@@ -78,7 +78,7 @@ impl Peers {
         self.ring.store(ring.map_or(0, |r| r.0), Ordering::Relaxed);
     }
 
-    pub(super) fn ring(&self) -> Option<RingId> {
+    pub(crate) fn ring(&self) -> Option<RingId> {
         Some(self.ring.load(Ordering::Relaxed)).filter(|r| *r != 0).map(RingId)
     }
 
