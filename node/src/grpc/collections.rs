@@ -20,16 +20,18 @@ use proto::collections::{
 };
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
+use ring::RingId;
 use store::collection::Txn;
 use store::{Edit, Fault, Key, LeaseId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-/// A watch says once in this time how far it is.
+/// How often an idle watch reports its revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// A watch ends if its node has heard nothing of the collection for so long: another one may hear more.
-const SILENCE_MAX: Duration = Duration::from_secs(12);
+/// A watch ends if its node has not heard from the collection's leader for this long, so that the client fails over. The
+/// leader answers every three seconds even if nothing changes.
+const SILENCE_MAX: Duration = Duration::from_secs(6);
 
 /// The name of a collection.
 fn named(collection: &str) -> Result<Key, Problem> {
@@ -218,16 +220,17 @@ impl Service for Api {
         let r = r.into_inner();
         let name = named(&r.collection)?;
         let from = (r.from > 0).then_some(r.from);
+        let ring = self.current_ring();
         let watch = self.collections.watch(&name, span_from_wire(r.span), from, r.shows_before).await;
         let watch = watch.map_err(|t| trouble(&name, t))?;
         // What a client does not take is not made.
         let (news, stream) = mpsc::channel(1);
-        let (shutdown, share) = (self.info.shutdown.clone(), Share::new(&self.info.traffic.room));
+        let api = self.clone();
         task::spawn(async move {
             let end = tokio::select! {
-                () = shutdown.cancelled() => closed(crate::handle::Closed::NotTaken),
+                () = api.info.shutdown.cancelled() => closed(crate::handle::Closed::NotTaken),
                 () = news.closed() => return,
-                end = tell(watch, &name, &news, &share) => end,
+                end = api.stream_watch(watch, &name, ring, &news) => end,
             };
             // Who has not taken what was before it sees the end without the reason.
             let _ = news.try_send(Err(end.into()));
@@ -248,46 +251,76 @@ impl Service for Api {
     }
 }
 
-/// Tells what a watch tells, until it ends.
-async fn tell(
-    mut watch: Watch,
-    name: &Key,
-    news: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
-    share: &Share,
-) -> Problem {
-    let gone = || closed(crate::handle::Closed::NotTaken);
-    let progress = |watch: &Watch| v1::WatchResponse { revision: watch.told_up_to(), events: Vec::new() };
-    if news.send(Ok(progress(&watch))).await.is_err() {
-        return gone();
+impl Api {
+    /// The ring that this node is in. `kvnode dissolve` changes it while the process runs.
+    fn current_ring(&self) -> Option<RingId> {
+        self.info.peers.as_ref().and_then(|peers| peers.ring())
     }
-    loop {
-        let next = match tokio::time::timeout(PROGRESS_INTERVAL, watch.next()).await {
-            Ok(Ok(next)) => next,
-            Ok(Err(end)) => return trouble(name, end),
-            Err(_) if watch.silence() > SILENCE_MAX => {
-                let waited = watch.silence();
-                return trouble(name, Trouble::Failure(dht::Failure::Unavailable { waited }));
+
+    /// Sends the events of a watch that began in `ring`, and returns why it ended.
+    async fn stream_watch(
+        &self,
+        mut watch: Watch,
+        name: &Key,
+        ring: Option<RingId>,
+        responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
+    ) -> Problem {
+        let share = Share::new(&self.info.traffic.room);
+        let gone = || closed(crate::handle::Closed::NotTaken);
+        let progress =
+            |watch: &Watch| v1::WatchResponse { revision: watch.told_up_to(), ..Default::default() };
+        let first =
+            v1::WatchResponse { ring: ring.map(|r| r.to_string()).unwrap_or_default(), ..progress(&watch) };
+        if responses.send(Ok(first)).await.is_err() {
+            return gone();
+        }
+        loop {
+            let next = tokio::time::timeout(PROGRESS_INTERVAL, watch.next()).await;
+            match (ring, self.current_ring()) {
+                (Some(old), Some(new)) if old != new => return ring_changed(old, new),
+                // The node is between two rings. The client compares the IDs when it reconnects.
+                (old, new) if old != new => return gone(),
+                _ => {}
             }
-            Err(_) => {
-                if news.send(Ok(progress(&watch))).await.is_err() {
+            let next = match next {
+                Ok(Ok(next)) => next,
+                Ok(Err(end)) => return trouble(name, end),
+                Err(_) if watch.silence() > SILENCE_MAX => {
+                    let waited = watch.silence();
+                    return trouble(name, Trouble::Failure(dht::Failure::Unavailable { waited }));
+                }
+                Err(_) => {
+                    // An idle watch also ends when its user loses the permission.
+                    if let Err(refused) = self.collections.check(name) {
+                        return closed(refused);
+                    }
+                    if responses.send(Ok(progress(&watch))).await.is_err() {
+                        return gone();
+                    }
+                    continue;
+                }
+            };
+            for revision in next.revisions {
+                let (bytes, share) = (revision.size_bytes(), share.clone());
+                let convert = move || {
+                    let trees = share.reserve(budget::revision_tree_bytes(&revision));
+                    trees.map(|trees| (revision_to_wire(&revision), trees))
+                };
+                let (made, _trees) = match aside::convert_at_once(bytes, convert).await {
+                    Ok(converted) => converted,
+                    Err(report) => return report.into(),
+                };
+                if responses.send(Ok(made)).await.is_err() {
                     return gone();
                 }
-                continue;
-            }
-        };
-        for revision in next.revisions {
-            let (bytes, share) = (revision.size_bytes(), share.clone());
-            let convert = move || {
-                let trees = share.reserve(budget::revision_tree_bytes(&revision));
-                trees.map(|trees| (revision_to_wire(&revision), trees))
-            };
-            let (made, _trees) = match aside::convert_at_once(bytes, convert).await {
-                Ok(converted) => converted,
-                Err(report) => return report.into(),
-            };
-            if news.send(Ok(made)).await.is_err() {
-                return gone();
             }
         }
     }
+}
+
+fn ring_changed(old: RingId, new: RingId) -> Problem {
+    let message = "the watch cannot continue: this node has joined another ring";
+    let cause = format!("the watch began in ring {old}, and this is ring {new}");
+    let fix = "read the keys again, and watch from the revision of that answer";
+    Report::new(error::REVISION_COMPACTED, message, cause, fix).into()
 }
