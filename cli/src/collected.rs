@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// Keys of one page of a listing.
 const PAGE_KEYS: u64 = 1000;
+/// The pause before a watch tries again to reach a node.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A key of a collection, as those that are in none.
 pub(super) async fn get(kv: &Client, collection: &str, key: &str) -> Result<Option<Entry>, Report> {
@@ -203,10 +205,9 @@ async fn list_collections(kv: &Client) -> Result<Output, Report> {
 
 /// What changes in a collection, as it does.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "It goes on at another node when its own ends; each change is told once, and in order.\n\n\
-    Examples:\n  kvnode watch --collection jobs\n  kvnode watch mail/ --collection jobs --from 17 -o json"
-)]
+#[command(after_help = "It prints each change once and in order, and fails over between the endpoints.\n\
+    It exits with 4 if changes were compacted, or the ring was recreated.\n\n\
+    Examples:\n  kvnode watch --collection jobs\n  kvnode watch mail/ --collection jobs --from 17 -o json")]
 pub(super) struct Watch {
     /// Only keys that begin so
     #[arg(default_value = "", hide_default_value = true)]
@@ -280,7 +281,16 @@ impl Watch {
                     left -= 1;
                 }
                 Err(e @ (client::Error::Unavailable(_) | client::Error::CannotConnect { .. })) => {
-                    tell(format!("no node answers; tried again: {e}"));
+                    tell(format!("no node answers; retrying: {e}"));
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(e @ client::Error::Unknown(_)) => {
+                    let fix = format!("check 'kvnode status', then resume with --from {}", watch.position());
+                    return Err(Report {
+                        message: "the watch has ended: no node answers".into(),
+                        fix,
+                        ..report(e)
+                    });
                 }
                 Err(e) => return Err(report(e)),
             }

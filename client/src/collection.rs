@@ -12,12 +12,15 @@ pub use lock::{Leadership, Lock};
 pub use range::{Item, Page, Range, Span};
 pub use watch::{Event, Revision, Watch};
 
+use crate::channel::Channel;
 use crate::error::Error;
+use crate::pool::Node;
 use crate::{Client, Value};
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use std::sync::Arc;
 use std::time::Duration;
+use tonic::Status;
 
 /// Keys that are read at once where all are wanted.
 const PAGE_KEYS: u64 = 1000;
@@ -32,8 +35,7 @@ macro_rules! call {
                 CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).$method(request).await
             }
         };
-        let run = $collection.client.run(Some(&$collection.name), $is_read, call);
-        run.await.map(|(answer, node)| (answer.into_inner(), node))
+        $collection.run($is_read, call).await.map(|(answer, node)| (answer.into_inner(), node))
     }};
 }
 
@@ -64,12 +66,14 @@ macro_rules! call {
 pub struct Collection {
     client: Client,
     name: Arc<str>,
+    /// If set, idempotent calls are hedged after this delay.
+    hedge_delay: Option<Duration>,
 }
 
 impl Client {
     /// The collection of that name. It is there as soon as something is in it.
     pub fn collection(&self, name: &str) -> Collection {
-        Collection { client: self.clone(), name: name.into() }
+        Collection { client: self.clone(), name: name.into(), hedge_delay: None }
     }
 
     /// The collections in which there is something, and whether these are all.
@@ -185,9 +189,15 @@ impl Collection {
         Ok(call!(self, true, grant, request)?.0.lease)
     }
 
-    async fn renew(&self, lease: i64) -> Result<(), Error> {
-        let request = v1::RenewRequest { collection: self.name.to_string(), lease };
-        call!(self, true, renew, request).map(|_| ())
+    async fn run<T, F, A>(&self, is_idempotent: bool, call: F) -> Result<(T, Arc<Node>), Error>
+    where
+        F: Fn(Channel) -> A,
+        A: Future<Output = Result<T, Status>>,
+    {
+        match self.hedge_delay.filter(|_| is_idempotent) {
+            Some(delay) => self.client.run_hedged(delay, &self.name, call).await,
+            None => self.client.run(Some(&self.name), is_idempotent, call).await,
+        }
     }
 
     async fn revoke(&self, lease: i64) -> Result<(), Error> {

@@ -3,12 +3,15 @@
 use crate::Builder;
 use crate::channel::Channel;
 use crate::error::{Error, Failed, failed};
+use crate::probe::Probe;
 use crate::secure::{Connector, Refusal, Scheme, Security};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use std::error::Error as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Endpoint;
@@ -32,6 +35,9 @@ pub(crate) struct Node {
     pub(crate) scheme: Scheme,
     security: Security,
     refusal: Refusal,
+    /// Changes whenever the node is found to have stalled.
+    stalls: watch::Sender<()>,
+    probe: Mutex<Weak<Probe>>,
 }
 
 impl Node {
@@ -50,6 +56,8 @@ impl Node {
             scheme,
             security: config.security.clone(),
             refusal: Refusal::default(),
+            stalls: watch::Sender::new(()),
+            probe: Mutex::default(),
         }
     }
 
@@ -61,6 +69,27 @@ impl Node {
     /// It could not be reached.
     pub(crate) fn rest(&self) {
         *self.rests_until.lock() = Some(Instant::now() + REST);
+    }
+
+    /// It is connected but does not serve, so its watches should move to another node.
+    pub(crate) fn stall(&self) {
+        self.rest();
+        self.stalls.send_replace(());
+    }
+
+    /// Reports each later call of [`Node::stall`].
+    pub(crate) fn stalls(&self) -> watch::Receiver<()> {
+        self.stalls.subscribe()
+    }
+
+    /// Has the node probed for as long as the result is kept.
+    pub(crate) fn probe(self: &Arc<Node>) -> Arc<Probe> {
+        let mut shared = self.probe.lock();
+        shared.upgrade().unwrap_or_else(|| {
+            let probe = Arc::new(Probe::start(Arc::clone(self)));
+            *shared = Arc::downgrade(&probe);
+            probe
+        })
     }
 
     /// One of its connections; makes them if there are none.

@@ -1,57 +1,109 @@
-//! A lease that lives as long as its guard.
+//! A lease that is renewed for as long as its guard lives.
 //!
-//! Keeps: [`Lease::lost`] tells of the end before a node can end the lease, which it does no earlier than a whole time after it
-//! has answered the last renewal.
+//! Invariants:
+//! 1. The ring does not expire the lease before [`Lease::expires_at`]. That time counts from when the last successful renewal
+//!    was sent, and the leader counts from when it arrived.
+//! 2. A lease that is lost stays lost.
 
-use super::Collection;
+use super::{Collection, CollectionsClient};
 use crate::error::Error;
+use proto::v1;
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+/// Renewals per TTL. Most of the TTL is then left for a failover, and for the holder to stop its work.
+const RENEWALS_PER_TTL: u32 = 5;
+/// A call goes to one more node after a tenth of the TTL, or after this if that is shorter.
+const HEDGE_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The pause after a renewal that failed.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A lease that renews itself; see [`Collection::lease`]. Dropping it ends it, and the keys that were put with it.
+#[derive(Clone, Copy, Debug)]
+struct State {
+    expires_at: Instant,
+    is_lost: bool,
+}
+
+/// A lease that renews itself; see [`Collection::lease`]. Dropping it revokes it, which deletes its keys.
 #[derive(Debug)]
 pub struct Lease {
-    collection: Collection,
+    /// Its calls are hedged to suit the TTL.
+    pub(super) collection: Collection,
     id: i64,
-    /// Whether it is over.
-    is_lost: watch::Receiver<bool>,
+    ttl: Duration,
+    state: watch::Sender<State>,
     renewing: AbortHandle,
+    /// The task of [`Lease::lose_when`].
+    condition: OnceLock<AbortHandle>,
     is_revoked: bool,
 }
 
 impl Lease {
     pub(super) async fn grant(collection: Collection, ttl: Duration) -> Result<Lease, Error> {
-        let ttl = Duration::from_secs(ttl.as_secs().max(1));
-        let begun = Instant::now();
-        let id = collection.grant(ttl).await?;
-        let (lost, is_lost) = watch::channel(false);
-        let renewing = tokio::spawn(keep(collection.clone(), id, begun, ttl, lost)).abort_handle();
-        Ok(Lease { collection, id, is_lost, renewing, is_revoked: false })
+        let ttl_seconds = u32::try_from(ttl.as_secs().max(1)).unwrap_or(u32::MAX);
+        let ttl = Duration::from_secs(ttl_seconds.into());
+        let collection = Collection { hedge_delay: Some(HEDGE_DELAY_MAX.min(ttl / 10)), ..collection };
+        // A surplus lease from a hedged attempt has no keys, and expires.
+        let call = |channel| {
+            let request = v1::GrantRequest { collection: collection.name.to_string(), ttl_seconds, lease: 0 };
+            async move { Ok((Instant::now(), CollectionsClient::new(channel).grant(request).await?)) }
+        };
+        let ((sent, granted), _) = collection.run(true, call).await?;
+        let id = granted.into_inner().lease;
+        let state = watch::Sender::new(State { expires_at: sent + ttl, is_lost: false });
+        let renewing = tokio::spawn(keep(collection.clone(), id, ttl, state.clone())).abort_handle();
+        Ok(Lease { collection, id, ttl, state, renewing, condition: OnceLock::new(), is_revoked: false })
     }
 
-    /// Its name, for [`crate::Edit::put_with`].
+    /// Its ID, for [`crate::Edit::put_with`].
     pub fn id(&self) -> i64 {
         self.id
     }
 
-    /// Done when the lease is over, or may be since no node could be asked to renew it. Its keys are no longer this process'.
+    /// Its time to live: the requested one, rounded down to whole seconds, and at least one second.
+    pub fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
+    /// The earliest time at which the ring can expire it. Work that relies on the lease must have stopped by then.
+    pub fn expires_at(&self) -> Instant {
+        self.state.borrow().expires_at
+    }
+
+    /// Waits until a renewal has moved [`Lease::expires_at`] beyond `time`, and returns the new value. It waits forever if
+    /// the lease is lost first.
+    pub async fn renewed_past(&self, time: Instant) -> Instant {
+        // It cannot fail, because `self` holds a sender.
+        let _ = self.state.subscribe().wait_for(|state| state.expires_at > time).await;
+        self.expires_at()
+    }
+
+    /// Waits until the lease has ended, or may have because it could not be renewed in time.
     pub async fn lost(&self) {
-        // A sender that is gone was aborted, by the end of this guard only.
-        let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
+        let _ = self.state.subscribe().wait_for(|state| state.is_lost).await;
     }
 
-    /// Whether it is over, or may be.
+    /// Whether it has ended, or may have.
     pub fn is_lost(&self) -> bool {
-        *self.is_lost.borrow()
+        let state = self.state.borrow();
+        state.is_lost || state.expires_at <= Instant::now()
     }
 
-    /// Ends it now, and waits until its keys are gone.
+    /// Also counts the lease as lost when `condition` completes. Only the first call has an effect.
+    pub(super) fn lose_when(&self, condition: impl Future<Output = ()> + Send + 'static) {
+        let state = self.state.clone();
+        let task = async move {
+            condition.await;
+            state.send_modify(|state| state.is_lost = true);
+        };
+        self.condition.get_or_init(|| tokio::spawn(task).abort_handle());
+    }
+
+    /// Revokes it, and waits until its keys are gone.
     pub async fn revoke(mut self) -> Result<(), Error> {
         self.renewing.abort();
         self.collection.revoke(self.id).await?;
@@ -63,26 +115,33 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         self.renewing.abort();
+        self.condition.get().into_iter().for_each(AbortHandle::abort);
         if !self.is_revoked
             && let Ok(runtime) = Handle::try_current()
         {
             let (collection, id) = (self.collection.clone(), self.id);
-            // If it fails the lease ends when its time is over.
+            // If this fails, the lease expires.
             runtime.spawn(async move { collection.revoke(id).await });
         }
     }
 }
 
-async fn keep(collection: Collection, id: i64, begun: Instant, ttl: Duration, lost: watch::Sender<bool>) {
-    let mut renewed = begun;
+/// Renews the lease until it is lost.
+async fn keep(collection: Collection, lease: i64, ttl: Duration, state: watch::Sender<State>) {
+    let renew = |channel| {
+        let request = v1::RenewRequest { collection: collection.name.to_string(), lease };
+        let sent = Instant::now();
+        async move { CollectionsClient::new(channel).renew(request).await.map(|_| sent) }
+    };
     loop {
-        sleep_until(renewed + ttl / 3).await;
-        let asked = Instant::now();
-        match timeout_at(renewed + ttl, collection.renew(id)).await {
-            Ok(Ok(())) => renewed = asked,
+        let expires_at = state.borrow().expires_at;
+        sleep_until(expires_at - (ttl - ttl / RENEWALS_PER_TTL)).await;
+        match timeout_at(expires_at, collection.run(true, &renew)).await {
+            _ if Instant::now() >= expires_at => break,
+            Ok(Ok((sent, _))) => state.send_modify(|state| state.expires_at = sent + ttl),
             Ok(Err(Error::NotFound(_))) | Err(_) => break,
             Ok(Err(_)) => sleep(PAUSE).await,
         }
     }
-    lost.send_replace(true);
+    state.send_modify(|state| state.is_lost = true);
 }

@@ -5,14 +5,22 @@
 //!
 //! Source: etcd's recipes for locks and elections. The keys are those of its clients, too: `NAME/LEASE`, the lease in hexadecimal.
 
+use super::Collection;
 use super::edit::{Compare, Edit};
 use super::lease::Lease;
 use super::range::{Item, Range, Span};
-use super::{Collection, Watch};
+use super::watch::HISTORY_GONE;
 use crate::Value;
 use crate::error::{Detail, Error};
 use std::time::Duration;
+use tokio::time::sleep;
 use tonic::Code;
+
+/// The pause before a failed read of the queue is retried.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The error code for a waiter whose place in the queue is gone.
+const PLACE_LOST: &str = "KV-COL-003";
 
 /// A place in a queue.
 #[derive(Debug)]
@@ -20,6 +28,23 @@ struct Place {
     lease: Lease,
     key: String,
     revision: u64,
+}
+
+impl Place {
+    /// Waits until its lease is lost or its key is deleted. The key is watched from the first call on.
+    async fn lost(&self) {
+        let (collection, key, revision) = (self.lease.collection.clone(), self.key.clone(), self.revision);
+        self.lease.lose_when(async move {
+            loop {
+                match collection.range(Range::of(Span::key(&key)).keys_only()).await {
+                    Ok(page) if !page.items.iter().any(|item| item.created == revision) => return,
+                    Ok(page) if collection.await_deletion(&key, page.revision).await.is_ok() => {}
+                    Ok(_) | Err(_) => sleep(PAUSE).await,
+                }
+            }
+        });
+        self.lease.lost().await;
+    }
 }
 
 /// A lock that is held; see [`Collection::lock`]. Dropping it gives it up.
@@ -33,9 +58,15 @@ impl Lock {
         self.0.revision
     }
 
-    /// Done when the lock is lost, or may be since no node could be asked to renew it.
+    /// Waits until the lock is lost: its key was deleted, or its lease has ended or could not be renewed in time. The next
+    /// holder may be running by then; to stop earlier, follow [`Lease::expires_at`].
     pub async fn lost(&self) {
-        self.0.lease.lost().await;
+        self.0.lost().await;
+    }
+
+    /// The lease that holds the lock.
+    pub fn lease(&self) -> &Lease {
+        &self.0.lease
     }
 
     /// Gives it up, and waits until others may have it.
@@ -57,9 +88,14 @@ impl Leadership {
         self.place.revision
     }
 
-    /// Done when the leadership is lost, or may be since no node could be asked to renew it.
+    /// Waits until the leadership is lost; see [`Lock::lost`].
     pub async fn lost(&self) {
-        self.place.lease.lost().await;
+        self.place.lost().await;
+    }
+
+    /// The lease that holds the leadership.
+    pub fn lease(&self) -> &Lease {
+        &self.place.lease
     }
 
     /// Says something else as the leader; false if it is none any more.
@@ -80,13 +116,13 @@ impl Collection {
     /// future leaves the queue.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
         let place = self.queue(name, &Value::string(""), ttl).await?;
-        Ok(Lock(self.first(name, place).await?))
+        Ok(Lock(first(name, place).await?))
     }
 
     /// Waits until it leads in an election, and says `value` as the leader.
     pub async fn campaign(&self, name: &str, value: &Value, ttl: Duration) -> Result<Leadership, Error> {
         let place = self.queue(name, value, ttl).await?;
-        Ok(Leadership { collection: self.clone(), place: self.first(name, place).await? })
+        Ok(Leadership { collection: self.clone(), place: first(name, place).await? })
     }
 
     /// Who leads in an election, with what it says, if somebody does.
@@ -101,38 +137,50 @@ impl Collection {
         let join = Edit::new().when(Compare::absent(&key)).put_with(&key, value, lease.id());
         let seen = Edit::new().read(Range::of(Span::key(&key)).keys_only());
         // Whoever is in the queue already, after an answer that was lost, keeps its place.
-        let joined = self.edit_as(join.otherwise(seen), true).await?;
+        let joined = lease.collection.edit_as(join.otherwise(seen), true).await?;
         let revision = joined.items().next().map_or(joined.revision, |i| i.created);
         Ok(Place { lease, key, revision })
     }
 
-    /// Waits until nobody is in front.
-    async fn first(&self, name: &str, place: Place) -> Result<Place, Error> {
+    /// Waits until `key` is deleted after `revision`, or until the watch can no longer tell. The caller reads it again.
+    async fn await_deletion(&self, key: &str, revision: u64) -> Result<(), Error> {
+        let mut watch = self.watch(Span::key(key), Some(revision + 1)).await?;
         loop {
-            let range = Range::of(Span::prefix(&format!("{name}/"))).keys_only();
-            let queue = self.range(range).await?;
-            if !queue.items.iter().any(|i| i.key == place.key && i.created == place.revision) {
-                return Err(lost(name));
-            }
-            let in_front = queue.items.iter().filter(|i| i.created < place.revision);
-            let Some(next) = in_front.max_by_key(|i| i.created) else { return Ok(place) };
-            let mut watch = self.watch(Span::key(&next.key), Some(queue.revision + 1)).await?;
-            tokio::select! {
-                () = place.lease.lost() => return Err(lost(name)),
-                gone = gone(&mut watch) => gone?,
+            match watch.next().await {
+                Ok(revision) if revision.events.iter().all(|e| e.item.value.is_some()) => {}
+                Ok(_) => return Ok(()),
+                Err(e) if e.detail().is_some_and(|d| d.code == HISTORY_GONE) => return Ok(()),
+                Err(e) => return Err(e),
             }
         }
     }
 }
 
-/// Waits until the key of a watch is deleted, or that may have been forgotten.
-async fn gone(watch: &mut Watch) -> Result<(), Error> {
+/// Waits until nobody is in front. An outage is waited out for as long as the lease lasts.
+async fn first(name: &str, place: Place) -> Result<Place, Error> {
+    let collection = &place.lease.collection;
+    let is_first = async || -> Result<bool, Error> {
+        let queue = collection.range(Range::of(Span::prefix(&format!("{name}/"))).keys_only()).await?;
+        if !queue.items.iter().any(|i| i.key == place.key && i.created == place.revision) {
+            return Err(lost(name));
+        }
+        let in_front = queue.items.iter().filter(|i| i.created < place.revision);
+        let Some(next) = in_front.max_by_key(|i| i.created) else { return Ok(true) };
+        collection.await_deletion(&next.key, queue.revision).await.map(|()| false)
+    };
     loop {
-        match watch.next().await {
-            Ok(revision) if revision.events.iter().all(|e| e.item.value.is_some()) => {}
-            Ok(_) => return Ok(()),
-            Err(e) if e.detail().is_some_and(|d| d.code == "KV-COL-001") => return Ok(()),
-            Err(Error::Unavailable(_) | Error::Unknown(_) | Error::CannotConnect { .. }) => {}
+        let result = tokio::select! {
+            () = place.lease.lost() => return Err(lost(name)),
+            result = is_first() => result,
+        };
+        match result {
+            _ if place.lease.is_lost() => return Err(lost(name)),
+            Ok(true) => return Ok(place),
+            Ok(false) => {}
+            Err(e) if e.detail().is_some_and(|d| d.code == PLACE_LOST) => return Err(e),
+            Err(Error::Unavailable(_) | Error::Unknown(_) | Error::CannotConnect { .. }) => {
+                sleep(PAUSE).await
+            }
             Err(e) => return Err(e),
         }
     }
@@ -140,9 +188,10 @@ async fn gone(watch: &mut Watch) -> Result<(), Error> {
 
 fn lost(name: &str) -> Error {
     Error::Unavailable(Box::new(Detail {
-        code: "KV-COL-003".into(),
+        code: PLACE_LOST.into(),
         message: format!("lost the place in the queue for \"{name}\""),
-        cause: "its lease could not be renewed in time".into(),
+        cause: "its lease could not be renewed in time, its key was deleted, or the ring was recreated"
+            .into(),
         fix: "stand in the queue again; a longer time to live lasts through longer pauses".into(),
         metadata: Default::default(),
         status: Code::NotFound,

@@ -1,20 +1,36 @@
-//! A watch that goes on at another node when its own is gone.
+//! A watch that fails over to another node.
 //!
-//! Keeps: each revision is told whole, once and in order, since every message has one revision, and the next node is asked for
-//! those behind the last one.
+//! Invariants:
+//! 1. Each revision is delivered whole, once and in order: every message holds one revision, and a new stream starts after
+//!    the last one.
+//! 2. A watch never resumes in another history. If the ring's ID has changed or the revision has gone back, it fails.
 
 use super::range::{Item, Span};
 use super::{Collection, CollectionsClient};
-use crate::error::{Error, failed};
+use crate::channel::Channel;
+use crate::error::{Detail, Error, failed};
+use crate::pool::Node;
+use crate::probe::Probe;
+use proto::etcd::etcdserverpb as etcd;
 use proto::v1;
+use proto::v1::cluster_client::ClusterClient;
+use ring::RingId;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-use tonic::{Status, Streaming};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::{Code, Status, Streaming};
 
-/// Nodes say something every few seconds. One that is silent for so long is left.
+/// The error code that tells a watcher to read the keys again.
+pub(super) const HISTORY_GONE: &str = "KV-COL-001";
+/// The error code for a revision that the collection has not reached.
+const REVISION_FUTURE: &str = "KV-COL-002";
+/// Nodes send progress every few seconds. A stream that is silent for this long is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The pause before another node is asked: this one may end only a moment later than its watch.
+/// The pause before reconnecting: a node that stops may close its port a moment after its watches.
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long a node may take to open a stream before another one is tried too.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// What one revision has changed in the span of a watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,78 +55,132 @@ pub struct Event {
 pub struct Watch {
     collection: Collection,
     span: Span,
-    /// The first revision that was not told.
+    /// The first revision that has not been delivered.
     next: u64,
-    stream: Option<(Streaming<v1::WatchResponse>, String)>,
+    /// A revision that the collection is known to have reached.
+    reached: u64,
+    /// The ring that these revisions belong to.
+    ring: Option<RingId>,
+    stream: Option<Stream>,
+}
+
+/// A watch's stream at one node.
+#[derive(Debug)]
+struct Stream {
+    messages: Streaming<v1::WatchResponse>,
+    node: Arc<Node>,
+    last_message: Instant,
+    stalls: watch::Receiver<()>,
+    _probe: Option<Arc<Probe>>,
+}
+
+impl Stream {
+    /// The next message, or `None` if the stream has ended or the node has stalled. Cancel safe.
+    async fn next(&mut self) -> Result<Option<v1::WatchResponse>, Status> {
+        let message = tokio::select! {
+            biased;
+            message = self.messages.message() => message,
+            _ = self.stalls.changed() => Ok(None),
+            () = sleep_until(self.last_message + SILENCE_MAX) => Ok(None),
+        };
+        self.last_message = Instant::now();
+        message
+    }
 }
 
 impl Watch {
     pub(super) async fn begin(collection: Collection, span: Span, from: Option<u64>) -> Result<Watch, Error> {
-        let mut watch = Watch { collection, span, next: from.unwrap_or(0), stream: None };
+        let mut watch =
+            Watch { collection, span, next: from.unwrap_or(0), reached: 0, ring: None, stream: None };
         watch.connect().await?;
         Ok(watch)
     }
 
-    /// The first revision that was not told yet. Another watch from it on goes on where this one is.
+    /// The first revision that has not been delivered yet. A new watch from there continues this one, in the same ring.
     pub fn position(&self) -> u64 {
         self.next
     }
 
     async fn connect(&mut self) -> Result<(), Error> {
+        let Collection { client, name, hedge_delay } = &self.collection;
         let request = v1::WatchRequest {
-            collection: self.collection.name.to_string(),
+            collection: name.to_string(),
             span: Some(self.span.0.clone()),
             from: self.next,
             shows_before: true,
         };
-        let call = |channel| {
+        let call = |channel: Channel| {
             let request = request.clone();
             async move {
-                let mut service = CollectionsClient::new(channel).max_decoding_message_size(usize::MAX);
-                let mut stream = service.watch(request).await?.into_inner();
-                match stream.message().await? {
-                    Some(first) => Ok((first.revision, stream)),
-                    None => Err(Status::unavailable("the watch ended before it began")),
-                }
+                let mut service =
+                    CollectionsClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+                let mut messages = service.watch(request).await?.into_inner();
+                let Some(first) = messages.message().await? else {
+                    return Err(Status::unavailable("the watch ended before it began"));
+                };
+                let ring = match first.ring.parse() {
+                    Ok(ring) => Some(ring),
+                    Err(_) => ring_of_older_node(channel).await?,
+                };
+                Ok((first.revision, ring, messages))
             }
         };
-        let run = self.collection.client.run(Some(&self.collection.name), true, call);
-        let ((revision, stream), node) = run.await?;
-        self.next = self.next.max(revision + 1);
-        self.stream = Some((stream, node.address.clone()));
+        let opened = client.run_hedged(hedge_delay.unwrap_or(HEDGE_DELAY), name, call).await;
+        let ((revision, ring, messages), node) = opened.map_err(|e| match e.detail() {
+            // The ring accepted this position before.
+            Some(refusal) if refusal.code == REVISION_FUTURE && self.reached > 0 => history_gone(
+                &refusal.endpoint,
+                format!("the watch was at revision {}, but {}", self.next - 1, refusal.cause),
+            ),
+            _ => e,
+        })?;
+        if let (Some(old), Some(new)) = (self.ring, ring)
+            && old != new
+        {
+            return Err(history_gone(
+                &node.address,
+                format!("the watch began in ring {old}, and this is ring {new}"),
+            ));
+        }
+        if revision < self.reached {
+            let cause = format!("the collection went back from revision {} to {revision}", self.reached);
+            return Err(history_gone(&node.address, cause));
+        }
+        (self.ring, self.reached, self.next) = (self.ring.or(ring), revision, self.next.max(revision + 1));
+        let (stalls, probe) = (node.stalls(), client.can_fail_over().then(|| node.probe()));
+        self.stream = Some(Stream { messages, node, last_message: Instant::now(), stalls, _probe: probe });
         Ok(())
     }
 
-    /// Waits for the next revision that changes something. It can be dropped and asked again: nothing is lost.
+    /// Waits for the next revision that changes something. It is cancel safe: dropping the future loses nothing.
     ///
     /// # Errors
     ///
-    /// [`Error::Rejected`] with the code `KV-COL-001` if something was forgotten that was still to be told, as it happens to a
-    /// watcher that was too slow or too long without a connection: read the keys anew and watch from there. All other errors say
-    /// that no node could be asked within the client's deadline; the next call goes on.
+    /// [`Error::Rejected`] with the code `KV-COL-001` if the watch cannot continue, because revisions that it has not delivered
+    /// were compacted or because the ring was recreated. Discard what you have, read the keys again, and watch from there.
+    /// After [`Error::Unavailable`], [`Error::Unknown`] and [`Error::CannotConnect`], the next call resumes the watch.
     pub async fn next(&mut self) -> Result<Revision, Error> {
         loop {
-            let Some((stream, endpoint)) = &mut self.stream else {
+            let Some(stream) = &mut self.stream else {
                 self.connect().await?;
                 continue;
             };
-            let message = match timeout(SILENCE_MAX, stream.message()).await {
-                Ok(Ok(Some(message))) => message,
-                Ok(Err(status)) => {
-                    let failed = failed(&status, endpoint, true);
+            let message = match stream.next().await {
+                Ok(Some(message)) => message,
+                ended => {
+                    let node = Arc::clone(&stream.node);
                     self.stream = None;
-                    if !failed.is_safe_to_retry {
+                    if let Err(failed) = ended.map_err(|status| failed(&status, &node.address, true))
+                        && !failed.is_safe_to_retry
+                    {
                         return Err(failed.error);
                     }
-                    sleep(PAUSE).await;
-                    continue;
-                }
-                Ok(Ok(None)) | Err(_) => {
-                    self.stream = None;
+                    node.rest();
                     sleep(PAUSE).await;
                     continue;
                 }
             };
+            let endpoint = &stream.node.address;
             let is_new = message.revision >= self.next;
             let event = |e: v1::Event| {
                 let item = e.item.ok_or_else(|| Error::nonsense(endpoint, "an event without a key"))?;
@@ -120,8 +190,36 @@ impl Watch {
             let events = message.events.into_iter().map(event).collect::<Result<Vec<_>, Error>>()?;
             self.next = self.next.max(message.revision + 1);
             if is_new && !events.is_empty() {
+                self.reached = message.revision;
                 return Ok(Revision { revision: message.revision, events });
             }
         }
     }
+}
+
+/// The ring of a node that does not name it in a watch's first message.
+async fn ring_of_older_node(channel: Channel) -> Result<Option<RingId>, Status> {
+    match ClusterClient::new(channel.clone()).status(v1::StatusRequest {}).await {
+        Ok(status) => Ok(status.get_ref().ring.parse().ok()),
+        // Not every user may read the status, but etcd's member list gives all of them the ID.
+        Err(status) if status.code() == Code::PermissionDenied => {
+            let mut cluster = etcd::cluster_client::ClusterClient::new(channel);
+            let members = cluster.member_list(etcd::MemberListRequest::default()).await?;
+            Ok(members.into_inner().header.map(|header| RingId(header.cluster_id)))
+        }
+        Err(status) => Err(status),
+    }
+}
+
+/// It has the code of a compacted revision, which callers already handle by reading the keys again.
+fn history_gone(endpoint: &str, cause: String) -> Error {
+    Error::Rejected(Box::new(Detail {
+        code: HISTORY_GONE.into(),
+        message: "the watch cannot continue: the ring was recreated or has lost data".into(),
+        cause,
+        fix: "read the keys again, and watch from the revision of that answer".into(),
+        metadata: Default::default(),
+        status: Code::OutOfRange,
+        endpoint: endpoint.to_owned(),
+    }))
 }

@@ -1,0 +1,130 @@
+//! Hedged requests, for idempotent calls that cannot afford to wait for a paused or partitioned node.
+//!
+//! When a node is slow, the call is also sent to the next one, and the first answer counts. Unlike a short timeout, this
+//! still succeeds when every node is slow, as during a leader election.
+//!
+//! Source: Dean and Barroso, "The Tail at Scale".
+
+use crate::channel::Channel;
+use crate::error::{Error, Failed};
+use crate::pool::Node;
+use crate::{BACKOFF_MAX, BACKOFF_MIN, Client, jittered};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+use tonic::Status;
+
+impl Client {
+    /// Runs an idempotent `call`, and adds an attempt at another node after every `delay` without an answer.
+    pub(crate) async fn run_hedged<T, F, A>(
+        &self,
+        delay: Duration,
+        key: &str,
+        call: F,
+    ) -> Result<(T, Arc<Node>), Error>
+    where
+        F: Fn(Channel) -> A,
+        A: Future<Output = Result<T, Status>>,
+    {
+        self.refresh_in_background();
+        let begin = Instant::now();
+        let deadline = begin + self.0.config.deadline;
+        let mut idle = self.candidates(key);
+        let mut untried = idle.len();
+        // The nodes of `attempts`, oldest first.
+        let mut busy: Vec<Arc<Node>> = Vec::new();
+        let mut attempts = FuturesUnordered::new();
+        let (mut next_start, mut backoff) = (begin, BACKOFF_MIN);
+        let mut error = Error::CannotConnect { tried: Vec::new() };
+        loop {
+            if next_start <= Instant::now()
+                && let Some(node) = idle.pop_front()
+            {
+                busy.push(Arc::clone(&node));
+                attempts.push(attempt(node, &call));
+                (next_start, untried) = (Instant::now() + delay, untried.saturating_sub(1));
+            }
+            if busy.is_empty() && (idle.is_empty() || next_start >= deadline) {
+                return Err(error);
+            }
+            let (node, result) = tokio::select! {
+                biased;
+                Some(done) = attempts.next() => done,
+                () = sleep_until(deadline) => {
+                    return Err(busy.first().map_or(error, |n| Error::timed_out(&n.address, begin.elapsed())));
+                }
+                () = sleep_until(next_start), if !idle.is_empty() => continue,
+            };
+            let failed = match result {
+                Ok(answer) => {
+                    busy.iter()
+                        .take_while(|n| !Arc::ptr_eq(n, &node))
+                        .for_each(|overtaken| overtaken.stall());
+                    self.prefer(&node);
+                    return Ok((answer, node));
+                }
+                Err(failed) if !failed.is_safe_to_retry && !failed.is_connection => return Err(failed.error),
+                Err(failed) => failed,
+            };
+            busy.retain(|n| !Arc::ptr_eq(n, &node));
+            if failed.is_connection {
+                node.rest();
+            }
+            // A wrong certificate or port does not get better by waiting.
+            if failed.is_safe_to_retry && !failed.error.is_insecure() {
+                idle.push_back(node);
+            }
+            error = failed.error;
+            next_start = Instant::now();
+            if untried == 0 {
+                next_start += jittered(backoff).min(delay);
+                backoff = (backoff * 2).min(BACKOFF_MAX);
+            }
+        }
+    }
+
+    /// Every known node once: the key's owner first, and those that failed recently last.
+    fn candidates(&self, key: &str) -> VecDeque<Arc<Node>> {
+        let learned = self.0.learned.read();
+        let mut all: Vec<&Arc<Node>> = self.0.given.iter().chain(learned.values()).collect();
+        let turn = self.0.turn.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
+        all.rotate_left(turn);
+        all.sort_by_cached_key(|node| !node.is_fit());
+        let home = self.0.routes.read().as_ref().and_then(|routes| routes.home(key)).cloned();
+        let mut unique = VecDeque::new();
+        for node in home.iter().chain(all) {
+            if !unique.iter().any(|known| Arc::ptr_eq(known, node)) {
+                unique.push_back(Arc::clone(node));
+            }
+        }
+        unique
+    }
+
+    /// Makes later calls start at this node.
+    fn prefer(&self, node: &Arc<Node>) {
+        let learned = self.0.learned.read();
+        if let Some(turn) = self.0.given.iter().chain(learned.values()).position(|n| Arc::ptr_eq(n, node)) {
+            self.0.turn.store(turn, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether there is, or may come to be, more than one node to choose from.
+    pub(crate) fn can_fail_over(&self) -> bool {
+        self.0.given.len() > 1 || self.0.config.is_routing
+    }
+}
+
+async fn attempt<T, F, A>(node: Arc<Node>, call: &F) -> (Arc<Node>, Result<T, Failed>)
+where
+    F: Fn(Channel) -> A,
+    A: Future<Output = Result<T, Status>>,
+{
+    let result = match node.channel().await {
+        Ok(channel) => call(channel).await.map_err(|status| node.failed(&status, true)),
+        Err(error) => Err(Failed { error, is_safe_to_retry: true, is_connection: true }),
+    };
+    (node, result)
+}
