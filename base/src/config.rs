@@ -5,6 +5,7 @@
 //! 2. What is unknown is an error with a suggestion, in all three.
 
 mod auto;
+mod derived;
 mod environment;
 mod file;
 mod memory;
@@ -133,7 +134,7 @@ pub const SETTINGS: &[Setting] = &[
             &["KVNODE_CREATE"],
             "",
             "false",
-            "Create a ring at once, without asking the known hosts first",
+            "Create a ring unless a join address answers or an existing ring reclaims this node within about a second",
         )
     },
     setting(
@@ -208,21 +209,21 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_PING_INTERVAL"],
         "TIME",
         "250ms",
-        "Other nodes are pinged once in this",
+        "Time between pings to other nodes; unless set, at most half of --suspect-after",
     ),
     setting(
         "suspect-after",
         &["KVNODE_SUSPECT_AFTER"],
         "TIME",
         "500ms",
-        "A node that is silent for this is suspected",
+        "A node that is silent this long is suspected; unless set, kept between --ping-interval and --dead-after",
     ),
     setting(
         "dead-after",
         &["KVNODE_DEAD_AFTER"],
         "TIME",
         "900ms",
-        "A node that is silent for this counts as dead and is replaced",
+        "A node that is silent this long counts as dead and is replaced; unless set, kept above --suspect-after",
     ),
     setting(
         "join-timeout",
@@ -290,6 +291,8 @@ pub enum Origin {
     },
     /// Nobody said anything.
     Default,
+    /// A default that was adjusted to fit the named setting.
+    Derived(&'static str),
 }
 
 impl fmt::Display for Origin {
@@ -299,6 +302,7 @@ impl fmt::Display for Origin {
             Origin::Env(name) => write!(f, "{name}"),
             Origin::File { path, line } => write!(f, "{path}:{line}"),
             Origin::Default => write!(f, "default"),
+            Origin::Derived(name) => write!(f, "default, derived from {name}"),
         }
     }
 }
@@ -339,7 +343,8 @@ impl Layers {
                 .unwrap_or_else(|| (s.default.to_owned(), Origin::Default));
             values.insert(s.name, value);
         }
-        let layers = Layers { values, remarks: Vec::new() };
+        let mut layers = Layers { values, remarks: Vec::new() };
+        derived::fit_failure_detector(&mut layers);
         let is_empty = |name: &str| layers.get(name).0.split(',').all(|part| trimmed(part).is_empty());
         if is_empty("join") && boolean(layers.get("create").0) != Ok(true) {
             let set_by = flags.contains_key("join").then(|| "--join".to_owned()).or_else(|| {

@@ -183,13 +183,14 @@ impl Settings {
     }
 
     fn check(&self, layers: &Layers) -> Result<(), Report> {
-        for (lesser, a, greater, b) in [
-            ("ping-interval", self.ping_interval, "suspect-after", self.suspect_after),
-            ("suspect-after", self.suspect_after, "dead-after", self.dead_after),
-        ] {
-            if a >= b || a.is_zero() {
-                let cause =
-                    format!("{lesser} is {a:?} and {greater} is {b:?}; it must be above 0 and the lesser");
+        let ping = ("ping-interval", self.ping_interval);
+        let (suspect, dead) = (("suspect-after", self.suspect_after), ("dead-after", self.dead_after));
+        if let Some((name, _)) = [ping, suspect, dead].into_iter().find(|(_, time)| time.is_zero()) {
+            return Err(invalid(layers, name, "it must be above 0".into()));
+        }
+        for ((lesser, a), (greater, b)) in [(ping, dead), (ping, suspect), (suspect, dead)] {
+            if a >= b {
+                let cause = format!("{lesser} is {a:?}, and must be less than {greater}, which is {b:?}");
                 return Err(invalid(layers, lesser, cause));
             }
         }
@@ -327,6 +328,38 @@ mod tests {
     }
 
     #[test]
+    fn unset_timeouts_of_the_failure_detector_fit_the_given_ones() {
+        let (ping, suspect, dead) = ("ping-interval", "suspect-after", "dead-after");
+        for (given, expected_ms) in [
+            (&[(suspect, "200ms")][..], [100, 200, 900]),
+            (&[(suspect, "5s")], [250, 5000, 9000]),
+            (&[(ping, "1s")], [1000, 2000, 3600]),
+            (&[(dead, "360ms")], [100, 200, 360]),
+            (&[(ping, "1s"), (dead, "1500ms")], [1000, 1250, 1500]),
+            (&[(ping, "300ms"), (dead, "400ms")], [300, 350, 400]),
+            (&[(ping, "1s"), (dead, "1m")], [1000, 2000, 60_000]),
+            // Defaults that fit stay as they are.
+            (&[(ping, "400ms")], [400, 500, 900]),
+            (&[(dead, "600ms")], [250, 500, 600]),
+            (&[(suspect, "800ms")], [250, 800, 900]),
+        ] {
+            let s = with(given).expect("valid");
+            let actual_ms = [s.ping_interval, s.suspect_after, s.dead_after].map(|d| d.as_millis());
+            assert_eq!(actual_ms, expected_ms, "{given:?}");
+        }
+        for given in
+            [[(ping, "1s"), (suspect, "1s")], [(suspect, "2s"), (dead, "1s")], [(ping, "2s"), (dead, "1s")]]
+        {
+            let refused = with(&given).expect_err("they contradict each other");
+            assert!(given.iter().all(|(name, _)| refused.cause.contains(name)), "{refused}");
+        }
+        for name in [ping, suspect, dead] {
+            let refused = with(&[(name, "0")]).expect_err("zero");
+            assert!(refused.message.contains(name), "{refused}");
+        }
+    }
+
+    #[test]
     fn more_memory_than_the_process_may_use_is_remarked() {
         let remarks = |size| with(&[("max-memory", size)]).expect("valid").log.remarks;
         assert_eq!(remarks("1MiB"), Vec::<String>::new());
@@ -343,7 +376,7 @@ mod tests {
             ("max-memory", "lots"),
             ("max-memory", "50"),
             ("max-memory", "0.5"),
-            ("ping-interval", "10s"),
+            ("ping-interval", "0"),
             ("dead-after", "fast"),
             ("connections-max", "0"),
             ("requests-max", "many"),
