@@ -51,7 +51,8 @@ const NAMED: [(StopSignal, i32); 7] = [
 /// SIGSTKFLT, SIGVTALRM and SIGPROF. The real-time signals follow, of which managers of containers send SIGRTMIN+3 to end
 /// one; the first numbers belong to the C library.
 const TIMERS: [i32; 3] = [16, 26, 27];
-const REAL_TIME: RangeInclusive<i32> = 35..=64;
+/// The real-time signals that are free for applications.
+pub const REAL_TIME: RangeInclusive<i32> = 35..=64;
 /// SIGUSR1, SIGUSR2, SIGIO, and SIGXFSZ, with which a log that may not grow any more would end the process.
 const OTHERS: [i32; 4] = [10, 12, 29, 25];
 
@@ -110,6 +111,13 @@ fn is_heard(number: i32, ignored: u64) -> bool {
     let is_always = number == 2 || number == 15;
     let bit = u32::try_from(number - 1).unwrap_or(63);
     is_always || ignored.checked_shr(bit).unwrap_or(0) & 1 == 0
+}
+
+/// The signal numbers among `numbers` that this process may handle: those that its parent did not set to be ignored, and
+/// always SIGINT and SIGTERM.
+pub fn not_ignored(numbers: impl IntoIterator<Item = i32>) -> Vec<i32> {
+    let ignored = ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
+    numbers.into_iter().filter(|number| is_heard(*number, ignored)).collect()
 }
 
 impl StopSignals {

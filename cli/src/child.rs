@@ -1,129 +1,159 @@
-//! A command that runs no longer than it may.
+//! Runs the command of `lock` and `register`, and controls its whole process tree.
 //!
-//! Keeps:
-//! 1. It ends when this process ends, however that ends: the command is started by a helper of this program, which has the
-//!    kernel end it then.
-//! 2. Signals that ask this process to go are handed on, and its exit code is the command's.
+//! ```text
+//! supervisor (kvnode lock) ── guard (kvnode guard) ── command ── descendants
+//! ```
+//!
+//! The supervisor talks to the ring and receives the user's signals. The guard is a separate process that does nothing but
+//! watch the tree, so it still works when the supervisor is killed, suspended or blocked.
+//!
+//! Invariants:
+//! 1. The guard is a child subreaper, so no descendant leaves the tree by `setsid` or by a double fork.
+//! 2. If the supervisor dies, the guard kills the tree. If the guard dies, the supervisor, also a subreaper, kills it. If
+//!    both die at once, the kernel kills the command itself, but not its descendants.
+//! 3. The tree is gone by its [`Deadline`], whether or not the supervisor runs.
+//! 4. [`Progress::Finished`] is reported only when no process of the tree is left.
+//!
+//! Source: prctl(2) on `PR_SET_CHILD_SUBREAPER` and `PR_SET_PDEATHSIG`; credentials(7) on process groups.
+
+mod control;
+mod exec;
+mod guard;
+mod signals;
+mod tree;
+
+pub(super) use control::Deadline;
+pub(super) use exec::RunUnder;
+pub(super) use guard::{GRACE, Guard};
 
 use super::output::tell;
-use base::error::{self, Exit, Report};
-use base::signals::{StopSignal, StopSignals};
-use clap::Args;
-use core::time::Duration;
-use rustix::process::{
-    Pid, Signal, getppid, kill_process, kill_process_group, set_parent_process_death_signal,
-};
+use base::error::{Exit, Report};
+use control::{Channel, Event, Order};
+use exec::{cannot_run, this_program};
+use rustix::process::Signal;
+use signals::Signals;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command, ExitStatus};
-use tokio::signal::unix::{Signal as Heard, SignalKind, signal};
-use tokio::time::timeout;
+use std::io;
+use tokio::signal::unix::{self, SignalKind};
+use tree::Tree;
 
-/// How long the command has to end orderly.
-const GRACE: Duration = Duration::from_secs(5);
+/// The exit code of a command that was ended by SIGKILL.
+const KILLED: u8 = 128 + 9;
 
-/// A command that is to end with the process that started it.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode run-under 17 -- true\n  kvnode run-under 17 -- sleep 5")]
-pub(super) struct RunUnder {
-    /// That process
-    parent: i32,
-    /// The command and its arguments
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
+/// Who receives a forwarded SIGHUP, SIGINT, SIGQUIT or SIGTERM. Other signals go to the command alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Forward {
+    /// The command alone: a server manages its own workers.
+    ToCommand,
+    /// The command's process group: a shell script does not pass signals on.
+    ToGroup,
 }
 
-impl RunUnder {
-    /// Becomes the command; what is given back is why it does not.
-    pub(super) fn run(self) -> Report {
-        let Some((program, arguments)) = self.command.split_first() else {
-            return cannot_run(&OsString::new(), &io::ErrorKind::InvalidInput.into());
-        };
-        if let Err(e) = set_parent_process_death_signal(Some(Signal::KILL)) {
-            return cannot_run(program, &e.into());
-        }
-        if getppid().map(Pid::as_raw_pid) != Some(self.parent) {
-            return cannot_run(program, &io::Error::other("who started it has ended"));
-        }
-        cannot_run(program, &Command::new(program).args(arguments).exec())
-    }
+/// What happened to a running command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The command was sent SIGTERM, or has exited. Processes may still be running.
+    Stopping,
+    /// The whole tree is gone. This is the command's exit status.
+    Finished(Exit),
 }
 
-fn cannot_run(program: &OsString, e: &io::Error) -> Report {
-    let message = format!("cannot run {}", program.display());
-    Report::new(error::FILE_UNREADABLE, message, e.to_string(), "name a program that is there behind '--'")
-}
-
-/// A command that runs.
+/// A command under supervision. Dropping it makes the guard kill the tree.
 #[derive(Debug)]
 pub(super) struct Running {
-    child: Child,
-    ended: Heard,
-    stops: StopSignals,
-    /// Whether it has a group of its own. At a terminal it has not: keys and input belong to this process' group.
-    has_group: bool,
+    guard: Channel,
+    signals: Signals,
+    child_exits: unix::Signal,
+    tree: Tree,
+    forward: Forward,
+    exit_code: Option<u8>,
+    has_expired: bool,
 }
 
 impl Running {
-    /// Starts a command, which finds `variables` in its environment.
-    pub(super) fn start(command: &[OsString], variables: &[(&str, String)]) -> Result<Running, Report> {
-        let named = command.first().cloned().unwrap_or_default();
+    /// Starts a command with `variables` added to its environment.
+    pub(super) fn start(
+        command: &[OsString],
+        variables: &[(&str, String)],
+        forward: Forward,
+        deadline: Option<Deadline>,
+    ) -> Result<Running, Report> {
         let start = || -> io::Result<Running> {
-            let (ended, stops) = (signal(SignalKind::child())?, StopSignals::new()?);
-            let has_group = !io::stdin().is_terminal();
-            let mut helper = Command::new(std::env::current_exe()?);
-            helper.args(["run-under", &std::process::id().to_string(), "--"]).args(command);
-            helper.envs(variables.iter().map(|(name, value)| (name, value)));
-            if has_group {
-                helper.process_group(0);
-            }
-            Ok(Running { child: helper.spawn()?, ended, stops, has_group })
+            let (signals, child_exits) = (Signals::new()?, unix::signal(SignalKind::child())?);
+            let tree = Tree::adopt()?;
+            let (guard, guard_stdin) = Channel::open()?;
+            guard.send(&Order::Deadline(deadline));
+            let mut process = this_program();
+            process.args(["guard", "--"]).args(command).stdin(guard_stdin);
+            process.envs(variables.iter().map(|(name, value)| (name, value))).spawn()?;
+            Ok(Running { guard, signals, child_exits, tree, forward, exit_code: None, has_expired: false })
         };
-        start().map_err(|e| cannot_run(&named, &e))
+        start().map_err(|e| cannot_run(command, &e))
     }
 
-    /// Waits until it ends, handing signals on. It can be dropped and asked again.
-    pub(super) async fn end(&mut self) -> Exit {
+    /// Replaces the deadline.
+    pub(super) fn extend(&self, deadline: Deadline) {
+        self.guard.send(&Order::Deadline(Some(deadline)));
+    }
+
+    /// Whether the guard stopped the command because of its deadline.
+    pub(super) fn has_expired(&self) -> bool {
+        self.has_expired
+    }
+
+    /// Forwards signals and reaps orphans until something happens. Cancel safe.
+    pub(super) async fn next(&mut self) -> Progress {
         loop {
-            if let Ok(Some(status)) = self.child.try_wait() {
-                return exit_of(status);
-            }
             tokio::select! {
-                _ = self.ended.recv() => {}
-                stop = self.stops.next() => self.send(match stop {
-                    StopSignal::Interrupt => Signal::INT,
-                    StopSignal::Hangup => Signal::HUP,
-                    StopSignal::Quit => Signal::QUIT,
-                    StopSignal::Terminate
-                    | StopSignal::Alarm
-                    | StopSignal::ProcessorTime
-                    | StopSignal::Power
-                    | StopSignal::Other(_) => Signal::TERM,
-                }),
+                biased;
+                event = self.guard.receive() => match event {
+                    Some(Event::Exited(code)) => {
+                        self.exit_code = Some(code);
+                        return Progress::Stopping;
+                    }
+                    Some(Event::Expired) => self.has_expired = true,
+                    Some(Event::Warning(text)) => tell(text),
+                    Some(Event::Finished) => return Progress::Finished(self.exit()),
+                    None => {
+                        self.tree.kill().await;
+                        return Progress::Finished(self.exit());
+                    }
+                },
+                number = self.signals.next() => {
+                    let is_stop = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].map(Signal::as_raw);
+                    let to_group = self.forward == Forward::ToGroup && is_stop.contains(&number);
+                    self.guard.send(&Order::Signal { number, to_group });
+                    if number == Signal::TERM.as_raw() {
+                        return Progress::Stopping;
+                    }
+                }
+                // As PID 1 this process also inherits orphans from outside the tree, such as those of `docker exec`.
+                _ = self.child_exits.recv() => drop(tree::reap(|_, _| ())),
             }
         }
     }
 
-    /// Makes it end.
-    pub(super) async fn stop(mut self) {
-        self.send(Signal::TERM);
-        if timeout(GRACE, self.end()).await.is_err() {
-            tell(format!("the command has not ended within {GRACE:?} and is killed"));
-            self.send(Signal::KILL);
-            self.end().await;
+    /// Waits until the whole tree is gone. Cancel safe.
+    pub(super) async fn finish(&mut self) -> Exit {
+        loop {
+            if let Progress::Finished(exit) = self.next().await {
+                return exit;
+            }
         }
     }
 
-    fn send(&self, signal: Signal) {
-        let pid = Pid::from_child(&self.child);
-        // It may have ended just now.
-        let _ = if self.has_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
+    /// Stops the tree with SIGTERM, and with SIGKILL after [`GRACE`].
+    pub(super) async fn stop(mut self) {
+        self.guard.send(&Order::Stop);
+        self.finish().await;
     }
-}
 
-/// As shells have it: 128 and the number of the signal that ended it.
-fn exit_of(status: ExitStatus) -> Exit {
-    let code = status.code().or_else(|| status.signal().map(|s| 128 + s)).unwrap_or(1);
-    Exit::Command(u8::try_from(code).unwrap_or(u8::MAX))
+    /// Kills the tree at once, without relying on the guard.
+    pub(super) async fn kill(self) {
+        self.tree.kill().await;
+    }
+
+    fn exit(&self) -> Exit {
+        Exit::Command(self.exit_code.unwrap_or(KILLED))
+    }
 }

@@ -11,6 +11,7 @@ mod copy;
 mod dissolve;
 mod flags;
 mod healthcheck;
+mod http_client;
 mod kv;
 mod lock;
 #[doc(hidden)]
@@ -206,6 +207,8 @@ enum Command {
     Services(services::Services),
     #[command(hide = true)]
     RunUnder(child::RunUnder),
+    #[command(hide = true)]
+    Guard(child::Guard),
     /// Several operations that take effect together or not at all
     Txn(txn::Txn),
     /// The node and its ring in short; exit 8 if something is to be looked at
@@ -319,6 +322,7 @@ fn run(
         Command::Lock(c) => return block_on(false, c.run(&target))?,
         Command::Register(c) => return block_on(false, c.run(&target))?,
         Command::RunUnder(c) => return Err(c.run()),
+        Command::Guard(c) => return block_on(false, c.run())?,
         Command::Txn(c) => block_on(false, c.run(&target))??,
         Command::Status(c) => block_on(false, c.run(&target))??,
         Command::Members(c) => block_on(false, c.run(&target))??,

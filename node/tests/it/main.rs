@@ -2,6 +2,7 @@
 
 mod certificates;
 mod allocation;
+mod background;
 mod cli;
 mod collections;
 mod common;
@@ -13,15 +14,18 @@ mod ending;
 mod etcd;
 mod excess;
 mod grpc;
+mod locks;
 mod manual;
 mod monitoring;
 mod peers;
 mod port;
 mod processes;
+mod register;
 mod scalaris;
 mod scalaris_bytes;
 mod secure;
 mod secure_users;
+mod stale_watches;
 mod start;
 mod strangers;
 mod traces;

@@ -1,0 +1,114 @@
+//! The socket between the supervisor and its guard, with one JSON message per line.
+//!
+//! The socket is the guard's standard input, the only descriptor that a process can take over without `unsafe`. The real
+//! standard input is passed through it first. Either side sees the other's death as the end of the stream.
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags, recvmsg, send, sendmsg,
+};
+use rustix::time::{ClockId, clock_gettime};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::time::Instant;
+
+/// The time since boot. All processes share this clock, and it keeps running while the machine is suspended.
+pub(super) fn uptime() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
+}
+
+/// When the process tree must stop, as [`uptime`].
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Deadline {
+    pub(super) terminate: Duration,
+    pub(super) kill: Duration,
+}
+
+impl Deadline {
+    /// SIGTERM at `terminate`, and SIGKILL at `kill`.
+    pub(crate) fn new(terminate: Instant, kill: Instant) -> Deadline {
+        // In this order, a pause between the two readings makes the deadline earlier, never later.
+        let (uptime, now) = (uptime(), Instant::now());
+        let convert = |at: Instant| uptime + at.saturating_duration_since(now);
+        Deadline { terminate: convert(terminate), kill: convert(kill) }
+    }
+}
+
+/// From the supervisor to the guard. The first one is always `Deadline`.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Order {
+    Deadline(Option<Deadline>),
+    Signal { number: i32, to_group: bool },
+    Stop,
+}
+
+/// From the guard to the supervisor.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Event {
+    /// The command itself has exited with this code.
+    Exited(u8),
+    /// The deadline came while the command was running.
+    Expired,
+    /// Text for the user. The guard prints nothing, because a write to a terminal or a full pipe could block it.
+    Warning(String),
+    /// No process is left.
+    Finished,
+}
+
+/// One end of the socket.
+#[derive(Debug)]
+pub(super) struct Channel {
+    lines: Lines<BufReader<tokio::net::UnixStream>>,
+    writer: UnixStream,
+}
+
+impl Channel {
+    /// The supervisor's end, and the standard input for the guard.
+    pub(super) fn open() -> io::Result<(Channel, OwnedFd)> {
+        let (ours, theirs) = UnixStream::pair()?;
+        let stdin = io::stdin();
+        let passed = [stdin.as_fd()];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut ancillary = SendAncillaryBuffer::new(&mut space);
+        ancillary.push(SendAncillaryMessage::ScmRights(&passed));
+        sendmsg(&ours, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::empty())?;
+        Ok((Channel::new(ours)?, theirs.into()))
+    }
+
+    /// The guard's end, and the standard input for the command.
+    pub(super) fn inherit() -> io::Result<(Channel, OwnedFd)> {
+        let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        let stdin = match ancillary.drain().next() {
+            Some(RecvAncillaryMessage::ScmRights(mut passed)) => passed.next(),
+            _ => None,
+        };
+        Ok((Channel::new(socket)?, stdin.ok_or_else(|| io::Error::other("no standard input was passed"))?))
+    }
+
+    fn new(socket: UnixStream) -> io::Result<Channel> {
+        socket.set_nonblocking(true)?;
+        let reader = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
+        Ok(Channel { lines: BufReader::new(reader).lines(), writer: socket })
+    }
+
+    /// Never blocks. The message is dropped if the other side is dead, or has been stopped for hundreds of messages.
+    pub(super) fn send(&self, message: &impl Serialize) {
+        if let Ok(line) = serde_json::to_string(message) {
+            let _ = send(&self.writer, format!("{line}\n").as_bytes(), SendFlags::NOSIGNAL);
+        }
+    }
+
+    /// The next message, or `None` once the other side is gone. Cancel safe.
+    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
+        serde_json::from_str(&self.lines.next_line().await.ok()??).ok()
+    }
+}

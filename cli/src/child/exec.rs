@@ -1,0 +1,51 @@
+//! `run-under`: the step between fork and exec that asks the kernel to kill the command when its guard dies.
+//!
+//! It is a subcommand because `Command::pre_exec` is `unsafe`.
+
+use base::error::{self, Report};
+use clap::Args;
+use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+/// Execute a command that is killed when its parent dies.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kvnode run-under 17 -- true\n  kvnode run-under 17 -- sleep 5")]
+pub(crate) struct RunUnder {
+    /// The parent's process ID
+    parent: i32,
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl RunUnder {
+    /// Replaces this process with the command, and returns only if that fails.
+    pub(crate) fn run(self) -> Report {
+        let failed = |e: io::Error| cannot_run(&self.command, &e);
+        let Some((program, arguments)) = self.command.split_first() else {
+            return failed(io::ErrorKind::InvalidInput.into());
+        };
+        if let Err(e) = set_parent_process_death_signal(Some(Signal::KILL)) {
+            return failed(e.into());
+        }
+        if getppid().map(Pid::as_raw_pid) != Some(self.parent) {
+            return failed(io::Error::other("its parent process has exited"));
+        }
+        failed(Command::new(program).args(arguments).exec())
+    }
+}
+
+/// The running executable, even if an upgrade has replaced its file.
+pub(super) fn this_program() -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("kvnode");
+    command
+}
+
+pub(super) fn cannot_run(command: &[OsString], e: &io::Error) -> Report {
+    let message = format!("cannot run {}", command.first().cloned().unwrap_or_default().display());
+    Report::new(error::FILE_UNREADABLE, message, e.to_string(), "name an executable program after '--'")
+}

@@ -1,0 +1,182 @@
+//! `guard`: the parent of a supervised command. It exits only when the command's whole process tree is gone.
+
+use super::control::{Channel, Deadline, Event, Order, uptime};
+use super::exec::{cannot_run, this_program};
+use super::signals::{Signals, has_terminal};
+use super::tree::{self, KILL_INTERVAL, Tree};
+use base::error::{Exit, Report};
+use clap::Args;
+use rustix::process::{Pid, Signal, WaitStatus, kill_process, setpgid};
+use rustix_libc_wrappers::process::SignalExt;
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The longest time between SIGTERM and SIGKILL.
+pub(crate) const GRACE: Duration = Duration::from_secs(5);
+/// Timers stand still while the machine is suspended, so the deadline is checked at least this often.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Run a command for 'lock' or 'register', which start this themselves.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kvnode lock backup -- true\n  kvnode register web 10.2.1.7:80 -- true")]
+pub(crate) struct Guard {
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl Guard {
+    pub(crate) async fn run(self) -> Result<Exit, Report> {
+        self.supervise().await.map(|()| Exit::Done).map_err(|e| cannot_run(&self.command, &e))
+    }
+
+    async fn supervise(&self) -> io::Result<()> {
+        // Signals count only if the supervisor forwards them. Those sent here directly are discarded.
+        let _signals = Signals::new()?;
+        let mut child_exits = signal(SignalKind::child())?;
+        // A name of its own lets it survive `killall -9 kvnode`.
+        let _ = std::fs::write("/proc/self/comm", "kv-guard");
+        let tree = Tree::adopt()?;
+        let (mut supervisor, stdin) = Channel::inherit()?;
+        let Some(Order::Deadline(deadline)) = supervisor.receive().await else { return Ok(()) };
+        if deadline.is_some_and(|d| d.terminate <= uptime()) {
+            supervisor.send(&Event::Expired);
+            return Ok(());
+        }
+
+        let mut process = this_program();
+        process.args(["run-under", &std::process::id().to_string(), "--"]).args(&self.command).stdin(stdin);
+        // At a terminal the command stays in the shell's job, so that it can read input and Ctrl-Z suspends it.
+        if !has_terminal() {
+            process.process_group(0);
+        }
+        let command = Some(Pid::from_child(&process.spawn()?));
+        drop(process);
+        // The guard leaves that job, so that it is neither suspended nor killed with it.
+        setpgid(None, None)?;
+
+        let mut state = State { supervisor, tree, command, deadline, kill_at: None, terminated: Vec::new() };
+        let mut is_orphan = false;
+        while state.reap() {
+            let pause = state.enforce();
+            tokio::select! {
+                order = state.supervisor.receive(), if !is_orphan => match order {
+                    Some(Order::Deadline(deadline)) => state.deadline = deadline,
+                    Some(Order::Signal { number, to_group }) => state.forward(number, to_group),
+                    Some(Order::Stop) => state.terminate(),
+                    None => (is_orphan, state.kill_at) = (true, Some(Duration::ZERO)),
+                },
+                _ = child_exits.recv() => {}
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+        state.supervisor.send(&Event::Finished);
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    supervisor: Channel,
+    tree: Tree,
+    /// `None` once the command has been reaped.
+    command: Option<Pid>,
+    deadline: Option<Deadline>,
+    /// When the grace period ends, if the tree is being stopped.
+    kill_at: Option<Duration>,
+    /// Processes that have had their SIGTERM. Many programs skip their cleanup on a second one.
+    terminated: Vec<Pid>,
+}
+
+impl State {
+    /// Reaps children, and returns whether any process is left.
+    fn reap(&mut self) -> bool {
+        let is_any_left = tree::reap(|pid, status| {
+            if self.command.take_if(|command| *command == pid).is_some() {
+                self.supervisor.send(&Event::Exited(exit_code(status)));
+            }
+        });
+        if is_any_left && self.command.is_none() && self.kill_at.is_none() {
+            self.warn("the command has exited; stopping the processes that it left running".to_owned());
+            self.terminate();
+        }
+        is_any_left
+    }
+
+    /// Sends the signals that are due, and returns how long to wait for the next ones.
+    fn enforce(&mut self) -> Duration {
+        let now = uptime();
+        let kill_at = |state: &State| state.kill_at.into_iter().chain(state.deadline.map(|d| d.kill)).min();
+        let is_kill_due = kill_at(self).is_some_and(|at| at <= now);
+        if self.kill_at.is_none() && self.deadline.is_some_and(|d| d.terminate <= now) {
+            self.supervisor.send(&Event::Expired);
+            if !is_kill_due {
+                self.terminate();
+            }
+        }
+        if is_kill_due {
+            self.kill();
+            return KILL_INTERVAL;
+        }
+        let terminate_at = self.deadline.filter(|_| self.kill_at.is_none()).map(|d| d.terminate);
+        match terminate_at.or(kill_at(self)) {
+            Some(at) => at.saturating_sub(uptime()).min(CHECK_INTERVAL),
+            None => Duration::MAX,
+        }
+    }
+
+    /// Sends SIGTERM to the whole tree and starts the grace period.
+    fn terminate(&mut self) {
+        self.kill_at.get_or_insert(uptime() + GRACE);
+        for process in self.tree.processes() {
+            if !self.terminated.contains(&process.pid) {
+                let _ = kill_process(process.pid, Signal::TERM);
+            }
+            // A suspended process handles no signal.
+            let _ = kill_process(process.pid, Signal::CONT);
+        }
+    }
+
+    fn kill(&mut self) {
+        let is_first_round = self.kill_at.replace(Duration::ZERO) != Some(Duration::ZERO);
+        if is_first_round {
+            self.warn("the grace period is over; killing the command's processes".to_owned());
+        }
+        for process in self.tree.processes() {
+            if kill_process(process.pid, Signal::KILL) == Err(rustix::io::Errno::PERM) && is_first_round {
+                self.warn(format!("process {} belongs to another user and cannot be killed", process.pid));
+            }
+        }
+    }
+
+    fn forward(&mut self, number: i32, to_group: bool) {
+        let (Some(command), Some(signal)) = (self.command, Signal::from_raw(number)) else { return };
+        let mut receivers = vec![command];
+        if to_group {
+            // Not killpg(2): at a terminal the group also holds the supervisor and the rest of its pipeline.
+            let all = self.tree.processes();
+            let group = all.iter().find(|p| p.pid == command).map(|p| p.group);
+            receivers
+                .extend(all.iter().filter(|p| p.pid != command && Some(p.group) == group).map(|p| p.pid));
+        }
+        for pid in &receivers {
+            let _ = kill_process(*pid, signal);
+        }
+        if signal == Signal::TERM {
+            self.terminated = receivers;
+        }
+    }
+
+    fn warn(&self, text: String) {
+        self.supervisor.send(&Event::Warning(text));
+    }
+}
+
+/// As a shell reports it: 128 plus the signal's number if a signal ended the process.
+fn exit_code(status: WaitStatus) -> u8 {
+    let code = status.exit_status().or_else(|| status.terminating_signal().map(|number| 128 + number));
+    u8::try_from(code.unwrap_or(1)).unwrap_or(u8::MAX)
+}

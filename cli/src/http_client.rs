@@ -1,0 +1,71 @@
+//! One HTTP/1.1 GET over an open connection, for health checks.
+
+use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use http::{Request, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use std::error::Error;
+use std::io;
+use tls::Stream;
+use tokio::task::JoinSet;
+
+/// A response whose head has arrived. Dropping it closes the connection.
+#[derive(Debug)]
+pub(super) struct Response {
+    pub(super) status: StatusCode,
+    body: Incoming,
+    /// Drives the connection until this is dropped.
+    _connection: JoinSet<hyper::Result<()>>,
+}
+
+/// Sends `GET path` with `host` as the Host header. It has no timeout of its own and follows no redirect.
+pub(super) async fn get(stream: Stream, host: &str, path: &str) -> io::Result<Response> {
+    let request = Request::get(path)
+        .header(HOST, host)
+        .header(USER_AGENT, concat!("kvnode/", env!("CARGO_PKG_VERSION")))
+        .header(ACCEPT, "*/*")
+        .header(CONNECTION, "close")
+        .body(String::new())
+        .map_err(io::Error::other)?;
+    // Small embedded servers often match header names by case, or send a malformed header.
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    builder.title_case_headers(true).ignore_invalid_headers_in_responses(true);
+    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io_error)?;
+    let mut driver = JoinSet::new();
+    driver.spawn(connection);
+    match sender.send_request(request).await {
+        Ok(response) => {
+            Ok(Response { status: response.status(), body: response.into_body(), _connection: driver })
+        }
+        // The connection failed before the request was sent, and has the cause.
+        Err(e) if e.is_canceled() || e.is_closed() => {
+            Err(io_error(driver.join_next().await.and_then(|ended| ended.ok()?.err()).unwrap_or(e)))
+        }
+        Err(e) => Err(io_error(e)),
+    }
+}
+
+impl Response {
+    /// Reads the body to its end, so that the server sees no broken pipe, and returns the first `bytes_max` bytes.
+    pub(super) async fn body(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut kept = Vec::new();
+        while let Some(frame) = self.body.frame().await {
+            if let Some(data) = frame.map_err(io_error)?.data_ref() {
+                kept.extend(data.iter().take(bytes_max - kept.len()));
+            }
+        }
+        Ok(kept)
+    }
+}
+
+/// Unwraps the transport's error, which hyper's message omits, and explains a TLS failure.
+fn io_error(e: hyper::Error) -> io::Error {
+    let Some(cause) = e.source().and_then(|s| s.downcast_ref::<io::Error>()) else {
+        return io::Error::other(e.to_string());
+    };
+    match tls::explain(cause, || None, "its certificate") {
+        Some(problem) => io::Error::other(format!("{problem}; {}", problem.fix())),
+        None => io::Error::new(cause.kind(), cause.to_string()),
+    }
+}

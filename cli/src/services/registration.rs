@@ -1,0 +1,151 @@
+//! Keeps a service's entry in step with its health.
+//!
+//! Invariants:
+//! 1. While the service is healthy, an entry that is deleted, altered or lost in an outage is restored.
+//! 2. While it is unhealthy, no lease is renewed, so the entry expires even if the ring cannot be reached.
+
+use crate::output::tell;
+use client::{Collection, Edit, Error, Item, Lease, Span, Value};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// The shortest time between two writes of the entry. It paces retries, and a dispute with another writer.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long deregistration may delay an exit. Container engines kill a process ten seconds after SIGTERM.
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The latest result of the health check: `None` before the first one.
+pub(super) type Health = Option<Result<(), String>>;
+
+/// The entry of one instance of a service.
+#[derive(Debug)]
+pub(super) struct Registration {
+    services: Collection,
+    /// The instance, for messages.
+    label: String,
+    key: String,
+    value: Value,
+    ttl: Duration,
+    lease: Option<Lease>,
+    has_registered: bool,
+}
+
+impl Registration {
+    pub(super) fn new(services: Collection, label: String, key: String, value: Value, ttl: Duration) -> Self {
+        Registration { services, label, key, value, ttl, lease: None, has_registered: false }
+    }
+
+    /// Follows `health` until this is dropped. It returns only if the ring refuses the first registration: a service that
+    /// is already in use is never stopped because of the registry.
+    pub(super) async fn follow(&mut self, mut health: watch::Receiver<Health>) -> Error {
+        loop {
+            let current = health.borrow_and_update().clone();
+            let changed = async {
+                if health.changed().await.is_err() {
+                    std::future::pending().await
+                }
+            };
+            match current {
+                None => changed.await,
+                Some(Err(why)) => {
+                    if self.lease.is_none() {
+                        tell(format!("{} is unhealthy: {why}", self.label));
+                    }
+                    self.deregister(&why).await;
+                    changed.await;
+                }
+                Some(Ok(())) => tokio::select! {
+                    Err(refusal) = self.maintain() => return refusal,
+                    () = changed => {}
+                },
+            }
+        }
+    }
+
+    /// Removes the entry, if there is one.
+    pub(super) async fn deregister(&mut self, why: &str) {
+        let Some(lease) = self.lease.take() else { return };
+        let problem = match timeout(DEREGISTER_TIMEOUT, lease.revoke()).await {
+            Ok(Ok(())) => return tell(format!("deregistered {}: {why}", self.label)),
+            Ok(Err(e)) => e.to_string(),
+            Err(_) => "no node answers".to_owned(),
+        };
+        tell(format!(
+            "cannot deregister {} ({why}), so its entry will expire instead: {problem}",
+            self.label
+        ));
+    }
+
+    async fn maintain(&mut self) -> Result<Infallible, Error> {
+        let mut last_problem = None;
+        loop {
+            let next_write = Instant::now() + WRITE_INTERVAL;
+            match self.register().await {
+                Ok(revision) => {
+                    tell(format!("registered {}", self.label));
+                    (self.has_registered, last_problem) = (true, None);
+                    let why = self.disturbed(revision).await;
+                    tell(format!("registering {} again: {why}", self.label));
+                }
+                Err(e) if !self.has_registered && is_refusal(&e) => return Err(e),
+                Err(e) => {
+                    // The lease has ended before its renewal noticed.
+                    self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
+                    let problem = Some(e.to_string());
+                    if problem != last_problem {
+                        tell(format!("cannot register {}, retrying: {e}", self.label));
+                    }
+                    last_problem = problem;
+                }
+            }
+            sleep_until(next_write).await;
+        }
+    }
+
+    /// Writes the entry, and returns the revision.
+    async fn register(&mut self) -> Result<u64, Error> {
+        self.lease.take_if(|lease| lease.is_lost());
+        let lease = match &self.lease {
+            Some(lease) => lease,
+            None => self.lease.insert(self.services.lease(self.ttl).await?),
+        };
+        Ok(self.services.edit(Edit::new().put_with(&self.key, &self.value, lease.id())).await?.revision)
+    }
+
+    /// Waits until the entry that was written at `revision` may no longer be right, and says why.
+    async fn disturbed(&self, revision: u64) -> String {
+        let Some(lease) = &self.lease else { return "it has no lease".to_owned() };
+        // Another process that registers the same instance is left alone. This one takes over when that entry goes.
+        let is_right = |item: &Item| item.value.as_ref() == Some(&self.value) && item.lease != 0;
+        let changed = async {
+            let mut watch = self.services.watch(Span::key(&self.key), Some(revision + 1)).await?;
+            loop {
+                if let Some(event) = watch.next().await?.events.iter().find(|e| !is_right(&e.item)) {
+                    let verb = if event.item.value.is_some() { "altered" } else { "deleted" };
+                    return Ok::<_, Error>(format!("its entry was {verb}"));
+                }
+            }
+        };
+        tokio::select! {
+            () = lease.lost() => "its lease has ended".to_owned(),
+            why = changed => match why {
+                Ok(why) => why,
+                // A user who may write but not read can only follow the lease.
+                Err(e) if e.detail().is_some_and(|d| d.code == base::error::RIGHT_MISSING.code) => {
+                    tell(format!("cannot watch the entry of {}: {e}", self.label));
+                    lease.lost().await;
+                    "its lease has ended".to_owned()
+                }
+                Err(e) => format!("cannot watch its entry: {e}"),
+            },
+        }
+    }
+}
+
+/// Whether retrying is in vain, as with a wrong token. An overloaded node rejects requests too, but only for a while.
+fn is_refusal(e: &Error) -> bool {
+    let exit = e.detail().and_then(|d| base::error::lookup(&d.code)).map(|code| code.exit);
+    matches!(e, Error::Rejected(_)) && exit != Some(base::error::Exit::Timeout)
+}

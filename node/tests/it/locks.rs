@@ -1,0 +1,156 @@
+//! `kvnode lock` excludes: no process of one holder runs beside the next holder.
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "tests live in real time and fail by panicking"
+)]
+
+use crate::background::{Background, ring, signal};
+use crate::processes::{Node, wait};
+use rustix::process::Signal;
+use std::time::Duration;
+
+/// Starts a child, a child in its own session and an orphaned daemon, which all ignore SIGTERM. Then it waits for input.
+const TREE: &str = r#"
+work='trap "" TERM; echo $$ >> pids; exec sleep 40'
+sh -c "$work" &
+setsid sh -c "$work" &
+(setsid sh -c "$work" &)
+echo $PPID > parent
+trap 'echo terminated' TERM
+while [ "$(cat pids | wc -l)" != 3 ]; do sleep 0.05; done 2>/dev/null
+echo started
+read line
+exit 7
+"#;
+
+fn holder(node: &Node, name: &str, ttl: &str) -> Background {
+    let command = ["kvnode", "lock", name, "--ttl", ttl, "--", "sh", "-c", TREE];
+    let holder = Background::start(&node.ip.to_string(), &command);
+    holder.await_output("started");
+    holder
+}
+
+/// A waiter that prints which processes of `holder` are alive when it gets the lock.
+fn successor(node: &Node, name: &str, holder: &Background) -> Background {
+    let pids = holder.file("pids").replace('\n', " ");
+    let script = format!("for pid in {pids}; do grep -s '^State:.[^Z]' /proc/$pid/status; done; echo alone");
+    Background::start(&node.ip.to_string(), &["kvnode", "lock", name, "--", "sh", "-c", &script])
+}
+
+fn assert_ran_alone(mut successor: Background) {
+    assert_eq!((successor.exit_code(), successor.output().as_str()), (Some(0), "alone\n"));
+}
+
+fn is_alive(pid: &str) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[test]
+fn processes_left_by_the_command_stop_before_the_lock_is_released() {
+    let node = Node::start(200, 200, "");
+    let mut first = holder(&node, "job", "10s");
+    let second = successor(&node, "job", &first);
+    first.input("\n");
+    assert_ran_alone(second);
+    assert_eq!(first.exit_code(), Some(7));
+}
+
+#[test]
+fn the_process_tree_stops_when_the_holder_or_its_guard_is_killed() {
+    let node = Node::start(201, 201, "");
+    let first = holder(&node, "holder", "3s");
+    first.signal("KILL");
+    assert_ran_alone(successor(&node, "holder", &first));
+
+    let mut first = holder(&node, "guard", "10s");
+    signal(&first.file("parent"), Signal::KILL);
+    assert_ran_alone(successor(&node, "guard", &first));
+    assert_eq!(first.exit_code(), Some(137));
+}
+
+#[test]
+fn the_process_tree_stops_before_the_lease_of_a_suspended_holder_expires() {
+    let node = Node::start(202, 202, "");
+    let mut first = holder(&node, "job", "5s");
+    first.signal("STOP");
+    assert_ran_alone(successor(&node, "job", &first));
+    assert!(first.output().contains("terminated"), "SIGTERM comes first");
+    first.signal("CONT");
+    assert_eq!(first.exit_code(), Some(4));
+}
+
+#[test]
+fn the_process_tree_stops_when_no_node_answers() {
+    let node = Node::start(203, 203, "");
+    let mut first = holder(&node, "job", "3s");
+    node.signal("STOP");
+    assert_eq!(first.exit_code(), Some(4));
+    assert!(!first.file("pids").lines().any(is_alive) && first.output().contains("KV-COL-006"));
+}
+
+#[test]
+fn the_process_tree_stops_when_the_key_is_deleted_or_the_ring_is_recreated() {
+    let node = Node::start(204, 204, "");
+    // No renewal is due within this test.
+    let mut first = holder(&node, "deleted", "1h");
+    let key = node.runs(&["ls", "deleted/", "--collection", "locks"]).1;
+    assert_eq!(node.runs(&["del", key.trim(), "--collection", "locks"]).0, Some(0));
+    assert_eq!(first.exit_code(), Some(4));
+    assert!(!first.file("pids").lines().any(is_alive));
+
+    let mut first = holder(&node, "recreated", "1h");
+    let mut waiter = successor(&node, "recreated", &first);
+    wait("it queues", || node.runs(&["ls", "recreated/", "--collection", "locks"]).1.lines().count() == 2);
+    drop(node);
+    let _node = Node::start(204, 204, "");
+    assert_eq!(first.exit_code(), Some(4));
+    assert!(!first.file("pids").lines().any(is_alive));
+    assert!(waiter.exit_code() != Some(0) && waiter.output().contains("KV-COL-003"));
+}
+
+#[test]
+fn a_command_at_a_terminal_reads_it_and_gets_one_interrupt() {
+    let node = Node::start(205, 205, "");
+    // Standard input is not the terminal, as when sudo asks for a password in a pipeline.
+    let script = "echo asking; read name < /dev/tty; trap \"echo interrupted\" INT; echo hello $name; \
+        sleep 30; sleep 1; exit 5";
+    for redirect in ["", "< /dev/null"] {
+        let line = format!("exec kvnode lock job -- sh -c '{script}' {redirect}");
+        let mut terminal = Background::start(&node.ip.to_string(), &["script", "-qec", &line, "/dev/null"]);
+        terminal.await_output("asking");
+        terminal.input("ann\n");
+        terminal.await_output("hello ann");
+        // The key must reach `sleep`, which the shell is about to start.
+        std::thread::sleep(Duration::from_millis(500));
+        terminal.input("\x03");
+        assert_eq!(terminal.exit_code(), Some(5));
+        assert_eq!(terminal.output().matches("interrupted").count(), 1);
+    }
+}
+
+#[test]
+fn holders_and_waiters_fail_over_from_a_paused_node() {
+    let (nodes, endpoints) = ring(206);
+    // The collections have different leaders, so the paused node is likely to lead some.
+    let lock = |n: usize| {
+        let (collection, script) = (format!("c{n}"), "echo started; read line");
+        let command =
+            ["kvnode", "lock", "job", "--collection", &collection, "--ttl", "5s", "--", "sh", "-c", script];
+        Background::start(&endpoints, &command)
+    };
+    let mut holders: Vec<Background> = (0..3).map(lock).collect();
+    holders.iter().for_each(|holder| holder.await_output("started"));
+    let waiter = lock(0);
+    wait("it queues", || nodes[1].runs(&["ls", "--collection", "c0"]).1.lines().count() == 2);
+    nodes[0].signal("STOP");
+    let newcomer = lock(3);
+    std::thread::sleep(Duration::from_secs(6));
+    for holder in &mut holders {
+        assert!(holder.is_running());
+        holder.input("\n");
+        assert_eq!(holder.exit_code(), Some(0));
+    }
+    waiter.await_output("started");
+    newcomer.await_output("started");
+}

@@ -1,0 +1,130 @@
+//! `kvnode register` as the supervisor of a service and the keeper of its entry.
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "tests live in real time and fail by panicking"
+)]
+
+use crate::background::Background;
+use crate::processes::{Node, address, wait};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::time::Duration;
+
+const KEY: &str = "web/10.9.8.7:80";
+
+fn register(node: &Node, args: &[&str]) -> Background {
+    Background::start(&node.ip.to_string(), &[&["kvnode", "register", "web", "10.9.8.7:80"], args].concat())
+}
+
+fn is_registered(node: &Node) -> bool {
+    node.runs(&["services"]).1 == "web 10.9.8.7:80\n"
+}
+
+#[test]
+fn every_signal_reaches_the_service_but_not_its_workers() {
+    let node = Node::start(210, 210, "");
+    let script = r#"sleep 40 & worker=$!
+        for name in HUP INT QUIT USR1 USR2 ALRM WINCH 40; do trap "echo $name" $name; done
+        trap 'echo TERM; read line; kill -0 $worker && exit 9' TERM
+        echo started
+        while kill -0 $worker; do sleep 0.05; done"#;
+    let mut service = register(&node, &["--", "sh", "-c", script]);
+    service.await_output("started");
+    wait("it is registered", || is_registered(&node));
+    for name in ["HUP", "HUP", "INT", "INT", "QUIT", "USR1", "USR2", "ALRM", "WINCH", "40", "TERM"] {
+        assert!(is_registered(&node), "before {name}");
+        let count = || service.output().lines().filter(|line| *line == name).count();
+        let before = count();
+        service.signal(name);
+        wait(&format!("it receives {name}"), || count() == before + 1);
+    }
+    wait("it is deregistered while it drains", || !is_registered(&node));
+    service.input("\n");
+    assert_eq!(service.exit_code(), Some(9));
+}
+
+#[test]
+fn orphans_are_adopted_and_reaped_and_a_fatal_signal_becomes_the_exit_code() {
+    let node = Node::start(211, 211, "");
+    let script = r#"(sleep 40 & echo $! > orphan); orphan=$(cat orphan)
+        grep -q "^PPid:.$PPID$" /proc/$orphan/status || exit 1
+        kill $orphan
+        while [ -e /proc/$orphan ]; do sleep 0.05; done
+        kill -USR1 $$"#;
+    assert_eq!(register(&node, &["--", "sh", "-c", script]).exit_code(), Some(138));
+    assert!(!is_registered(&node));
+}
+
+#[test]
+fn the_entry_is_restored_after_a_deletion_a_change_and_an_outage() {
+    let node = Node::start(212, 212, "");
+    // No renewal is due within this test.
+    let mut service = register(&node, &["--ttl", "1h", "--", "sleep", "100"]);
+    wait("it is registered", || is_registered(&node));
+    let entry = |node: &Node| node.runs(&["get", KEY, "--collection", "services"]).1;
+    let original = entry(&node);
+    for change in [&["del", KEY][..], &["put", KEY, "other"]] {
+        assert_eq!(node.runs(&[change, &["--collection", "services"]].concat()).0, Some(0));
+        wait("it is restored", || entry(&node) == original);
+    }
+    drop(node);
+    let node = Node::start(212, 212, "");
+    wait("it is registered in the new ring", || is_registered(&node));
+
+    // The same value without the lease would outlive the service.
+    assert_eq!(node.runs(&["put", KEY, "--json", &original, "--collection", "services"]).0, Some(0));
+    let listing = || node.runs(&["ls", "--collection", "services", "-o", "json"]).1;
+    wait("it has its lease again", || {
+        serde_json::from_str::<serde_json::Value>(&listing()).unwrap()["items"][0]["lease"] != 0
+    });
+    service.signal("TERM");
+    assert_eq!(service.exit_code(), Some(143));
+    assert!(!is_registered(&node));
+}
+
+#[test]
+fn two_processes_share_an_entry_without_rewriting_it() {
+    let node = Node::start(213, 213, "");
+    let _first = register(&node, &[]);
+    wait("it is registered", || is_registered(&node));
+    let mut second = register(&node, &[]);
+    second.await_output("registered");
+    let listing = || node.runs(&["ls", "--collection", "services", "-o", "json"]).1;
+    let before = listing();
+    std::thread::sleep(Duration::from_millis(1500));
+    assert_eq!(listing(), before);
+    second.signal("TERM");
+    assert_eq!(second.exit_code(), Some(0));
+    wait("the first one takes over", || is_registered(&node));
+}
+
+#[test]
+fn the_health_check_skips_interim_responses_and_reads_the_whole_body() {
+    let node = Node::start(214, 214, "");
+    let server = TcpListener::bind((address(214), 0)).unwrap();
+    server.set_nonblocking(true).unwrap();
+    let url = format!("http://{}/health?full=1", server.local_addr().unwrap());
+    let _service = register(&node, &["--health", &url, "--interval", "3s"]);
+    let answer = |status: &str| {
+        let mut accepted = None;
+        wait("it checks", || {
+            accepted = server.accept().ok();
+            accepted.is_some()
+        });
+        let mut client = accepted.unwrap().0;
+        let head: Vec<_> =
+            BufReader::new(&client).lines().map(Result::unwrap).take_while(|l| !l.is_empty()).collect();
+        assert_eq!(head[0], "GET /health?full=1 HTTP/1.1");
+        write!(client, "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 {status}\r\nContent-Length: 3\r\n\r\n")
+            .unwrap();
+        for _ in 0..3 {
+            std::thread::sleep(Duration::from_millis(50));
+            client.write_all(b"x").expect("the check has not hung up");
+        }
+    };
+    answer("200 OK");
+    wait("it is registered", || is_registered(&node));
+    answer("503 Service Unavailable");
+    wait("it is deregistered", || !is_registered(&node));
+}

@@ -1,0 +1,68 @@
+//! A watch of the Rust client and of `kvnode watch` delivers every event, or ends with an error.
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "tests live in real time and fail by panicking"
+)]
+
+use crate::background::{Background, ring};
+use crate::processes::{Node, wait};
+use client::{Client, Collection, Error, Span, Value};
+use std::time::Duration;
+use tokio::time::timeout;
+
+async fn collection(node: &Node) -> Collection {
+    Client::connect([format!("{}:8000", node.ip)]).await.unwrap().collection("config")
+}
+
+async fn write(collection: &Collection, keys: i64) {
+    for n in 0..keys {
+        collection.put(&format!("k{n}"), &Value::int(n)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_ends_when_the_ring_is_recreated_whatever_its_revision() {
+    let mut node = Node::start(220, 220, "");
+    for new_keys in [0, 30] {
+        let config = collection(&node).await;
+        let mut watch = config.watch(Span::all(), None).await.unwrap();
+        let mut command =
+            Background::start(&node.ip.to_string(), &["kvnode", "watch", "--collection", "config"]);
+        command.await_output("watching");
+        write(&config, 10).await;
+        for _ in 0..10 {
+            watch.next().await.unwrap();
+        }
+        command.await_output("put k9");
+        // Neither watch reconnects before the new ring has its keys.
+        command.signal("STOP");
+        drop(node);
+        node = Node::start(220, 220, "");
+        write(&collection(&node).await, new_keys).await;
+        command.signal("CONT");
+
+        assert!(command.exit_code() == Some(4) && command.output().contains("KV-COL-001"));
+        for _ in 0..2 {
+            let ended = timeout(Duration::from_secs(30), watch.next()).await.unwrap();
+            assert!(matches!(&ended, Err(Error::Rejected(e)) if e.code == "KV-COL-001"), "{ended:?}");
+        }
+    }
+}
+
+#[test]
+fn a_watch_leaves_a_paused_node_before_its_connection_times_out() {
+    let (nodes, endpoints) = ring(221);
+    let put = |key: &str| nodes[1].runs(&["put", key, "v", "--collection", "config"]).0 == Some(0);
+    let watch = Background::start(&endpoints, &["kvnode", "watch", "--collection", "config"]);
+    watch.await_output("watching");
+    assert!(put("before"));
+    watch.await_output("put before");
+    nodes[0].signal("STOP");
+    let paused = std::time::Instant::now();
+    wait("a write succeeds", || put("after"));
+    watch.await_output("put after");
+    // The HTTP/2 keepalive would take 15 seconds.
+    assert!(paused.elapsed() < Duration::from_secs(13), "{:?}", paused.elapsed());
+    assert_eq!(watch.output().matches("put before").count(), 1);
+}
