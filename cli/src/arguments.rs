@@ -2,8 +2,8 @@
 
 use super::Cli;
 use base::error::{self, Report};
-use clap::error::ErrorKind;
-use clap::{ArgMatches, CommandFactory};
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Arg, ArgMatches, CommandFactory};
 use std::ffi::OsString;
 
 /// Flags of the commands that take a value with which an argument of its own goes.
@@ -24,6 +24,9 @@ const WITH_VALUE: &[&str] = &[
 ];
 /// Commands whose values may be anything.
 const WRITERS: &[&str] = &["put", "set", "cas"];
+
+/// How many arguments are examined for a hint. Each one costs a parse of the command line.
+const CANDIDATES_MAX: usize = 32;
 
 /// What the arguments say.
 pub(super) fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
@@ -57,6 +60,53 @@ fn help_as_value(args: &[OsString]) -> Option<Vec<OsString>> {
     }
     flags.push("--".into());
     Some([before, &flags, &values].concat())
+}
+
+/// How to pass a value, if `error` may have come from taking it for a flag, or from a command without `--` before it.
+pub(super) fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
+    let parse = |args: &[OsString]| Cli::command().try_get_matches_from(args);
+    let words: Vec<_> =
+        args.iter().map(|arg| arg.to_string_lossy()).take_while(|word| word != "--").collect();
+    let mut root = Cli::command();
+    root.build();
+    let (mut command, mut first) = (&root, 1);
+    for (at, word) in words.iter().enumerate().skip(1) {
+        if let Some(subcommand) = command.find_subcommand(word.as_ref()) {
+            (command, first) = (subcommand, at + 1);
+        }
+    }
+    let candidates = || words.iter().enumerate().skip(first).take(CANDIDATES_MAX);
+    let hyphenated = || candidates().filter(|(_, word)| word.starts_with('-') && word.len() > 1);
+    let parses_with = |at: usize, replaced: usize, word: &str| {
+        let mut args = args.to_vec();
+        args.splice(at..at + replaced, [word.into()]);
+        parse(&args).is_ok()
+    };
+
+    // `--` does not help with the value of a flag.
+    let takes_value = |word: &str| {
+        let flag = command.get_arguments().find(|a| a.get_long().is_some_and(|l| word == format!("--{l}")));
+        flag.is_some_and(|flag| flag.get_action().takes_values())
+    };
+    for (at, value) in hyphenated() {
+        let flag = words.get(at - 1).filter(|flag| takes_value(flag));
+        if let Some(flag) = flag.filter(|_| parses_with(at, 1, "1")) {
+            return Some(format!("if '{value}' is the value of {flag}, write '{flag}={value}'"));
+        }
+    }
+    command.get_positionals().next()?;
+    if command.get_positionals().any(Arg::is_last_set) {
+        let (_, program) =
+            candidates().find(|(at, word)| !word.starts_with('-') && parses_with(*at, 0, "--"))?;
+        return Some(format!("if '{program}' is the command to run, put '--' before it"));
+    }
+    let unknown = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
+    let is_unknown = |word: &str| unknown.is_some_and(|flag| word.starts_with(&flag.to_string()));
+    let (_, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).last())
+        .or_else(|| hyphenated().find(|(at, word)| is_unknown(word) || parses_with(*at, 0, "--")))?;
+    Some(format!(
+        "if '{value}' is a key or value, put all flags first and '--' before it, as in '-- {value}'"
+    ))
 }
 
 /// Which argument is no text.

@@ -417,6 +417,13 @@ fn wrong_usage(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
         (None, Some(usage)) => format!("use it as: {usage}"),
         (None, None) => "'kvnode --help' lists everything".to_owned(),
     };
+    let fix = match (arguments::separator_hint(args, e), tip) {
+        (None, _) => fix,
+        // The hint replaces clap's own, which is wrong for the value of a flag.
+        (Some(hint), Some(tip)) if tip.starts_with("to pass") => hint,
+        (Some(hint), Some(tip)) => format!("{tip}; {hint}"),
+        (Some(hint), None) => format!("{hint}; otherwise {fix}"),
+    };
     print_error(&Report::new(error::USAGE, message, cause, fix), format)
 }
 

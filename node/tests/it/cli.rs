@@ -351,3 +351,41 @@ async fn the_endpoint_may_stand_before_the_command_or_after_it() {
     assert_eq!(r.code, 2);
     assert!(r.err.contains("--join"), "a server is not told where a server is: {}", r.err);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_is_taken_for_a_flag_gets_an_error_that_names_the_separator() {
+    let node = fake_node().await;
+    for (line, fix) in [
+        ("put k --json", "put all flags first and '--' before it"),
+        ("put k --ttl", "put all flags first and '--' before it"),
+        ("put k -o", "put all flags first and '--' before it"),
+        ("put k --file -o plain", "put all flags first and '--' before it"),
+        ("cas k --json new", "put all flags first and '--' before it"),
+        ("incr -k", "'--' before it"),
+        ("get -k", "'--' before it"),
+        ("get --collectio", "put all flags first and '--' before it"),
+        ("del -o", "put all flags first and '--' before it"),
+        ("locate --token", "put all flags first and '--' before it"),
+        ("ls --collection c --value", "put all flags first and '--' before it"),
+        ("watch --collection c --from", "put all flags first and '--' before it"),
+        ("user --users f add --read", "'--' before it"),
+        ("lock job ls -l", "if 'ls' is the command to run, put '--' before it"),
+        ("register web 10.9.8.7:80 python3 -m http.server", "if 'python3' is the command to run"),
+        ("get k --token -abc", "write '--token=-abc'"),
+        ("config show --etcd-collection -x", "write '--etcd-collection=-x'"),
+    ] {
+        let r = on(&node, &line.split(' ').collect::<Vec<_>>()).await;
+        assert!(r.code == 2 && r.err.contains(fix), "{line}: {}", r.err);
+    }
+    for line in ["get", "status --verbos", "get k --timeout 0"] {
+        let r = on(&node, &line.split(' ').collect::<Vec<_>>()).await;
+        assert!(r.code == 2 && !r.err.contains("'--'"), "{line}: {}", r.err);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_derived_default_is_shown_with_its_source() {
+    let r = kvnode(None, &[], &["config", "show", "--origin", "--suspect-after", "200ms"], b"").await;
+    let line = r.out.lines().find(|l| l.starts_with("ping-interval")).unwrap_or_default();
+    assert!(line.contains("100ms") && line.ends_with("derived from suspect-after"), "{line}{}", r.err);
+}
