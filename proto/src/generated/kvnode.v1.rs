@@ -39,7 +39,7 @@ pub struct StatusResponse {
     /// Whether all replicas of all keys are alive and complete.
     #[prost(bool, tag = "8")]
     pub fully_replicated: bool,
-    /// Keys in this node's memory, all replicas counted.
+    /// Keys in this node's memory, all replicas and collections counted.
     #[prost(uint64, tag = "9")]
     pub keys: u64,
     /// Bytes in this node's memory.
@@ -73,6 +73,9 @@ pub struct StatusResponse {
     /// What this node's client port is open to, in a sentence.
     #[prost(string, tag = "19")]
     pub access: ::prost::alloc::string::String,
+    /// Leases in this node's memory, all replicas counted.
+    #[prost(uint64, tag = "20")]
+    pub leases: u64,
 }
 /// Asks for the member table.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -483,6 +486,9 @@ pub struct HeldResponse {
     /// Where to go on; empty if everything asked for was looked at.
     #[prost(string, tag = "2")]
     pub next_position: ::prost::alloc::string::String,
+    /// Whether this node reports TTLs. If not, any of the keys may have one.
+    #[prost(bool, tag = "3")]
+    pub reports_ttls: bool,
 }
 /// A key as a replica has it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -496,6 +502,10 @@ pub struct HeldKey {
     /// The length of its encoded value there.
     #[prost(uint64, tag = "3")]
     pub value_bytes: u64,
+    /// Its TTL, if it has one. The partition's leader reports the remaining time,
+    /// other replicas the full TTL.
+    #[prost(uint64, optional, tag = "4")]
+    pub ttl_milliseconds: ::core::option::Option<u64>,
 }
 /// Where a node is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2572,7 +2582,7 @@ pub struct ListResponse {
     /// Those in which there is something.
     #[prost(message, repeated, tag = "1")]
     pub collections: ::prost::alloc::vec::Vec<CollectionSummary>,
-    /// Whether these are all: not while a member is silent, or has a thousand.
+    /// Whether these are all: not while a member is silent, or leads over 50,000.
     #[prost(bool, tag = "2")]
     pub is_whole: bool,
 }
