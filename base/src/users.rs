@@ -82,7 +82,11 @@ impl UsersFile {
     pub fn read(path: &Path) -> Result<UsersFile, Report> {
         let shown = path.display().to_string();
         let bytes = std::fs::read(path).map_err(|e| {
-            let fix = "name a readable file with --users FILE (KVNODE_USERS); 'kvnode user add' makes one";
+            let fix = if e.kind() == std::io::ErrorKind::PermissionDenied {
+                "give the user or a group of this process read access to the file"
+            } else {
+                "name a readable file with --users FILE (KVNODE_USERS); 'kvnode user add' makes one"
+            };
             refused(&shown, e.to_string(), fix)
         })?;
         UsersFile::parse(&bytes, &shown)

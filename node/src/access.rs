@@ -44,6 +44,8 @@ pub struct Access {
 struct Known {
     path: PathBuf,
     users: RwLock<Arc<Users>>,
+    /// Why the file on disk is not the one in force.
+    error: RwLock<Option<Report>>,
 }
 
 impl Access {
@@ -51,7 +53,7 @@ impl Access {
     pub fn new(names: &[String], users: Option<&Path>) -> Result<Access, Report> {
         let known = |path: &Path| {
             let users = Users::new(UsersFile::read(path)?, &Users::default());
-            Ok(Known { path: path.to_owned(), users: RwLock::new(Arc::new(users)) })
+            Ok(Known { path: path.to_owned(), users: RwLock::new(Arc::new(users)), error: RwLock::default() })
         };
         Ok(Access { names: Names::new(names), users: users.map(known).transpose()? })
     }
@@ -99,6 +101,13 @@ impl Access {
         self.users.as_ref().and_then(|known| known.users.read().nodes_token())
     }
 
+    /// A finding for `status` while the users file is unreadable or invalid: a removed user still has access then.
+    pub(crate) fn finding(&self) -> Option<String> {
+        let error = self.users.as_ref()?.error.read();
+        let report = error.as_ref()?;
+        Some(format!("{} ({}): its last valid version stays in force", report.message, report.cause))
+    }
+
     /// Takes each new version of the users' file until `shutdown`. One that cannot be used changes nothing.
     pub(crate) async fn keep_current(self: Arc<Self>, shutdown: CancellationToken) {
         let Some(known) = &self.users else { return };
@@ -124,6 +133,7 @@ impl Access {
                     );
                 }
             }
+            *known.error.write() = read.as_ref().err().cloned();
             last = Some(read);
         }
     }

@@ -135,17 +135,17 @@ impl Caller {
 
 fn check(user: &User, right: Right<'_>) -> Result<(), Report> {
     let name = &user.name;
-    if user.is_gone() {
-        let cause = format!("the user {name} was changed or removed since it was let in");
+    let entry = user.entry();
+    let Some(entry) = entry.as_deref() else {
+        let cause = format!("the user {name}, or the credential that it authenticated with, was removed");
         return Err(Report::new(
             error::NOT_KNOWN,
             "who asks is not known any more; nothing was done",
             cause,
             "log in again",
         ));
-    }
+    };
     let has = |prefixes: &[String], key: &[u8]| prefixes.iter().any(|p| key.starts_with(p.as_bytes()));
-    let entry = &user.entry;
     let (is_given, flag) = match right {
         Right::Read(key) => (has(&entry.read, key) || has(&entry.write, key), "--read PREFIX"),
         Right::Write(key) => (has(&entry.write, key), "--write PREFIX"),

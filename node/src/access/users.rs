@@ -1,86 +1,102 @@
-//! Users as the file has them at present, for whoever asks.
+//! The users of the current users file, indexed by credential.
 //!
-//! Keeps: a [`User`] that is not in the file any more, or stands there otherwise, is gone for whoever still has it.
+//! Invariants:
+//! 1. A [`User`] follows the file: an open stream that holds one sees every later change of permissions.
+//! 2. It is revoked when its credential (token or certificate name) no longer belongs to that user, and only then.
 
 use crate::identity::CertificateNames;
 use base::users::is_hash;
 pub(crate) use base::users::{ANONYMOUS, Entry, NODES, UsersFile, hash_of};
-use core::sync::atomic::{AtomicBool, Ordering};
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A user, for as long as it stands in the file as it is.
+/// A user, as authenticated by one of its credentials.
 #[derive(Debug)]
 pub(crate) struct User {
     pub(super) name: String,
-    pub(super) entry: Entry,
-    is_gone: AtomicBool,
+    entry: RwLock<Option<Arc<Entry>>>,
 }
 
 impl User {
-    fn new(name: &str, entry: Entry) -> Arc<User> {
-        Arc::new(User { name: name.to_owned(), entry, is_gone: AtomicBool::new(false) })
+    /// Its current permissions; none once the credential is revoked.
+    pub(super) fn entry(&self) -> RwLockReadGuard<'_, Option<Arc<Entry>>> {
+        self.entry.read()
     }
 
-    pub(super) fn is_gone(&self) -> bool {
-        self.is_gone.load(Ordering::Relaxed)
+    /// Updates `before` in place if it is the same user, so that its open streams go on.
+    fn updated(before: Option<&Arc<User>>, name: &str, entry: &Arc<Entry>) -> Arc<User> {
+        let new = || Arc::new(User { name: name.to_owned(), entry: RwLock::default() });
+        let user = before.filter(|u| u.name == name).map_or_else(new, Arc::clone);
+        *user.entry.write() = Some(Arc::clone(entry));
+        user
+    }
+
+    /// Revokes this credential unless `now`, its holder in the new file, is the same user.
+    fn revoke_unless(self: &Arc<User>, now: Option<&Arc<User>>) {
+        if !now.is_some_and(|now| Arc::ptr_eq(now, self)) {
+            *self.entry.write() = None;
+        }
     }
 }
 
-/// Everybody, to be looked up.
+/// One version of the users file.
 #[derive(Debug, Default)]
 pub(super) struct Users {
     file: UsersFile,
-    all: BTreeMap<String, Arc<User>>,
-    /// By the hashes of tokens and the names in certificates.
-    by_sign: BTreeMap<String, Arc<User>>,
+    /// By token hash or certificate name.
+    by_credential: BTreeMap<String, Arc<User>>,
+    anonymous: Option<Arc<User>>,
     /// Whoever has a node's certificate, and so gets all data in any case.
     nodes: Option<Arc<User>>,
 }
 
 impl Users {
-    /// Those of a file that takes the place of another. Whoever stands there as before stays the same.
+    /// The users of a file that replaces `before`. Updates or revokes those of `before`.
     pub(super) fn new(file: UsersFile, before: &Users) -> Users {
-        let may_read = Entry { read: vec![String::new()], watch: true, ..Entry::default() };
-        let nodes = before.nodes.clone().or_else(|| Some(User::new(NODES, may_read)));
-        let mut users = Users { file, nodes, ..Users::default() };
-        for (name, entry) in &users.file.users {
-            let same = before.all.get(name).filter(|u| u.entry == *entry);
-            let user = same.cloned().unwrap_or_else(|| User::new(name, entry.clone()));
-            for sign in entry.tokens.iter().chain(&entry.certificates) {
-                users.by_sign.insert(sign.clone(), Arc::clone(&user));
-            }
-            users.all.insert(name.clone(), user);
-        }
-        if !users.file.nodes.is_empty() {
-            let may_watch = Entry { watch: true, ..Entry::default() };
-            users.by_sign.insert(hash_of(&users.file.nodes), User::new(NODES, may_watch));
-        }
-        for (name, user) in &before.all {
-            if !users.all.get(name).is_some_and(|u| Arc::ptr_eq(u, user)) {
-                user.is_gone.store(true, Ordering::Relaxed);
+        let (mut by_credential, mut anonymous) = (BTreeMap::new(), None);
+        let mut add = |credential: &String, name: &str, entry: &Arc<Entry>| {
+            let user = User::updated(before.by_credential.get(credential), name, entry);
+            by_credential.insert(credential.clone(), user);
+        };
+        for (name, entry) in &file.users {
+            let entry = Arc::new(entry.clone());
+            entry.tokens.iter().chain(&entry.certificates).for_each(|c| add(c, name, &entry));
+            if name == ANONYMOUS {
+                anonymous = Some(User::updated(before.anonymous.as_ref(), name, &entry));
             }
         }
-        users
+        if !file.nodes.is_empty() {
+            add(&hash_of(&file.nodes), NODES, &Arc::new(Entry { watch: true, ..Entry::default() }));
+        }
+        for (credential, user) in &before.by_credential {
+            user.revoke_unless(by_credential.get(credential));
+        }
+        if let Some(user) = &before.anonymous {
+            user.revoke_unless(anonymous.as_ref());
+        }
+        let may_read = Arc::new(Entry { read: vec![String::new()], watch: true, ..Entry::default() });
+        let nodes = Some(User::updated(before.nodes.as_ref(), NODES, &may_read));
+        Users { file, by_credential, anonymous, nodes }
     }
 
     /// Found by its hash, so that the time it takes says nothing of the tokens there are.
     pub(super) fn of_token(&self, token: &str) -> Option<&Arc<User>> {
-        self.by_sign.get(&hash_of(token))
+        self.by_credential.get(&hash_of(token))
     }
 
     pub(super) fn of_certificate(&self, shown: &CertificateNames) -> Option<&Arc<User>> {
         // A certificate may call itself anything, but not a token's hash.
-        let named = shown.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_sign.get(n));
+        let named = shown.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n));
         named.or_else(|| self.nodes.as_ref().filter(|_| shown.is_node))
     }
 
     pub(super) fn anonymous(&self) -> Option<&Arc<User>> {
-        self.all.get(ANONYMOUS)
+        self.anonymous.as_ref()
     }
 
     pub(super) fn count(&self) -> usize {
-        self.all.len()
+        self.file.users.len()
     }
 
     pub(super) fn nodes_token(&self) -> Option<String> {
@@ -92,23 +108,44 @@ impl Users {
 mod tests {
     use super::*;
 
+    /// Users by name, tokens and the prefix that they may read.
+    fn users(all: &[(&str, &[&str], &str)], before: &Users) -> Users {
+        let entry = |(name, tokens, read): &(&str, &[&str], &str)| {
+            let tokens = tokens.iter().map(|t| hash_of(t)).collect();
+            ((*name).to_owned(), Entry { tokens, read: vec![(*read).to_owned()], ..Entry::default() })
+        };
+        Users::new(UsersFile { nodes: String::new(), users: all.iter().map(entry).collect() }, before)
+    }
+
+    fn reads(user: &User) -> Option<String> {
+        user.entry().as_ref().map(|e| e.read.concat())
+    }
+
     #[test]
-    fn whoever_stands_in_a_new_file_as_before_stays_and_others_are_gone() {
-        let of = |name: &str, read: &str| {
-            let entry = Entry { tokens: vec![hash_of(name)], read: vec![read.into()], ..Entry::default() };
-            (name.to_owned(), entry)
-        };
-        let users = |all: Vec<(String, Entry)>, before: &Users| {
-            Users::new(UsersFile { nodes: String::new(), users: all.into_iter().collect() }, before)
-        };
-        let first = users(vec![of("a", ""), of("b", ""), of("c", "")], &Users::default());
-        let old: Vec<Arc<User>> =
-            ["a", "b", "c"].iter().map(|t| Arc::clone(first.of_token(t).unwrap())).collect();
-        let second = users(vec![of("a", ""), of("b", "less/")], &first);
-        assert_eq!(old.iter().map(|u| u.is_gone()).collect::<Vec<_>>(), [false, true, true]);
-        assert!(second.of_token("c").is_none() && !second.of_token("b").unwrap().is_gone());
+    fn open_streams_follow_permissions_and_lose_only_revoked_credentials() {
+        let first = users(
+            &[
+                ("a", &["a1", "a2"], "x/"),
+                ("b", &["b"], ""),
+                ("c", &["c"], ""),
+                ("d", &["d"], ""),
+                (ANONYMOUS, &[], ""),
+            ],
+            &Users::default(),
+        );
+        let open = ["a1", "a2", "b", "c", "d"].map(|t| Arc::clone(first.of_token(t).unwrap()));
+        let second = users(&[("a", &["a2", "a3"], ""), ("b", &["b"], "less/"), ("e", &["d"], "")], &first);
+        let expected = [None, Some(String::new()), Some("less/".to_owned()), None, None];
+        assert_eq!(open.map(|u| reads(&u)), expected);
+        assert_eq!(reads(first.anonymous().unwrap()), None);
+        assert!(second.of_token("c").is_none() && second.anonymous().is_none());
+    }
+
+    #[test]
+    fn a_certificate_cannot_pose_as_a_token() {
+        let all = users(&[("a", &["a"], "")], &Users::default());
         let shown = |name: String, is_node| CertificateNames { names: [name].into(), is_node };
-        assert!(second.of_certificate(&shown(hash_of("a"), false)).is_none());
-        assert_eq!(second.of_certificate(&shown("n1".into(), true)).map(|u| u.name.as_str()), Some(NODES));
+        assert!(all.of_certificate(&shown(hash_of("a"), false)).is_none());
+        assert_eq!(all.of_certificate(&shown("n1".into(), true)).map(|u| u.name.as_str()), Some(NODES));
     }
 }
