@@ -25,8 +25,17 @@ pub fn state_word(s: i32) -> String {
     name.trim_start_matches("STATE_").to_ascii_lowercase()
 }
 
-fn plural(n: u32, what: &str) -> String {
+fn plural(n: impl Into<u64>, what: &str) -> String {
+    let n = n.into();
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+}
+
+/// What a node holds: "3 keys", or "1 key and 2 leases".
+pub fn contents(keys: u64, leases: u64) -> String {
+    match leases {
+        0 => plural(keys, "key"),
+        _ => format!("{} and {}", plural(keys, "key"), plural(leases, "lease")),
+    }
 }
 
 /// The ring's health in one sentence.
@@ -59,7 +68,7 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "replication_factor": s.replication_factor, "tolerated_failures": s.tolerated_failures,
         "fully_replicated": s.fully_replicated, "keys": s.keys, "bytes": s.bytes, "bytes_max": s.bytes_max,
         "pieces": s.pieces, "operations_open": s.operations_open, "foreign_ring": s.foreign_ring,
-        "lineage": s.lineage, "access": s.access,
+        "leases": s.leases, "lineage": s.lineage, "access": s.access,
         "findings": s.findings, "notes": notes(s),
     })
 }

@@ -61,6 +61,7 @@ impl Status {
             ("tolerated_failures", s.tolerated_failures.to_string()),
             ("fully_replicated", s.fully_replicated.to_string()),
             ("keys", s.keys.to_string()),
+            ("leases", s.leases.to_string()),
             ("bytes", s.bytes.to_string()),
             ("bytes_max", s.bytes_max.to_string()),
             ("pieces", s.pieces.to_string()),
@@ -74,7 +75,7 @@ impl Status {
             facts::sentence(&s),
             s.version,
             s.uptime_seconds,
-            if s.keys == 1 { "1 key".to_owned() } else { format!("{} keys", s.keys) },
+            facts::contents(s.keys, s.leases),
             s.bytes,
             s.bytes_max,
         );

@@ -44,7 +44,7 @@ export function node() {
     ["Node", (x) => x.status.node], ["Overlay address", (x) => x.status.address],
     ["State", (x) => x.status.phase], ["Ring", (x) => x.status.ring || "none"],
     ["Version", (x) => x.status.version], ["Up", (x) => span(x.status.uptime_seconds)],
-    ["Keys held", (x) => count(x.status.keys)],
+    ["Keys held", (x) => count(x.status.keys)], ["Leases held", (x) => count(x.status.leases)],
     ["Memory for data", (x) => `${bytes(x.status.bytes)} of ${bytes(x.status.bytes_max)}`],
     ["Memory of the process", (x) => bytes(x.inside.resident_bytes)],
   ]);

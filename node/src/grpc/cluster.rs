@@ -5,6 +5,7 @@ use super::{Api, Problem};
 use crate::error::{self, Report};
 use crate::peer::{PACKETS_FIX, PeerError};
 use crate::pieces::{self, Piece};
+use base::facts::contents;
 use dht::api::{MemberView, Phase, Status as NodeStatus, Weakness};
 use dht::{Reply, Request as Ask};
 use proto::v1::cluster_server::Cluster;
@@ -17,6 +18,8 @@ use ring::members::MemberState;
 use ring::{NodeRef, Position, RingId};
 use store::Key;
 use tonic::{Request, Response, Status, async_trait};
+
+const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
 
 fn small(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
@@ -51,7 +54,7 @@ fn last_of_ring(own: &NodeStatus) -> Report {
     Report::new(
         error::LEAVE_REFUSED,
         "the node did not leave: nobody would have its data",
-        format!("no other member of its ring is there to take its {} keys", own.keys),
+        format!("no other member of its ring is there to take its {}", contents(own.keys, own.leases)),
         format!(
             "start another node with '--join {}' first; to give the data up end the process with SIGTERM",
             own.node.addr
@@ -98,8 +101,26 @@ fn findings(s: &NodeStatus) -> Vec<String> {
     }
     if s.bytes > s.bytes_max {
         out.push(format!("memory is full: {} of {} bytes; writes are refused", s.bytes, s.bytes_max));
+    } else if s.writes_refused > 0 {
+        let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
+        out.push(format!(
+            "{} {writes} refused for lack of memory in the last minute: {MEMORY_FIX}",
+            s.writes_refused
+        ));
     }
     out
+}
+
+/// Names the other members that are out of memory: writes to their partitions are refused at every node.
+fn full_members(members: &[MemberView], me: NodeRef) -> Option<String> {
+    let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && takes_data(m));
+    let addresses: Vec<String> = full.map(|m| m.info.node.addr.to_string()).collect();
+    let first = addresses.first()?;
+    let others = match addresses.len() - 1 {
+        0 => String::new(),
+        n => format!(" and {n} more"),
+    };
+    Some(format!("memory is full at {first}{others}, so writes are refused: {MEMORY_FIX}"))
 }
 
 fn member(m: &MemberView, me: NodeRef) -> v1::Member {
@@ -171,6 +192,10 @@ impl Cluster for Api {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let s = self.node_status().await?;
         let mut findings = findings(&s);
+        let reply = self.ask(Ask::Members).await?;
+        let Reply::Members(members) = reply else { return Err(unexpected(&reply).into()) };
+        findings.extend(full_members(&members, s.node));
+        findings.extend(self.info.access.finding());
         if s.weak.is_empty() {
             // Where no full packet passes to anybody, no member is weaker than the others.
             let problems = self.info.peers.iter().flat_map(|p| p.problems());
@@ -188,6 +213,7 @@ impl Cluster for Api {
             tolerated_failures: small(s.tolerated_failures),
             fully_replicated: s.is_fully_replicated,
             keys: s.keys,
+            leases: s.leases,
             bytes: s.bytes,
             bytes_max: s.bytes_max,
             pieces: small(s.replicas),
@@ -358,6 +384,8 @@ mod tests {
             tolerated_failures: 1,
             is_fully_replicated,
             keys: 0,
+            leases: 0,
+            writes_refused: 0,
             bytes: 0,
             bytes_max: 1,
             replicas: 1,

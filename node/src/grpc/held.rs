@@ -46,7 +46,9 @@ fn position(text: &str) -> Result<Position, Problem> {
 fn named(h: &Held, prefix: &str) -> Option<HeldKey> {
     let key = core::str::from_utf8(h.key.as_bytes()).ok().filter(|k| k.starts_with(prefix))?;
     let value_bytes = u64::try_from(h.value.as_bytes().len()).unwrap_or(u64::MAX);
-    Some(HeldKey { key: key.to_owned(), version: h.version, value_bytes })
+    // Rounded up, so that a copy of the key does not expire early.
+    let ttl_milliseconds = h.ttl.map(|ttl| u64::try_from(ttl.as_micros().div_ceil(1000)).unwrap_or(u64::MAX));
+    Some(HeldKey { key: key.to_owned(), version: h.version, value_bytes, ttl_milliseconds })
 }
 
 /// Looks through one node's memory, page by page; `is_added` if the process has it beside its own.
@@ -107,6 +109,6 @@ impl Api {
         // Behind the point where one node was left, the others' keys come again with the next answer.
         let keys = keys.into_iter().filter(|(p, _)| next.is_none_or(|n| *p < n)).map(|(_, k)| k).collect();
         let next_position = next.map_or_else(String::new, |p| format!("{p:032x}"));
-        Ok(HeldResponse { keys, next_position })
+        Ok(HeldResponse { keys, next_position, reports_ttls: true })
     }
 }

@@ -110,7 +110,8 @@ pub const METRICS: &[Metric] = &[
         "Replicas at this node: active, incomplete (being filled) or stopped (no member any more); frozen is always 0",
     ),
     metric(Gauge, "kvnode_reigns", &[], "Partitions that this node leads"),
-    metric(Gauge, "kvnode_keys", &[], "Keys in this node's memory, every replica counted"),
+    metric(Gauge, "kvnode_keys", &[], "Keys in this node's memory, every replica and collection counted"),
+    metric(Gauge, "kvnode_leases", &[], "Leases in this node's memory, every replica counted"),
     metric(Gauge, "kvnode_memory_bytes", &[], "Bytes of data in this node's memory"),
     metric(Gauge, "kvnode_memory_limit_bytes", &[], "The limit on them, --max-memory"),
     metric(

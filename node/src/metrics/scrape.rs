@@ -66,6 +66,7 @@ fn status(e: &mut Exposition, s: &Status) {
     e.count("kvnode_lineage", &[], s.lineage);
     e.count("kvnode_foreign_ring", &[], u64::from(s.foreign_ring.is_some()));
     e.count("kvnode_keys", &[], s.keys);
+    e.count("kvnode_leases", &[], s.leases);
     e.count("kvnode_memory_bytes", &[], s.bytes);
     e.count("kvnode_memory_limit_bytes", &[], s.bytes_max);
 }
