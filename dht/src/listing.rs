@@ -1,4 +1,4 @@
-//! Which collections there are: each member tells of those in the partitions that it leads.
+//! Which collections there are: each member lists those in the partitions that it leads, or that have no live leader.
 //!
 //! Keeps:
 //! 1. A listing is answered within its time, with what was heard so far, and says whether that is all.
@@ -8,6 +8,7 @@ use crate::api::{Listed, Reply, RequestId};
 use crate::collections::Summary;
 use crate::context::Context;
 use crate::message::Message;
+use crate::partition::Partition;
 use crate::replicas::Replicas;
 use core::time::Duration;
 use ring::{NodeId, NodeRef, Time};
@@ -20,8 +21,8 @@ const OPEN_MAX: usize = 16;
 /// Members that are asked.
 const MEMBERS_MAX: usize = 256;
 /// Collections and bytes of names that one member tells of.
-const COLLECTIONS_MAX: usize = 1000;
-const NAME_BYTES_MAX: usize = 64 << 10;
+const COLLECTIONS_MAX: usize = 50_000;
+const NAME_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
 struct Listing {
@@ -37,12 +38,15 @@ pub(crate) struct Listings {
     open: BTreeMap<u64, Listing>,
 }
 
-/// What this node leads.
-pub(crate) fn own(replicas: &Replicas) -> Listed {
+/// This node's part of a listing.
+pub(crate) fn own(ctx: &Context, replicas: &Replicas) -> Listed {
     let mut listed = Listed { collections: Vec::new(), is_whole: true };
     let mut name_bytes = 0;
-    let led = replicas.iter().filter(|p| p.log.is_leader());
-    for (name, collection) in led.flat_map(|p| p.records.collections().iter()) {
+    // During an election nobody leads, and a listing that claimed to be complete would miss the partition's collections.
+    let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.is_live(leader.id));
+    let here =
+        replicas.iter().filter(|p| p.log.is_leader() || p.log.is_member(&ctx.process) && is_leaderless(p));
+    for (name, collection) in here.flat_map(|p| p.records.collections().iter()) {
         let leases = collection.leases().count();
         if collection.is_empty() && leases == 0 {
             continue;
@@ -66,7 +70,7 @@ pub(crate) fn own(replicas: &Replicas) -> Listed {
 
 impl Listings {
     pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId) {
-        let mut listed = own(replicas);
+        let mut listed = own(ctx, replicas);
         let me = ctx.me.id;
         let mut others: Vec<NodeRef> =
             ctx.members.live_infos().map(|m| m.node).filter(|n| n.id != me).collect();

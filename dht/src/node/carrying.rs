@@ -106,7 +106,7 @@ impl DhtNode {
                 self.inspections.on_inspected(ctx, from, inspection, sight);
             }
             Message::List { listing } => {
-                let listed = listing::own(&self.replicas);
+                let listed = listing::own(ctx, &self.replicas);
                 ctx.send(from, Message::Listed { listing, listed });
             }
             Message::Listed { listing, listed } => self.listings.on_listed(ctx, from.id, listing, listed),
