@@ -14,6 +14,8 @@ use store::collection::{Item, Range, Shows, Span};
 use store::{Fault, Key, LeaseId};
 use tokio::time::timeout;
 
+/// Collections of one answer.
+const COLLECTIONS_MAX: usize = 1000;
 /// Keys of one answer.
 const KEYS_MAX: u64 = 500;
 /// Leases that are told of.
@@ -65,8 +67,9 @@ async fn all(api: &Api) -> Answer {
     };
     let one =
         |c: &Summary| json!({ "name": text(&c.name), "keys": c.keys, "leases": c.leases, "bytes": c.bytes });
-    let collections: Vec<Json> = listed.collections.iter().map(one).collect();
-    (200, json!({ "collections": collections, "whole": listed.is_whole }))
+    let collections: Vec<Json> = listed.collections.iter().take(COLLECTIONS_MAX).map(one).collect();
+    let is_whole = listed.is_whole && collections.len() == listed.collections.len();
+    (200, json!({ "collections": collections, "whole": is_whole }))
 }
 
 async fn keys(api: &Api, name: &Key, after: &str) -> Result<Json, Trouble> {
@@ -91,7 +94,12 @@ async fn value(api: &Api, name: &Key, key: &str) -> Result<Json, Trouble> {
 
 /// What has changed after a revision; nothing, if that takes too long. `lost` if it is not known any more.
 async fn changes(api: &Api, name: &Key, after: u64) -> Result<Json, Trouble> {
-    let mut watch = api.collections().watch(name, Span::all(), Some(after + 1), false).await?;
+    let mut watch = match api.collections().watch(name, Span::all(), Some(after + 1), false).await {
+        Ok(watch) if watch.told_up_to() >= after => watch,
+        // The page has stayed open while the ring was recreated, so its revision is of the old ring.
+        Ok(_) | Err(Trouble::Fault(Fault::Future(_))) => return Ok(json!({ "lost": true })),
+        Err(e) => return Err(e),
+    };
     let news = match timeout(NEWS_TIME_MAX, watch.next()).await {
         Ok(Ok(news)) => news,
         Ok(Err(Trouble::Fault(Fault::Compacted(_)))) => return Ok(json!({ "lost": true })),
