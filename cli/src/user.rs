@@ -5,12 +5,19 @@ use base::config::said;
 use base::error::{self, Report};
 use base::users::{ANONYMOUS, Entry, UsersFile, draw_token, hash_of};
 use clap::{Args, Subcommand};
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions, Permissions};
-use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+
+/// Linux follows no more symlinks in one path either.
+const SYMLINKS_MAX: usize = 40;
+/// The extended attribute that holds a file's POSIX ACL, and the size limit of such attributes.
+const ACL: &str = "system.posix_acl_access";
+const ACL_BYTES_MAX: usize = 64 << 10;
 
 /// Who may do what in a ring
 #[derive(Debug, Args)]
@@ -127,6 +134,8 @@ impl User {
                 "name it with --users FILE (KVNODE_USERS)",
             )
         })?;
+        let path = resolve(&path);
+        let _lock = lock(&path);
         let is_new = matches!(self.what, What::Add(_)) && !path.exists();
         let mut file = if is_new { UsersFile::default() } else { UsersFile::read(&path)? };
         if file.nodes.is_empty() {
@@ -218,7 +227,37 @@ fn list(file: &UsersFile) -> Output {
     Output::new(columns(&table), json!({ "users": all }), table)
 }
 
-/// Puts the new file in the place of the old one, whole or not at all. It is for its owner alone where it is new.
+/// The file that `path` names once symlinks are followed. It need not exist.
+fn resolve(path: &Path) -> PathBuf {
+    let mut path = path.to_owned();
+    for _ in 0..SYMLINKS_MAX {
+        let Ok(target) = std::fs::read_link(&path) else { break };
+        path = path.parent().unwrap_or(Path::new("")).join(target);
+    }
+    path
+}
+
+/// Serializes concurrent edits, which would otherwise undo each other. The lock is on the directory, since the file is replaced.
+fn lock(path: &Path) -> Option<File> {
+    let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Some network file systems have no locks on directories; a single edit works there all the same.
+    File::open(directory).ok().filter(|directory| directory.lock().is_ok())
+}
+
+/// Gives `new` the owner, group, mode and ACL of the file that it replaces, so that the node can still read it.
+fn copy_permissions(old: &File, new: &File) -> io::Result<()> {
+    let metadata = old.metadata()?;
+    fchown(new, Some(metadata.uid()), Some(metadata.gid()))?;
+    new.set_permissions(metadata.permissions())?;
+    let mut acl = vec![0; ACL_BYTES_MAX];
+    if let Ok(length) = fgetxattr(old, ACL, acl.as_mut_slice()) {
+        acl.truncate(length);
+        fsetxattr(new, ACL, &acl, XattrFlags::empty())?;
+    }
+    Ok(())
+}
+
+/// Replaces the file atomically. A new file is readable by its owner only.
 fn write(path: &Path, file: &UsersFile) -> Result<(), Report> {
     let text = file.text()?;
     // What no node would take is not written.
@@ -226,11 +265,12 @@ fn write(path: &Path, file: &UsersFile) -> Result<(), Report> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(format!(".{}", std::process::id()));
     let beside = PathBuf::from(beside);
-    let mode = File::open(path).and_then(|f| f.metadata()).map_or(0o600, |m| m.permissions().mode());
     let written =
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside).and_then(|mut f| {
             f.write_all(text.as_bytes())?;
-            f.set_permissions(Permissions::from_mode(mode))?;
+            if path.exists() {
+                copy_permissions(&File::open(path)?, &f)?;
+            }
             f.sync_all()?;
             std::fs::rename(&beside, path)
         });
@@ -238,11 +278,7 @@ fn write(path: &Path, file: &UsersFile) -> Result<(), Report> {
         // It may not be there.
         let _ = std::fs::remove_file(&beside);
         let message = format!("cannot write the users' file {}", path.display());
-        Report::new(
-            error::FILE_UNREADABLE,
-            message,
-            e.to_string(),
-            "name a file in a folder that can be written to",
-        )
+        let fix = "run this as root or as the file's owner, with write access to its directory";
+        Report::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
     })
 }
