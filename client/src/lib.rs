@@ -27,6 +27,7 @@ mod error;
 mod hedge;
 mod pool;
 mod probe;
+mod replication;
 mod route;
 mod secure;
 mod transaction;

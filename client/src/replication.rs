@@ -1,0 +1,57 @@
+//! Wire-level calls for tools that replicate a collection exactly: leases by id, and keys that are not UTF-8.
+//!
+//! `kvnode.v1` shows such keys with U+FFFD, so they are reachable only through etcd's API, in the collection that the node serves
+//! there (`--etcd-collection`).
+
+use crate::Client;
+use crate::error::Error;
+use proto::etcd::etcdserverpb as etcd;
+use proto::etcd::etcdserverpb::kv_client::KvClient;
+use proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use proto::v1;
+use proto::v1::collections_client::CollectionsClient;
+
+/// Defines a method that sends one request, and retries it only if it is `idempotent`.
+macro_rules! unary {
+    ($(#[$doc:meta])* $name:ident, $service:ident::$method:ident, $request:ty => $response:ty, idempotent: $idempotent:expr) => {
+        $(#[$doc])*
+        pub async fn $name(&self, request: $request) -> Result<$response, Error> {
+            let call = |channel| {
+                let request = <$request>::clone(&request);
+                async move { $service::new(channel).max_decoding_message_size(usize::MAX).$method(request).await }
+            };
+            Ok(self.run(None, $idempotent, call).await?.0.into_inner())
+        }
+    };
+}
+
+impl Client {
+    unary! {
+        /// Lists the leases of a collection, or describes one.
+        leases, CollectionsClient::leases, v1::LeasesRequest => v1::LeasesResponse, idempotent: true
+    }
+    unary! {
+        /// Grants a lease that nobody renews. [`Error::Conflict`] if its id is taken.
+        grant_lease, CollectionsClient::grant, v1::GrantRequest => v1::GrantResponse, idempotent: false
+    }
+    unary! {
+        /// Renews a lease once.
+        renew_lease, CollectionsClient::renew, v1::RenewRequest => v1::RenewResponse, idempotent: true
+    }
+    unary! {
+        /// Revokes a lease, which deletes its keys.
+        revoke_lease, CollectionsClient::revoke, v1::RevokeRequest => v1::RevokeResponse, idempotent: true
+    }
+    unary! {
+        /// etcd's `KV.Range`.
+        etcd_range, KvClient::range, etcd::RangeRequest => etcd::RangeResponse, idempotent: true
+    }
+    unary! {
+        /// etcd's `KV.Txn`.
+        etcd_txn, KvClient::txn, etcd::TxnRequest => etcd::TxnResponse, idempotent: false
+    }
+    unary! {
+        /// etcd's `Lease.LeaseLeases`.
+        etcd_leases, LeaseClient::lease_leases, etcd::LeaseLeasesRequest => etcd::LeaseLeasesResponse, idempotent: true
+    }
+}
