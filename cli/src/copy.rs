@@ -1,4 +1,4 @@
-//! `copy`: all keys and typed values of one ring into another, through their client ports, while both serve.
+//! `copy`: all keys, TTLs, collections and leases of one ring into another, through their client ports, while both serve.
 //!
 //! Every key is read by a quorum of the source and written once to the destination. Then the source is looked through again,
 //! and what has changed there follows, until a look finds nothing new.
@@ -7,10 +7,15 @@
 //! 1. What others wrote at the destination is not written over, unless that is asked for.
 //! 2. A run that was interrupted is done again: what is there already is recognised by its value.
 //! 3. Each key is counted as one thing: copied, there before, or another value there.
+//! 4. Whatever may not have been copied is a warning, and the exit code is 8.
 
+mod collections;
+mod leases;
 mod listing;
 mod moving;
 mod progress;
+mod reader;
+mod writer;
 
 use super::output::{Output, rows};
 use super::trouble::report;
@@ -18,11 +23,13 @@ use super::{Target, endpoint};
 use base::error::{self, Exit, Report};
 use clap::Args;
 use client::Client;
-use listing::{Listing, Ring};
+use collections::Collections;
+use listing::{Expiry, Listing, Ring};
 use moving::{Fate, Mover, Work};
 use progress::Progress;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -35,7 +42,10 @@ const BATCH_BYTES_MAX: u64 = 1 << 20;
 /// A source that is written all the time is looked through so often.
 const LOOKS_MAX: usize = 10;
 
-/// Copy all keys of one ring into another.
+/// Copy all keys, collections and leases of one ring into another.
+///
+/// Keys keep their remaining TTL, leases their id and TTL. Revisions and history
+/// are not copied.
 ///
 /// Both rings go on serving. What changes at the source meanwhile follows. Run it
 /// again to go on after an interruption, or to catch up.
@@ -77,7 +87,37 @@ struct Tally {
     bytes: u64,
 }
 
+/// The totals of plain keys and collections.
+#[derive(Debug, Default)]
+struct Counts {
+    copied: usize,
+    skipped: usize,
+    changed: usize,
+    removed: usize,
+    differing: usize,
+    first_differing: Option<String>,
+    bytes: u64,
+    collections: usize,
+    leases: usize,
+}
+
 impl Tally {
+    /// Its totals, with those of the collections.
+    async fn counts(&self, collections: &Collections) -> Counts {
+        let mut counts = Counts {
+            copied: self.copied.len(),
+            skipped: self.skipped.len(),
+            changed: self.changed.len(),
+            removed: self.removed,
+            differing: self.differing.len(),
+            first_differing: self.differing.keys().next().map(|k| format!("\"{}\"", error::key_text(k))),
+            bytes: self.bytes,
+            ..Counts::default()
+        };
+        collections.count(&mut counts).await;
+        counts
+    }
+
     /// The source's version that was dealt with, and the version at the destination if nobody else wrote it.
     fn known(&self, key: &str) -> Option<(u64, Option<u64>)> {
         let there = self.copied.get(key).or_else(|| self.skipped.get(key)).map(|(s, t)| (*s, Some(*t)));
@@ -131,6 +171,7 @@ fn work_of(tally: &Tally, listing: &Listing) -> Vec<Work> {
             key: key.clone(),
             seen: held.version,
             bytes: held.bytes,
+            expiry: held.expiry,
             known: known.map_or(0, |k| k.0),
             ours: known.and_then(|k| k.1),
         })
@@ -139,7 +180,7 @@ fn work_of(tally: &Tally, listing: &Listing) -> Vec<Work> {
     let lost = all.filter(|(key, _)| !listing.keys.contains_key(*key));
     let gone = lost.map(|(key, (known, there))| {
         let (key, known, ours) = (key.clone(), *known, Some(*there));
-        Work { key, seen: 0, bytes: 0, known, ours }
+        Work { key, seen: 0, bytes: 0, expiry: Expiry::Unknown, known, ours }
     });
     there.chain(gone).collect()
 }
@@ -193,70 +234,113 @@ impl Copy {
             ));
         }
         let source = Ring::new(from.clone(), &self.from, read);
-        let mover = Mover { from, to, overwrites: self.overwrite };
-        let (began, mut tally) = (Instant::now(), Tally::default());
+        let (began, mut tally, mut warnings) = (Instant::now(), Tally::default(), Vec::new());
+        let expiring_there = Arc::new(self.expiring_keys(&to, target).await);
+        let mut collections = Collections::new(from.clone(), to.clone(), self.overwrite);
+        let mover = Mover { from, to, overwrites: self.overwrite, expiring_there };
         let mut progress = Progress::new(shows_progress);
         let mut looks = 0;
-        let is_settled = loop {
+        let (is_settled, listing) = loop {
             let listing = source.list().await?;
             let work = work_of(&tally, &listing);
             looks += 1;
-            if work.is_empty() || looks > LOOKS_MAX {
-                break work.is_empty();
+            let has_keys_settled = work.is_empty();
+            let pass = async {
+                move_all(&mover, work, &mut tally, &mut progress, looks == 1).await?;
+                collections.sync().await
+            };
+            let is_settled = match pass.await {
+                Ok(have_collections_settled) => has_keys_settled && have_collections_settled,
+                Err(why) => return Err(interrupted(why, &tally.counts(&collections).await)),
+            };
+            if is_settled || looks > LOOKS_MAX {
+                break (is_settled, listing);
             }
-            let work = move_all(&mover, work, &mut tally, &mut progress, looks == 1).await;
-            work.map_err(|r| self.interrupted(r, &tally))?;
         };
         progress.end();
-        Ok(self.result(&tally, rings, began.elapsed(), is_settled))
-    }
-
-    fn interrupted(&self, why: Report, tally: &Tally) -> Report {
-        let fix = format!("{}; then run the same command again: it goes on where it was", why.fix);
-        let message = format!("the copy ended early: {}", why.message);
-        Report { fix, message, ..why }.with("copied", tally.copied.len()).with("skipped", tally.skipped.len())
-    }
-
-    fn result(&self, t: &Tally, rings: (String, String), took: Duration, is_settled: bool) -> Output {
-        let facts = [
-            ("copied", t.copied.len()),
-            ("skipped", t.skipped.len()),
-            ("changed", t.changed.len()),
-            ("removed", t.removed),
-            ("differing", t.differing.len()),
-        ];
-        let [copied, skipped, changed, removed, differing] = facts.map(|f| f.1);
-        let keys = |n: usize| if n == 1 { "1 key".to_owned() } else { format!("{n} keys") };
-        let plain = format!(
-            "copied {}, skipped {skipped} that had the same value, {changed} changed meanwhile",
-            keys(copied)
-        );
-        let json = json!({
-            "from": rings.0, "to": rings.1, "copied": copied, "skipped": skipped, "changed": changed,
-            "removed": removed, "differing": differing, "bytes": t.bytes, "seconds": took.as_secs_f64(),
-            "settled": is_settled,
-        });
-        let table = facts.iter().map(|(name, n)| vec![(*name).to_owned(), n.to_string()]).collect();
-        let mut output = Output::new(plain, json, rows(&["WHAT", "KEYS"], table));
-        output.has_changed = copied + removed > 0;
-        if differing > 0 {
-            let first = t.differing.keys().next().map_or_else(String::new, |k| error::key_text(k));
-            output.notes.push(format!(
-                "{} had another value at the destination and stayed so, \"{first}\" the first; \
-                 --overwrite takes the source's",
-                keys(differing)
+        let unknown = listing.keys.values().filter(|held| held.expiry == Expiry::Unknown).count();
+        if unknown > 0 && collections.are_supported {
+            warnings.push(format!(
+                "the source's version does not report TTLs: any TTL among its {} outside collections was dropped, and \
+                 such a key never expires at the destination. To keep TTLs, upgrade the source's nodes and copy again",
+                keys(unknown)
             ));
-            output.exit = Exit::Findings;
         }
-        if !is_settled {
-            output.notes.push(
-                "the source is written all the time: stop its clients and run the same command again with \
-                 --overwrite to catch up"
+        if !collections.are_all_listed {
+            warnings.push(
+                "the source's list of collections is incomplete, so some may be missing at the destination: a member does \
+                 not answer or has too many. Check 'kvnode status' there, upgrade its nodes and copy again"
                     .to_owned(),
             );
-            output.exit = Exit::Findings;
         }
-        output
+        Ok(result(&tally.counts(&collections).await, rings, began.elapsed(), is_settled, warnings))
+    }
+
+    /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if
+    /// they cannot be listed: a copy needs to reach only one node of the destination.
+    async fn expiring_keys(&self, to: &Client, target: &Target) -> BTreeSet<String> {
+        let listing = Ring::new(to.clone(), &self.to, target.clone()).look().await.unwrap_or_default();
+        let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
+        expiring.map(|(key, _)| key).collect()
+    }
+}
+
+fn keys(n: usize) -> String {
+    if n == 1 { "1 key".to_owned() } else { format!("{n} keys") }
+}
+
+fn interrupted(why: Report, counts: &Counts) -> Report {
+    let fix = format!("{}; then run the same command again: it goes on where it was", why.fix);
+    let message = format!("the copy ended early: {}", why.message);
+    Report { fix, message, ..why }.with("copied", counts.copied).with("skipped", counts.skipped)
+}
+
+fn result(
+    counts: &Counts,
+    rings: (String, String),
+    took: Duration,
+    is_settled: bool,
+    mut warnings: Vec<String>,
+) -> Output {
+    let Counts { copied, skipped, changed, removed, differing, bytes, collections, leases, .. } = *counts;
+    if let Some(first) = &counts.first_differing {
+        warnings.push(format!(
+            "{} had another value at the destination and stayed so, {first} the first; --overwrite takes the source's",
+            keys(differing)
+        ));
+    }
+    if !is_settled {
+        warnings.push(
+            "the source is written all the time: stop its clients and run the same command again with \
+             --overwrite to catch up"
+                .to_owned(),
+        );
+    }
+    let mut plain = format!(
+        "copied {}, skipped {skipped} that had the same value, {changed} changed meanwhile",
+        keys(copied)
+    );
+    if collections > 0 {
+        plain.push_str(&format!("; collections: {collections}, leases: {leases}"));
+    }
+    let json = json!({
+        "from": rings.0, "to": rings.1, "copied": copied, "skipped": skipped, "changed": changed,
+        "removed": removed, "differing": differing, "bytes": bytes, "seconds": took.as_secs_f64(),
+        "settled": is_settled, "collections": collections, "leases": leases, "warnings": warnings,
+    });
+    let facts = [
+        ("copied", copied),
+        ("skipped", skipped),
+        ("changed", changed),
+        ("removed", removed),
+        ("differing", differing),
+    ];
+    let table = facts.iter().map(|(name, n)| vec![(*name).to_owned(), n.to_string()]).collect();
+    Output {
+        has_changed: copied + removed + leases > 0,
+        exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },
+        notes: warnings,
+        ..Output::new(plain, json, rows(&["WHAT", "KEYS"], table))
     }
 }
 
@@ -296,7 +380,9 @@ mod tests {
     use listing::Held;
 
     fn listing(keys: &[(&str, u64)]) -> Listing {
-        let held = |(k, version): &(&str, u64)| ((*k).to_owned(), Held { version: *version, bytes: 10 });
+        let held = |(k, version): &(&str, u64)| {
+            ((*k).to_owned(), Held { version: *version, bytes: 10, expiry: Expiry::Never })
+        };
         Listing { keys: keys.iter().map(held).collect() }
     }
 
@@ -342,7 +428,8 @@ mod tests {
 
     #[test]
     fn batches_are_bounded_in_keys_and_bytes() {
-        let work = |bytes| Work { key: "k".into(), seen: 1, bytes, known: 0, ours: None };
+        let work =
+            |bytes| Work { key: "k".into(), seen: 1, bytes, expiry: Expiry::Never, known: 0, ours: None };
         let sizes = |w: Vec<Work>| batches(w).iter().map(Vec::len).collect::<Vec<_>>();
         assert_eq!(sizes((0..250).map(|_| work(1)).collect()), [100, 100, 50]);
         assert_eq!(sizes(vec![work(5 << 20), work(1), work(BATCH_BYTES_MAX), work(2)]), [1, 2, 1]);

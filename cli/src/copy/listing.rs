@@ -10,6 +10,7 @@ use client::{Client, Error};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// Keys of one answer; a node gives fewer if it wants.
 const PAGE_KEYS: u32 = 1000;
@@ -17,12 +18,22 @@ const PAGE_KEYS: u32 = 1000;
 const TRIES_MAX: usize = 60;
 const PAUSE: Duration = Duration::from_millis(500);
 
+/// When a key expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Expiry {
+    At(Instant),
+    Never,
+    /// The nodes that have the key are too old to report TTLs.
+    Unknown,
+}
+
 /// A key as the replicas have it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     /// The highest version that a replica has.
     pub(super) version: u64,
     pub(super) bytes: u64,
+    pub(super) expiry: Expiry,
 }
 
 /// All keys at one look.
@@ -36,6 +47,9 @@ impl Listing {
         let known = self.keys.entry(key).or_insert(held);
         if held.version > known.version {
             *known = held;
+        } else if held.version == known.version {
+            // Only the leader reports the remaining TTL. The other replicas report the full one.
+            known.expiry = known.expiry.min(held.expiry);
         }
     }
 }
@@ -72,7 +86,8 @@ impl Ring {
         ))
     }
 
-    async fn look(&self) -> Result<Listing, Report> {
+    /// All keys, though some may be missing while replicas move.
+    pub(super) async fn look(&self) -> Result<Listing, Report> {
         let mut reading = JoinSet::new();
         for node in self.nodes().await? {
             reading.spawn(held_by(node));
@@ -153,7 +168,15 @@ async fn held_by(node: Client) -> Result<Vec<(String, Held)>, Error> {
             keys_max: PAGE_KEYS,
         };
         let page = node.held(request).await?;
-        all.extend(page.keys.into_iter().map(|k| (k.key, Held { version: k.version, bytes: k.value_bytes })));
+        let now = Instant::now();
+        for key in page.keys {
+            let expiry = match key.ttl_milliseconds {
+                Some(ttl) => now.checked_add(Duration::from_millis(ttl)).map_or(Expiry::Never, Expiry::At),
+                None if page.reports_ttls => Expiry::Never,
+                None => Expiry::Unknown,
+            };
+            all.push((key.key, Held { version: key.version, bytes: key.value_bytes, expiry }));
+        }
         first_position = page.next_position;
     }
     Ok(all)

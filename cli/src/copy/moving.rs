@@ -1,9 +1,13 @@
 //! A batch of keys from one ring to another.
 
 use super::super::trouble::report;
+use super::listing::Expiry;
 use base::error::{self, Report};
 use client::{Client, Condition, Entry, Error, Operation, Value};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Tries to find out what became of one key, and the pause after each.
 const TRIES_MAX: u32 = 20;
@@ -16,6 +20,8 @@ pub(super) struct Work {
     /// The version that the look at the source showed; 0 if the key was not there any more.
     pub(super) seen: u64,
     pub(super) bytes: u64,
+    /// When that version expires.
+    pub(super) expiry: Expiry,
     /// The source's version that an earlier look dealt with; 0 if there was none.
     pub(super) known: u64,
     /// The version at the destination that came of an earlier look.
@@ -43,6 +49,8 @@ pub(super) struct Mover {
     pub(super) from: Client,
     pub(super) to: Client,
     pub(super) overwrites: bool,
+    /// The keys that had a TTL at the destination when the copy began.
+    pub(super) expiring_there: Arc<BTreeSet<String>>,
 }
 
 impl Mover {
@@ -60,7 +68,19 @@ impl Mover {
             };
             match entry {
                 Some(entry) if entry.version == work.known => fates.push((work, Fate::Unchanged)),
-                Some(entry) => writes.push((work, entry)),
+                Some(mut entry) => {
+                    // A newer version than the listed one may have another TTL, so the next pass has to copy it again.
+                    if work.expiry != Expiry::Unknown {
+                        entry.version = entry.version.min(work.seen);
+                    }
+                    if let Expiry::At(_) = work.expiry {
+                        // A batch cannot carry a TTL.
+                        let fate = self.settle(&work, &entry, false).await?;
+                        fates.push((work, fate));
+                    } else {
+                        writes.push((work, entry));
+                    }
+                }
                 None => {
                     self.remove(&work).await?;
                     fates.push((work, Fate::Gone));
@@ -90,9 +110,12 @@ impl Mover {
         let mut may_be_done = may_be_done;
         let source = entry.version;
         let mut last = None;
+        let has_ttl = matches!(work.expiry, Expiry::At(_));
+        let sets_expiry = has_ttl || work.expiry == Expiry::Never && self.expiring_there.contains(&work.key);
         for _ in 0..TRIES_MAX {
             let present = self.to.get(&work.key).await.map_err(report)?;
             let condition = match &present {
+                Some(p) if is_same(&p.value, &entry.value) && sets_expiry => Condition::Version(p.version),
                 Some(p) if is_same(&p.value, &entry.value) && may_be_done => {
                     return Ok(copied(entry, p.version));
                 }
@@ -101,11 +124,15 @@ impl Mover {
                 }
                 Some(p) if self.overwrites || work.ours == Some(p.version) => Condition::Version(p.version),
                 // What was written here was removed there.
-                None if work.ours.is_some() && !self.overwrites => return Ok(Fate::Differs { source }),
+                None if work.ours.is_some() && !self.overwrites && !has_ttl => {
+                    return Ok(Fate::Differs { source });
+                }
                 Some(_) => return Ok(Fate::Differs { source }),
                 None => Condition::Absent,
             };
-            match self.to.put_if(&work.key, entry.value.clone(), condition).await {
+            let was_there = !may_be_done && present.is_some_and(|p| is_same(&p.value, &entry.value));
+            match self.put(work, entry.value.clone(), condition).await {
+                Ok(there) if was_there => return Ok(Fate::There { source, there }),
                 Ok(there) => return Ok(copied(entry, there)),
                 Err(Error::Rejected(d)) => return Err(report(Error::Rejected(d))),
                 Err(e) => {
@@ -116,6 +143,14 @@ impl Mover {
             tokio::time::sleep(PAUSE).await;
         }
         Err(last.map_or_else(|| never(&work.key), report))
+    }
+
+    /// Writes a key that expires when it does at the source.
+    async fn put(&self, work: &Work, value: Value, condition: Condition) -> Result<u64, Error> {
+        let Expiry::At(at) = work.expiry else { return self.to.put_if(&work.key, value, condition).await };
+        // The TTL is sent in whole milliseconds, and must not be rounded down.
+        let ttl = at.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
+        self.to.put_for(&work.key, value, condition, ttl).await
     }
 
     /// The source has removed a key: what came from there goes, too.

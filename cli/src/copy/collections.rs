@@ -1,0 +1,272 @@
+//! Copies collections, with their leases. Revisions and history stay behind: the destination numbers its own.
+//!
+//! A pass reads a collection from both rings in key order and writes the differences. So the last pass, which finds none, has
+//! verified every value and lease.
+//!
+//! Invariant: leased keys are created one by one in their original order, because locks and elections queue by create revision.
+
+use super::super::trouble::report;
+use super::leases::Leases;
+use super::reader::{Item, Reader};
+use super::writer::{Write, Writer};
+use super::{BATCH_KEYS_MAX, Counts};
+use base::error::{self, Report};
+use client::{Client, Error, Summary};
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Bytes of one batch, unless it is a single key. Keys are sent twice, and etcd's API takes 1.5 MiB.
+const BATCH_BYTES_MAX: usize = 512 << 10;
+/// Attempts to get a complete list of collections, and the pause between them.
+const LIST_ATTEMPTS: usize = 10;
+const LIST_PAUSE: Duration = Duration::from_millis(500);
+
+/// What became of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Written by this run, at this revision of the destination.
+    Copied(u64),
+    /// The destination had it already, from this revision.
+    Skipped(u64),
+    /// Somebody else has written or deleted it at the destination.
+    Differs,
+}
+
+impl State {
+    fn revision(self) -> Option<u64> {
+        match self {
+            State::Copied(revision) | State::Skipped(revision) => Some(revision),
+            State::Differs => None,
+        }
+    }
+}
+
+/// What this run knows of one collection.
+#[derive(Debug, Default)]
+struct Tally {
+    keys: BTreeMap<Vec<u8>, State>,
+    /// Keys that were written or deleted again, or appeared after the first pass.
+    changed: BTreeSet<Vec<u8>>,
+    removed: usize,
+    bytes: usize,
+    passes: usize,
+    /// The source's revision before the last pass, if that pass found nothing to write.
+    verified: Option<u64>,
+}
+
+impl Tally {
+    /// Compares one key of both rings, and returns the write that is needed.
+    fn compare(&mut self, source: Option<Item>, there: Option<Item>, overwrites: bool) -> Option<Write> {
+        let key = &source.as_ref().or(there.as_ref())?.key;
+        let state = self.keys.get(key).copied();
+        let ours = state.and_then(State::revision);
+        let expected = there.as_ref().map_or(0, |t| t.changed);
+        let Some(item) = source else {
+            let item = there?;
+            if ours == Some(expected) {
+                return Some(Write { item, is_delete: true, expected });
+            }
+            self.keys.remove(&item.key);
+            return None;
+        };
+        let is_equal = |t: &Item| t.value.as_bytes() == item.value.as_bytes() && t.lease == item.lease;
+        let state = match there {
+            Some(t) if is_equal(&t) && matches!(state, Some(State::Copied(_))) => State::Copied(expected),
+            Some(t) if is_equal(&t) => State::Skipped(expected),
+            Some(_) if !overwrites && ours != Some(expected) => State::Differs,
+            // A leased key may have expired at the destination while its holder was still renewing it at the source.
+            None if !overwrites && state.is_some() && item.lease == 0 => State::Differs,
+            Some(_) | None => return Some(Write { item, is_delete: false, expected }),
+        };
+        self.keys.insert(item.key, state);
+        None
+    }
+
+    /// Writes a batch and records its result.
+    async fn flush(&mut self, writer: &mut Writer<'_>, batch: Vec<Write>) -> Result<(), Report> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let Some(revision) = writer.apply(&batch).await? else { return Ok(()) };
+        for Write { item, is_delete, .. } in batch {
+            if self.passes > 0 {
+                self.changed.insert(item.key.clone());
+            }
+            if is_delete {
+                self.removed += 1;
+                self.keys.remove(&item.key);
+            } else {
+                self.bytes += item.value.as_bytes().len();
+                self.keys.insert(item.key, State::Copied(revision));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Copies all collections of a ring.
+pub(super) struct Collections {
+    from: Client,
+    to: Client,
+    overwrites: bool,
+    leases: Leases,
+    tallies: BTreeMap<String, Tally>,
+    /// False for a source older than collections and TTLs.
+    pub(super) are_supported: bool,
+    /// Whether the source's last list of collections was complete.
+    pub(super) are_all_listed: bool,
+}
+
+impl Collections {
+    pub(super) fn new(from: Client, to: Client, overwrites: bool) -> Collections {
+        let (leases, tallies) = (Leases::new(from.clone(), to.clone()), BTreeMap::new());
+        Collections { from, to, overwrites, leases, tallies, are_supported: true, are_all_listed: true }
+    }
+
+    /// Makes one pass over every collection that may have changed. Returns whether there was nothing to write.
+    pub(super) async fn sync(&mut self) -> Result<bool, Report> {
+        let listed: BTreeMap<String, Summary> =
+            self.list().await?.into_iter().map(|s| (s.name.clone(), s)).collect();
+        // A collection that was emptied is no longer listed, but its keys are still to be deleted.
+        let names: BTreeSet<String> = listed.keys().chain(self.tallies.keys()).cloned().collect();
+        let mut is_settled = true;
+        for name in names {
+            let (revision, leases) = listed.get(&name).map_or((0, 0), |s| (s.revision, s.leases));
+            let mut tally = self.tallies.remove(&name).unwrap_or_default();
+            // Leases come and go without a new revision.
+            let is_verified = tally.verified == Some(revision) && leases == 0;
+            let passed = if is_verified { Ok(true) } else { self.pass(&name, &mut tally).await };
+            tally.verified = matches!(passed, Ok(true)).then_some(revision);
+            tally.passes += 1;
+            self.tallies.insert(name.clone(), tally);
+            is_settled &= passed.map_err(|r| r.with("collection", name))?;
+        }
+        Ok(is_settled)
+    }
+
+    async fn list(&mut self) -> Result<Vec<Summary>, Report> {
+        let mut attempts = 0;
+        loop {
+            let (all, is_whole) = match self.from.collections().await {
+                Err(Error::Rejected(d)) if d.status == tonic::Code::Unimplemented => {
+                    self.are_supported = false;
+                    return Ok(Vec::new());
+                }
+                listed => listed.map_err(report)?,
+            };
+            attempts += 1;
+            // A list that is too long stays so: there is no point in waiting for it in every pass.
+            if is_whole || !self.are_all_listed || attempts == LIST_ATTEMPTS {
+                self.are_all_listed = is_whole;
+                return Ok(all);
+            }
+            tokio::time::sleep(LIST_PAUSE).await;
+        }
+    }
+
+    /// Returns whether there was nothing to write.
+    async fn pass(&self, name: &str, tally: &mut Tally) -> Result<bool, Report> {
+        self.leases.sync(name).await.map_err(report)?;
+        let (mut source, mut there) = (Reader::new(&self.from, name), Reader::new(&self.to, name));
+        let mut writer = Writer::new(&self.to, name);
+        let (mut batch, mut bytes, mut leased, mut is_equal) = (Vec::<Write>::new(), 0, Vec::new(), true);
+        loop {
+            let order = match (source.peek().await?, there.peek().await?) {
+                (None, None) => break,
+                (Some(a), Some(b)) => a.cmp(b),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+            };
+            let pair = (order.is_le().then(|| source.take()), order.is_ge().then(|| there.take()));
+            let Some(write) = tally.compare(pair.0.flatten(), pair.1.flatten(), self.overwrites) else {
+                continue;
+            };
+            is_equal = false;
+            if write.item.lease != 0 && !write.is_delete {
+                leased.push(write);
+                continue;
+            }
+            let is_text = |w: &Write| w.item.text_key().is_some();
+            let is_full = batch.len() >= BATCH_KEYS_MAX || bytes + write.item.size_bytes() > BATCH_BYTES_MAX;
+            if is_full || batch.last().is_some_and(|last| is_text(last) != is_text(&write)) {
+                tally.flush(&mut writer, std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+            bytes += write.item.size_bytes();
+            batch.push(write);
+        }
+        tally.flush(&mut writer, batch).await?;
+        leased.sort_by_key(|w| w.item.created);
+        for write in leased {
+            if self.leases.ensure(name, write.item.lease).await.map_err(report)? {
+                tally.flush(&mut writer, vec![write]).await?;
+            }
+        }
+        Ok(is_equal)
+    }
+
+    /// Adds what became of the collections' keys and leases.
+    pub(super) async fn count(&self, counts: &mut Counts) {
+        counts.collections = self.tallies.len();
+        counts.leases = self.leases.count().await;
+        for (name, tally) in &self.tallies {
+            counts.changed += tally.changed.len();
+            counts.removed += tally.removed;
+            counts.bytes += u64::try_from(tally.bytes).unwrap_or(u64::MAX);
+            for (key, state) in &tally.keys {
+                match state {
+                    State::Copied(_) => counts.copied += 1,
+                    State::Skipped(_) => counts.skipped += 1,
+                    State::Differs => {
+                        counts.differing += 1;
+                        counts.first_differing.get_or_insert_with(|| {
+                            let key = error::key_text(&String::from_utf8_lossy(key));
+                            format!("\"{key}\" of the collection \"{}\"", error::key_text(name))
+                        });
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::Value;
+
+    fn item(value: &str, lease: i64, changed: u64) -> Option<Item> {
+        Some(Item { key: b"k".to_vec(), value: Value::string(value), lease, created: 1, changed })
+    }
+
+    /// Whether the key is deleted or put, and the state that it is left in.
+    fn compared(
+        state: Option<State>,
+        source: Option<Item>,
+        there: Option<Item>,
+    ) -> (Option<bool>, Option<State>) {
+        let mut tally =
+            Tally { keys: state.map(|s| (b"k".to_vec(), s)).into_iter().collect(), ..Tally::default() };
+        let write = tally.compare(source, there, false);
+        (write.map(|w| w.is_delete), tally.keys.into_values().next())
+    }
+
+    #[test]
+    fn changes_and_deletes_follow_unless_somebody_else_wrote_the_key() {
+        let (ours, differs) = (Some(State::Copied(7)), (None, Some(State::Differs)));
+        assert_eq!(compared(ours, item("new", 0, 2), item("old", 0, 7)).0, Some(false));
+        assert_eq!(compared(ours, None, item("old", 0, 7)).0, Some(true));
+        assert_eq!(compared(ours, item("new", 0, 2), item("theirs", 0, 8)), differs);
+        assert_eq!(compared(ours, item("new", 0, 2), None), differs);
+        assert_eq!(compared(ours, None, item("theirs", 0, 8)), (None, None));
+        assert_eq!(compared(None, None, item("theirs", 0, 8)), (None, None));
+    }
+
+    #[test]
+    fn a_lease_is_part_of_what_is_verified() {
+        assert_eq!(compared(None, item("v", 5, 2), item("v", 5, 9)), (None, Some(State::Skipped(9))));
+        assert_eq!(compared(None, item("v", 5, 2), item("v", 0, 9)), (None, Some(State::Differs)));
+        assert_eq!(compared(Some(State::Copied(7)), item("v", 5, 2), None).0, Some(false));
+    }
+}

@@ -1,0 +1,105 @@
+//! Mirrors the source's leases at the destination, with the same id and TTL, so that their holders can go on renewing them there.
+//!
+//! Invariant: a mirrored lease is renewed while the copy runs and the source has it. After that it lasts one full TTL, as after a
+//! leader change.
+
+use client::v1::{GrantRequest, LeasesRequest, RenewRequest};
+use client::{Client, Error};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// How often the renewal task looks for leases that are due. A TTL is at least a second.
+const RENEWAL_TICK: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Debug)]
+struct Mirrored {
+    ttl: Duration,
+    renewed: Instant,
+}
+
+/// By collection and lease id.
+type Table = BTreeMap<(String, i64), Mirrored>;
+
+/// The mirrored leases. Dropping this stops their renewal.
+pub(super) struct Leases {
+    from: Client,
+    to: Client,
+    table: Arc<Mutex<Table>>,
+    _renewal: JoinSet<()>,
+}
+
+impl Leases {
+    pub(super) fn new(from: Client, to: Client) -> Leases {
+        let (table, mut renewal) = (Arc::default(), JoinSet::new());
+        renewal.spawn(keep_alive(to.clone(), Arc::clone(&table)));
+        Leases { from, to, table, _renewal: renewal }
+    }
+
+    pub(super) async fn count(&self) -> usize {
+        self.table.lock().await.len()
+    }
+
+    /// Mirrors all leases of a collection, and stops renewing those that have ended at the source.
+    pub(super) async fn sync(&self, collection: &str) -> Result<(), Error> {
+        let (wanted, present) = (ids(&self.from, collection).await?, ids(&self.to, collection).await?);
+        {
+            let mut table = self.table.lock().await;
+            let all = (collection.to_owned(), i64::MIN)..=(collection.to_owned(), i64::MAX);
+            table.extract_if(all, |(_, id), _| !wanted.contains(id) || !present.contains(id)).for_each(drop);
+        }
+        for id in wanted {
+            self.ensure(collection, id).await?;
+        }
+        Ok(())
+    }
+
+    /// Mirrors one lease. False if it has ended at the source, and its keys with it.
+    pub(super) async fn ensure(&self, collection: &str, lease: i64) -> Result<bool, Error> {
+        let name = (collection.to_owned(), lease);
+        if self.table.lock().await.contains_key(&name) {
+            return Ok(true);
+        }
+        let collection = collection.to_owned();
+        let source = match self.from.leases(LeasesRequest { collection: collection.clone(), lease }).await {
+            Err(Error::NotFound(_)) => return Ok(false),
+            answer => answer?,
+        };
+        let Some(ttl_seconds) = source.leases.first().map(|l| l.ttl_seconds.max(1)) else { return Ok(false) };
+        let renewed = Instant::now();
+        let grant = GrantRequest { collection: collection.clone(), ttl_seconds, lease };
+        match self.to.grant_lease(grant).await {
+            // An earlier run has granted it. If it has just expired, the next pass grants it again.
+            Err(Error::Conflict { .. }) => {
+                drop(self.to.renew_lease(RenewRequest { collection, lease }).await)
+            }
+            answer => drop(answer?),
+        }
+        let ttl = Duration::from_secs(ttl_seconds.into());
+        self.table.lock().await.insert(name, Mirrored { ttl, renewed });
+        Ok(true)
+    }
+}
+
+async fn ids(ring: &Client, collection: &str) -> Result<BTreeSet<i64>, Error> {
+    let all = ring.leases(LeasesRequest { collection: collection.to_owned(), lease: 0 }).await?;
+    Ok(all.leases.iter().map(|l| l.lease).collect())
+}
+
+async fn keep_alive(to: Client, table: Arc<Mutex<Table>>) {
+    loop {
+        sleep(RENEWAL_TICK).await;
+        let mut due = Vec::new();
+        for (name, lease) in table.lock().await.iter_mut().filter(|(_, l)| l.renewed.elapsed() >= l.ttl / 3) {
+            lease.renewed = Instant::now();
+            due.push(name.clone());
+        }
+        for (collection, lease) in due {
+            // If it expires all the same, the next pass grants it and writes its keys again.
+            let _ = to.renew_lease(RenewRequest { collection, lease }).await;
+        }
+    }
+}
