@@ -3,6 +3,7 @@
 
 use super::{Cli, ServerFlags};
 use base::config::{Layers, Listen, Settings};
+use base::error::Report;
 use clap::Parser;
 use std::ffi::OsString;
 use std::fs::{read, read_dir, read_link, read_to_string};
@@ -34,16 +35,21 @@ fn listens(layers: &Layers) -> Option<Listen> {
 
 /// The settings of a process, if it is a node and lets itself be looked at.
 fn layers_of(process: &Path) -> Option<Layers> {
+    read_layers(process)?.ok()
+}
+
+/// The same, or why the node's settings cannot be read now.
+pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Report>> {
     let flags = flags_of(&read(process.join("cmdline")).ok()?)?;
     let environment = String::from_utf8(read(process.join("environ")).ok()?).ok()?;
     let pairs = environment.split('\0').filter_map(|v| v.split_once('='));
     let env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    flags.layers_in(&env, &read_link(process.join("cwd")).unwrap_or_default()).ok()
+    Some(flags.layers_in(&env, &read_link(process.join("cwd")).unwrap_or_default()))
 }
 
 /// The flags of the node that is process 1, or the only child of an init or shell that is process 1. None outside of
 /// containers, where process 1 has more to do.
-fn server_flags() -> Option<ServerFlags> {
+pub(super) fn server_flags() -> Option<ServerFlags> {
     flags_below(Path::new("/proc"))
 }
 

@@ -25,6 +25,9 @@ pub(super) struct Healthcheck {
     /// healthy containers only
     #[arg(long)]
     or_awaiting_names: bool,
+    /// Check liveness (/livez) instead of readiness
+    #[arg(long, conflicts_with = "or_awaiting_names")]
+    live: bool,
 }
 
 /// How long it may take where nothing else is said.
@@ -51,20 +54,26 @@ impl Healthcheck {
             }
         };
         let timeout = target.timeout.unwrap_or(TIMEOUT);
-        let answer = match tokio::time::timeout(timeout, ask(&endpoint, files)).await {
+        let path = if self.live { "/livez" } else { "/readyz?verbose" };
+        let answer = match tokio::time::timeout(timeout, ask(&endpoint, path, files)).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(e)) => (false, format!("cannot ask {endpoint}: {e}\n")),
+            // A restart would not fix an expired certificate. It would end every node of the ring, and the data with them.
+            Ok(Err(e)) if self.live && tls::explain(&e, || None, "its certificate").is_some() => {
+                (true, format!("{endpoint} is not checked further: {}\n", explained(e)))
+            }
+            Ok(Err(e)) => (false, format!("cannot ask {endpoint}: {}\n", explained(e))),
             Err(_) => (false, format!("{endpoint} did not answer within {:?}\n", timeout)),
         };
         let (is_ready, text) = answer;
         let is_waiting = !is_ready && self.or_awaiting_names && awaits_names(&settings()?).await;
         let word = match (is_ready, is_waiting) {
+            (true, _) if self.live => "live",
+            (false, _) if self.live => "not live",
             (true, _) => "ready",
             (false, true) => "waiting for the names of its known hosts",
             (false, false) => "not ready",
         };
-        let json =
-            json!({ "ready": is_ready, "endpoint": endpoint, "checks": text.lines().collect::<Vec<_>>() });
+        let json = json!({ (if self.live { "live" } else { "ready" }): is_ready, "endpoint": endpoint, "checks": text.lines().collect::<Vec<_>>() });
         let table = text.lines().map(|l| vec![l.to_owned()]).collect();
         let mut output = Output::new(word, json, rows(&["CHECK"], table));
         if !is_ready && !is_waiting {
@@ -114,13 +123,13 @@ pub(super) fn explained(e: io::Error) -> io::Error {
     }
 }
 
-/// Whether `/readyz?verbose` answers 200, and its text.
-async fn ask(endpoint: &str, files: Option<Files>) -> io::Result<(bool, String)> {
-    let mut stream = connect(endpoint, files).await.map_err(explained)?;
-    let request = format!("GET /readyz?verbose HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
+/// Whether `path` answers 200, and its text.
+async fn ask(endpoint: &str, path: &str, files: Option<Files>) -> io::Result<(bool, String)> {
+    let mut stream = connect(endpoint, files).await?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await.map_err(explained)?;
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
     let answer = String::from_utf8_lossy(&answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let is_ready = head.starts_with("HTTP/1.1 200 ");

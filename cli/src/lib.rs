@@ -13,6 +13,7 @@ mod flags;
 mod healthcheck;
 mod http_client;
 mod kv;
+mod local;
 mod lock;
 #[doc(hidden)]
 pub mod operation;
@@ -91,6 +92,10 @@ struct Target {
     /// The same in a file, as a mounted secret [env: KVNODE_TOKEN_FILE]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Client")]
     token_file: Option<PathBuf>,
+    /// Ask the node of this container, or the one with this process id, using
+    /// the address, certificate and users file from its own settings
+    #[arg(long, global = true, value_name = "PID", require_equals = true, help_heading = "Client")]
+    local: Option<Option<u32>>,
     /// Whom it trusts, and who it is.
     #[arg(skip)]
     files: tls::Files,
@@ -137,7 +142,7 @@ fn from_env<T>(
 impl Target {
     /// Adds what the environment says and no flag did.
     fn complete(&mut self, env: &BTreeMap<String, String>) -> Result<(), Report> {
-        if self.endpoint.iter().all(String::is_empty) {
+        if self.endpoint.iter().all(String::is_empty) && self.local.is_none() {
             let all = |t: &str| t.split(',').map(endpoint).collect::<Result<Vec<_>, _>>();
             self.endpoint = from_env(env, "KVNODE_ENDPOINT", all)?.unwrap_or_default();
         }
@@ -164,6 +169,7 @@ impl Target {
     /// A client of these nodes that waits as long, trusts whom, and says who asks, as the flags have it.
     fn client<E: Into<String>>(&self, endpoints: impl IntoIterator<Item = E>) -> client::Builder {
         let builder = client::Client::builder(endpoints).deadline(self.timeout()).files(self.files.clone());
+        let builder = self.adapt_to_local(builder);
         match &self.token {
             Some(token) => builder.token(token.clone()),
             None => builder,
@@ -225,7 +231,7 @@ enum Command {
     Salvage(salvage::Salvage),
     /// Give up this ring's data for those of another ring that it meets
     Dissolve(dissolve::Dissolve),
-    /// Copy all keys of one ring into another, while both serve
+    /// Copy all data of one ring into another, while both serve
     Copy(copy::Copy),
     /// Measure a running ring
     Bench(bench::Bench),
@@ -263,7 +269,7 @@ pub fn main(serve: fn(Settings, Vec<SettingShown>) -> Result<(), Report>) -> Exi
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     let matches = arguments::matches(args)?;
     if matches.subcommand().is_none() {
-        for flag in ["endpoint", "timeout", "token", "token_file"] {
+        for flag in ["endpoint", "timeout", "token", "token_file", "local"] {
             if matches.value_source(flag) == Some(ValueSource::CommandLine) {
                 let flag = flag.replace('_', "-");
                 let text = format!("--{flag} is for commands as 'status'; a server is told --join HOST");
@@ -301,7 +307,7 @@ fn run(
             "drop it, or drop the command to start a server",
         ));
     }
-    let target = Target { files: cli.server.files(env), ..cli.target };
+    let target = Target { files: cli.server.files(env), ..cli.target }.with_local_settings()?;
     let output = match command {
         Command::Config(c) => c.run()?,
         Command::User(c) => c.run(env)?,

@@ -1,0 +1,58 @@
+//! `--local`: lets service scripts and container hooks reach a secured node with that node's own settings.
+//!
+//! Invariant: the node's credentials go only to a process that the caller named, to the node of this container, or to the address
+//! in the caller's own settings. The machine is never searched for one, since any local user can start a process called `kvnode`.
+
+use super::{Target, contained};
+use base::config::{Layers, Settings};
+use base::error::{self, Report};
+use base::users::UsersFile;
+use std::path::{Path, PathBuf};
+
+/// The node's settings, and the directory that their relative paths start from.
+fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Report> {
+    let Some(pid) = pid else {
+        return Ok((contained::server_flags().unwrap_or_default().layers()?, PathBuf::new()));
+    };
+    let process = Path::new("/proc").join(pid.to_string());
+    let layers = contained::read_layers(&process).ok_or_else(|| {
+        Report::new(
+            error::CANNOT_CONNECT,
+            format!("cannot read the settings of process {pid}"),
+            "it is not a running kvnode server, or it belongs to another user",
+            "give the server's process id, and run this as root or as the server's user",
+        )
+    })??;
+    Ok((layers, process.join("cwd")))
+}
+
+impl Target {
+    /// With `--local`, takes what the command line does not say from the node's settings.
+    pub(super) fn with_local_settings(mut self) -> Result<Target, Report> {
+        let Some(pid) = self.local else { return Ok(self) };
+        let (layers, directory) = settings_of(pid)?;
+        let settings = Settings::from_layers(&layers)?;
+        if self.endpoint.iter().all(String::is_empty) {
+            self.endpoint = vec![settings.client_addr_here().to_string()];
+        }
+        if let Some(security) = settings.security {
+            let of_node = |file: Option<PathBuf>| file.map(|f| directory.join(f));
+            self.files.ca = self.files.ca.or(of_node(security.files.ca));
+            if self.files.certificate.is_none() {
+                self.files.certificate = of_node(security.files.certificate);
+                self.files.key = of_node(security.files.key);
+            }
+        }
+        // A node goes on with the last valid version of a broken users file, and may accept its certificate instead.
+        let users = settings.users.and_then(|path| UsersFile::read(&directory.join(path)).ok());
+        self.token = self.token.or(users.map(|file| file.nodes).filter(|token| !token.is_empty()));
+        Ok(self)
+    }
+
+    /// A node's certificate rarely names its loopback or pod address. And a node whose settings have only just been switched to
+    /// TLS speaks plain text until it is restarted.
+    pub(super) fn adapt_to_local(&self, builder: client::Builder) -> client::Builder {
+        let is_local = self.local.is_some();
+        builder.takes_any_name(is_local).falls_back_to_plain(is_local)
+    }
+}
