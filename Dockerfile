@@ -14,9 +14,7 @@ ARG RUST=rust:1.95-bookworm
 FROM scratch AS base
 LABEL org.opencontainers.image.title="kvnode" \
       org.opencontainers.image.description="A peer-to-peer, strongly consistent key-value store" \
-      org.opencontainers.image.licenses="Apache-2.0" \
-      org.opencontainers.image.source="https://github.com/kvnode/kvnode" \
-      org.opencontainers.image.documentation="https://github.com/kvnode/kvnode/blob/main/docs/operations.md"
+      org.opencontainers.image.licenses="Apache-2.0"
 # Without LISTEN_ADDRESS the node takes the address that leads to its first join address, or to the network.
 # Clients are served on every interface, since a mapped port may arrive on another one than the overlay's, and over IPv4 and
 # IPv6.

@@ -4,10 +4,9 @@ x-node: &node
     KVNODE_CA_FILE: /certs/ca.pem
     KVNODE_CERT_FILE: /certs/node.pem
     KVNODE_KEY_FILE: /certs/node-key.pem
+  # The directory, because a renewal replaces the files: mounts of the files would keep showing the old ones.
   volumes:
-    - ./certs/ca.pem:/certs/ca.pem:ro
-    - ./certs/node.pem:/certs/node.pem:ro
-    - ./certs/node-key.pem:/certs/node-key.pem:ro
+    - ./certs:/certs:ro
 
 services:
   node1: *node

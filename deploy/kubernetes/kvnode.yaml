@@ -78,7 +78,7 @@ spec:
           ports:
             - { name: clients, containerPort: 8000 }
             - { name: nodes, containerPort: 14195 }
-          # A pod is ready when it has its part of the data, so that the next one may go.
+          # A pod is ready when it has its part of the data, so that the next one may go. With TLS, use the probes of secure.yaml.
           readinessProbe:
             httpGet: { path: /readyz, port: clients }
             periodSeconds: 2
@@ -92,9 +92,10 @@ spec:
             # When clients have been sent elsewhere, everything is handed over, however long that takes: after SIGTERM a node
             # has only ten seconds for it. The last node of a ring refuses, and simply ends.
             preStop:
-              exec: { command: [/kvnode, leave, --after, 3s, --timeout, 10m] }
+              exec: { command: [/kvnode, leave, --local, --after, 3s, --timeout, 10m] }
           resources:
-            requests: { cpu: 250m, memory: 512Mi }
+            # The node sizes its data by the limit. A smaller request would get a full pod evicted, with its replicas.
+            requests: { cpu: 250m, memory: 1Gi }
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false

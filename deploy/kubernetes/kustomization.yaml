@@ -1,0 +1,6 @@
+# The ring of kvnode.yaml with TLS and users: kubectl apply -k deploy/kubernetes
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources: [kvnode.yaml]
+patches:
+  - path: secure.yaml
