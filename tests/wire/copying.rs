@@ -1,15 +1,23 @@
 //! `kvnode copy`: keys and typed values from one ring into another while both serve.
 
-use harness::binary::{kvnode, older_kvnode};
+use harness::binary::{kvnode, older_kvnode, previous_release};
 use harness::grpc::{Grpc, by_grpc};
 use harness::load::{Client, Fate, Load};
-use harness::poll::ensure;
+use harness::poll::{ensure, until};
 use harness::process::{Node, start_ring_of};
 use harness::{Res, cli};
+use proto::etcd::etcdserverpb::kv_client::KvClient;
+use proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use proto::etcd::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest};
+use proto::etcd::mvccpb::KeyValue;
+use proto::v1::HeldRequest;
+use proto::v1::cluster_client::ClusterClient;
 use serde_json::Value;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
+use tonic::Status;
+use tonic::transport::Channel;
 
 /// Keys with text, beside those of [`TYPED`].
 const KEYS: u64 = 1500;
@@ -99,4 +107,135 @@ pub(crate) fn same_version() -> Res<()> {
 /// From a ring of the version before, which speaks another protocol between nodes.
 pub(crate) fn older_version() -> Res<()> {
     copies(&older_kvnode()?)
+}
+
+/// Makes gRPC calls to a node.
+fn calls<T>(node: &Node, calls: impl AsyncFnOnce(Channel) -> Result<T, Status>) -> Res<T> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| e.to_string())?;
+    runtime.block_on(async {
+        let endpoint =
+            Channel::from_shared(format!("http://{}", node.endpoint())).map_err(|e| e.to_string())?;
+        calls(endpoint.connect().await.map_err(|e| e.to_string())?).await.map_err(|e| e.to_string())
+    })
+}
+
+const LEASE: i64 = 7;
+const LEASE_WITHOUT_KEYS: i64 = 8;
+const LEASE_TTL_S: i64 = 3600;
+/// Keys that [`fill`] writes.
+const FILLED: u64 = 6 + 150 + 150 + 2;
+
+/// Writes every kind of data: plain keys with and without a TTL, a collection, and etcd keys that are binary, typed or leased.
+fn fill(node: &Node) -> Res<()> {
+    for args in [
+        &["plain", "v"][..],
+        &["session", "ann", "--ttl", "1h"],
+        &["mail/1", "v", "--collection", "jobs"],
+        &["a\u{fffd}", "v", "--collection", "jobs"],
+        &["typed", "--json", "[1,2]", "--collection", "etcd"],
+        &["\u{e9}", "--json", "5", "--collection", "etcd"],
+    ] {
+        cli::json(&[&["put", "--endpoint", &node.endpoint()], args].concat())?;
+    }
+    calls(node, async |channel| {
+        for id in [LEASE, LEASE_WITHOUT_KEYS] {
+            LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl: LEASE_TTL_S, id }).await?;
+        }
+        let text = (0..150).map(|i| (format!("key {i}").into_bytes(), 0));
+        let binary = (0..150).map(|i| (vec![0x80 + i % 100, 0xff, i], 0));
+        // The holder of a lock comes before its waiter by revision, though not by name.
+        let lock = [(b"lock/z".to_vec(), LEASE), (b"lock/a".to_vec(), LEASE)];
+        for (key, lease) in text.chain(binary).chain(lock) {
+            let put =
+                PutRequest { value: key.clone().into(), key: key.into(), lease, ..PutRequest::default() };
+            KvClient::new(channel.clone()).put(put).await?;
+        }
+        Ok(())
+    })
+}
+
+fn etcd_keys(node: &Node) -> Res<Vec<KeyValue>> {
+    let all = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() };
+    calls(node, async |channel| Ok(KvClient::new(channel).range(all).await?.into_inner().kvs))
+}
+
+/// The remaining TTL of a plain key at a lone node.
+fn ttl_ms(node: &Node, key: &str) -> Res<Option<u64>> {
+    let (first_position, last_position) = ("0".to_owned(), "f".repeat(32));
+    let request = HeldRequest { prefix: key.to_owned(), first_position, last_position, keys_max: 1 };
+    let held =
+        calls(node, async |channel| Ok(ClusterClient::new(channel).held(request).await?.into_inner()))?;
+    held.keys.first().map(|k| k.ttl_milliseconds).ok_or_else(|| format!("{key} is missing"))
+}
+
+/// Checks the collections and leases of [`fill`].
+fn collections_are_there(from: &Node, to: &Node) -> Res<()> {
+    let (wanted, found) = (etcd_keys(from)?, etcd_keys(to)?);
+    let content = |all: &[KeyValue]| {
+        all.iter().map(|kv| (kv.key.clone(), kv.value.clone(), kv.lease)).collect::<Vec<_>>()
+    };
+    ensure(content(&found) == content(&wanted), || format!("{found:?}\ninstead of\n{wanted:?}"))?;
+    let created = |key: &str| found.iter().find(|kv| kv.key == key).map(|kv| kv.create_revision);
+    ensure(created("lock/z") < created("lock/a"), || "the lock has another holder".to_owned())?;
+    for id in [LEASE, LEASE_WITHOUT_KEYS] {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        let lease =
+            calls(to, async |c| Ok(LeaseClient::new(c).lease_time_to_live(request).await?.into_inner()))?;
+        ensure(lease.granted_ttl == LEASE_TTL_S, || format!("lease {id}: {lease:?}"))?;
+    }
+    for (collection, key, kind) in [
+        ("jobs", "mail/1", "string"),
+        ("jobs", "a\u{fffd}", "string"),
+        ("etcd", "typed", "list"),
+        ("etcd", "\u{e9}", "integer"),
+    ] {
+        let found = cli::json(&["get", key, "--collection", collection, "--endpoint", &to.endpoint()])?;
+        ensure(found["type"] == kind, || format!("{key} of {collection}: {found}"))?;
+    }
+    Ok(())
+}
+
+/// Collections, leases and TTLs arrive, are verified by a second run, and follow the source in a third.
+pub(crate) fn everything() -> Res<()> {
+    let (source, target) = (start_ring_of(kvnode()?, 2..5, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
+    let (from, to) = (&source[1], &target[0]);
+    let put =
+        |node: &Node, args: &[&str]| cli::json(&[&["put", "--endpoint", &node.endpoint()], args].concat());
+    fill(from)?;
+    sleep(Duration::from_secs(1));
+    let first = copy(from, to, &[])?;
+    counts(&first, [FILLED, 0, 0, 0, 0])?;
+    ensure(first["leases"] == 2 && first["warnings"] == serde_json::json!([]), || first.to_string())?;
+    collections_are_there(from, to)?;
+    let ttls = (ttl_ms(to, "plain")?, ttl_ms(to, "session")?);
+    ensure(matches!(ttls, (None, Some(3_400_000..=3_599_500))), || format!("TTLs in ms: {ttls:?}"))?;
+    counts(&copy(from, to, &[])?, [0, FILLED, 0, 0, 0])?;
+
+    // Only the TTLs change, and somebody writes at the destination.
+    put(from, &["session", "ann"])?;
+    put(from, &["plain", "v", "--ttl", "1h"])?;
+    put(to, &["mail/1", "theirs", "--collection", "jobs"])?;
+    counts(&copy(from, to, &[])?, [0, FILLED - 1, 0, 0, 1])?;
+    let ttls = (ttl_ms(to, "plain")?, ttl_ms(to, "session")?);
+    ensure(matches!(ttls, (Some(_), None)), || format!("TTLs in ms: {ttls:?}"))?;
+
+    put(from, &["brief", "v", "--ttl", "4s", "--collection", "jobs"])?;
+    let last = copy(from, to, &["--overwrite"])?;
+    ensure(last["copied"].as_u64() >= Some(1) && last["differing"] == 0, || last.to_string())?;
+    until("a copied lease expires", Duration::from_secs(20), || {
+        let out = cli::run(&["get", "brief", "--collection", "jobs", "--endpoint", &to.endpoint()])?;
+        ensure(out.code == Some(3), || format!("{out:?}"))
+    })
+}
+
+/// The last release has collections and TTLs, but cannot report the TTLs.
+pub(crate) fn last_release() -> Res<()> {
+    let (source, target) =
+        (start_ring_of(&previous_release()?, 2..3, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
+    let (from, to) = (&source[0], &target[0]);
+    fill(from)?;
+    let out = cli::run(&["copy", "--from", &from.endpoint(), "--to", &to.endpoint()])?;
+    ensure(out.code == Some(8) && out.stderr.contains("does not report TTLs"), || format!("{out:?}"))?;
+    collections_are_there(from, to)
 }

@@ -16,8 +16,13 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 
 /// Builds the package in this version, and gives its path as a machine sees it.
 fn build(folder: &Path, version: &str) -> Res<String> {
-    let out = Command::new(binary::workspace().join("deploy/debian/build"))
-        .args([binary::kvnode()?, folder, Path::new(version)])
+    build_from(binary::workspace(), binary::kvnode()?, folder, version)
+}
+
+/// The same with the packaging of this source tree, and this program.
+fn build_from(tree: &Path, program: &Path, folder: &Path, version: &str) -> Res<String> {
+    let out = Command::new(tree.join("deploy/debian/build"))
+        .args([program, folder, Path::new(version)])
         // To compress it takes longer than all the rest.
         .env("DPKG_DEB_COMPRESSOR_TYPE", "none")
         .output()
@@ -53,8 +58,12 @@ fn holds(machine: &Machine, endpoint: &str) -> Res<()> {
 /// Alone: upgraded, given another address, and not removed with data. As a member: upgraded and removed without a failed
 /// call at the others.
 pub(crate) fn package() -> Res<()> {
+    in_folder(on_machines)
+}
+
+fn in_folder(test: fn(&Path) -> Res<()>) -> Res<()> {
     let folder = binary::scratch(&format!("debian-{}", std::process::id()))?;
-    let tested = on_machines(&folder);
+    let tested = test(&folder);
     std::fs::remove_dir_all(&folder).map_err(|e| format!("left behind: {}: {e}", folder.display()))?;
     tested
 }
@@ -106,4 +115,101 @@ fn on_machines(folder: &Path) -> Res<()> {
     let status = cli::json(&["status", "--endpoint", &all[0]])?;
     ensure(status["members_lost"] == 0, || format!("a node is missed: {status}"))?;
     third.run(&["sh", "-c", "! ls -d /etc/kvnode /etc/systemd/system/*/kvnode.service"]).map(|_| ())
+}
+
+fn shell(machine: &Machine, script: &str) -> Res<String> {
+    machine.run(&["sh", "-ec", &format!("cd /etc/kvnode; exec 2>&1; {script}")])
+}
+
+/// Checks that a script fails and leaves the node's process running.
+fn is_refused(machine: &Machine, script: &str, reason: &str) -> Res<()> {
+    let before = process(machine)?;
+    let said = shell(machine, script).map_or_else(Ok, |said| Err(format!("{script} succeeded: {said}")))?;
+    ensure(said.contains(reason), || format!("no \"{reason}\" in: {said}"))?;
+    ensure(process(machine)? == before, || format!("{script} stopped the node: {said}"))
+}
+
+/// Checks that a script replaces the node's process, and that `read` then prints "hello".
+fn restarts_with_data(machine: &Machine, script: &str, read: &str) -> Res<()> {
+    let before = process(machine)?;
+    let said = shell(machine, script)?;
+    ensure(process(machine)? != before, || format!("{script} left the old process running: {said}"))?;
+    let value = shell(machine, read).map_err(|e| format!("{e}; {script} had said: {said}"))?;
+    ensure(value == "hello", || format!("after {script}: {value}"))?;
+    shell(machine, "! systemctl is-active kvnode-keeper").map(|_| ())
+}
+
+/// Makes certificates and users, readable by root alone, and names them in the settings. No token is left for the scripts.
+const SECURE: &str = r#"
+kvnode certs authority; kvnode certs node kv.example 127.0.0.1
+kvnode user --users users.toml add app --write '' >/root/app
+printf '%s = "/etc/kvnode/%s"\n' ca-file ca.pem cert-file node.pem key-file node-key.pem users users.toml >>kvnode.toml
+printf '%s\n' 'tls = "mutual"' 'etcd-listen = "127.0.0.1:2379"' >>kvnode.toml
+"#;
+const READ: &str = "kvnode get config --collection etcd";
+const READ_SECURED: &str = "kvnode get config --collection etcd --token-file /root/app \
+    --ca-file ca.pem --cert-file node.pem --key-file node-key.pem";
+
+/// The last release says `keys 0` for a node with only etcd data. Its package is upgraded as it is, and secured.
+pub(crate) fn from_last_release() -> Res<()> {
+    in_folder(|folder| {
+        let extract =
+            format!("git archive {} deploy/debian LICENSE | tar -x -C \"$0\"", binary::PREVIOUS_RELEASE);
+        let status =
+            Command::new("sh").args(["-c", &extract]).arg(folder).current_dir(binary::workspace()).status();
+        ensure(status.is_ok_and(|s| s.success()), || format!("{extract} failed"))?;
+        let old = build_from(folder, &binary::previous_release()?, folder, "0.0.1")?;
+        let upgrade = format!("dpkg --install {}", build(folder, "0.0.2")?);
+        let (plain, secured) = (Machine::with_systemd(21, folder)?, Machine::with_systemd(22, folder)?);
+        for machine in [&plain, &secured] {
+            machine.wait_booted()?;
+            install(machine, &old)?;
+        }
+        shell(
+            &plain,
+            "kvnode put config hello --collection etcd; kvnode status -o table | grep '^keys  *0$'",
+        )?;
+        restarts_with_data(&plain, &upgrade, READ)?;
+
+        // That release's service reads only files that everybody can read.
+        shell(&secured, &format!("{SECURE} chmod 644 node-key.pem users.toml; systemctl restart kvnode"))?;
+        shell(&secured, &READ_SECURED.replace("get config", "put config hello"))?;
+        restarts_with_data(&secured, &upgrade, READ_SECURED)
+    })
+}
+
+/// A lone node is switched to mutual TLS and users, and keeps its data through every script.
+pub(crate) fn secured() -> Res<()> {
+    in_folder(|folder| {
+        let package = build(folder, "0.0.1")?;
+        let machine = &Machine::with_systemd(21, folder)?;
+        machine.wait_booted()?;
+        install(machine, &package)?;
+        shell(machine, "kvnode put config hello --collection etcd")?;
+        is_refused(machine, "dpkg --remove kvnode", "only node of its ring")?;
+        restarts_with_data(machine, &format!("{SECURE} kvnode-restart"), READ_SECURED)?;
+        shell(machine, "test \"$(stat -c %a node-key.pem users.toml ca-key.pem | xargs)\" = '640 640 600'")?;
+        is_refused(machine, "dpkg --remove kvnode", "only node of its ring")?;
+        restarts_with_data(machine, "kvnode-restart", READ_SECURED)?;
+
+        // The running service sees a change of the file.
+        shell(machine, "kvnode user --users users.toml add scripts --administer >token")?;
+        until("the new token is accepted", SETTLES_WITHIN, || {
+            shell(
+                machine,
+                "kvnode status --local=$(systemctl show -p MainPID --value kvnode) --token-file token",
+            )
+        })?;
+        restarts_with_data(machine, "kvnode-restart", READ_SECURED)?;
+
+        // Scripts that cannot ask the node leave it alone.
+        shell(machine, "echo kvnode_wrong >token")?;
+        is_refused(machine, "dpkg --remove kvnode", "cannot be asked")?;
+        is_refused(machine, "kvnode-restart", "cannot ask the node")?;
+        shell(
+            machine,
+            "rm token; systemctl restart kvnode; dpkg --remove kvnode; ! systemctl is-active kvnode",
+        )
+        .map(|_| ())
+    })
 }

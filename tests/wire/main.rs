@@ -11,6 +11,7 @@ mod clients;
 mod clocks;
 mod containers;
 mod copying;
+mod counting;
 mod debian;
 mod discovery;
 mod etcd;
@@ -27,6 +28,7 @@ mod reflection;
 mod rejoin;
 mod scalaris;
 mod seeing;
+mod users_file;
 mod wrong_use;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
@@ -60,6 +62,8 @@ enum Need {
     Dig,
     /// Machines with systemd.
     Systemd,
+    /// Machines with systemd, and the program of the last release.
+    SystemdAndPrevious,
     /// Python with two packages.
     Python,
     /// Python with the schemas of Kubernetes.
@@ -133,6 +137,13 @@ const CASES: &[Case] = &[
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
     case("copying::all_keys_go_into_another_ring", copying::same_version, Need::Nothing),
     case("copying::a_ring_of_the_version_before_is_a_source", copying::older_version, Need::Older),
+    case("copying::collections_leases_and_ttls_are_copied", copying::everything, Need::Nothing),
+    case("copying::the_last_release_is_copied_with_a_warning", copying::last_release, Need::Previous),
+    case("counting::collections_and_leases_are_counted", counting::collections_and_leases, Need::Nothing),
+    case("counting::refused_writes_are_a_finding", counting::refused_writes, Need::Nothing),
+    case("users_file::an_edit_keeps_owner_and_symlink", users_file::keeps_owner_and_symlink, Need::Nothing),
+    case("users_file::concurrent_edits_are_all_kept", users_file::concurrent_edits, Need::Nothing),
+    case("users_file::streams_and_status_follow_it", users_file::streams_and_findings, Need::Nothing),
     case("browser::the_dashboard_does_what_a_reader_does", browser::dashboard, Need::Browser),
     case("browser::pages_of_others_change_nothing_and_a_login_is_kept", browser::doors, Need::Browser),
     case("monitoring::alert_rules_fire_when_they_should", monitoring::rules, Need::Prometheus),
@@ -153,7 +164,10 @@ const CASES: &[Case] = &[
     case("hosts::a_ring_over_three_outlives_any_of_them", hosts::by_run, Need::Engines),
     case("hosts::a_stack_is_updated_without_a_failed_call", hosts::as_stack, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
+    case("debian::the_last_release_keeps_its_etcd_data", debian::from_last_release, Need::SystemdAndPrevious),
+    case("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),
     case("kubernetes::the_manifest_fits_its_schemas_and_a_node", kubernetes::manifest, Need::Manifests),
+    case("kubernetes::hook_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
     case("archive::it_is_the_same_when_made_again_and_runs", archive::archive, Need::Nothing),
 ];
 
@@ -171,6 +185,7 @@ fn unmet(need: Need, wanted: bool) -> Option<String> {
         Need::Engines => machines::engine_missing(),
         Need::Dig => discovery::missing(),
         Need::Systemd => machines::systemd_missing(),
+        Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| binary::previous_release().err()),
         Need::Python => interpreter(GRPC).err(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Browser => browser::missing().or_else(|| interpreter(BROWSER).err()),
@@ -222,7 +237,8 @@ fn main() -> ExitCode {
     let mut trials = Vec::new();
     for c in CASES {
         let reason = needs.iter().find(|(need, _)| *need == c.needs).and_then(|(_, reason)| reason.as_ref());
-        let is_beside = matches!(c.needs, Need::Network | Need::Engines | Need::Systemd);
+        let is_beside =
+            matches!(c.needs, Need::Network | Need::Engines | Need::Systemd | Need::SystemdAndPrevious);
         let run = move || {
             let began = Instant::now();
             let ran = if is_beside { machines::run_beside(c.name) } else { (c.run)() };

@@ -4,6 +4,7 @@ manifest.py FILE VERSION...; prints as JSON what a pod is told.
 """
 
 import json
+import os
 import sys
 
 import kubernetes_validate
@@ -35,9 +36,16 @@ for name, service in by_kind["Service"].items():
 ring = by_kind["Service"][nodes["serviceName"]]
 assert ring["clusterIP"] == "None" and ring["publishNotReadyAddresses"]
 assert variables["JOIN_IP"] == nodes["serviceName"]
+assert container["resources"]["requests"]["memory"] == container["resources"]["limits"]["memory"]
+
+with open(os.path.join(os.path.dirname(path), "secure.yaml"), encoding="utf-8") as file:
+    (secured,) = yaml.safe_load(file)["spec"]["template"]["spec"]["containers"]
+assert secured["name"] == container["name"]
 
 print(json.dumps({
     "variables": sorted(variables),
     "probes": [container[probe]["httpGet"]["path"] for probe in ("readinessProbe", "livenessProbe")],
     "before_stop": container["lifecycle"]["preStop"]["exec"]["command"],
+    "secure_variables": {variable["name"]: variable["value"] for variable in secured["env"]},
+    "secure_probes": [secured[probe]["exec"]["command"] for probe in ("readinessProbe", "livenessProbe")],
 }))
