@@ -192,9 +192,9 @@ pub(crate) fn without_ipv6() -> Res<()> {
     node.wait_healthy(SETTLES_WITHIN)
 }
 
-/// The files of `deploy/` for a ring that speaks only TLS, by the commands of the page beside them.
+/// The files of `deploy/` for a ring with TLS and users, by the commands of the page beside them.
 pub(crate) fn composed_with_tls() -> Res<()> {
-    const FILES: [&str; 2] = ["docker-compose.yml", "docker-compose.tls.yml"];
+    const FILES: [&str; 3] = ["docker-compose.yml", "docker-compose.tls.yml", "docker-compose.users.yml"];
     const USER: u32 = 65532;
     let folder = scratch("compose")?.join("deploy");
     let certs = folder.join("certs");
@@ -209,12 +209,19 @@ pub(crate) fn composed_with_tls() -> Res<()> {
         ensure(out.code == Some(0), || out.stderr)?;
     }
     std::os::unix::fs::chown(certs.join("node-key.pem"), Some(USER), Some(USER)).map_err(fail)?;
+    let users = scratch("compose/deploy/users")?.join("users.toml");
+    std::fs::write(&users, "").map_err(fail)?;
+    let token = crate::users_file::user(&users, &["add", "root", "--write", "", "--administer"])?;
+    std::os::unix::fs::chown(&users, Some(USER), Some(USER)).map_err(fail)?;
 
     let image = Image::build()?;
     let _ring = Composed::start(&image, &folder, &FILES)?;
     let ca = certs.join("ca.pem");
     let ask = |endpoint: &str, args: &[&str]| {
-        cli::run(&[&["--endpoint", endpoint, "--ca-file", &ca.to_string_lossy()], args].concat())
+        cli::run(
+            &[&["--endpoint", endpoint, "--ca-file", &ca.to_string_lossy(), "--token", &token], args]
+                .concat(),
+        )
     };
     until("the ring is whole", SETTLES_WITHIN, || {
         let out = ask("10.2.1.5:8000", &["status", "-o", "json"])?;
@@ -227,5 +234,10 @@ pub(crate) fn composed_with_tls() -> Res<()> {
     let out = ask("10.2.1.4:8000", &["get", "greeting"])?;
     ensure(out.stdout == "hello", || format!("{out:?}"))?;
     let out = cli::run(&["--endpoint", "http://10.2.1.3:8000", "get", "greeting"])?;
-    ensure(out.code == Some(7) && out.stderr.contains("KV-TLS-007"), || format!("plain text: {out:?}"))
+    ensure(out.code == Some(7) && out.stderr.contains("KV-TLS-007"), || format!("plain text: {out:?}"))?;
+    crate::users_file::user(&users, &["remove", "root"])?;
+    until("the containers see the changed users file", SETTLES_WITHIN, || {
+        let out = ask("10.2.1.4:8000", &["get", "greeting"])?;
+        ensure(out.code == Some(7), || format!("{out:?}"))
+    })
 }

@@ -190,7 +190,7 @@ pub(crate) fn secured() -> Res<()> {
         restarts_with_data(machine, &format!("{SECURE} kvnode-restart"), READ_SECURED)?;
         shell(machine, "test \"$(stat -c %a node-key.pem users.toml ca-key.pem | xargs)\" = '640 640 600'")?;
         is_refused(machine, "dpkg --remove kvnode", "only node of its ring")?;
-        restarts_with_data(machine, "kvnode-restart", READ_SECURED)?;
+        restarts_with_data(machine, &format!("{} kvnode-restart", listen(machine)), READ_SECURED)?;
 
         // The running service sees a change of the file.
         shell(machine, "kvnode user --users users.toml add scripts --administer >token")?;
@@ -206,10 +206,23 @@ pub(crate) fn secured() -> Res<()> {
         shell(machine, "echo kvnode_wrong >token")?;
         is_refused(machine, "dpkg --remove kvnode", "cannot be asked")?;
         is_refused(machine, "kvnode-restart", "cannot ask the node")?;
-        shell(
-            machine,
-            "rm token; systemctl restart kvnode; dpkg --remove kvnode; ! systemctl is-active kvnode",
-        )
-        .map(|_| ())
+
+        // With a second node, removal works even without a token.
+        shell(machine, "rm token; cp * /srv")?;
+        let second = &Machine::with_systemd(22, folder)?;
+        second.wait_booted()?;
+        install(second, &package)?;
+        shell(second, "cp /srv/*.pem /srv/*.toml .; echo 'join = [\"10.77.0.21\"]' >>kvnode.toml")?;
+        shell(second, &format!("{} kvnode-restart", listen(second)))?;
+        shell(second, &format!("echo {} >/root/app", shell(machine, "cat /root/app")?))?;
+        shell(machine, "dpkg --remove kvnode; ! systemctl is-active kvnode")?;
+        let value = shell(second, READ_SECURED)?;
+        ensure(value == "hello", || format!("the second node has {value}"))
     })
+}
+
+/// A script that makes a machine's node reachable from the others.
+fn listen(machine: &Machine) -> String {
+    let lines = format!("'listen = \"{}\"' 'http-listen = \"0.0.0.0\"'", machine.address());
+    format!("sed -i -E '/^(http-)?listen/d' kvnode.toml; printf '%s\\n' {lines} >>kvnode.toml;")
 }

@@ -36,11 +36,14 @@ impl Drop for Site {
 impl Site {
     /// Three machines; the first has the image, as if it had compiled it.
     fn start() -> Res<Site> {
+        Site::of(&[11, 12, 13])
+    }
+
+    /// The machines with these last numbers in their addresses.
+    fn of(numbers: &[u8]) -> Res<Site> {
         let folder = binary::scratch(&format!("hosts-{}", std::process::id()))?;
-        let site = Site {
-            machines: [11, 12, 13].into_iter().map(Machine::with_engine).collect::<Res<_>>()?,
-            folder,
-        };
+        let site =
+            Site { machines: numbers.iter().copied().map(Machine::with_engine).collect::<Res<_>>()?, folder };
         site.machines.iter().try_for_each(Machine::wait_engine)?;
         let build = docker::arguments_to_build("kvnode")?;
         let words: Vec<&str> = ["docker"].into_iter().chain(build.iter().map(String::as_str)).collect();
@@ -176,4 +179,33 @@ pub(crate) fn as_stack() -> Res<()> {
     })?;
     site.wait_whole()?;
     report.verify(&by_grpc(), &site.endpoints())
+}
+
+/// Both ways with TLS and users, on one machine: the container becomes healthy and serves only known users.
+pub(crate) fn secured() -> Res<()> {
+    let site = Site::of(&[11])?;
+    let (machine, secrets) = (&site.machines[0], site.folder.join("secrets"));
+    let dir = secrets.to_string_lossy();
+    cli::json(&["certs", "authority", "--dir", &dir])?;
+    cli::json(&["certs", "node", &machine.address(), "--dir", &dir])?;
+    let token = crate::users_file::user(&secrets.join("users.toml"), &["add", "app", "--write", ""])?;
+    machine.run(&["chown", "65532", &format!("{dir}/node-key.pem"), &format!("{dir}/users.toml")])?;
+    let (variable, ca) = (format!("SECRETS={dir}"), format!("{dir}/ca.pem"));
+    let serves = || {
+        until("a healthy container serves its user", SETTLES_WITHIN, || {
+            let healthy = machine.run(&["docker", "ps", "--quiet", "--filter", "health=healthy"])?;
+            ensure(!healthy.is_empty(), || "none is healthy".to_owned())?;
+            let put = ["put", "k", "v", "--endpoint", &machine.endpoint(), "--ca-file", &ca];
+            let (known, unknown) = (cli::run(&[&put[..], &["--token", &token]].concat())?, cli::run(&put)?);
+            ensure(known.code == Some(0) && unknown.stderr.contains("KV-ACC-002"), || {
+                format!("{known:?} {unknown:?}")
+            })
+        })
+    };
+    machine.run(&["env", &variable, &file("host"), &machine.address(), &site.folder.to_string_lossy()])?;
+    serves()?;
+    machine.run(&["docker", "rm", "--force", "kvnode"])?;
+    let (stack, secure) = (file("stack.yml"), file("stack.secure.yml"));
+    machine.run(&["env", &variable, "docker", "stack", "deploy", "-c", &stack, "-c", &secure, "kvnode"])?;
+    serves()
 }

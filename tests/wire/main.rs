@@ -163,6 +163,7 @@ const CASES: &[Case] = &[
     case("containers::the_compose_files_make_a_ring_with_tls", containers::composed_with_tls, Need::Compose),
     case("hosts::a_ring_over_three_outlives_any_of_them", hosts::by_run, Need::Engines),
     case("hosts::a_stack_is_updated_without_a_failed_call", hosts::as_stack, Need::Engines),
+    case("hosts::both_ways_work_with_tls_and_users", hosts::secured, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
     case("debian::the_last_release_keeps_its_etcd_data", debian::from_last_release, Need::SystemdAndPrevious),
     case("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),
