@@ -12,7 +12,9 @@
 
 pub mod binary;
 pub mod cli;
+pub mod daemon;
 pub mod docker;
+pub mod faults;
 pub mod grpc;
 pub mod http;
 pub mod large;

@@ -1,0 +1,68 @@
+//! Third-party programs that a test runs against a ring.
+
+use crate::Res;
+use crate::binary::scratch;
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Runs a command to its end and returns its trimmed standard output. A failure includes both outputs.
+pub fn output(command: &mut Command) -> Res<String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let out = command.output().map_err(|e| format!("cannot run {program}: {e}"))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if out.status.success() {
+        return Ok(text(&out.stdout));
+    }
+    Err(format!("{program} ended with {}: {} {}", out.status, text(&out.stderr), text(&out.stdout)))
+}
+
+/// A background process whose output goes to a file in `target/wire/logs`. It is killed when dropped.
+#[derive(Debug)]
+pub struct Daemon {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Daemon {
+    /// Starts `command`. `name` is part of the log file's name.
+    pub fn start(name: &str, command: &mut Command) -> Res<Daemon> {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let log = scratch("logs")?.join(format!("{}-{number:03}-{name}.log", std::process::id()));
+        let unwritable = |e| format!("cannot write {}: {e}", log.display());
+        let file = File::create(&log).map_err(unwritable)?;
+        command.stdin(Stdio::null()).stdout(file.try_clone().map_err(unwritable)?).stderr(file);
+        let child = command.spawn().map_err(|e| format!("cannot start {name}: {e}"))?;
+        Ok(Daemon { child, log })
+    }
+
+    /// Its process id.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Its output so far.
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    /// Whether it still runs.
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// Adds the location of its log to an error.
+    pub fn explain(&self, error: &str) -> String {
+        format!("{error} (see {})", self.log.display())
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,263 @@
+//! A ring of three nodes on which a test injects faults: kill, pause, partition and rolling restart.
+//!
+//! It runs inside the private network of `tests/machines` (`Need::Network`). Each node has its own network
+//! namespace on that network's bridge. The test, and the clients that it starts, use the bridge's address, [`HOST`].
+//!
+//! Invariants:
+//! 1. A partition drops packets between nodes only. Clients still reach every port of every node.
+//! 2. A method that ends a fault returns once the ring is healthy again, so faults never overlap.
+
+use crate::binary::kvnode;
+use crate::daemon::output;
+use crate::poll::{ensure, until};
+use crate::process::{CLIENT_PORT, Node};
+use crate::{Res, cli};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+/// The number of nodes. Methods take a node's index, from 0.
+pub const NODES: usize = 3;
+/// The address of the test and its clients.
+pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+/// The CA certificate of a secured ring. `/run` is private to the test's network.
+pub const CA_FILE: &str = "/run/ring/ca.pem";
+
+const DIR: &str = "/run/ring";
+const USERS_FILE: &str = "/run/ring/users.toml";
+const ADDRESSES: [Ipv4Addr; NODES] =
+    [Ipv4Addr::new(10, 77, 0, 2), Ipv4Addr::new(10, 77, 0, 3), Ipv4Addr::new(10, 77, 0, 4)];
+/// Generous, because a node may have to copy much data on a loaded machine.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// One kind of fault that a single node suffers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// SIGKILL. The node is restarted empty at the same address.
+    Kill,
+    /// SIGSTOP. Its connections stay open and nothing is answered.
+    Pause,
+    /// It loses its peers, but keeps its clients.
+    Partition,
+}
+
+/// The PEM files of a certificate.
+#[derive(Clone, Debug)]
+pub struct Certificate {
+    /// The certificate.
+    pub cert_file: String,
+    /// Its private key.
+    pub key_file: String,
+}
+
+impl Certificate {
+    fn named(name: &str) -> Certificate {
+        Certificate { cert_file: format!("{DIR}/{name}.pem"), key_file: format!("{DIR}/{name}-key.pem") }
+    }
+}
+
+/// The ring. Its nodes are killed when it is dropped. A test's network has room for one.
+#[derive(Debug)]
+pub struct Ring {
+    nodes: [Option<Node>; NODES],
+    flags: Vec<String>,
+    /// Set if the ring has TLS and users.
+    admin_token: Option<String>,
+}
+
+impl Ring {
+    /// Starts three nodes and waits until the ring is healthy. In `flags`, `{ip}` stands for each node's address.
+    pub fn start(flags: &[&str]) -> Res<Ring> {
+        let mut ring = Ring::prepare(flags)?;
+        ring.start_missing()?;
+        Ok(ring)
+    }
+
+    /// Builds the network, but starts no node yet.
+    pub fn prepare(flags: &[&str]) -> Res<Ring> {
+        for (index, address) in ADDRESSES.iter().enumerate() {
+            let name = namespace(index);
+            ip(&format!("netns add {name}"))?;
+            ip(&format!("link add {name} type veth peer name eth0 netns {name}"))?;
+            ip(&format!("link set {name} master machines up"))?;
+            ip(&format!("-n {name} address add {address}/24 dev eth0"))?;
+            ip(&format!("-n {name} link set eth0 up"))?;
+            ip(&format!("-n {name} link set lo up"))?;
+        }
+        let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+        Ok(Ring { nodes: Default::default(), flags, admin_token: None })
+    }
+
+    /// Makes the nodes require TLS and a user. Call it before the first node starts.
+    pub fn secure(&mut self) -> Res<()> {
+        std::fs::create_dir_all(DIR).map_err(|e| format!("cannot create {DIR}: {e}"))?;
+        command(&["certs", "authority", "--dir", DIR])?;
+        let [a, b, c] = ADDRESSES.map(|address| address.to_string());
+        command(&["certs", "node", "--dir", DIR, &a, &b, &c])?;
+        self.admin_token = Some(self.add_user("admin", &["--write", "", "--administer"])?);
+        let Certificate { cert_file, key_file } = Certificate::named("node");
+        let flags =
+            ["--ca-file", CA_FILE, "--cert-file", &cert_file, "--key-file", &key_file, "--users", USERS_FILE];
+        self.flags.extend(flags.map(str::to_owned));
+        Ok(())
+    }
+
+    /// Adds a user to a secured ring, with these flags of `kvnode user add`, and returns its token.
+    pub fn add_user(&self, name: &str, permissions: &[&str]) -> Res<String> {
+        command(&[&["user", "--users", USERS_FILE, "add", name], permissions].concat())
+    }
+
+    /// Issues a client certificate from the CA of a secured ring.
+    pub fn client_certificate(&self, name: &str) -> Res<Certificate> {
+        command(&["certs", "client", "--dir", DIR, name])?;
+        Ok(Certificate::named(name))
+    }
+
+    /// Issues a certificate for a server at [`HOST`] from the CA of a secured ring.
+    pub fn host_certificate(&self) -> Res<Certificate> {
+        command(&["certs", "node", "--dir", DIR, "--out", "host", &HOST.to_string()])?;
+        Ok(Certificate::named("host"))
+    }
+
+    /// A node's address, whether or not it runs.
+    pub fn ip(&self, index: usize) -> Ipv4Addr {
+        ADDRESSES[index]
+    }
+
+    /// A node's client endpoint, as `address:port`.
+    pub fn endpoint(&self, index: usize) -> String {
+        SocketAddr::from((self.ip(index), CLIENT_PORT)).to_string()
+    }
+
+    /// The client endpoints of all three nodes.
+    pub fn endpoints(&self) -> Vec<String> {
+        (0..NODES).map(|index| self.endpoint(index)).collect()
+    }
+
+    /// A running node.
+    pub fn node(&self, index: usize) -> Res<&Node> {
+        self.nodes[index].as_ref().ok_or_else(|| format!("node {index} does not run"))
+    }
+
+    /// Starts a node and waits until the ring is healthy. The first node to start bootstraps the ring.
+    pub fn start_node(&mut self, index: usize) -> Res<()> {
+        self.spawn(index)?;
+        self.wait_healthy()
+    }
+
+    /// Starts every node that does not run, and waits until the ring is healthy.
+    pub fn start_missing(&mut self) -> Res<()> {
+        for index in 0..NODES {
+            if self.nodes[index].is_none() {
+                self.spawn(index)?;
+            }
+        }
+        self.wait_healthy()
+    }
+
+    /// Stops a node with SIGTERM, and checks that it exits with 0.
+    pub fn stop(&mut self, index: usize) -> Res<()> {
+        let mut node = self.take(index)?;
+        node.signal("TERM")?;
+        let (status, _) = node.wait_exit(RECOVERY_TIMEOUT)?;
+        ensure(status.success(), || format!("node {index} ended with {status}; its log:\n{}", node.log()))
+    }
+
+    /// Stops and restarts each node in turn, waiting for a healthy ring in between.
+    pub fn rolling_restart(&mut self) -> Res<()> {
+        (0..NODES).try_for_each(|index| self.stop(index).and_then(|()| self.start_node(index)))
+    }
+
+    /// Starts a fault on a node. It lasts until [`Ring::recover`].
+    pub fn inject(&mut self, fault: Fault, index: usize) -> Res<()> {
+        match fault {
+            Fault::Kill => self.take(index)?.kill(),
+            Fault::Pause => self.node(index)?.signal("STOP"),
+            // Packets to and from the bridge's own address do not pass the forward hook.
+            Fault::Partition => nft(&format!(
+                "add table bridge faults; \
+                 add chain bridge faults cut {{ type filter hook forward priority 0; }}; \
+                 add rule bridge faults cut ip saddr {0} drop; \
+                 add rule bridge faults cut ip daddr {0} drop",
+                self.ip(index)
+            )),
+        }
+    }
+
+    /// Ends a fault, and waits until the ring is healthy.
+    pub fn recover(&mut self, fault: Fault, index: usize) -> Res<()> {
+        match fault {
+            Fault::Kill => self.spawn(index)?,
+            Fault::Pause => self.node(index)?.signal("CONT")?,
+            Fault::Partition => nft("delete table bridge faults")?,
+        }
+        self.wait_healthy()
+    }
+
+    /// Waits until every running node is ready and sees all others, and three nodes are fully replicated.
+    pub fn wait_healthy(&self) -> Res<()> {
+        let running: Vec<&Node> = self.nodes.iter().flatten().collect();
+        running.iter().try_for_each(|node| {
+            until(&format!("{} is healthy", node.ip()), RECOVERY_TIMEOUT, || self.check(node, running.len()))
+                .map_err(|e| format!("{e}; its log:\n{}", node.log()))
+        })
+    }
+
+    fn check(&self, node: &Node, members: usize) -> Res<()> {
+        let endpoint = node.endpoint();
+        let mut target = vec!["--endpoint", &endpoint];
+        if let Some(token) = &self.admin_token {
+            target.extend(["--ca-file", CA_FILE, "--token", token]);
+        }
+        command(&[&["healthcheck"], target.as_slice()].concat())?;
+        let status = cli::json(&[&["status"], target.as_slice()].concat())?;
+        let is_replicated = status["fully_replicated"] == true && status["tolerated_failures"] == 1;
+        let is_healthy = status["members_alive"] == members && (members < NODES || is_replicated);
+        ensure(is_healthy, || format!("its status is {status}"))
+    }
+
+    fn spawn(&mut self, index: usize) -> Res<()> {
+        ensure(self.nodes[index].is_none(), || format!("node {index} runs already"))?;
+        let (name, address) = (namespace(index), self.ip(index).to_string());
+        let peers: Vec<String> = self.nodes.iter().flatten().map(|node| node.ip().to_string()).collect();
+        let join = if peers.is_empty() { address.clone() } else { peers.join(",") };
+        let program = kvnode()?.to_string_lossy();
+        let flags: Vec<String> = self.flags.iter().map(|flag| flag.replace("{ip}", &address)).collect();
+        // `ip netns exec` replaces itself with the program, so signals reach the node.
+        let mut args = vec!["netns", "exec", &name, &program, "--listen", &address, "--join", &join];
+        args.extend(flags.iter().map(String::as_str));
+        self.nodes[index] = Some(Node::start_program(Path::new("ip"), self.ip(index), &args, &[])?);
+        Ok(())
+    }
+
+    fn take(&mut self, index: usize) -> Res<Node> {
+        self.nodes[index].take().ok_or_else(|| format!("node {index} does not run"))
+    }
+}
+
+/// Why faults cannot be injected on this machine, if so.
+pub fn missing() -> Option<String> {
+    crate::machines::network_missing().or_else(|| output(Command::new("nft").arg("--version")).err())
+}
+
+/// The name of a node's network namespace, and of its port on the bridge.
+fn namespace(index: usize) -> String {
+    format!("node{index}")
+}
+
+fn ip(args: &str) -> Res<()> {
+    output(Command::new("ip").args(args.split(' '))).map(drop)
+}
+
+/// Applies all commands in one transaction.
+fn nft(commands: &str) -> Res<()> {
+    output(Command::new("nft").arg(commands)).map(drop)
+}
+
+/// Runs a `kvnode` command that must succeed, and returns its output.
+fn command(args: &[&str]) -> Res<String> {
+    let out = cli::run(args)?;
+    ensure(out.code == Some(0), || format!("kvnode {}: {out:?}", args.join(" ")))?;
+    Ok(out.stdout)
+}
