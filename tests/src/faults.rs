@@ -52,7 +52,8 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    fn named(name: &str) -> Certificate {
+    /// The files of the certificate that was issued under this name.
+    pub fn named(name: &str) -> Certificate {
         Certificate { cert_file: format!("{DIR}/{name}.pem"), key_file: format!("{DIR}/{name}-key.pem") }
     }
 }
@@ -109,15 +110,13 @@ impl Ring {
     }
 
     /// Issues a client certificate from the CA of a secured ring.
-    pub fn client_certificate(&self, name: &str) -> Res<Certificate> {
-        command(&["certs", "client", "--dir", DIR, name])?;
-        Ok(Certificate::named(name))
+    pub fn issue_client_certificate(&self, name: &str) -> Res<()> {
+        command(&["certs", "client", "--dir", DIR, name]).map(drop)
     }
 
     /// Issues a certificate for a server at [`HOST`] from the CA of a secured ring.
-    pub fn host_certificate(&self) -> Res<Certificate> {
-        command(&["certs", "node", "--dir", DIR, "--out", "host", &HOST.to_string()])?;
-        Ok(Certificate::named("host"))
+    pub fn issue_host_certificate(&self, name: &str) -> Res<()> {
+        command(&["certs", "node", "--dir", DIR, "--out", name, &HOST.to_string()]).map(drop)
     }
 
     /// A node's address, whether or not it runs.
@@ -164,6 +163,12 @@ impl Ring {
         ensure(status.success(), || format!("node {index} ended with {status}; its log:\n{}", node.log()))
     }
 
+    /// Runs `kvnode leave` on a node. Its process keeps running outside the ring until [`Ring::stop`].
+    pub fn leave(&self, index: usize) -> Res<()> {
+        let endpoint = self.endpoint(index);
+        command(&[&["leave", "--timeout", "2m"], self.target(&endpoint).as_slice()].concat()).map(drop)
+    }
+
     /// Stops and restarts each node in turn, waiting for a healthy ring in between.
     pub fn rolling_restart(&mut self) -> Res<()> {
         (0..NODES).try_for_each(|index| self.stop(index).and_then(|()| self.start_node(index)))
@@ -204,12 +209,18 @@ impl Ring {
         })
     }
 
+    /// The flags with which a `kvnode` command reaches a node.
+    fn target<'a>(&'a self, endpoint: &'a str) -> Vec<&'a str> {
+        let mut flags = vec!["--endpoint", endpoint];
+        if let Some(token) = &self.admin_token {
+            flags.extend(["--ca-file", CA_FILE, "--token", token]);
+        }
+        flags
+    }
+
     fn check(&self, node: &Node, members: usize) -> Res<()> {
         let endpoint = node.endpoint();
-        let mut target = vec!["--endpoint", &endpoint];
-        if let Some(token) = &self.admin_token {
-            target.extend(["--ca-file", CA_FILE, "--token", token]);
-        }
+        let target = self.target(&endpoint);
         command(&[&["healthcheck"], target.as_slice()].concat())?;
         let status = cli::json(&[&["status"], target.as_slice()].concat())?;
         let is_replicated = status["fully_replicated"] == true && status["tolerated_failures"] == 1;
