@@ -19,10 +19,12 @@ mod etcd_gateway;
 mod etcd_suites;
 mod expansion;
 mod hosts;
+mod kube_apiserver;
 mod kubernetes;
 mod malformed;
 mod memory;
 mod monitoring;
+mod patroni;
 mod processes;
 mod reflection;
 mod rejoin;
@@ -80,6 +82,10 @@ enum Need {
     Protoc,
     /// Python with clients of etcd, and its command line.
     EtcdClients,
+    /// A network with faults, kube-apiserver and curl.
+    KubeApiserver,
+    /// A network with faults, Patroni and PostgreSQL.
+    Patroni,
     /// A program of the version before.
     Older,
     /// The program of the last release.
@@ -154,6 +160,10 @@ const CASES: &[Case] = &[
     case("etcd::random_calls_are_answered_as_etcd_does", etcd_gateway::compared, Need::Etcd),
     case("etcd::the_tests_of_its_clients_pass", etcd_suites::clients, Need::EtcdClients),
     case("etcd::the_tests_of_its_client_in_rust_pass", etcd_suites::rust_client, Need::Protoc),
+    case("kube_apiserver::it_stays_correct_through_faults", kube_apiserver::faults, Need::KubeApiserver),
+    case("kube_apiserver::restarts_of_nodes_cause_no_error", kube_apiserver::graceful, Need::KubeApiserver),
+    case("kube_apiserver::it_restarts_with_a_large_resource", kube_apiserver::large, Need::KubeApiserver),
+    case("patroni::it_fails_over_only_when_the_primary_dies", patroni::faults, Need::Patroni),
     case("containers::three_serve_within_two_seconds", containers::three, Need::Engine),
     case("containers::writes_go_on_when_any_one_is_killed", containers::kill_one, Need::Engine),
     case("containers::one_that_is_stopped_is_not_missed", containers::stop_one, Need::Engine),
@@ -197,6 +207,8 @@ fn unmet(need: Need, wanted: bool) -> Option<String> {
         Need::EtcdClients => {
             etcd::missing("etcdctl", "version").or_else(|| interpreter(etcd_suites::CLIENTS).err())
         }
+        Need::KubeApiserver => kube_apiserver::missing(),
+        Need::Patroni => patroni::missing(),
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => binary::previous_release().err(),
     }
@@ -240,6 +252,10 @@ fn main() -> ExitCode {
         let reason = needs.iter().find(|(need, _)| *need == c.needs).and_then(|(_, reason)| reason.as_ref());
         let is_beside =
             matches!(c.needs, Need::Network | Need::Engines | Need::Systemd | Need::SystemdAndPrevious);
+        let is_beside = matches!(
+            c.needs,
+            Need::Network | Need::Engines | Need::Systemd | Need::KubeApiserver | Need::Patroni
+        );
         let run = move || {
             let began = Instant::now();
             let ran = if is_beside { machines::run_beside(c.name) } else { (c.run)() };

@@ -1,0 +1,149 @@
+//! An unmodified kube-apiserver that stores its objects in a ring with TLS and users.
+//!
+//! `kube-apiserver` (conda-forge: `kubernetes-server`) and `curl` must be on `PATH`. To restart it with 1 GiB of
+//! secrets instead of 70 MB, which takes about 12 GiB of memory:
+//!
+//!     WIRE_TEST_KUBE_SECRETS=1534 cargo test --workspace --test wire -- kube_apiserver::it_restarts
+
+mod server;
+mod workload;
+
+use harness::Res;
+use harness::daemon::output;
+use harness::faults::{self, Fault, Ring};
+use harness::poll::{ensure, until};
+use serde_json::json;
+use server::{ApiServer, Read, TIMEOUT, call, list};
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use workload::{CONFIG_MAPS, History, Workload};
+
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+/// 100 of them exceed the 64 MiB that one range response may have.
+const SECRET_BYTES: usize = 700_000;
+/// A call that goes to a paused or partitioned node hangs, as it does with etcd. The workload gives up on it after this.
+const FAULT_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) fn missing() -> Option<String> {
+    let absent = |program: &&str| output(Command::new(program).arg("--version")).err();
+    ["kube-apiserver", "curl"].iter().find_map(absent).or_else(faults::missing)
+}
+
+fn secured_ring() -> Res<Ring> {
+    let mut ring = Ring::prepare(&[])?;
+    ring.secure()?;
+    server::create_credentials(&ring)?;
+    Ok(ring)
+}
+
+/// Through a partition, a kill and a pause, writes go on, none is lost, and no cache or watch goes stale.
+pub(crate) fn faults() -> Res<()> {
+    // While only node 0 runs, kube-apiserver has to open all its etcd watches there.
+    let mut ring = secured_ring()?;
+    ring.start_node(0)?;
+    let server = ApiServer::start(&ring)?;
+    call("POST", CONFIG_MAPS, Some(&json!({ "metadata": { "name": "doomed" } })), TIMEOUT)?;
+    until("the watch cache has the new object", TIMEOUT, || is_cached("doomed", true))?;
+    ring.start_missing()?;
+
+    let mut history = History::default();
+    for (index, fault) in [Fault::Partition, Fault::Kill, Fault::Pause].into_iter().enumerate() {
+        let mut run = || {
+            let workload = Workload::start(&format!("fault{index}"), FAULT_CALL_TIMEOUT)?;
+            ring.inject(fault, index)?;
+            if fault == Fault::Partition {
+                deletion_reaches_the_cache("doomed")?;
+            }
+            workload.wait_for_writes()?;
+            ring.recover(fault, index)?;
+            workload.wait_for_writes()?;
+            workload.finish(&mut history)
+        };
+        let report = run().map_err(|e| server.explain(&format!("{fault:?}: {e}")))?;
+        println!("{fault:?}: {report}");
+    }
+
+    // A new process has no cache, so it shows what the ring holds.
+    drop(server);
+    let server = ApiServer::start(&ring)?;
+    history.verify().map_err(|e| server.explain(&e))
+}
+
+fn is_cached(name: &str, expected: bool) -> Res<()> {
+    let is_listed = list(CONFIG_MAPS, Read::Cached)?.names.contains(name);
+    ensure(is_listed == expected, || format!("{name} is {}", if is_listed { "listed" } else { "missing" }))
+}
+
+fn deletion_reaches_the_cache(name: &str) -> Res<()> {
+    until("a deletion succeeds", TIMEOUT, || {
+        match call("DELETE", &format!("{CONFIG_MAPS}/{name}"), None, FAULT_CALL_TIMEOUT) {
+            // An attempt that timed out has deleted it.
+            Err(e) if e.contains("\"NotFound\"") => Ok(()),
+            result => result.map(drop),
+        }
+    })?;
+    until("the watch cache drops the deleted object", TIMEOUT, || is_cached(name, false))
+}
+
+/// A rolling restart and a scale-in fail no call, end no watch and reset no watch cache.
+pub(crate) fn graceful() -> Res<()> {
+    let mut ring = secured_ring()?;
+    ring.start_missing()?;
+    let server = ApiServer::start(&ring)?;
+    unnoticed(&server, "rolling-restart", |_| ring.rolling_restart())?;
+    // As in Kubernetes, whose `preStop` hook makes the node leave before it gets SIGTERM.
+    unnoticed(&server, "scale-in", |workload| {
+        ring.leave(2)?;
+        workload.wait_for_writes()?;
+        ring.stop(2)
+    })
+}
+
+fn unnoticed(server: &ApiServer, name: &str, change: impl FnOnce(&Workload) -> Res<()>) -> Res<()> {
+    let run = || {
+        let (mut history, log_offset) = (History::default(), server.log().len());
+        let workload = Workload::start(name, TIMEOUT)?;
+        change(&workload)?;
+        workload.wait_for_writes()?;
+        let report = workload.finish(&mut history)?;
+        println!("{name}: {report}");
+        ensure(report.failures.is_empty(), || format!("calls failed: {:?}", report.failures))?;
+        ensure(!report.watch_ended, || "the API watch ended".to_owned())?;
+        let errors = server.storage_errors(log_offset);
+        ensure(errors.is_empty(), || format!("{} errors were logged, first: {}", errors.len(), errors[0]))?;
+        history.verify()
+    };
+    run().map_err(|e| server.explain(&format!("{name}: {e}")))
+}
+
+/// At startup kube-apiserver lists each resource with `limit=10000`, however large the objects are.
+pub(crate) fn large() -> Res<()> {
+    let count: usize = std::env::var("WIRE_TEST_KUBE_SECRETS")
+        .map_or(Ok(100), |text| text.parse().map_err(|e| format!("WIRE_TEST_KUBE_SECRETS: {e}")))?;
+    let mut ring = secured_ring()?;
+    ring.start_missing()?;
+    let server = ApiServer::start(&ring)?;
+    let names: BTreeSet<String> = (0..count).map(|number| format!("secret-{number}")).collect();
+    // Any multiple of four letters is base64.
+    let data = json!({ "blob": "kube".repeat(SECRET_BYTES.div_ceil(3)) });
+    for name in &names {
+        let secret = json!({ "metadata": { "name": name }, "data": data });
+        call("POST", SECRETS, Some(&secret), TIMEOUT).map_err(|e| server.explain(&e))?;
+    }
+
+    drop(server);
+    let restarted = Instant::now();
+    let server = ApiServer::start(&ring)?;
+    let cached = until("the secrets are cached", TIMEOUT, || list(SECRETS, Read::Cached))
+        .map_err(|e| server.explain(&e))?;
+    println!(
+        "restarted with {} MB of secrets in {:.1?}",
+        count * SECRET_BYTES / 1_000_000,
+        restarted.elapsed()
+    );
+    ensure(cached.names == names, || format!("{} of {count} secrets are listed", cached.names.len()))?;
+    let last = names.last().ok_or("WIRE_TEST_KUBE_SECRETS is 0")?;
+    let secret = call("GET", &format!("{SECRETS}/{last}?resourceVersion=0"), None, TIMEOUT)?;
+    ensure(secret["data"] == data, || format!("{last} has other data than was written"))
+}

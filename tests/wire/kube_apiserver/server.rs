@@ -1,0 +1,148 @@
+//! The kube-apiserver process, and calls to its API through curl.
+
+use harness::Res;
+use harness::daemon::{Daemon, output};
+use harness::faults::{CA_FILE, Certificate, HOST, Ring};
+use harness::poll::until;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Duration;
+
+/// The limit of calls and waits that are expected to succeed. It allows for a loaded machine.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+const PORT: u16 = 6443;
+const USER: &str = "kube-apiserver";
+const SERVING_CERTIFICATE: &str = "serving";
+const TOKEN: &str = "test-token";
+const TOKEN_FILE: &str = "/run/kube-tokens.csv";
+
+/// A running kube-apiserver. It is killed when dropped.
+pub(super) struct ApiServer(Daemon);
+
+/// Creates the certificates, the ring's user for kube-apiserver, and the API's user for the test.
+pub(super) fn create_credentials(ring: &Ring) -> Res<()> {
+    ring.issue_client_certificate(USER)?;
+    ring.issue_host_certificate(SERVING_CERTIFICATE)?;
+    ring.add_user(USER, &["--write", "etcd", "--certificate", USER])?;
+    std::fs::write(TOKEN_FILE, format!("{TOKEN},test,test,system:masters\n"))
+        .map_err(|e| format!("cannot write {TOKEN_FILE}: {e}"))
+}
+
+impl ApiServer {
+    /// Starts it with the endpoints of all three nodes, and waits until it is ready.
+    pub(super) fn start(ring: &Ring) -> Res<ApiServer> {
+        let (client, serving) = (Certificate::named(USER), Certificate::named(SERVING_CERTIFICATE));
+        let servers: Vec<String> = ring.endpoints().iter().map(|e| format!("https://{e}")).collect();
+        let mut command = Command::new("kube-apiserver");
+        command.env("no_proxy", "*").env("NO_PROXY", "*").args([
+            format!("--etcd-servers={}", servers.join(",")),
+            format!("--etcd-cafile={CA_FILE}"),
+            format!("--etcd-certfile={}", client.cert_file),
+            format!("--etcd-keyfile={}", client.key_file),
+            format!("--bind-address={HOST}"),
+            format!("--advertise-address={HOST}"),
+            format!("--secure-port={PORT}"),
+            format!("--tls-cert-file={}", serving.cert_file),
+            format!("--tls-private-key-file={}", serving.key_file),
+            format!("--token-auth-file={TOKEN_FILE}"),
+            format!("--service-account-issuer=https://{HOST}:{PORT}"),
+            format!("--service-account-key-file={}", serving.cert_file),
+            format!("--service-account-signing-key-file={}", serving.key_file),
+            "--service-cluster-ip-range=10.77.1.0/24".to_owned(),
+        ]);
+        let mut daemon = Daemon::start("kube-apiserver", &mut command)?;
+        until("kube-apiserver is ready", START_TIMEOUT, || {
+            if !daemon.is_running() {
+                return Ok(Err("kube-apiserver exited".to_owned()));
+            }
+            // Polling faster would take the CPU that it needs to start.
+            std::thread::sleep(Duration::from_millis(250));
+            output(curl("/readyz").args(["--max-time", "10"]))?;
+            list("/api/v1/namespaces/default/configmaps", Read::Cached)?;
+            call("GET", "/api/v1/namespaces/default", None, TIMEOUT).map(Ok)
+        })
+        .flatten()
+        .map_err(|e| daemon.explain(&e))?;
+        Ok(ApiServer(daemon))
+    }
+
+    pub(super) fn log(&self) -> String {
+        self.0.log()
+    }
+
+    pub(super) fn explain(&self, error: &str) -> String {
+        self.0.explain(error)
+    }
+
+    /// The log lines after `offset` that report a failed etcd call or watch, or the reset of a watch cache.
+    pub(super) fn storage_errors(&self, offset: usize) -> Vec<String> {
+        const SIGNS: [&str; 5] =
+            ["etcdserver:", "rpc error", "watch chan error", "Terminating all watchers", "ListAndWatch"];
+        let log = self.log();
+        let lines = log.get(offset..).unwrap_or(&log).lines();
+        lines.filter(|line| SIGNS.iter().any(|sign| line.contains(sign))).map(str::to_owned).collect()
+    }
+}
+
+/// A curl command for a path of the API. It fails on an HTTP error.
+pub(super) fn curl(path: &str) -> Command {
+    let mut command = Command::new("curl");
+    command
+        .args(["--disable", "--silent", "--show-error", "--fail-with-body", "--noproxy", "*"])
+        .args(["--cacert", CA_FILE, "--oauth2-bearer", TOKEN])
+        .arg(format!("https://{HOST}:{PORT}{path}"));
+    command
+}
+
+/// Makes one API call, without retries.
+pub(super) fn call(method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Res<Value> {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    let mut command = curl(&format!("{path}{separator}timeout={}s", timeout.as_secs()));
+    command.args(["--request", method, "--max-time", &(timeout + TIMEOUT).as_secs().to_string()]);
+    if let Some(body) = body {
+        // A secret is too long for an argument.
+        let file = format!("/run/kube-request-{:?}.json", std::thread::current().id());
+        std::fs::write(&file, body.to_string()).map_err(|e| format!("cannot write {file}: {e}"))?;
+        command.args(["--header", "Content-Type: application/json", "--data-binary", &format!("@{file}")]);
+    }
+    json_from(&mut command).map_err(|e| format!("{method} {path}: {e}"))
+}
+
+fn json_from(command: &mut Command) -> Res<Value> {
+    let text = output(command)?;
+    serde_json::from_str(&text).map_err(|e| format!("{e}: {text:.200}"))
+}
+
+/// How fresh a list must be.
+#[derive(Clone, Copy)]
+pub(super) enum Read {
+    /// It reflects every acknowledged write.
+    Consistent,
+    /// It is whatever the watch cache holds.
+    Cached,
+}
+
+/// The objects of a resource.
+pub(super) struct List {
+    pub(super) names: BTreeSet<String>,
+    pub(super) resource_version: String,
+}
+
+/// Lists a resource, without the objects' data.
+pub(super) fn list(path: &str, read: Read) -> Res<List> {
+    let query = match read {
+        Read::Consistent => "timeout=10s",
+        Read::Cached => "timeout=10s&resourceVersion=0",
+    };
+    let accept = "Accept: application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+    let list = json_from(curl(&format!("{path}?{query}")).args(["--header", accept, "--max-time", "60"]))?;
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let items = list["items"].as_array().into_iter().flatten();
+    Ok(List {
+        names: items.map(|item| text(&item["metadata"]["name"])).collect(),
+        resource_version: text(&list["metadata"]["resourceVersion"]),
+    })
+}

@@ -1,0 +1,158 @@
+//! A writer that creates and deletes ConfigMaps, and an API watch that must report its writes.
+//!
+//! The writer makes one call at a time and never repeats one, so the order of its acknowledged writes is the order
+//! in which the watch must report them. A failed call may or may not have taken effect, and is left out of the checks.
+
+use super::server::{Read, TIMEOUT, call, curl, list};
+use harness::Res;
+use harness::daemon::Daemon;
+use harness::poll::{ensure, until};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// kube-apiserver sends its calls to the nodes in turn, so this many reach each node more than once.
+const WRITES_PER_WAIT: usize = 6;
+
+/// A write, as a watch event names it: `ADDED` or `DELETED`, and the object's name.
+type Write = (String, String);
+
+/// What the acknowledged writes of all workloads imply.
+#[derive(Default)]
+pub(super) struct History {
+    present: BTreeSet<String>,
+    deleted: BTreeSet<String>,
+}
+
+impl History {
+    /// Checks that no acknowledged creation or deletion was lost.
+    pub(super) fn verify(&self) -> Res<()> {
+        let names = until("a list", TIMEOUT, || list(CONFIG_MAPS, Read::Consistent))?.names;
+        let lost: Vec<_> = self.present.difference(&names).collect();
+        ensure(lost.is_empty(), || format!("acknowledged objects are lost: {lost:?}"))?;
+        let back: Vec<_> = self.deleted.intersection(&names).collect();
+        ensure(back.is_empty(), || format!("deleted objects are listed: {back:?}"))
+    }
+}
+
+/// What a workload saw.
+pub(super) struct Report {
+    acknowledged: Vec<Write>,
+    /// Objects that were created, and that no call tried to delete.
+    kept: Vec<String>,
+    elapsed: Duration,
+    pub(super) failures: Vec<String>,
+    /// The server ended the watch, which tells a client to list again.
+    pub(super) watch_ended: bool,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (writes, failures) = (self.acknowledged.len(), self.failures.len());
+        let watch = if self.watch_ended { "was ended" } else { "saw them all" };
+        write!(f, "{:.1?}, {failures} failed calls, {writes} writes; the watch {watch}", self.elapsed)
+    }
+}
+
+#[derive(Default)]
+struct Progress {
+    writes: AtomicUsize,
+    stop: AtomicBool,
+}
+
+/// A running writer and watch. If a test fails, the writer ends with the test's process.
+pub(super) struct Workload {
+    watch: Daemon,
+    writer: JoinHandle<Report>,
+    progress: Arc<Progress>,
+}
+
+impl Workload {
+    /// Starts both, and waits until the watch reports a write. Names of objects begin with `prefix`.
+    pub(super) fn start(prefix: &str, call_timeout: Duration) -> Res<Workload> {
+        let version = until("a list", TIMEOUT, || list(CONFIG_MAPS, Read::Consistent))?.resource_version;
+        let mut command = curl(&format!("{CONFIG_MAPS}?watch=true&resourceVersion={version}"));
+        let watch = Daemon::start("kube-watch", command.arg("--no-buffer"))?;
+        let progress = Arc::new(Progress::default());
+        let (prefix, shared) = (prefix.to_owned(), Arc::clone(&progress));
+        let writer = std::thread::spawn(move || write(&prefix, call_timeout, &shared));
+        until("the first watch event", TIMEOUT, || ensure(!events(&watch).is_empty(), || watch.log()))?;
+        Ok(Workload { watch, writer, progress })
+    }
+
+    /// Waits until several more writes are acknowledged.
+    pub(super) fn wait_for_writes(&self) -> Res<()> {
+        let writes = || self.progress.writes.load(Ordering::Relaxed);
+        let before = writes();
+        until("writes go on", TIMEOUT, || {
+            let more = writes() - before;
+            ensure(more >= WRITES_PER_WAIT, || format!("{more} were acknowledged"))
+        })
+    }
+
+    /// Stops the writer. Checks that the watch reported its writes in order, once each, and either all of them or
+    /// all up to the point at which the server ended the watch.
+    pub(super) fn finish(self, history: &mut History) -> Res<Report> {
+        let Workload { mut watch, writer, progress } = self;
+        progress.stop.store(true, Ordering::Relaxed);
+        let mut report = writer.join().map_err(|_| "the writer panicked")?;
+        let expected = &report.acknowledged;
+        let seen = until("the watch reports the last write, or ends", TIMEOUT, || {
+            report.watch_ended = !watch.is_running();
+            let seen: Vec<Write> = events(&watch).into_iter().filter(|e| expected.contains(e)).collect();
+            let is_over = report.watch_ended || seen.last() == expected.last();
+            ensure(is_over, || format!("it is silent after {} of {} writes", seen.len(), expected.len()))?;
+            Ok(seen)
+        })?;
+        ensure(expected.starts_with(&seen), || format!("the watch reported {seen:?} for {expected:?}"))?;
+        history.present.extend(report.kept.iter().cloned());
+        let deletions = expected.iter().filter(|(kind, _)| kind == "DELETED");
+        history.deleted.extend(deletions.map(|(_, name)| name.clone()));
+        Ok(report)
+    }
+}
+
+/// Creates objects until it is stopped, and deletes every second one.
+fn write(prefix: &str, timeout: Duration, progress: &Progress) -> Report {
+    let started = Instant::now();
+    let (mut acknowledged, mut kept, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+    let mut record = |kind: &str, name: &str, result: Res<Value>| match result {
+        Ok(_) => {
+            acknowledged.push((kind.to_owned(), name.to_owned()));
+            progress.writes.fetch_add(1, Ordering::Relaxed);
+            true
+        }
+        Err(e) => {
+            failures.push(e);
+            false
+        }
+    };
+    for number in (0u32..).take_while(|_| !progress.stop.load(Ordering::Relaxed)) {
+        let name = format!("{prefix}-{number}");
+        let object = json!({ "metadata": { "name": name } });
+        if !record("ADDED", &name, call("POST", CONFIG_MAPS, Some(&object), timeout)) {
+            continue;
+        }
+        if number % 2 == 0 {
+            kept.push(name);
+        } else {
+            record("DELETED", &name, call("DELETE", &format!("{CONFIG_MAPS}/{name}"), None, timeout));
+        }
+    }
+    Report { acknowledged, kept, elapsed: started.elapsed(), failures, watch_ended: false }
+}
+
+/// The events that a watch has printed so far, one per line.
+fn events(watch: &Daemon) -> Vec<Write> {
+    let event = |line: &str| {
+        let event: Value = serde_json::from_str(line).ok()?;
+        Some((event["type"].as_str()?.to_owned(), event["object"]["metadata"]["name"].as_str()?.to_owned()))
+    };
+    watch.log().lines().filter_map(event).collect()
+}
