@@ -5,7 +5,7 @@ use crate::binary::scratch;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::UNIX_EPOCH;
 
 /// Runs a command to its end and returns its trimmed standard output. A failure includes both outputs.
 pub fn output(command: &mut Command) -> Res<String> {
@@ -28,9 +28,9 @@ pub struct Daemon {
 impl Daemon {
     /// Starts `command`. `name` is part of the log file's name.
     pub fn start(name: &str, command: &mut Command) -> Res<Daemon> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let log = scratch("logs")?.join(format!("{}-{number:03}-{name}.log", std::process::id()));
+        // Process ids repeat from one test's PID namespace to the next, so they cannot tell the files apart.
+        let started = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        let log = scratch("logs")?.join(format!("{name}-{started}.log"));
         let unwritable = |e| format!("cannot write {}: {e}", log.display());
         let file = File::create(&log).map_err(unwritable)?;
         command.stdin(Stdio::null()).stdout(file.try_clone().map_err(unwritable)?).stderr(file);
