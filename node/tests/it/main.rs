@@ -1,8 +1,8 @@
 //! The program around its core: processes of it, its ports, and what is behind them, as one program of tests.
 
-mod certificates;
 mod allocation;
 mod background;
+mod certificates;
 mod cli;
 mod collections;
 mod common;
