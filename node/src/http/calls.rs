@@ -69,7 +69,7 @@ pub(super) struct Calls {
 /// Serves a connection until it ends.
 pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error> {
     let calls = Rc::new(calls);
-    let (inbound, reads) = Inbound::new(stream);
+    let (inbound, socket) = Inbound::new(stream);
     let mut connection = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
         .initial_window_size(WINDOW_BYTES)
@@ -104,13 +104,12 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
             if !is_closing {
                 is_expired = is_expired || Pin::new(&mut expired).poll(context).is_ready();
                 let is_drained = is_expired && (calls.drain_guard.borrow().is_some() || drain.is_exiting());
-                if is_drained || Pin::new(&mut closing).poll(context).is_ready() {
-                    is_closing = true;
-                    connection.graceful_shutdown();
-                    continue;
-                }
+                is_closing = is_drained || Pin::new(&mut closing).poll(context).is_ready();
             }
-            if !reads.next_batch() && !ready!(liveness.poll(&connection, &reads, context)) {
+            if is_closing && liveness.shut_down(&mut connection, &socket, context) {
+                continue;
+            }
+            if !socket.next_batch() && !ready!(liveness.poll(&connection, &socket, context)) {
                 return Poll::Ready(Ok(()));
             }
         }

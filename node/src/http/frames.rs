@@ -9,6 +9,8 @@ pub(super) const HEADER_BYTES: usize = 9;
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// GOAWAY without an error, which says that no stream was processed.
 pub(super) const GOAWAY_UNPROCESSED: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+/// GOAWAY without an error, which announces the end of the connection and excludes no stream yet.
+pub(super) const GOAWAY_NOTICE: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 const HEADERS: u8 = 1;
 

@@ -1,7 +1,7 @@
-//! The socket of an HTTP/2 connection, as `h2` reads it.
+//! The socket of an HTTP/2 connection, as `h2` sees it.
 //!
 //! Left alone, `h2` reads all available bytes before it yields a request, and drops every open stream at end of file. Here the
-//! connection's loop decides when it may read on, and when it sees the end.
+//! connection's loop decides when it may read on, and when it sees the end. The loop can also send a frame of its own.
 
 use super::authority::AuthorityFilter;
 use super::stream::Stream;
@@ -19,17 +19,19 @@ const BATCH_BYTES: usize = 32 << 10;
 
 /// What the socket and the connection's loop share.
 #[derive(Debug, Default)]
-pub(super) struct ReadState {
+pub(super) struct SocketState {
     /// Something was read since the loop last cleared this.
     pub(super) has_read: Cell<bool>,
     /// The client has closed its sending side.
     pub(super) is_at_eof: Cell<bool>,
     /// `h2` may see that, which closes the connection.
     pub(super) reports_eof: Cell<bool>,
+    /// A frame to send at the next flush, when `h2` is between frames. Empty once the socket has taken it.
+    pub(super) extra_frame: Cell<&'static [u8]>,
     batch_bytes: Cell<usize>,
 }
 
-impl ReadState {
+impl SocketState {
     /// Starts the next batch. Returns whether reading had paused: no waker is registered then, so the caller must poll again.
     pub(super) fn next_batch(&self) -> bool {
         self.batch_bytes.take() >= BATCH_BYTES
@@ -38,16 +40,40 @@ impl ReadState {
 
 pub(super) struct Inbound {
     stream: Stream,
-    state: Rc<ReadState>,
+    state: Rc<SocketState>,
     filter: Option<AuthorityFilter>,
     /// Output of the filter that `h2` has not read yet.
     filtered: BytesMut,
+    /// The extra frame is partly written, so `h2` must wait.
+    is_writing_extra: bool,
 }
 
 impl Inbound {
-    pub(super) fn new(stream: Stream) -> (Inbound, Rc<ReadState>) {
-        let (state, filter) = (Rc::<ReadState>::default(), Some(AuthorityFilter::new()));
-        (Inbound { stream, state: Rc::clone(&state), filter, filtered: BytesMut::new() }, state)
+    pub(super) fn new(stream: Stream) -> (Inbound, Rc<SocketState>) {
+        let (state, filter) = (Rc::<SocketState>::default(), Some(AuthorityFilter::new()));
+        (
+            Inbound {
+                stream,
+                state: Rc::clone(&state),
+                filter,
+                filtered: BytesMut::new(),
+                is_writing_extra: false,
+            },
+            state,
+        )
+    }
+
+    fn poll_write_extra(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.is_writing_extra {
+            let frame = self.state.extra_frame.get();
+            let written = ready!(Pin::new(&mut self.stream).poll_write(context, frame))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.state.extra_frame.set(&frame[written..]);
+            self.is_writing_extra = written < frame.len();
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Registers no waker: the loop polls periodically while it holds the end of file back.
@@ -105,6 +131,7 @@ impl AsyncWrite for Inbound {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_write_extra(context))?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -113,10 +140,13 @@ impl AsyncWrite for Inbound {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_write_extra(context))?;
         Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_writing_extra = !self.state.extra_frame.get().is_empty();
+        ready!(self.poll_write_extra(context))?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

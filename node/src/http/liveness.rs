@@ -1,7 +1,9 @@
-//! Detects an HTTP/2 client that has gone, and keeps a half-closed connection open for the responses that it still awaits.
+//! The ways in which an HTTP/2 connection ends: a graceful shutdown, a client that has gone, and a half-close, after which the
+//! client still gets the responses that it awaits.
 
 use super::HALF_CLOSED_MAX;
-use super::inbound::{Inbound, ReadState};
+use super::frames::GOAWAY_NOTICE;
+use super::inbound::{Inbound, SocketState};
 use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
@@ -15,7 +17,21 @@ const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// A silent connection is pinged after this, and closed if it stays silent as long again.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
+/// The steps of a graceful shutdown.
+///
+/// `h2` alone sends GOAWAY and PING, and ignores the streams that follow the pong. gRPC's C core writes its pong ahead of requests
+/// that it has already queued, each with a WINDOW_UPDATE. `h2` 0.4 treats that frame on an ignored stream as a connection error, which
+/// fails all calls in flight. An earlier GOAWAY and one more round trip let those requests arrive in time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shutdown {
+    NotStarted,
+    SendingNotice,
+    AwaitingPong,
+    LeftToH2,
+}
+
 pub(super) struct Liveness {
+    shutdown: Shutdown,
     pings: Option<PingPong>,
     timer: Pin<Box<Sleep>>,
     is_pinged: bool,
@@ -24,18 +40,49 @@ pub(super) struct Liveness {
 
 impl Liveness {
     pub(super) fn new(pings: Option<PingPong>) -> Liveness {
-        Liveness { pings, timer: Box::pin(sleep(KEEP_ALIVE)), is_pinged: false, half_closed_at: None }
+        Liveness {
+            shutdown: Shutdown::NotStarted,
+            pings,
+            timer: Box::pin(sleep(KEEP_ALIVE)),
+            is_pinged: false,
+            half_closed_at: None,
+        }
+    }
+
+    /// Starts or advances a graceful shutdown. Returns whether the connection must be polled again.
+    pub(super) fn shut_down(
+        &mut self,
+        connection: &mut Connection<Inbound, Bytes>,
+        socket: &SocketState,
+        context: &mut Context<'_>,
+    ) -> bool {
+        self.shutdown = match self.shutdown {
+            Shutdown::NotStarted => {
+                socket.extra_frame.set(GOAWAY_NOTICE);
+                Shutdown::SendingNotice
+            }
+            Shutdown::SendingNotice if socket.extra_frame.get().is_empty() => {
+                self.ping(context);
+                Shutdown::AwaitingPong
+            }
+            Shutdown::AwaitingPong if self.pings.as_mut().is_none_or(|p| p.poll_pong(context).is_ready()) => {
+                connection.graceful_shutdown();
+                Shutdown::LeftToH2
+            }
+            Shutdown::SendingNotice | Shutdown::AwaitingPong | Shutdown::LeftToH2 => return false,
+        };
+        true
     }
 
     /// Ready with true if the connection must be polled again, and with false if it must be dropped.
     pub(super) fn poll(
         &mut self,
         connection: &Connection<Inbound, Bytes>,
-        reads: &ReadState,
+        socket: &SocketState,
         context: &mut Context<'_>,
     ) -> Poll<bool> {
-        if reads.is_at_eof.get() {
-            if !connection.has_streams() && !reads.reports_eof.replace(true) {
+        if socket.is_at_eof.get() {
+            if !connection.has_streams() && !socket.reports_eof.replace(true) {
                 return Poll::Ready(true);
             }
             if self.half_closed_at.is_none() {
@@ -51,7 +98,7 @@ impl Liveness {
             self.timer.as_mut().reset(Instant::now() + RESET_CHECK_INTERVAL);
             return Poll::Ready(half_closed_at.elapsed() < HALF_CLOSED_MAX);
         }
-        if reads.has_read.take() {
+        if socket.has_read.take() {
             self.is_pinged = false;
         } else if self.is_pinged {
             return Poll::Ready(false);

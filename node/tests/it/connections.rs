@@ -37,7 +37,7 @@ fn response(node: &Node, request: &str) -> String {
     response
 }
 
-/// tonic and grpcio end a request with an empty DATA frame, and `h2` charges for the frame before it.
+/// A client may end a request with an empty DATA frame, and `h2` charges for the frame before it.
 #[test]
 fn all_streams_on_offer_can_be_opened_at_once() {
     let node = Node::start(206, 206, "");

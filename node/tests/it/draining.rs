@@ -5,7 +5,7 @@
     reason = "tests live in real time and fail by panicking"
 )]
 
-use crate::common::http2::{self, DATA, END_STREAM, GOAWAY, HEADERS, SETTINGS};
+use crate::common::http2::{self, DATA, END_STREAM, GOAWAY, HEADERS, PING, SETTINGS, WINDOW_UPDATE};
 use crate::processes::{Node, wait};
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -110,6 +110,36 @@ async fn leave_sends_goaway_and_ends_watches_while_the_port_stays_open() {
     assert!(node.asks("/readyz").starts_with("HTTP/1.1 503"));
     assert!(node.runs(&["status"]).1.contains("left"));
     assert_eq!(node.runs(&["leave"]).0, Some(0), "scripts repeat the command");
+}
+
+/// gRPC's C core writes a pong ahead of the requests that it queued before it read the GOAWAY.
+#[test]
+fn a_request_that_follows_the_first_pong_is_served() {
+    let (staying, node) = (Node::start(218, 218, ""), Node::start(219, 218, ""));
+    let mut socket = http2::send(node.ip, &http2::preface());
+    assert!(!put(&mut socket, 1));
+    // The node cannot finish leaving meanwhile.
+    staying.signal("STOP");
+    node.signal("TERM");
+    let mut queued = [
+        http2::call(3, "/kvnode.v1.Cluster/Status"),
+        http2::frame(WINDOW_UPDATE, 0, 3, &[0, 0, 0, 5]),
+        http2::message(3, END_STREAM, &proto::v1::StatusRequest {}),
+    ]
+    .concat();
+    let (mut last_streams, mut has_response) = (Vec::new(), false);
+    while let Some(frame) = http2::read_frame(&mut socket) {
+        has_response |= frame.kind == DATA && frame.stream == 3;
+        if frame.kind == GOAWAY {
+            assert_eq!(frame.payload[4..], [0; 4], "GOAWAY with an error");
+            last_streams.push(u32::from_be_bytes(*frame.payload.first_chunk().unwrap()));
+        } else if frame.kind == PING {
+            assert!(!last_streams.is_empty(), "PING came before GOAWAY");
+            let pong = http2::frame(PING, 1, 0, &frame.payload);
+            socket.write_all(&[pong, std::mem::take(&mut queued)].concat()).unwrap();
+        }
+    }
+    assert!(has_response && last_streams.last() == Some(&3), "{has_response}, {last_streams:?}");
 }
 
 #[test]

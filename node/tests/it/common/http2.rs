@@ -8,7 +8,9 @@ pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
 pub(crate) const RST_STREAM: u8 = 3;
 pub(crate) const SETTINGS: u8 = 4;
+pub(crate) const PING: u8 = 6;
 pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
 pub(crate) const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -26,7 +28,7 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
 
 /// The client preface, with a connection window that the tests never exhaust.
 pub(crate) fn preface() -> Vec<u8> {
-    let window_update = frame(8, 0, 0, &(1u32 << 30).to_be_bytes());
+    let window_update = frame(WINDOW_UPDATE, 0, 0, &(1u32 << 30).to_be_bytes());
     [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[]), window_update].concat()
 }
 
