@@ -9,6 +9,7 @@ mod archive;
 mod browser;
 mod clients;
 mod clocks;
+mod connections;
 mod containers;
 mod copying;
 mod counting;
@@ -133,6 +134,7 @@ const CASES: &[Case] = &[
     case("scalaris::the_example_moves_money_whole", scalaris::example, Need::Nothing),
     case("scalaris::the_grpc_example_moves_money_whole", scalaris::grpc_example, Need::Python),
     case("reflection::a_client_that_knows_nothing_learns_the_interface", reflection::learns, Need::Python),
+    case("connections::grpcio_sees_no_error_when_a_node_stops", connections::grpcio, Need::Python),
     case("seeing::an_idle_ring_writes_no_log", seeing::quiet, Need::Nothing),
     case("seeing::the_log_on_the_dashboard_names_no_key", seeing::log_names_no_key, Need::Nothing),
     case("seeing::command_line_and_dashboard_tell_the_same", seeing::same_facts, Need::Nothing),
