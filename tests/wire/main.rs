@@ -32,6 +32,7 @@ mod rejoin;
 mod scalaris;
 mod seeing;
 mod users_file;
+mod watches;
 mod wrong_use;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
@@ -143,6 +144,8 @@ const CASES: &[Case] = &[
     case("seeing::as_many_may_fail_as_it_says", seeing::tolerated_is_true, Need::Nothing),
     case("seeing::a_ring_of_a_thousand_is_told", seeing::large_ring, Need::Nothing),
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
+    case("watches::end_when_an_older_ring_is_recreated", watches::previous_release_recreated, Need::Previous),
+    case("watches::end_when_their_ring_is_dissolved", watches::dissolved, Need::Nothing),
     case("copying::all_keys_go_into_another_ring", copying::same_version, Need::Nothing),
     case("copying::a_ring_of_the_version_before_is_a_source", copying::older_version, Need::Older),
     case("copying::collections_leases_and_ttls_are_copied", copying::everything, Need::Nothing),

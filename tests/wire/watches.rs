@@ -1,0 +1,99 @@
+//! `kvnode watch` ends with an error when its node is in another ring, however the node got there.
+
+use harness::binary::{previous_release, scratch};
+use harness::poll::{ensure, until};
+use harness::process::{Node, READY_WITHIN, bare_command, loopback};
+use harness::{Res, cli, grpc};
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::Child;
+
+/// A running `kvnode watch` of the collection `config`.
+struct Watcher {
+    child: Child,
+    output: PathBuf,
+}
+
+impl Watcher {
+    fn start(node: &Node, token: &str) -> Res<Watcher> {
+        let output = scratch("watches")?.join(format!("{}.log", std::process::id()));
+        let file = File::create(&output).map_err(|e| e.to_string())?;
+        let mut command = bare_command()?;
+        command.args(["watch", "--collection", "config", "--endpoint", &node.endpoint()]);
+        command.env("KVNODE_TOKEN", token).stdout(file.try_clone().map_err(|e| e.to_string())?).stderr(file);
+        let watcher = Watcher { child: command.spawn().map_err(|e| e.to_string())?, output };
+        watcher.prints("watching").map(|()| watcher)
+    }
+
+    fn prints(&self, text: &str) -> Res<()> {
+        until(&format!("the watch prints {text:?}"), READY_WITHIN, || {
+            let printed = std::fs::read_to_string(&self.output).unwrap_or_default();
+            ensure(printed.contains(text), || printed)
+        })
+    }
+
+    fn ends_in_another_ring(mut self) -> Res<()> {
+        self.prints("the watch began in ring")?;
+        let status = self.child.wait().map_err(|e| e.to_string())?;
+        ensure(status.code() == Some(4), || format!("the watch ended with {status}"))
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn put(node: &Node, token: &str) -> Res<()> {
+    until("a write", READY_WITHIN, || {
+        let args = ["put", "k", "v", "--collection", "config", "--endpoint", &node.endpoint()];
+        let out = cli::run_with(&args, &[("KVNODE_TOKEN", token)])?;
+        ensure(out.code == Some(0), || out.stderr)
+    })
+}
+
+/// Nodes of the last release do not name their ring in a watch, and show their status only to some users.
+pub(crate) fn previous_release_recreated() -> Res<()> {
+    let users = scratch("watches")?.join("users.toml");
+    let _ = std::fs::remove_file(&users);
+    let (users, ip) = (users.display().to_string(), loopback(2).to_string());
+    let token =
+        cli::run(&["user", "--users", &users, "add", "app", "--read", "config", "--write", "config"])?.stdout;
+    for (token, flags) in [("", &[][..]), (token.as_str(), &["--users", users.as_str()])] {
+        let args = [&["--listen", ip.as_str()], flags].concat();
+        let start = || -> Res<Node> {
+            let mut node = Node::start_program(&previous_release()?, loopback(2), &args, &[])?;
+            node.wait_ready().map(|()| node)
+        };
+        let node = start()?;
+        let watcher = Watcher::start(&node, token)?;
+        put(&node, token)?;
+        watcher.prints("put k v")?;
+        node.kill()?;
+        let _recreated = start()?;
+        watcher.ends_in_another_ring()?;
+    }
+    Ok(())
+}
+
+/// The connection stays open while `kvnode dissolve` moves the node into another ring.
+pub(crate) fn dissolved() -> Res<()> {
+    let goes = Node::start(loopback(4), loopback(4))?;
+    put(&goes, "")?;
+    // Both rings need data before they meet, or the empty one joins the other by itself.
+    goes.signal("STOP")?;
+    let (ip, join) = (loopback(2).to_string(), format!("{},{}", loopback(2), loopback(4)));
+    let stays = Node::start_with(loopback(2), &["--listen", &ip, "--join", &join, "--create"], &[])?;
+    put(&stays, "")?;
+    goes.signal("CONT")?;
+    let ring = until("the rings meet", READY_WITHIN, || {
+        let status = grpc::status(&goes.endpoint())?;
+        ensure(!status.foreign_ring.is_empty(), || format!("{status:?}")).map(|()| status.ring)
+    })?;
+    let watcher = Watcher::start(&goes, "")?;
+    let done = cli::run(&["dissolve", &ring, "--endpoint", &goes.endpoint(), "--yes"])?;
+    ensure(done.code == Some(0), || done.stderr)?;
+    watcher.ends_in_another_ring()
+}
