@@ -61,7 +61,7 @@ pub fn prepare() {
 }
 
 /// All of them.
-pub const ALL: [(&str, Decoder); 10] = [
+pub const ALL: [(&str, Decoder); 11] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
     ("json", dashboard_json),
@@ -72,6 +72,7 @@ pub const ALL: [(&str, Decoder); 10] = [
     ("messages", messages),
     ("settings", settings),
     ("users", users),
+    ("dns", crate::dns::fuzz),
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.

@@ -1,0 +1,75 @@
+//! Encodes a response within the size that its transport allows.
+//!
+//! Invariants:
+//! 1. Additional records are dropped first. TC is set only if the answer or authority section is incomplete (RFC 2181,
+//!    section 9). A truncated response keeps the records that fit, for clients that do not retry over TCP.
+//! 2. A response has an OPT record if and only if the query has one (RFC 6891), and it repeats the DO bit (RFC 3225).
+
+use super::query::Query;
+use super::zone::Answer;
+use hickory_proto::ProtoError;
+use hickory_proto::op::{Edns, Header, Message, Metadata};
+use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
+
+/// The UDP payload that every client accepts.
+const UDP_BYTES_MIN: u16 = 512;
+/// The largest UDP payload that is not fragmented at IPv6's minimum MTU.
+const UDP_BYTES_MAX: u16 = 1232;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Transport {
+    Udp,
+    Tcp,
+}
+
+/// The size of the largest response that the client accepts.
+pub(super) fn size_limit(query: &Query, transport: Transport) -> u16 {
+    match (transport, query.opt) {
+        (Transport::Tcp, _) => u16::MAX,
+        (Transport::Udp, Some(opt)) => opt.payload_bytes.clamp(UDP_BYTES_MIN, UDP_BYTES_MAX),
+        (Transport::Udp, None) => UDP_BYTES_MIN,
+    }
+}
+
+pub(super) fn encode(query: &Query, answer: Answer, transport: Transport) -> Result<Vec<u8>, ProtoError> {
+    let mut message = Message::response(query.header.id, query.header.op_code);
+    message.metadata = Metadata::response_from_request(&query.header);
+    message.metadata.response_code = answer.code;
+    message.metadata.authoritative = answer.is_authoritative;
+    message.queries.extend(query.question.clone());
+    message.answers = answer.records;
+    message.authorities = answer.authorities;
+    message.additionals = answer.additionals;
+    message.edns = query.opt.map(|opt| {
+        let mut edns = Edns::new();
+        edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(opt.dnssec_ok);
+        edns
+    });
+
+    let limit = size_limit(query, transport);
+    if let Some(bytes) = encode_whole(&message, limit)? {
+        return Ok(bytes);
+    }
+    message.additionals.clear();
+    if let Some(bytes) = encode_whole(&message, limit)? {
+        return Ok(bytes);
+    }
+    encode_truncating(&message, limit)
+}
+
+/// Returns `None` if the message does not fit.
+fn encode_whole(message: &Message, limit: u16) -> Result<Option<Vec<u8>>, ProtoError> {
+    // hickory writes a name in full before it compresses it, so at the limit itself it would cut records that fit.
+    let bytes = encode_truncating(message, limit.saturating_add(u16::from(u8::MAX)))?;
+    let is_whole = !Header::from_bytes(&bytes)?.truncation;
+    Ok((is_whole && bytes.len() <= usize::from(limit)).then_some(bytes))
+}
+
+/// Leaves out the records that do not fit, and then sets TC.
+fn encode_truncating(message: &Message, limit: u16) -> Result<Vec<u8>, ProtoError> {
+    let mut bytes = Vec::new();
+    let mut encoder = BinEncoder::new(&mut bytes);
+    encoder.set_max_size(limit);
+    message.emit(&mut encoder)?;
+    Ok(bytes)
+}

@@ -1,0 +1,76 @@
+//! DNS over TCP (RFC 7766).
+//!
+//! Pipelined queries are processed concurrently and answered as they complete, so one that waits for a quorum does not
+//! delay the others. A client that half-closes still gets every response.
+
+use super::query::Query;
+use super::registry::respond;
+use super::response::Transport;
+use crate::collections::Collections;
+use crate::task;
+use core::pin::pin;
+use core::time::Duration;
+use futures_util::{StreamExt, stream};
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::OwnedReadHalf;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+/// Open connections. Further ones wait in the listen backlog.
+const CONNECTIONS_MAX: usize = 128;
+/// Queries in progress on one connection. Further ones wait in the socket's buffer.
+const PIPELINE_DEPTH_MAX: usize = 8;
+/// The time in which a client must send its next query, or accept a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+
+pub(super) async fn serve(listener: &TcpListener, collections: &Collections) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+        match listener.accept().await {
+            Ok((stream, client)) => {
+                let collections = collections.clone();
+                task::spawn(async move {
+                    if let Err(error) = serve_connection(stream, &collections).await {
+                        debug!(%error, %client, "a DNS connection failed");
+                    }
+                    drop(permit);
+                });
+            }
+            Err(error) => {
+                debug!(%error, "cannot accept a DNS connection");
+                sleep(ERROR_BACKOFF).await;
+            }
+        }
+    }
+}
+
+async fn serve_connection(stream: TcpStream, collections: &Collections) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let local_ip = stream.local_addr()?.ip();
+    let (reader, mut writer) = stream.into_split();
+    let queries = stream::unfold(reader, |mut reader| async move {
+        let message = timeout(IDLE_TIMEOUT, read_message(&mut reader)).await.ok()?.ok()?;
+        Some((Query::parse(&message)?, reader))
+    });
+    let responses = queries
+        .map(|query| async move { respond(collections, &query, local_ip, Transport::Tcp).await })
+        .buffer_unordered(PIPELINE_DEPTH_MAX);
+    let mut responses = pin!(responses);
+    while let Some(Some(response)) = responses.next().await {
+        let length = u16::try_from(response.len()).map_err(io::Error::other)?;
+        let framed = [length.to_be_bytes().as_slice(), &response].concat();
+        timeout(IDLE_TIMEOUT, writer.write_all(&framed)).await??;
+    }
+    Ok(())
+}
+
+async fn read_message(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
+    let mut message = vec![0; reader.read_u16().await?.into()];
+    reader.read_exact(&mut message).await?;
+    Ok(message)
+}

@@ -1,0 +1,86 @@
+//! DNS over UDP.
+//!
+//! A response leaves from the address to which the query was sent (RFC 2181, section 4.1). On a wildcard socket the kernel
+//! would choose the source by route, and clients discard a response from another address.
+
+use super::query::Query;
+use super::registry::respond;
+use super::response::Transport;
+use crate::collections::Collections;
+use crate::task;
+use core::time::Duration;
+use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+use tracing::debug;
+
+/// Queries in progress. Further ones are dropped, and their clients retry.
+const QUERIES_MAX: usize = 512;
+/// The kernel may coalesce datagrams of one sender up to this size (UDP_GRO).
+const BUFFER_BYTES: usize = 1 << 16;
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+
+/// A socket that reports each datagram's destination address, and sends from a chosen source address.
+#[derive(Debug)]
+pub(super) struct Socket {
+    io: UdpSocket,
+    state: UdpSocketState,
+    bound_ip: IpAddr,
+}
+
+impl Socket {
+    pub(super) async fn bind(addr: SocketAddr) -> io::Result<Socket> {
+        let io = UdpSocket::bind(addr).await?;
+        let state = UdpSocketState::new((&io).into())?;
+        Ok(Socket { io, state, bound_ip: addr.ip() })
+    }
+
+    async fn receive(&self, buffer: &mut [u8]) -> io::Result<RecvMeta> {
+        let mut meta = [RecvMeta::default()];
+        let receive = || self.state.recv((&self.io).into(), &mut [IoSliceMut::new(buffer)], &mut meta);
+        self.io.async_io(Interest::READABLE, receive).await?;
+        Ok(meta[0])
+    }
+
+    async fn reply(&self, to: &RecvMeta, contents: &[u8]) -> io::Result<()> {
+        let transmit =
+            Transmit { destination: to.addr, src_ip: to.dst_ip, contents, ecn: None, segment_size: None };
+        self.io.async_io(Interest::WRITABLE, || self.state.try_send((&self.io).into(), &transmit)).await
+    }
+}
+
+pub(super) async fn serve(socket: Socket, collections: &Collections) {
+    let socket = Arc::new(socket);
+    let permits = Arc::new(Semaphore::new(QUERIES_MAX));
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let meta = match socket.receive(&mut buffer).await {
+            Ok(meta) => meta,
+            Err(error) => {
+                debug!(%error, "cannot receive a DNS query");
+                sleep(ERROR_BACKOFF).await;
+                continue;
+            }
+        };
+        let datagrams = buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1));
+        for datagram in datagrams {
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { break };
+            let Some(query) = Query::parse(datagram) else { continue };
+            let (socket, collections) = (Arc::clone(&socket), collections.clone());
+            task::spawn(async move {
+                let local_ip = meta.dst_ip.unwrap_or(socket.bound_ip);
+                if let Some(response) = respond(&collections, &query, local_ip, Transport::Udp).await
+                    && let Err(error) = socket.reply(&meta, &response).await
+                {
+                    debug!(%error, client = %meta.addr, "cannot send a DNS response");
+                }
+                drop(permit);
+            });
+        }
+    }
+}
