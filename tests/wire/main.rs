@@ -15,6 +15,7 @@ mod copying;
 mod counting;
 mod debian;
 mod discovery;
+mod dns;
 mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
@@ -29,6 +30,7 @@ mod patroni;
 mod processes;
 mod reflection;
 mod rejoin;
+mod resolvers;
 mod scalaris;
 mod seeing;
 mod users_file;
@@ -64,6 +66,8 @@ enum Need {
     Engines,
     /// The client of DNS, and Python.
     Dig,
+    /// A private network, `dig`, and the program whose version this command prints, if any.
+    Dns(&'static [&'static str]),
     /// Machines with systemd.
     Systemd,
     /// Machines with systemd, and the program of the last release.
@@ -146,6 +150,11 @@ const CASES: &[Case] = &[
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
     case("watches::end_when_an_older_ring_is_recreated", watches::previous_release_recreated, Need::Previous),
     case("watches::end_when_their_ring_is_dissolved", watches::dissolved, Need::Nothing),
+    case("dns::a_wildcard_socket_replies_from_the_queried_address", dns::wildcard, Need::Dns(&[])),
+    case("dns::a_large_service_is_served_over_pipelined_tcp", dns::large_service, Need::Dns(&[])),
+    case("dns::unbound_resolves_through_faults", resolvers::unbound, Need::Dns(&["unbound", "-V"])),
+    case("dns::dnsmasq_resolves_and_fails_over", resolvers::dnsmasq, Need::Dns(&["dnsmasq", "-v"])),
+    case("dns::haproxy_follows_srv_records", resolvers::haproxy, Need::Dns(&["haproxy", "-v"])),
     case("copying::all_keys_go_into_another_ring", copying::same_version, Need::Nothing),
     case("copying::a_ring_of_the_version_before_is_a_source", copying::older_version, Need::Older),
     case("copying::collections_leases_and_ttls_are_copied", copying::everything, Need::Nothing),
@@ -200,6 +209,7 @@ fn unmet(need: Need, wanted: bool) -> Option<String> {
         Need::Compose => docker::compose_missing(),
         Need::Engines => machines::engine_missing(),
         Need::Dig => discovery::missing(),
+        Need::Dns(program) => dns::missing(program),
         Need::Systemd => machines::systemd_missing(),
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| binary::previous_release().err()),
         Need::Python => interpreter(GRPC).err(),
@@ -261,6 +271,7 @@ fn main() -> ExitCode {
             c.needs,
             Need::Network | Need::Engines | Need::Systemd | Need::KubeApiserver | Need::Patroni
         );
+        let is_beside = matches!(c.needs, Need::Network | Need::Dns(_) | Need::Engines | Need::Systemd);
         let run = move || {
             let began = Instant::now();
             let ran = if is_beside { machines::run_beside(c.name) } else { (c.run)() };

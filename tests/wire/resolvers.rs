@@ -1,0 +1,222 @@
+//! Real Unbound, dnsmasq and HAProxy in front of a ring, with the configurations of `docs/dns.md`.
+//!
+//! They run in a private network without a default route, so no root or upstream server is reachable.
+
+use crate::dns::{PATIENCE, PORT, dig, expect, expect_count, pipeline, register};
+use harness::binary::workspace;
+use harness::daemon::Daemon;
+use harness::faults::{Fault, NODES, Ring};
+use harness::poll::{ensure, until};
+use harness::{Res, cli, http};
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::process::Command;
+
+const RESOLVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5353);
+const WEB: &str = "web.service.kvnode A";
+/// More instances than fit a UDP response.
+const MANY: usize = 40;
+
+/// The trust anchor matches no key. It makes every zone bogus that the configuration does not declare insecure.
+const UNBOUND: &str = r#"
+server:
+    interface: 127.0.0.1@5353
+    username: ""
+    chroot: ""
+    pidfile: ""
+    directory: "/run"
+    use-syslog: no
+    do-ip6: no
+    module-config: "validator iterator"
+    trust-anchor: ". DS 1 8 2 0000000000000000000000000000000000000000000000000000000000000000"
+    trust-anchor-signaling: no
+    qname-minimisation-strict: yes
+    use-caps-for-id: yes
+    local-zone: "." refuse
+    local-zone: "kvnode." transparent
+"#;
+
+const DNSMASQ: &str = "
+listen-address=127.0.0.1
+port=5353
+bind-interfaces
+no-resolv
+no-hosts
+stop-dns-rebind
+";
+
+const HAPROXY: &str = "
+global
+    maxconn 100
+    stats socket 127.0.0.1:9999
+defaults
+    mode http
+    timeout connect 30s
+    timeout client 30s
+    timeout server 30s
+frontend web
+    bind 127.0.0.1:8080
+    default_backend web
+";
+
+fn start_ring() -> Res<Ring> {
+    Ring::start(&["--dns-listen", &format!("{{ip}}:{PORT}")])
+}
+
+/// Writes `base` and the manual's configuration for `program` to a file, and returns its path.
+fn configure(program: &str, base: &str) -> Res<String> {
+    let manual = std::fs::read_to_string(workspace().join("docs/dns.md")).map_err(|e| e.to_string())?;
+    let block = manual.split_once(&format!("```{program}\n")).and_then(|(_, rest)| rest.split_once("```"));
+    let (snippet, _) = block.ok_or_else(|| format!("docs/dns.md has no configuration for {program}"))?;
+    let path = format!("/run/{program}.conf");
+    let text = format!("{base}{}", snippet.replace("10.2.1.", "10.77.0."));
+    std::fs::write(&path, text).map_err(|e| format!("cannot write {path}: {e}"))?;
+    Ok(path)
+}
+
+/// Every kind of name resolves, and negative answers expire.
+fn check_zone(ring: &Ring) -> Res<()> {
+    let endpoint = ring.endpoint(0);
+    register(&endpoint, "web/10.2.1.7:80")?;
+    register(&endpoint, "six/[fd00::7]:80")?;
+    (0..MANY).try_for_each(|n| register(&endpoint, &format!("many/10.2.2.{n}:80")))?;
+    let cases: [(&str, &str, &[&str]); 12] = [
+        ("kvnode NS", "NOERROR", &["ns.kvnode."]),
+        ("kvnode SOA", "NOERROR", &["ns.kvnode. nobody.invalid. 1 60 60 60 1"]),
+        ("web.service.kvnode AAAA", "NOERROR", &[]),
+        ("WeB.sErViCe.kvnode A +dnssec", "NOERROR", &["10.2.1.7"]),
+        ("web.service.kvnode HTTPS", "NOERROR", &[]),
+        ("web.service.kvnode SRV", "NOERROR", &["0 0 80 0a020107.addr.kvnode."]),
+        ("_tcp.service.kvnode A", "NOERROR", &[]),
+        ("_web._tcp.service.kvnode SRV", "NOERROR", &["0 1 80 0a020107.addr.kvnode."]),
+        ("0a020107.addr.kvnode A", "NOERROR", &["10.2.1.7"]),
+        ("six.service.kvnode A", "NOERROR", &[]),
+        ("six.service.kvnode AAAA", "NOERROR", &["fd00::7"]),
+        ("new.service.kvnode A", "NXDOMAIN", &[]),
+    ];
+    until("the resolver answers", PATIENCE, || dig(RESOLVER, "kvnode SOA"))?;
+    cases.iter().try_for_each(|(query, status, records)| expect(RESOLVER, query, status, records))?;
+    expect_count(RESOLVER, "_many._tcp.service.kvnode SRV", MANY)?;
+    register(&endpoint, "new/10.2.1.8:80")?;
+    until("the negative answer expires", PATIENCE, || {
+        expect(RESOLVER, "new.service.kvnode A", "NOERROR", &["10.2.1.8"])
+    })
+}
+
+/// Registers a new service, which cannot be cached, and waits until it resolves. Until then only failures are allowed.
+fn check_new_service(endpoint: &str, name: &str) -> Res<()> {
+    register(endpoint, &format!("{name}/10.2.1.9:80"))?;
+    let query = format!("{name}.service.kvnode A");
+    let answer = until(&format!("{name} resolves"), PATIENCE, || {
+        let answer = dig(RESOLVER, &query)?;
+        ensure(answer.0 != "SERVFAIL", || "SERVFAIL".to_owned()).map(|()| answer)
+    })?;
+    ensure(answer.1 == ["10.2.1.9"], || format!("{query} got {answer:?}"))
+}
+
+/// A node without a quorum fails its lookups, and they do not delay a pipelined query that needs none.
+fn check_no_quorum(ring: &Ring, index: usize) -> Res<()> {
+    let node = SocketAddr::from((ring.ip(index), PORT));
+    let responses = pipeline(node, &["web.service.kvnode", "gone.service.kvnode", "ns.kvnode"])?;
+    let codes: Vec<u8> = responses.iter().map(|(_, code)| *code).collect();
+    ensure(codes == [0, 2, 2], || format!("without a quorum, the ids and codes are {responses:?}"))
+}
+
+/// Runs `action` while querying the resolver. A query may fail, but must never get a wrong answer.
+fn without_wrong_answers(action: impl FnOnce() -> Res<()> + Send) -> Res<()> {
+    std::thread::scope(|scope| {
+        let action = scope.spawn(action);
+        let mut answers = 0;
+        while !action.is_finished() {
+            if let Ok((status, records)) = dig(RESOLVER, WEB)
+                && status != "SERVFAIL"
+            {
+                ensure(records == ["10.2.1.7"], || format!("{WEB} got {status} {records:?}"))?;
+                answers += 1;
+            }
+            std::thread::sleep(std::time::Duration::from_millis(200));
+        }
+        action.join().map_err(|_| "the fault injection panicked")??;
+        ensure(answers > 0, || "no query was answered during the faults".to_owned())
+    })
+}
+
+fn run_faults(ring: &mut Ring) -> Res<()> {
+    for (index, fault) in [Fault::Kill, Fault::Pause, Fault::Partition].into_iter().enumerate() {
+        ring.inject(fault, index)?;
+        check_new_service(&ring.endpoint((index + 1) % NODES), &format!("{fault:?}").to_lowercase())?;
+        if fault == Fault::Partition {
+            check_no_quorum(ring, index)?;
+        }
+        ring.recover(fault, index)?;
+    }
+    ring.rolling_restart()?;
+    check_new_service(&ring.endpoint(0), "restart")?;
+
+    ring.inject(Fault::Pause, 1)?;
+    ring.inject(Fault::Pause, 2)?;
+    check_no_quorum(ring, 0)?;
+    let uncached = dig(RESOLVER, "kill.service.kvnode A");
+    ensure(!uncached.as_ref().is_ok_and(|(status, _)| status != "SERVFAIL"), || {
+        format!("without a quorum, the resolver answered {uncached:?}")
+    })?;
+    ring.node(1)?.signal("CONT")?;
+    ring.recover(Fault::Pause, 2)?;
+    check_new_service(&ring.endpoint(0), "outage")
+}
+
+pub(crate) fn unbound() -> Res<()> {
+    let mut ring = start_ring()?;
+    let config = configure("unbound", UNBOUND)?;
+    let unbound = Daemon::start("unbound", Command::new("unbound").args(["-d", "-c", &config]))?;
+    check_zone(&ring)
+        .and_then(|()| without_wrong_answers(|| run_faults(&mut ring)))
+        .map_err(|e| unbound.explain(&e))
+}
+
+pub(crate) fn dnsmasq() -> Res<()> {
+    let mut ring = start_ring()?;
+    let config = configure("dnsmasq", DNSMASQ)?;
+    let dnsmasq = Daemon::start("dnsmasq", Command::new("dnsmasq").args(["--no-daemon", "-C", &config]))?;
+    check_zone(&ring)
+        .and_then(|()| ring.inject(Fault::Partition, 0))
+        .and_then(|()| check_new_service(&ring.endpoint(1), "partition"))
+        .map_err(|e| dnsmasq.explain(&e))
+}
+
+/// Waits until HAProxy has this many servers in rotation.
+fn wait_for_servers(count: usize) -> Res<()> {
+    until(&format!("HAProxy has {count} servers"), PATIENCE, || {
+        let mut stats = String::new();
+        let mut socket = TcpStream::connect("127.0.0.1:9999").map_err(|e| e.to_string())?;
+        socket.write_all(b"show stat -1 2 -1\n").map_err(|e| e.to_string())?;
+        socket.read_to_string(&mut stats).map_err(|e| e.to_string())?;
+        let mut rows = stats.lines().map(|line| line.split(','));
+        let (names, values) = rows.next().zip(rows.next()).ok_or("no statistics")?;
+        let active = names.zip(values).find_map(|(name, value)| (name == "act").then_some(value));
+        ensure(active == Some(&count.to_string()), || format!("it has {active:?}"))
+    })
+}
+
+/// The instance that gets traffic is the client port of a node.
+pub(crate) fn haproxy() -> Res<()> {
+    let mut ring = start_ring()?;
+    let endpoint = ring.endpoint(1);
+    let instance = format!("web/{endpoint}");
+    register(&endpoint, &instance)?;
+    let config = configure("haproxy", HAPROXY)?;
+    let haproxy = Daemon::start("haproxy", Command::new("haproxy").args(["-db", "-f", &config]))?;
+    let mut check = || {
+        wait_for_servers(1)?;
+        let (status, body) = http::get((Ipv4Addr::LOCALHOST, 8080).into(), "/readyz")?;
+        ensure(status == 200, || format!("a request through HAProxy got {status}: {body}"))?;
+
+        ring.inject(Fault::Kill, 0)?;
+        (0..MANY).try_for_each(|n| register(&endpoint, &format!("web/127.0.2.{n}:80")))?;
+        wait_for_servers(1 + MANY)?;
+        let out = cli::run(&["del", "--endpoint", &endpoint, "--collection", "services", &instance])?;
+        ensure(out.code == Some(0), || out.stderr)?;
+        wait_for_servers(MANY)
+    };
+    check().map_err(|e| haproxy.explain(&e))
+}
