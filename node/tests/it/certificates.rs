@@ -77,7 +77,7 @@ fn wait_log(node: &Node, cause: &str) {
 
 #[test]
 fn older_clients_and_other_key_formats_are_accepted() {
-    let (folder, node) = start("accepted", 212);
+    let (folder, node) = start("accepted", 182);
     let url = format!("https://{}/livez", node.endpoint());
     for options in ["--tls-max 1.2 --http2", "--tls-max 1.2 --http1.1", "--http1.0", "--no-alpn"] {
         let args = format!("--cert alice.pem --key alice-key.pem {options} {url}");
@@ -92,7 +92,7 @@ fn older_clients_and_other_key_formats_are_accepted() {
         Some(0),
         "TLS 1.2 needs a client certificate, too"
     );
-    let peers = format!("https://{}:14195/", address(212));
+    let peers = format!("https://{}:14195/", address(182));
     let (code, text) =
         curl(&folder, &["--tls-max", "1.2", "--cert", "node.pem", "--key", "node-key.pem", &peers]);
     assert!(code != Some(0) && text.contains("protocol version"), "{text}");
@@ -112,7 +112,7 @@ fn older_clients_and_other_key_formats_are_accepted() {
 #[tokio::test]
 async fn a_tls_client_that_half_closes_gets_its_response() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let (folder, node) = start("half-close", 213);
+    let (folder, node) = start("half-close", 183);
     let [ca, certificate, key] = ["ca.pem", "alice.pem", "alice-key.pem"].map(|name| Some(folder.path(name)));
     let config = tls::Files { ca, certificate, key }.load().unwrap().to_server(&[]).unwrap();
     let write = r#"{"method":"write","params":["k",{"type":"as_is","value":1}],"id":0}"#;
@@ -127,11 +127,11 @@ async fn a_tls_client_that_half_closes_gets_its_response() {
     for (request, expected) in [
         (post("/api/tx.yaws", write).into_bytes(), "\"ok\""),
         (post("/v3/kv/put", r#"{"key":"aw=="}"#).into_bytes(), "\"revision\""),
-        (grpc, &address(213)),
+        (grpc, &address(183)),
     ] {
         for sends_close_notify in [true, false] {
             let socket = tokio::net::TcpStream::connect(node.endpoint()).await.unwrap();
-            let mut stream = tls::connect(config.clone(), &address(213), socket).await.unwrap();
+            let mut stream = tls::connect(config.clone(), &address(183), socket).await.unwrap();
             stream.write_all(&request).await.unwrap();
             stream.flush().await.unwrap();
             if sends_close_notify {
@@ -149,7 +149,7 @@ async fn a_tls_client_that_half_closes_gets_its_response() {
 
 #[test]
 fn a_rejected_certificate_is_explained_on_both_sides() {
-    let (folder, node) = start("rejected", 214);
+    let (folder, node) = start("rejected", 184);
     let leaf = format!("{P256} {LEAF}");
     // A CA that was created again under its old name.
     issue(&folder, "twin", "", &format!("{P256} -subj /CN=ca"));
@@ -191,7 +191,7 @@ fn a_rejected_certificate_is_explained_on_both_sides() {
     append(&folder, "other", "ca");
     let flags = files("other", "foreign");
     let foreign =
-        Node::start_with(&folder, 215, 214, None, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+        Node::start_with(&folder, 185, 184, None, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     wait_log(&node, "which is for foreign, chains to \"CN=other\", but only \"CN=ca\" is trusted");
     wait_log(&foreign, "it does not trust the issuer \"CN=other\"");
     assert_names(put(&folder, &foreign, "other", "alice"), "KV-TLS-003", "no subjectAltName");
@@ -213,7 +213,7 @@ fn an_unusable_file_is_named_at_startup() {
         ("ca", "KV-TLS-010", "is a CA certificate"),
     ] {
         assert_names(
-            run(folder.kvnode().args(["--listen", &address(216)]).args(files("ca", own))),
+            run(folder.kvnode().args(["--listen", &address(186)]).args(files("ca", own))),
             code,
             cause,
         );
@@ -222,7 +222,7 @@ fn an_unusable_file_is_named_at_startup() {
 
 #[test]
 fn a_renewed_key_keeps_its_permissions_and_its_symlink() {
-    let folder = Folder::of_ring("permissions", &[address(217)]);
+    let folder = Folder::of_ring("permissions", &[address(187)]);
     let (link, target) = (folder.path("node-key.pem"), folder.path("mounted.pem"));
     fs::rename(&link, &target).unwrap();
     symlink(&target, &link).unwrap();
@@ -231,7 +231,7 @@ fn a_renewed_key_keeps_its_permissions_and_its_symlink() {
     let _ = std::os::unix::fs::chown(&target, Some(65532), Some(65532));
     let state = || fs::metadata(&target).map(|m| (m.uid(), m.gid(), m.mode())).unwrap();
     let (before, key) = (state(), fs::read(&target).unwrap());
-    assert_eq!(run(folder.kvnode().args(["certs", "node", &address(217), "--force"])).0, Some(0));
+    assert_eq!(run(folder.kvnode().args(["certs", "node", &address(187), "--force"])).0, Some(0));
     assert!(link.is_symlink() && fs::read(&target).unwrap() != key);
     assert_eq!(state(), before);
 }

@@ -40,7 +40,7 @@ fn response(node: &Node, request: &str) -> String {
 /// A client may end a request with an empty DATA frame, and `h2` charges for the frame before it.
 #[test]
 fn all_streams_on_offer_can_be_opened_at_once() {
-    let node = Node::start(206, 206, "");
+    let node = Node::start(176, 176, "");
     let mut burst = http2::preface();
     for stream in (1..).step_by(2).take(4096) {
         burst.extend(http2::call(stream, PUT));
@@ -53,7 +53,7 @@ fn all_streams_on_offer_can_be_opened_at_once() {
 /// etcd's Go client renews all its leases on one stream.
 #[test]
 fn a_burst_of_small_messages_on_one_stream_is_served() {
-    let node = Node::start(207, 207, "");
+    let node = Node::start(177, 177, "");
     // Acknowledging the node's SETTINGS opens the larger stream window.
     let ack = http2::frame(http2::SETTINGS, 1, 0, &[]);
     let mut burst = [http2::preface(), ack, http2::call(1, "/etcdserverpb.Lease/LeaseKeepAlive")].concat();
@@ -69,7 +69,7 @@ fn a_burst_of_small_messages_on_one_stream_is_served() {
 /// The calls of a busy client that timed out while the node was paused.
 #[test]
 fn a_backlog_of_cancelled_calls_does_not_close_the_connection() {
-    let node = Node::start(208, 208, "");
+    let node = Node::start(178, 178, "");
     let mut backlog = http2::preface();
     for stream in (1..40_000).step_by(2) {
         // POST, http, /: short enough for thousands to fit into the socket's buffer.
@@ -82,7 +82,7 @@ fn a_backlog_of_cancelled_calls_does_not_close_the_connection() {
 
 #[test]
 fn any_authority_is_accepted() {
-    let node = Node::start(209, 209, "");
+    let node = Node::start(179, 179, "");
     let mut huffman = Vec::new();
     httlib_huffman::encode(b"#initially=[a:8000;b:8000]", &mut huffman).unwrap();
     let from_go = [&[0x41, 0x80 | u8::try_from(huffman.len()).unwrap()], &huffman[..]].concat();
@@ -100,7 +100,7 @@ fn any_authority_is_accepted() {
 
 #[test]
 fn a_client_that_half_closes_gets_its_response() {
-    let node = Node::start(210, 210, "");
+    let node = Node::start(180, 180, "");
     let write = r#"{"method":"write","params":["k",{"type":"as_is","value":1}],"id":0}"#;
     let commit = r#"{"method":"req_list","params":[[{"read":"k"},{"commit":""}]],"id":0}"#;
     for (request, expected, count) in [
@@ -123,7 +123,7 @@ fn a_client_that_half_closes_gets_its_response() {
 
 #[test]
 fn a_client_that_disconnects_leaves_the_queue_of_a_lock() {
-    let node = Node::start(211, 211, "");
+    let node = Node::start(181, 181, "");
     let ask = |path: &str, body: &str| {
         let mut response = String::new();
         let request = post(path, "Connection: close\r\n", body);

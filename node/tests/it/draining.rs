@@ -80,7 +80,7 @@ fn exchange(socket: &mut TcpStream, request: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_sends_goaway_before_any_refusal() {
-    let (_staying, node) = (Node::start(200, 200, ""), Node::start(201, 200, ""));
+    let (_staying, node) = (Node::start(170, 170, ""), Node::start(171, 170, ""));
     let (writer, watch) = (write_until_goaway(node.ip), watch(node.ip).await);
     node.signal("TERM");
     writer.join().unwrap();
@@ -90,7 +90,7 @@ async fn sigterm_sends_goaway_before_any_refusal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leave_sends_goaway_and_ends_watches_while_the_port_stays_open() {
-    let (_staying, node) = (Node::start(202, 202, ""), Node::start(203, 202, ""));
+    let (_staying, node) = (Node::start(172, 172, ""), Node::start(173, 172, ""));
     let requests = [
         format!("POST /api/tx.yaws HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{WRITE}", WRITE.len()),
         "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
@@ -115,7 +115,7 @@ async fn leave_sends_goaway_and_ends_watches_while_the_port_stays_open() {
 /// gRPC's C core writes a pong ahead of the requests that it queued before it read the GOAWAY.
 #[test]
 fn a_request_that_follows_the_first_pong_is_served() {
-    let (staying, node) = (Node::start(218, 218, ""), Node::start(219, 218, ""));
+    let (staying, node) = (Node::start(188, 188, ""), Node::start(189, 188, ""));
     let mut socket = http2::send(node.ip, &http2::preface());
     assert!(!put(&mut socket, 1));
     // The node cannot finish leaving meanwhile.
@@ -144,7 +144,7 @@ fn a_request_that_follows_the_first_pong_is_served() {
 
 #[test]
 fn an_exiting_node_answers_probes_but_is_not_picked_by_grpc_balancers() {
-    let (staying, node) = (Node::start(204, 204, ""), Node::start(205, 204, ""));
+    let (staying, node) = (Node::start(174, 174, ""), Node::start(175, 174, ""));
     // The handover cannot finish while its receiver is paused.
     staying.signal("STOP");
     node.signal("TERM");
