@@ -252,8 +252,10 @@ impl Collections {
     /// What follows a collection here, and its revision: who listens there is told what is written after this has returned.
     pub(crate) async fn follow(&self, collection: &Key) -> Result<(Arc<Hub>, u64), Trouble> {
         let now = self.revision(collection).await?;
-        // It goes on for others when this caller may not watch any more.
-        Ok((self.hubs.of(&self.on_behalf_of(Caller::default()), collection, now), now))
+        // The hub serves all watchers, so it inherits neither this caller's permissions nor its limits.
+        let shared =
+            Collections::with_memory(self.handle.on_behalf_of(Caller::default()), Arc::clone(&self.memory));
+        Ok((self.hubs.of(&shared, collection, now), now))
     }
 
     /// The pause before something is tried again.

@@ -97,6 +97,10 @@ impl Endpoint {
 impl Etcd {
     /// Answers a call of gRPC.
     pub(super) async fn call(&self, request: Request<Body>) -> Response<Body> {
+        // The identity is resolved first: failing to get it after a write would invite the client to repeat that write.
+        if let Err(status) = self.identity().await {
+            return status.into_http();
+        }
         if let Err(status) = self.check_leader().await {
             return status.into_http();
         }

@@ -184,7 +184,6 @@ impl Etcd {
         if !self.requires_leader {
             return Ok(());
         }
-        self.identity().await?;
         match timeout(FIRST_PROBE_TIMEOUT, self.leadership.wait_for(|state| state != State::Unknown)).await {
             Ok(State::Left) => Err(Status::unavailable(NO_LEADER)),
             Ok(state) if state.has_no_leader() && !self.shutdown.is_cancelled() => {

@@ -1,6 +1,7 @@
 //! Ranges, transactions and watch events that exceed the size of one page or one peer message.
 
 use super::{Watch, everything, kv, put, range_op, ring, watch_everything};
+use crate::processes::Node;
 use bytes::Bytes;
 use client::{Client, Span};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -9,6 +10,8 @@ use proto::etcd::etcdserverpb::response_op::Response;
 use proto::etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, RangeRequest, RangeResponse, TxnRequest, WatchCreateRequest,
 };
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use tonic::transport::Channel;
 
 const VALUE_BYTES: usize = 1 << 20;
@@ -25,6 +28,18 @@ async fn fill(kv: &mut KvClient<Channel>, count: usize) -> Vec<String> {
 
 fn keys_of(range: &RangeResponse) -> Vec<String> {
     range.kvs.iter().map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
+}
+
+/// Watches a key that nobody writes through the JSON gateway, for as long as the connection is open.
+fn json_watch(node: &Node) -> TcpStream {
+    let body = r#"{"create_request":{"key":"eg=="}}"#;
+    let mut stream = TcpStream::connect((node.ip, 8000)).unwrap();
+    let head = format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", body.len());
+    stream.write_all(format!("{head}{body}").as_bytes()).unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    stream
 }
 
 /// Lists all keys as kube-apiserver does, and checks that it takes more than one page.
@@ -77,8 +92,10 @@ async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
         assert!(keys_of(&page).iter().eq(keys.iter().rev().take(page.kvs.len())));
     }
 
-    let mut watches = Vec::new();
+    let (mut watches, mut json_watches) = (Vec::new(), Vec::new());
     for node in &nodes {
+        // The lower limits of a JSON client must not apply to other watchers, even if it comes first.
+        json_watches.push(json_watch(node));
         let create = WatchCreateRequest { prev_kv: true, ..watch_everything() };
         watches.push(Watch::open(node, create, &[]).await.unwrap().0);
     }
