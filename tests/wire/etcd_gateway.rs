@@ -2,11 +2,12 @@
 
 use harness::http::{get, post};
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring};
+use harness::process::{Node, bare_command, loopback, start_ring};
 use harness::{Res, binary};
 use serde_json::{Value as Json, json};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// `/leader`, `one` and `two` in base64.
@@ -114,37 +115,101 @@ pub(crate) fn leader() -> Res<()> {
     ensure(won["succeeded"] == true, || format!("the key was gone, and the answer was {won}"))
 }
 
-/// The same random calls to Debian's etcd and to a ring.
-pub(crate) fn compared() -> Res<()> {
-    let nodes = start_ring(3)?;
-    let ip = nodes[0].ip();
-    let (client, peer) = (format!("http://{ip}:2379"), format!("http://{ip}:2380"));
+/// A member of a real etcd cluster. Dropping it kills the process.
+struct EtcdMember {
+    child: Child,
+    url: String,
+}
+
+impl Drop for EtcdMember {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Starts an empty etcd cluster with one member at the address of each node.
+fn start_etcd(nodes: &[Node]) -> Res<Vec<EtcdMember>> {
+    let cluster: Vec<String> = nodes.iter().map(|n| format!("{0}=http://{0}:2380", n.ip())).collect();
     let data = binary::scratch("etcd-data")?;
-    // What an earlier run has left would be compared, too.
+    // Data from an earlier run would be compared, too.
     std::fs::remove_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
-    let mut command = std::process::Command::new("etcd");
-    command.arg("--data-dir").arg(&data).args([
-        "--listen-client-urls",
-        &client,
-        "--advertise-client-urls",
-        &client,
-    ]);
-    command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-    command.args(["--initial-cluster", &format!("default={peer}")]);
-    command.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
-    let mut etcd = command.spawn().map_err(|e| format!("etcd: {e}"))?;
-    let compare = || {
-        let at = SocketAddr::from((ip, 2379));
-        until("etcd is healthy", PATIENCE, || match get(at, "/health")? {
+    let mut members = Vec::new();
+    for ip in nodes.iter().map(|n| n.ip().to_string()) {
+        let (url, peer) = (format!("http://{ip}:2379"), format!("http://{ip}:2380"));
+        let mut command = Command::new("etcd");
+        command
+            .args(["--name", &ip, "--initial-cluster", &cluster.join(",")])
+            .arg("--data-dir")
+            .arg(data.join(&ip));
+        command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        let child =
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map_err(|e| format!("etcd: {e}"))?;
+        members.push(EtcdMember { child, url });
+    }
+    for node in nodes {
+        until("etcd is healthy", PATIENCE, || match get(SocketAddr::from((node.ip(), 2379)), "/health")? {
             (200, _) => Ok(()),
             other => Err(format!("/health says {other:?}")),
         })?;
-        let script = binary::workspace().join("tests").join("wire").join("etcd_compared.py");
-        let own = format!("http://{}", nodes[1].endpoint());
-        harness::python::run("python3".as_ref(), &script, &[&client, &own, "500", "1"])
-    };
-    let said = compare();
-    let ended = etcd.kill().and_then(|()| etcd.wait()).map_err(|e| format!("etcd does not end: {e}"));
-    print!("{}", said?);
-    ended.map(|_| ())
+    }
+    Ok(members)
+}
+
+fn url(node: &Node) -> String {
+    format!("http://{}", node.endpoint())
+}
+
+fn run_script(name: &str, args: &[&str]) -> Res<()> {
+    let script = binary::workspace().join("tests").join("wire").join(name);
+    print!("{}", harness::python::run("python3".as_ref(), &script, args)?);
+    Ok(())
+}
+
+/// The same random calls to Debian's etcd and to a ring.
+pub(crate) fn compared() -> Res<()> {
+    let nodes = start_ring(3)?;
+    let etcd = start_etcd(&nodes[..1])?;
+    run_script("etcd_compared.py", &[&etcd[0].url, &url(&nodes[1]), "500", "1"])
+}
+
+/// The same calls to an etcd member and to a node, each of which has lost its two peers.
+pub(crate) fn compared_without_quorum() -> Res<()> {
+    let nodes = start_ring(3)?;
+    let etcd = start_etcd(&nodes)?;
+    let peers =
+        [etcd[1].child.id(), etcd[2].child.id(), nodes[1].pid(), nodes[2].pid()].map(|pid| pid.to_string());
+    let own = url(&nodes[0]);
+    let mut args = vec!["quorum", &etcd[0].url, &own];
+    args.extend(peers.iter().map(String::as_str));
+    run_script("etcd_scenarios.py", &args)
+}
+
+/// The same calls by users with the same permissions.
+pub(crate) fn compared_with_users() -> Res<()> {
+    let file = binary::scratch("etcd-users")?.join(format!("{}.toml", std::process::id()));
+    let path = file.to_string_lossy();
+    let mut users = Vec::new();
+    for args in
+        [["reader", "--read", "etcd"], ["writer", "--write", "etcd"], ["outsider", "--read", "elsewhere"]]
+    {
+        let added = bare_command()?.args(["user", "--users", &path, "add"]).args(args).output();
+        let added = added.map_err(|e| format!("kvnode user add: {e}"))?;
+        ensure(added.status.success(), || format!("kvnode user add: {added:?}"))?;
+        users.push(format!("{}={}", args[0], String::from_utf8_lossy(&added.stdout).trim()));
+    }
+    let ip = loopback(2);
+    let address = ip.to_string();
+    let mut nodes =
+        [Node::start_with(ip, &["--listen", &address, "--join", &address, "--users", &path], &[])?];
+    nodes[0].wait_ready()?;
+    let etcd = start_etcd(&nodes)?;
+    let own = url(&nodes[0]);
+    let mut args = vec!["users", &etcd[0].url, &own];
+    args.extend(users.iter().map(String::as_str));
+    let compared = run_script("etcd_scenarios.py", &args);
+    std::fs::remove_file(&file).map_err(|e| format!("{path}: {e}"))?;
+    compared
 }

@@ -172,6 +172,8 @@ const CASES: &[Case] = &[
     case("etcd::watches_locks_and_writes_outlive_a_node", etcd::kill_one, Need::Etcdctl),
     case("etcd::a_leader_is_found_by_json", etcd_gateway::leader, Need::Nothing),
     case("etcd::random_calls_are_answered_as_etcd_does", etcd_gateway::compared, Need::Etcd),
+    case("etcd::without_a_quorum_it_answers_as_etcd_does", etcd_gateway::compared_without_quorum, Need::Etcd),
+    case("etcd::users_are_answered_as_etcd_does", etcd_gateway::compared_with_users, Need::Etcd),
     case("etcd::the_tests_of_its_clients_pass", etcd_suites::clients, Need::EtcdClients),
     case("etcd::the_tests_of_its_client_in_rust_pass", etcd_suites::rust_client, Need::Protoc),
     case("kube_apiserver::it_stays_correct_through_faults", kube_apiserver::faults, Need::KubeApiserver),
