@@ -102,7 +102,7 @@ pub(super) fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<S
     }
     let unknown = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
     let is_unknown = |word: &str| unknown.is_some_and(|flag| word.starts_with(&flag.to_string()));
-    let (_, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).last())
+    let (_, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).max_by_key(|(at, _)| *at))
         .or_else(|| hyphenated().find(|(at, word)| is_unknown(word) || parses_with(*at, 0, "--")))?;
     Some(format!(
         "if '{value}' is a key or value, put all flags first and '--' before it, as in '-- {value}'"

@@ -267,13 +267,16 @@ fn main() -> ExitCode {
     let mut trials = Vec::new();
     for c in CASES {
         let reason = needs.iter().find(|(need, _)| *need == c.needs).and_then(|(_, reason)| reason.as_ref());
-        let is_beside =
-            matches!(c.needs, Need::Network | Need::Engines | Need::Systemd | Need::SystemdAndPrevious);
         let is_beside = matches!(
             c.needs,
-            Need::Network | Need::Engines | Need::Systemd | Need::KubeApiserver | Need::Patroni
+            Need::Network
+                | Need::Dns(_)
+                | Need::Engines
+                | Need::Systemd
+                | Need::SystemdAndPrevious
+                | Need::KubeApiserver
+                | Need::Patroni
         );
-        let is_beside = matches!(c.needs, Need::Network | Need::Dns(_) | Need::Engines | Need::Systemd);
         let run = move || {
             let began = Instant::now();
             let ran = if is_beside { machines::run_beside(c.name) } else { (c.run)() };
