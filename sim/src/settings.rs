@@ -155,7 +155,7 @@ impl Settings {
             s.config.history_revisions_max = d.index(200) + 3;
         } else if scenario == Scenario::Collections && d.chance(500) {
             // Memory is so short that history and retained log are freed all the time.
-            s.config.memory_bytes_max = d.index(30_000) + 10_000;
+            s.config.memory_bytes_max = d.index(9000) + 3000;
         }
         s
     }
