@@ -9,7 +9,6 @@
 //! 2. Who serves gives its ring up only in the step in which it joins the other one: there is always a ring to be in.
 //! 3. Who asked to be let in elsewhere lets nobody in meanwhile, so that two do not go to each other.
 
-mod held;
 mod knocking;
 
 use crate::api::{Event, Phase};
@@ -18,7 +17,6 @@ use crate::founding::{Founding, has_nothing};
 use crate::message::{JoinRefusal, Message, Welcome};
 use crate::replicas::Replicas;
 use core::time::Duration;
-use held::HeldRequests;
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, RingId, Space, Time, choose_position};
@@ -57,7 +55,6 @@ pub(crate) struct Joining {
     foreign: Option<ForeignRing>,
     refusals_told: Vec<(SocketAddr, JoinRefusal)>,
     founding: Founding,
-    held: HeldRequests,
 }
 
 /// Long enough that a ring that lost this address has noticed, and knocked twice.
@@ -90,7 +87,6 @@ impl Joining {
             return;
         }
         let may_found = seeds.is_empty() || seeds.contains(&ctx.me.addr);
-        self.held.until = seeds.is_empty().then(|| ctx.now + ctx.config.operation_deadline);
         self.seeds = seeds;
         self.seeds.retain(|a| *a != ctx.me.addr);
         self.replication_factor = replication_factor;

@@ -190,7 +190,6 @@ impl DhtNode {
     /// A request of a client or of the process.
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.enter(now);
-        let Some(request) = self.joining.hold(&self.ctx, id, request) else { return };
         let ctx = &mut self.ctx;
         match request {
             Request::Start { seeds, creates_at_once, replication_factor } => {
@@ -321,9 +320,6 @@ impl DhtNode {
     /// inputs of the same batch is put together at the first call.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         if self.needs_flush {
-            for (id, request) in self.joining.release_held(&self.ctx) {
-                self.handle_request(self.ctx.now, id, request);
-            }
             self.needs_flush = false;
             self.replicas.flush(&mut self.ctx);
             self.settle();

@@ -91,6 +91,9 @@ pub struct Clients {
     silent: Silent,
     /// A second listener. It belongs to no runtime yet.
     also: Option<std::net::TcpListener>,
+    /// No connection is accepted before this is cancelled.
+    opened: Option<CancellationToken>,
+    readiness: Readiness,
     shutdown: CancellationToken,
     served: CancellationToken,
 }
@@ -114,15 +117,36 @@ impl Clients {
         task::spawn(Arc::clone(&info.access).keep_current(shutdown.clone()));
         let api = Api::new(handle, info);
         let dashboard = Dashboard::start(api.clone(), readiness.clone(), shutdown.clone());
-        let front = Front::new(&api, readiness, health, dashboard)?;
+        let front = Front::new(&api, readiness.clone(), health, dashboard)?;
         let served = CancellationToken::new();
         let (runtime, silent) = (Handle::current(), Silent::new(places.silent));
-        Ok(Clients { api, front, runtime, admission, silent, also: None, shutdown, served })
+        Ok(Clients {
+            api,
+            front,
+            runtime,
+            admission,
+            silent,
+            also: None,
+            opened: None,
+            readiness,
+            shutdown,
+            served,
+        })
     }
 
     /// Answers at a second listener, too.
     pub fn also_at(self, listener: Option<TcpListener>) -> io::Result<Clients> {
         Ok(Clients { also: listener.map(TcpListener::into_std).transpose()?, ..self })
+    }
+
+    /// Done when the node has read through a quorum for the first time.
+    pub fn first_read(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.readiness.clone().first_read()
+    }
+
+    /// Leaves connections in the listen backlog until `opened` is cancelled.
+    pub fn accepting_after(self, opened: CancellationToken) -> Clients {
+        Clients { opened: Some(opened), ..self }
     }
 
     /// Done when the listening and all connections have ended, or have had their time for that.
@@ -142,6 +166,9 @@ impl Clients {
 
     /// Serves clients until the shutdown, on the thread of the event loop.
     pub(crate) async fn serve(mut self, listener: TcpListener, event_loop: EventLoop) {
+        if let Some(opened) = self.opened.take() {
+            opened.cancelled().await;
+        }
         let also = self.also.take().and_then(|l| match TcpListener::from_std(l) {
             Ok(listener) => Some(listener),
             Err(e) => {

@@ -5,6 +5,7 @@
 //! 2. The first signal hands everything over and exits with 0 within ten seconds; the second exits at once.
 //! 3. A node that names hosts to join never creates a ring because none of them resolved.
 
+mod gate;
 mod settings;
 
 pub use settings::{Listen, Settings};
@@ -167,6 +168,8 @@ impl Process {
         let internal = |e: std::io::Error| RunError::Internal { cause: e.to_string() };
         let answering = Clients::new(handle.clone(), info, shutdown.clone()).map_err(internal)?;
         let answering = answering.also_at(etcd).map_err(internal)?;
+        let opened = gate::opens(start.may_create, answering.first_read(), &shutdown);
+        let answering = answering.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
         clients.spawn(answering.ended());
         let running = event_loop::start(Begin {
@@ -182,7 +185,11 @@ impl Process {
         .map_err(internal)?;
         let mut tasks = JoinSet::new();
         if let Some(dns) = dns {
-            tasks.spawn(dns.run(Collections::new(handle.clone())));
+            let collections = Collections::new(handle.clone());
+            tasks.spawn(async move {
+                opened.cancelled().await;
+                dns.run(collections).await
+            });
         }
         let resolving = start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures));
         tasks.spawn(async move {

@@ -121,6 +121,7 @@ const CASES: &[Case] = &[
         rejoin::a_restarted_first_node,
         Need::Nothing,
     ),
+    case("rejoin::a_new_first_node_serves_clients_that_connect_early", rejoin::early_clients, Need::Nothing),
     case("wrong_use::a_port_that_is_taken", wrong_use::port_taken, Need::Nothing),
     case("wrong_use::an_address_that_is_not_ours", wrong_use::foreign_address, Need::Nothing),
     case("wrong_use::a_host_that_does_not_resolve", wrong_use::unresolvable_host, Need::Nothing),

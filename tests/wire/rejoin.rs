@@ -1,9 +1,11 @@
 //! A first node that is restarted with its original settings rejoins its ring and never reports an existing key as missing.
 
 use harness::grpc::Grpc;
+use harness::http::{get, post};
 use harness::poll::{ensure, until};
 use harness::process::{Node, loopback};
 use harness::{Res, cli};
+use std::net::TcpStream;
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(30);
@@ -27,6 +29,28 @@ pub(crate) fn a_restarted_first_node() -> Res<()> {
         let value = until("a read", WITHIN, || Grpc::new(&node.endpoint())?.value("key"))?;
         let is_own_ring = node.log().contains("creator");
         ensure(value.is_some() && !is_own_ring, || format!("--join '{join}', {env:?}: {}", node.log()))?;
+    }
+    Ok(())
+}
+
+/// Each interface is the first to be used, once, as soon as the port is open.
+pub(crate) fn early_clients() -> Res<()> {
+    let ip = loopback(2);
+    for interface in ["etcd", "readyz", "status", "put"] {
+        let node = Node::start_with(ip, &["--listen", &ip.to_string()], &[])?;
+        let at = node.client_addr();
+        until("the port is open", WITHIN, || TcpStream::connect(at).map_err(|e| e.to_string()))?;
+        let is_ok = |(status, body): (u16, String)| ensure(status == 200, || format!("{interface}: {body}"));
+        match interface {
+            "etcd" => is_ok(post(at, "/v3/kv/put", r#"{"key":"aw==","value":"dg=="}"#)?)?,
+            "readyz" => is_ok(get(at, "/readyz")?)?,
+            "status" => {
+                let status = Grpc::new(&node.endpoint())?.status()?;
+                ensure(status.findings.is_empty(), || format!("{status:?}"))?;
+            }
+            _ => cli::put(&node.endpoint(), "key", "value")?,
+        }
+        node.kill()?;
     }
     Ok(())
 }

@@ -119,6 +119,13 @@ impl Readiness {
         ]
     }
 
+    /// Waits until a probe has succeeded.
+    pub(super) async fn first_read(self) {
+        let mut last = self.last.subscribe();
+        // It cannot fail: `self` holds the sender.
+        let _ = last.wait_for(|probe| probe.as_ref().is_some_and(|p| p.is_ok)).await;
+    }
+
     async fn probe(&self) -> bool {
         let key = Key::new(PROBE_KEY);
         let reply =

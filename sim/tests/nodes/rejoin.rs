@@ -32,15 +32,6 @@ fn a_first_node_without_join_addresses_rejoins() {
     }
 }
 
-#[test]
-fn a_new_node_without_join_addresses_holds_early_requests_instead_of_refusing_them() {
-    let mut h = Hosts::new(1);
-    h.start(1, &[], false);
-    let id = h.put(1, "key");
-    let reply = h.reply(id);
-    assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
-}
-
 /// A stalled process accepts no connection, so no rejoin probe is waiting for it when it resumes.
 #[test]
 fn a_stall_during_startup_does_not_use_up_the_wait_for_the_old_ring() {
