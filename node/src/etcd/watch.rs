@@ -17,6 +17,7 @@ use super::outbox::{Outbox, Taken};
 use super::problem::{COMPACTED, trouble};
 use super::{Etcd, Identity, MESSAGE_BYTES_MAX as REQUEST_BYTES_MAX, request};
 use crate::collections::{Hub, Listener, News, Trouble, is_from_earlier_ring};
+use crate::room::{Lease, Share};
 use crate::task;
 use bytes::Bytes;
 use core::future::poll_fn;
@@ -48,6 +49,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The longest message, about, if no single revision is longer, or no change where a revision may come in parts.
 const MESSAGE_BYTES_MAX: usize = 3 << 19;
+/// The approximate memory that a watcher uses, apart from its keys.
+const WATCHER_BYTES: usize = 512;
 /// The watcher of messages that concern none, or all.
 const NO_WATCHER: i64 = -1;
 
@@ -162,6 +165,8 @@ struct Watched {
     told: u64,
     /// What has changed up to here is not told.
     skips_to: u64,
+    /// Counts the watcher towards the memory budget.
+    _memory: Lease,
 }
 
 impl Watched {
@@ -193,6 +198,8 @@ struct Stream {
     /// Those that have to read the history.
     behind: BTreeSet<i64>,
     id_next: i64,
+    /// The part of the memory budget that the watchers use.
+    memory: Share,
     /// Some want to know when nothing has changed.
     tells_progress: bool,
 }
@@ -295,6 +302,11 @@ impl Stream {
         } else if r.watch_id != 0 && self.watchers.contains_key(&r.watch_id) {
             return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
         }
+        let memory = self.memory.lease();
+        // The hub has its own copy of the keys.
+        if memory.grow(WATCHER_BYTES + 2 * (r.key.len() + r.range_end.len())).is_err() {
+            return self.refuse("etcdserver: too many watchers for this node's memory").await;
+        }
         let mut id = r.watch_id;
         if id == 0 {
             while self.watchers.contains_key(&self.id_next) {
@@ -337,7 +349,8 @@ impl Stream {
         }
         let skips_to = if from > 0 { from - 1 } else { began };
         let told = skips_to.min(began);
-        self.watchers.insert(id, Watched { watcher, hub, live: None, began, told, skips_to });
+        self.watchers
+            .insert(id, Watched { watcher, hub, live: None, began, told, skips_to, _memory: memory });
         self.behind.insert(id);
         Ok(())
     }
@@ -485,7 +498,8 @@ impl Etcd {
         let client =
             Arc::new(Client { etcd: self.clone(), outbox: Arc::clone(&outbox), fallen: Mutex::default() });
         let (watchers, behind) = Default::default();
-        let stream = Stream { client, watchers, behind, id_next: 0, tells_progress: false };
+        let memory = Share::new(&self.api.info().traffic.room);
+        let stream = Stream { client, watchers, behind, id_next: 0, memory, tells_progress: false };
         task::spawn(stream.run(requests));
         let mut response = Response::new(Body::new(Taken(outbox)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

@@ -7,8 +7,10 @@ use client::{Client, Span};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcd::etcdserverpb::response_op::Response;
+use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{
-    Compare, DeleteRangeRequest, RangeRequest, RangeResponse, TxnRequest, WatchCreateRequest,
+    Compare, DeleteRangeRequest, RangeRequest, RangeResponse, TxnRequest, WatchCancelRequest,
+    WatchCreateRequest,
 };
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -120,4 +122,22 @@ async fn pages_shrink_to_the_free_memory() {
     assert!(page.is_more && (1..keys.len()).contains(&page.items.len()), "{}", page.items.len());
     let listed = native.list(Span::all()).await.unwrap();
     assert!(listed.items.iter().map(|item| &item.key).eq(&keys));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_count_towards_the_memory_limit() {
+    let nodes = ring(203, 1, &["--max-memory", "100MiB"]);
+    let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };
+    let (mut watch, first) = Watch::open(&nodes[0], create.clone(), &[]).await.unwrap();
+    for created in 1.. {
+        watch.send(RequestUnion::CreateRequest(create.clone())).await;
+        if watch.next().await.unwrap().canceled {
+            break;
+        }
+        assert!(created < 100, "the watchers use more than all the memory");
+    }
+    watch.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: first.watch_id })).await;
+    assert!(watch.next().await.unwrap().canceled);
+    watch.send(RequestUnion::CreateRequest(watch_everything())).await;
+    assert!(!watch.next().await.unwrap().canceled, "the stream stays usable");
 }
