@@ -5,6 +5,7 @@
 //! call is answered.
 
 use crate::error::Report;
+use crate::grpc::CONFLICT_VALUE_BYTES_MAX;
 use crate::room::{Lease, Room, Share};
 use dht::Reply;
 use dht::collections::View;
@@ -72,6 +73,11 @@ pub(crate) fn scan_json(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) ->
     (tree_bytes, longest)
 }
 
+/// Reserves memory for building the current call's response.
+pub(crate) fn reserve_answer(bytes: usize) -> Result<(), Report> {
+    CALL.try_with(|call| call.lease.grow_answer(bytes)).unwrap_or(Ok(()))
+}
+
 /// Reserves memory for turning `reply` into the current call's response.
 pub(crate) fn reserve_reply(reply: &Reply) -> Result<(), Report> {
     let reserve = |call: &Call| match call.builds_value_trees {
@@ -85,6 +91,8 @@ pub(crate) fn reserve_reply(reply: &Reply) -> Result<(), Report> {
 pub(crate) fn reply_tree_bytes(reply: &Reply) -> usize {
     if let Reply::Value { value, .. } = reply {
         value.as_ref().map_or(0, wire_tree_bytes)
+    } else if let Reply::Refused { value, .. } = reply {
+        value.iter().filter(|v| v.as_bytes().len() <= CONFLICT_VALUE_BYTES_MAX).map(wire_tree_bytes).sum()
     } else if let Reply::Transacted(done) = reply {
         done.results.iter().map(reply_tree_bytes).sum()
     } else if let Reply::Edited(edited) = reply {

@@ -101,10 +101,12 @@ struct Field {
     counter: Option<Counter>,
 }
 
-/// The requests of all services.
+/// The messages of all services.
 #[derive(Debug)]
 pub struct Schema {
     messages: Vec<Vec<Field>>,
+    /// The index of each message type by its full name, which begins with a dot.
+    names: BTreeMap<String, usize>,
     /// The index of the request type for each method's path.
     requests: BTreeMap<String, usize>,
 }
@@ -170,6 +172,7 @@ impl Schema {
         let index = |(path, input): (String, String)| Some((path, types.keys().position(|n| *n == input)?));
         Schema {
             messages: types.iter().map(fields).collect(),
+            names: types.keys().cloned().zip(0..).collect(),
             requests: inputs.into_iter().filter_map(index).collect(),
         }
     }
@@ -180,9 +183,22 @@ impl Schema {
     ///
     /// A [`ScanError`] if `message` is not valid protobuf.
     pub fn scan(&self, path: &str, message: &[u8]) -> Result<Tally, ScanError> {
+        self.tally(self.requests.get(path), message)
+    }
+
+    /// Measures a message of the type with this full name.
+    ///
+    /// # Errors
+    ///
+    /// A [`ScanError`] if `message` is not valid protobuf.
+    pub fn scan_type(&self, name: &str, message: &[u8]) -> Result<Tally, ScanError> {
+        self.tally(self.names.get(&format!(".{name}")), message)
+    }
+
+    fn tally(&self, kind: Option<&usize>, message: &[u8]) -> Result<Tally, ScanError> {
         let mut tally = Tally::default();
-        if let Some(&request) = self.requests.get(path) {
-            tally.etcd_operations = self.walk(request, message, 0, &mut tally)?;
+        if let Some(&kind) = kind {
+            tally.etcd_operations = self.walk(kind, message, 0, &mut tally)?;
         }
         Ok(tally)
     }

@@ -20,6 +20,7 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
+use proto::scan::Schema;
 use serde_json::{Value as Json, json};
 use serde_value::Value as Plain;
 use std::collections::BTreeMap;
@@ -31,6 +32,8 @@ use tonic::{Code, Status};
 
 /// The longest body that is read: the longest message in base64.
 const BODY_BYTES_MAX: usize = 3 << 20;
+/// A response becomes a dynamic message and then a JSON tree. Each takes about twice the memory of the generated types.
+const DYNAMIC_TREE_FACTOR: usize = 4;
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -202,7 +205,10 @@ async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result
     let output = method.output();
     let first = answers.next().await?;
     if !method.is_server_streaming() {
-        let text = written(&output, first.unwrap_or_default())?;
+        let message = first.unwrap_or_default();
+        let tally = Schema::get().scan_type(output.full_name(), &message).unwrap_or_default();
+        budget::reserve_answer(DYNAMIC_TREE_FACTOR * tally.decoded_bytes).map_err(Problem::from)?;
+        let text = written(&output, message)?;
         return Ok(respond(StatusCode::OK, JSON, text.to_string()));
     }
     let (lines, stream) = mpsc::channel::<Result<Frame<Bytes>, Status>>(1);

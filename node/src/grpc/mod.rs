@@ -17,7 +17,7 @@ pub(crate) use collections::trouble;
 pub(crate) use direct::{Asked, Method, Responder, framed};
 pub(crate) use kv::VALUES_BYTES_MAX;
 pub(crate) use limits::{admit, check_counts, request_check};
-pub(crate) use problem::phase_text;
+pub(crate) use problem::{CONFLICT_VALUE_BYTES_MAX, phase_text};
 pub use problem::{Problem, closed, failure, refusal, unexpected};
 pub(crate) use transactions::{NoRoom, TRANSACTION_BYTES_MAX, check_log_keys};
 

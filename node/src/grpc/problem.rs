@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic_types::pb;
 
 /// A conflicting value longer than this is not part of the error.
-const CONFLICT_VALUE_BYTES_MAX: usize = 1024;
+pub(crate) const CONFLICT_VALUE_BYTES_MAX: usize = 1024;
 
 /// The details of an error have at most so many bytes. They travel in the trailers of the answer, a third longer, and
 /// clients refuse trailers of more than 8 KiB: the answer, and that nothing was done, would be lost with them.
