@@ -7,7 +7,7 @@ use harness::poll::ensure;
 use harness::process::{Node, start_ring_with};
 use proto::v1::Value;
 use proto::v1::value::Kind;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ const NO_MEMORY_FOR_REQUEST: &str = "KV-REQ-007";
 const NO_MEMORY_FOR_ANSWER: &str = "KV-REQ-008";
 /// Objects in the stored list: as a tree they take twice the node's memory.
 const OBJECTS: usize = 600_000;
+/// Objects in a list that is short enough to be part of an error.
+const CONFLICT_OBJECTS: usize = 200;
 /// A `kvnode.v1.Value` that is null.
 const NULL: [u8; 2] = [7 << 3, 0];
 
@@ -42,19 +44,29 @@ fn stored_list() -> Vec<u8> {
     [&[7][..], &[4, 8, 0, 1, 0].repeat(OBJECTS)].concat()
 }
 
-/// Posts a request and checks that the answer, headers included, contains `expected` and that the node stayed within its bound.
-fn post(node: &Node, path: &str, kind: &str, body: &[u8], expected: &str) -> Res<()> {
-    let fail = |e: std::io::Error| format!("{path}: {e}");
+/// An HTTP/1.1 request. A gRPC message gets its prefix.
+fn request(node: &Node, path: &str, kind: &str, connection: &str, body: &[u8]) -> Res<Vec<u8>> {
     let length = u32::try_from(body.len()).map_err(|e| e.to_string())?;
     let prefix = if kind == GRPC { [&[0][..], &length.to_be_bytes()].concat() } else { Vec::new() };
     let head = format!(
-        "POST {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
+        "POST {path} HTTP/1.1\r\nHost: {}\r\nConnection: {connection}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
         node.client_addr(),
         prefix.len() + body.len()
     );
-    let mut stream = TcpStream::connect(node.client_addr()).map_err(fail)?;
-    stream.set_read_timeout(Some(Duration::from_secs(120))).map_err(fail)?;
-    stream.write_all(&[head.as_bytes(), &prefix, body].concat()).map_err(fail)?;
+    Ok([head.as_bytes(), &prefix, body].concat())
+}
+
+fn connect(node: &Node) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect(node.client_addr())?;
+    stream.set_read_timeout(Some(Duration::from_secs(120)))?;
+    Ok(stream)
+}
+
+/// Posts a request and checks that the answer, headers included, contains `expected` and that the node stayed within its bound.
+fn post(node: &Node, path: &str, kind: &str, body: &[u8], expected: &str) -> Res<()> {
+    let fail = |e: std::io::Error| format!("{path}: {e}");
+    let mut stream = connect(node).map_err(fail)?;
+    stream.write_all(&request(node, path, kind, "close", body)?).map_err(fail)?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).map_err(fail)?;
     let answer = String::from_utf8_lossy(&answer).replace("%20", " ");
@@ -143,7 +155,53 @@ pub(crate) fn stored_values() -> Res<()> {
     let read = r#"{"id":0,"method":"req_list","params":[[{"read":"k"}]]}"#;
     post(&node, "/api/tx.yaws", JSON, read.as_bytes(), r#"{"":null},{"":null}]"#)?;
     post(&node, "/ui/api/get", JSON, br#"{"key":"k"}"#, r#""whole":false"#)?;
+    // Each failed condition of a batch is answered with the key's value.
+    let short =
+        Value { kind: Some(Kind::EncodedValue(stored_list()[..1 + 5 * CONFLICT_OBJECTS].to_vec().into())) };
+    client.put_value("short", short).map_err(|status| status.message().to_owned())?;
+    let conflict = nested(&[1, 4], &[field(1, b"short"), field(2, &NULL), field(3, &NULL)].concat());
+    post(&node, "/kvnode.v1.Kv/Batch", GRPC, &conflict.repeat(1000), NO_MEMORY_FOR_ANSWER)?;
+    // A hundred ranges over a thousand short keys are 2 MB of protobuf, and a hundred times that as the gateway's trees.
+    let put = |n: usize| {
+        nested(&[3, 1], &[field(1, format!("s{n}").as_bytes()), field(2, &field(1, b"v"))].concat())
+    };
+    let puts = [field(1, b"etcd"), (0..1000).flat_map(put).collect()].concat();
+    post(&node, "/kvnode.v1.Collections/Edit", GRPC, &puts, "200 OK")?;
+    let ranges = |n| {
+        format!(
+            r#"{{"success":[{}]}}"#,
+            vec![r#"{"request_range":{"key":"cw==","range_end":"dA=="}}"#; n].join(",")
+        )
+    };
+    post(&node, "/v3/kv/txn", JSON, ranges(1).as_bytes(), r#""count":"1000""#)?;
+    post(&node, "/v3/kv/txn", JSON, ranges(100).as_bytes(), NO_MEMORY_FOR_ANSWER)?;
     let is_whole = matches!(client.value("k")?, Some(Kind::ListValue(list)) if list.values.len() == OBJECTS);
     ensure(is_whole, || "Get does not return the list".to_owned())?;
     within_bound(&node, "Get")
+}
+
+/// The event loop frees what other threads decoded. The allocator must reuse those blocks, or dead values stay resident.
+pub(crate) fn refused_values() -> Res<()> {
+    const VALUE_BYTES: usize = 8 << 20;
+    /// Two copies are alive at a time. The rest is for free blocks that the allocator has not yet returned to the system.
+    const GROWTH_KIB_MAX: u64 = 9 * (8 << 10);
+    let node = small_node()?;
+    let before = peak_kib(&node)?;
+    let missing_version = field(3, &[2 << 3, 7]);
+    let put = [field(1, b"k"), nested(&[2, 2], &vec![7; VALUE_BYTES]), missing_version].concat();
+    let request = request(&node, "/kvnode.v1.Kv/Put", GRPC, "keep-alive", &put)?;
+    // One connection, since setting up others makes enough small allocations to hide the fault.
+    let fail = |e: std::io::Error| format!("Put: {e}");
+    let mut stream = BufReader::new(connect(&node).map_err(fail)?);
+    for _ in 0..80 {
+        stream.get_mut().write_all(&request).map_err(fail)?;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).map_err(fail)? > 0 {}
+        ensure(head.contains("KV-CON-002"), || format!("the condition did not fail: {head}"))?;
+    }
+    let growth = peak_kib(&node)? - before;
+    println!("the peak grew by {growth} KiB");
+    ensure(growth <= GROWTH_KIB_MAX, || {
+        format!("a node without data grew by {growth} KiB, more than {GROWTH_KIB_MAX}")
+    })
 }
