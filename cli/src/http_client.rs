@@ -7,7 +7,10 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use std::error::Error;
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
 use tls::Stream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinSet;
 
 /// A response whose head has arrived. Dropping it closes the connection.
@@ -31,6 +34,7 @@ pub(super) async fn get(stream: Stream, host: &str, path: &str) -> io::Result<Re
     // Small embedded servers often match header names by case, or send a malformed header.
     let mut builder = hyper::client::conn::http1::Builder::new();
     builder.title_case_headers(true).ignore_invalid_headers_in_responses(true);
+    let stream = WriteFirst { stream, has_written: false, reader: None };
     let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io_error)?;
     let mut driver = JoinSet::new();
     driver.spawn(connection);
@@ -67,5 +71,64 @@ fn io_error(e: hyper::Error) -> io::Error {
     match tls::explain(cause, || None, "its certificate") {
         Some(problem) => io::Error::other(format!("{problem}; {}", problem.fix())),
         None => io::Error::new(cause.kind(), cause.to_string()),
+    }
+}
+
+/// Delays reading until the request is being written. Minimal servers such as `nc -l` answer as soon as they accept, and
+/// hyper fails on a response that arrives before its request.
+struct WriteFirst {
+    stream: Stream,
+    has_written: bool,
+    reader: Option<Waker>,
+}
+
+impl AsyncRead for WriteFirst {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.has_written {
+            self.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for WriteFirst {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
+        self.has_written = true;
+        self.reader.take().into_iter().for_each(Waker::wake);
+        Poll::Ready(written)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
+
+    #[tokio::test]
+    async fn a_response_that_arrives_before_the_request_is_accepted() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_all(b"HTTP/1.0 200 OK\n\nall is well").await.unwrap();
+        server.shutdown().await.unwrap();
+        client.readable().await.unwrap();
+        let response = get(Stream::Plain(client), "web", "/").await.unwrap();
+        assert_eq!(response.status, StatusCode::OK);
+        assert_eq!(response.body(3).await.unwrap(), b"all");
     }
 }
