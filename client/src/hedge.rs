@@ -34,8 +34,8 @@ impl Client {
         let deadline = begin + self.0.config.deadline;
         let mut idle = self.candidates(key);
         let mut untried = idle.len();
-        // The nodes of `attempts`, oldest first.
-        let mut busy: Vec<Arc<Node>> = Vec::new();
+        // The nodes and start times of `attempts`, oldest first.
+        let mut busy: Vec<(Arc<Node>, Instant)> = Vec::new();
         let mut attempts = FuturesUnordered::new();
         let (mut next_start, mut backoff) = (begin, BACKOFF_MIN);
         let mut error = Error::CannotConnect { tried: Vec::new() };
@@ -43,7 +43,7 @@ impl Client {
             if next_start <= Instant::now()
                 && let Some(node) = idle.pop_front()
             {
-                busy.push(Arc::clone(&node));
+                busy.push((Arc::clone(&node), Instant::now()));
                 attempts.push(attempt(node, &call));
                 (next_start, untried) = (Instant::now() + delay, untried.saturating_sub(1));
             }
@@ -54,22 +54,24 @@ impl Client {
                 biased;
                 Some(done) = attempts.next() => done,
                 () = sleep_until(deadline) => {
-                    return Err(busy.first().map_or(error, |n| Error::timed_out(&n.address, begin.elapsed())));
+                    let silent = busy.first().map(|(node, _)| Error::timed_out(&node.address, begin.elapsed()));
+                    return Err(silent.unwrap_or(error));
                 }
                 () = sleep_until(next_start), if !idle.is_empty() => continue,
             };
             let failed = match result {
                 Ok(answer) => {
-                    busy.iter()
-                        .take_while(|n| !Arc::ptr_eq(n, &node))
-                        .for_each(|overtaken| overtaken.stall());
+                    node.answered();
+                    for (overtaken, sent) in busy.iter().take_while(|(n, _)| !Arc::ptr_eq(n, &node)) {
+                        overtaken.overdue(*sent);
+                    }
                     self.prefer(&node);
                     return Ok((answer, node));
                 }
                 Err(failed) if !failed.is_safe_to_retry && !failed.is_connection => return Err(failed.error),
                 Err(failed) => failed,
             };
-            busy.retain(|n| !Arc::ptr_eq(n, &node));
+            busy.retain(|(n, _)| !Arc::ptr_eq(n, &node));
             if failed.is_connection {
                 node.rest();
             }

@@ -37,6 +37,8 @@ pub(crate) struct Node {
     refusal: Refusal,
     /// Changes whenever the node is found to have stalled.
     stalls: watch::Sender<()>,
+    /// When it last answered a hedged call or sent a watch's message.
+    last_answer: Mutex<Option<Instant>>,
     probe: Mutex<Weak<Probe>>,
 }
 
@@ -57,6 +59,7 @@ impl Node {
             security: config.security.clone(),
             refusal: Refusal::default(),
             stalls: watch::Sender::new(()),
+            last_answer: Mutex::default(),
             probe: Mutex::default(),
         }
     }
@@ -75,6 +78,19 @@ impl Node {
     pub(crate) fn stall(&self) {
         self.rest();
         self.stalls.send_replace(());
+    }
+
+    /// Records that it is alive.
+    pub(crate) fn answered(&self) {
+        *self.last_answer.lock() = Some(Instant::now());
+    }
+
+    /// A call that was sent at `sent` is overdue. The node has stalled unless it has answered others since: moving the
+    /// watches of a node that is merely busy would add load, and make the next node slow too.
+    pub(crate) fn overdue(&self, sent: Instant) {
+        if self.last_answer.lock().is_none_or(|answer| answer < sent) {
+            self.stall();
+        }
     }
 
     /// Reports each later call of [`Node::stall`].

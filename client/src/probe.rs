@@ -4,7 +4,7 @@ use crate::pool::Node;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -35,6 +35,7 @@ async fn run(node: Arc<Node>) {
     loop {
         sleep(INTERVAL).await;
         let Ok(channel) = node.channel().await else { continue };
+        let sent = Instant::now();
         match timeout(TIMEOUT, HealthClient::new(channel).check(HealthCheckRequest::default())).await {
             Ok(Ok(answer)) => {
                 // Only the change counts: a node that is not ready may still serve the watched collection.
@@ -46,7 +47,7 @@ async fn run(node: Arc<Node>) {
             }
             // A broken connection ends the streams by itself.
             Ok(Err(_)) => {}
-            Err(_) => node.stall(),
+            Err(_) => node.overdue(sent),
         }
     }
 }

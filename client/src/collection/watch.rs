@@ -180,6 +180,7 @@ impl Watch {
                     continue;
                 }
             };
+            stream.node.answered();
             let endpoint = &stream.node.address;
             let is_new = message.revision >= self.next;
             let event = |e: v1::Event| {

@@ -9,7 +9,10 @@ use crate::background::{Background, ring};
 use crate::processes::{Node, wait};
 use client::{Client, Collection, Error, Span, Value};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+const WATCHES: usize = 300;
 
 async fn collection(node: &Node) -> Collection {
     Client::connect([format!("{}:8000", node.ip)]).await.unwrap().collection("config")
@@ -50,19 +53,32 @@ async fn a_watch_ends_when_the_ring_is_recreated_whatever_its_revision() {
     }
 }
 
-#[test]
-fn a_watch_leaves_a_paused_node_before_its_connection_times_out() {
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_leave_a_paused_node_before_its_connection_times_out() {
     let (nodes, endpoints) = ring(221);
     let put = |key: &str| nodes[1].runs(&["put", key, "v", "--collection", "config"]).0 == Some(0);
-    let watch = Background::start(&endpoints, &["kvnode", "watch", "--collection", "config"]);
-    watch.await_output("watching");
+    let command = Background::start(&endpoints, &["kvnode", "watch", "--collection", "config"]);
+    command.await_output("watching");
+    // Many watches of one client fail over at the same moment.
+    let client = Client::builder(nodes.iter().map(|node| format!("{}:8000", node.ip))).routes_to_home(false);
+    let config = client.connect().await.unwrap().collection("config");
+    let mut watchers = JoinSet::new();
+    for _ in 0..WATCHES {
+        let mut watch = config.watch(Span::all(), None).await.unwrap();
+        watchers.spawn(async move {
+            for key in ["before", "after"] {
+                assert_eq!(watch.next().await.unwrap().events[0].item.key, key);
+            }
+        });
+    }
     assert!(put("before"));
-    watch.await_output("put before");
+    command.await_output("put before");
     nodes[0].signal("STOP");
     let paused = std::time::Instant::now();
     wait("a write succeeds", || put("after"));
-    watch.await_output("put after");
+    command.await_output("put after");
     // The HTTP/2 keepalive would take 15 seconds.
     assert!(paused.elapsed() < Duration::from_secs(13), "{:?}", paused.elapsed());
-    assert_eq!(watch.output().matches("put before").count(), 1);
+    assert_eq!(command.output().matches("put before").count(), 1);
+    timeout(Duration::from_secs(30), watchers.join_all()).await.unwrap();
 }
