@@ -33,6 +33,7 @@ use tonic::body::Body;
 const ENVELOPE_BYTES: usize = 128;
 
 /// What is to be done for a body.
+#[allow(clippy::large_enum_variant, reason = "boxing would add an allocation to every fast-path call")]
 pub(crate) enum Taken<'a> {
     /// The core is asked this, which the caller may.
     Simple(Simple, Ask),

@@ -135,7 +135,7 @@ impl AsyncRead for Stream {
         match Pin::new(&mut self.socket).poll_read(context, buffer) {
             // A TLS client may half-close without close_notify. HTTP's own framing detects a truncated request.
             Poll::Ready(Err(e)) if e.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-            read => read,
+            read @ (Poll::Ready(_) | Poll::Pending) => read,
         }
     }
 }
