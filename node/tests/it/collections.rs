@@ -189,8 +189,12 @@ fn a_lock_is_free_again_when_its_holder_was_killed_and_so_is_the_command() {
 #[test]
 fn a_command_ends_when_its_lock_is_lost() {
     let node = Node::start(107, 107, "");
-    let mut holder = start(&node, &["lock", "job", "--ttl", "1s", "--timeout", "1s", "--", "sleep", "60"]);
-    wait("it has the lock", || node.runs(&["ls", "job/", "--collection", "locks"]).1.starts_with("job/"));
+    let file = std::env::temp_dir().join(format!("kvnode-lost-lock-{}", std::process::id()));
+    let script = format!("touch {}; exec sleep 60", file.display());
+    let mut holder =
+        start(&node, &["lock", "job", "--ttl", "3s", "--timeout", "1s", "--", "sh", "-c", &script]);
+    // Its key exists a moment before it knows that it has the lock.
+    wait("the command runs", || std::fs::remove_file(&file).is_ok());
     drop(node);
     wait("it ends", || holder.0.try_wait().unwrap().is_some());
     assert_eq!(holder.0.wait().unwrap().code(), Some(4));

@@ -9,6 +9,9 @@ use crate::background::{Background, ring, signal};
 use crate::processes::{Node, wait};
 use rustix::process::Signal;
 use std::time::Duration;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 /// Starts a child, a child in its own session and an orphaned daemon, which all ignore SIGTERM. Then it waits for input.
 const TREE: &str = r#"
@@ -129,23 +132,21 @@ fn a_command_at_a_terminal_reads_it_and_gets_one_interrupt() {
     }
 }
 
-#[test]
-fn holders_and_waiters_fail_over_from_a_paused_node() {
-    let (nodes, endpoints) = ring(206);
-    // The collections have different leaders, so the paused node is likely to lead some.
+/// Runs locks in three collections through `pause`, which silences the first endpoint.
+fn assert_failover(endpoints: &str, healthy: &Node, ttl_s: u64, pause: impl FnOnce()) {
     let lock = |n: usize| {
-        let (collection, script) = (format!("c{n}"), "echo started; read line");
-        let command =
-            ["kvnode", "lock", "job", "--collection", &collection, "--ttl", "5s", "--", "sh", "-c", script];
-        Background::start(&endpoints, &command)
+        // A failover that waits for a share of this timeout comes too late.
+        let flags = format!("kvnode lock job --collection c{n} --ttl {ttl_s}s --timeout 60s --");
+        let command: Vec<&str> = flags.split(' ').chain(["sh", "-c", "echo started; read line"]).collect();
+        Background::start(endpoints, &command)
     };
     let mut holders: Vec<Background> = (0..3).map(lock).collect();
     holders.iter().for_each(|holder| holder.await_output("started"));
     let waiter = lock(0);
-    wait("it queues", || nodes[1].runs(&["ls", "--collection", "c0"]).1.lines().count() == 2);
-    nodes[0].signal("STOP");
+    wait("it queues", || healthy.runs(&["ls", "--collection", "c0"]).1.lines().count() == 2);
+    pause();
     let newcomer = lock(3);
-    std::thread::sleep(Duration::from_secs(6));
+    std::thread::sleep(Duration::from_secs(ttl_s));
     for holder in &mut holders {
         assert!(holder.is_running());
         holder.input("\n");
@@ -153,4 +154,37 @@ fn holders_and_waiters_fail_over_from_a_paused_node() {
     }
     waiter.await_output("started");
     newcomer.await_output("started");
+}
+
+/// The paused node is likely to lead one of the collections. The TTL leaves time for the election, which takes seconds in an
+/// unoptimised build on a busy machine.
+#[test]
+fn holders_and_waiters_fail_over_from_a_paused_node() {
+    let (nodes, endpoints) = ring(206);
+    assert_failover(&endpoints, &nodes[1], 12, || nodes[0].signal("STOP"));
+}
+
+/// No election is needed here, so a short TTL depends on the client alone.
+#[test]
+fn holders_and_waiters_with_a_short_ttl_fail_over_from_a_silent_endpoint() {
+    let node = Node::start(209, 209, "");
+    let relay = tokio::runtime::Runtime::new().unwrap();
+    let listener = relay.block_on(TcpListener::bind((node.ip, 0))).unwrap();
+    let endpoints = format!("{},{}", listener.local_addr().unwrap(), node.ip);
+    let (ip, silence) = (node.ip, CancellationToken::new());
+    let silenced = silence.clone();
+    relay.spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let silenced = silenced.clone();
+            tokio::spawn(async move {
+                let mut server = TcpStream::connect((ip, 8000)).await.unwrap();
+                tokio::select! {
+                    biased;
+                    () = silenced.cancelled() => std::future::pending().await,
+                    _ = copy_bidirectional(&mut client, &mut server) => {}
+                }
+            });
+        }
+    });
+    assert_failover(&endpoints, &node, 4, || silence.cancel());
 }
