@@ -1,7 +1,7 @@
 //! An unmodified kube-apiserver that stores its objects in a ring with TLS and users.
 //!
 //! `kube-apiserver` (conda-forge: `kubernetes-server`) and `curl` must be on `PATH`. To restart it with 1 GiB of
-//! secrets instead of 70 MB, which takes about 12 GiB of memory:
+//! secrets instead of 70 MB, which takes about 10 GiB of memory:
 //!
 //!     WIRE_TEST_KUBE_SECRETS=1534 cargo test --workspace --test wire -- kube_apiserver::it_restarts
 
@@ -12,8 +12,8 @@ use harness::Res;
 use harness::daemon::output;
 use harness::faults::{self, Fault, Ring};
 use harness::poll::{ensure, until};
-use serde_json::json;
-use server::{ApiServer, Read, TIMEOUT, call, list};
+use serde_json::{Value, json};
+use server::{ApiServer, Read, START_TIMEOUT, TIMEOUT, call, list};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -22,6 +22,9 @@ use workload::{CONFIG_MAPS, History, Workload};
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 /// 100 of them exceed the 64 MiB that one range response may have.
 const SECRET_BYTES: usize = 700_000;
+const SECRET_WRITERS: usize = 4;
+/// What each secret adds to the time that kube-apiserver gets to start.
+const LOAD_TIME_PER_SECRET: Duration = Duration::from_millis(250);
 /// A call that goes to a paused or partitioned node hangs, as it does with etcd. The workload gives up on it after this.
 const FAULT_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -119,7 +122,7 @@ fn unnoticed(server: &ApiServer, name: &str, change: impl FnOnce(&Workload) -> R
 
 /// At startup kube-apiserver lists each resource with `limit=10000`, however large the objects are.
 pub(crate) fn large() -> Res<()> {
-    let count: usize = std::env::var("WIRE_TEST_KUBE_SECRETS")
+    let count: u32 = std::env::var("WIRE_TEST_KUBE_SECRETS")
         .map_or(Ok(100), |text| text.parse().map_err(|e| format!("WIRE_TEST_KUBE_SECRETS: {e}")))?;
     let mut ring = secured_ring()?;
     ring.start_missing()?;
@@ -127,23 +130,34 @@ pub(crate) fn large() -> Res<()> {
     let names: BTreeSet<String> = (0..count).map(|number| format!("secret-{number}")).collect();
     // Any multiple of four letters is base64.
     let data = json!({ "blob": "kube".repeat(SECRET_BYTES.div_ceil(3)) });
-    for name in &names {
-        let secret = json!({ "metadata": { "name": name }, "data": data });
-        call("POST", SECRETS, Some(&secret), TIMEOUT).map_err(|e| server.explain(&e))?;
-    }
+    create_secrets(&names, &data).map_err(|e| server.explain(&e))?;
 
     drop(server);
     let restarted = Instant::now();
-    let server = ApiServer::start(&ring)?;
+    let server = ApiServer::start_within(&ring, START_TIMEOUT + LOAD_TIME_PER_SECRET * count)?;
     let cached = until("the secrets are cached", TIMEOUT, || list(SECRETS, Read::Cached))
         .map_err(|e| server.explain(&e))?;
     println!(
         "restarted with {} MB of secrets in {:.1?}",
-        count * SECRET_BYTES / 1_000_000,
+        names.len() * SECRET_BYTES / 1_000_000,
         restarted.elapsed()
     );
     ensure(cached.names == names, || format!("{} of {count} secrets are listed", cached.names.len()))?;
     let last = names.last().ok_or("WIRE_TEST_KUBE_SECRETS is 0")?;
     let secret = call("GET", &format!("{SECRETS}/{last}?resourceVersion=0"), None, TIMEOUT)?;
     ensure(secret["data"] == data, || format!("{last} has other data than was written"))
+}
+
+fn create_secrets(names: &BTreeSet<String>, data: &Value) -> Res<()> {
+    let write_share = |first: usize| {
+        names.iter().skip(first).step_by(SECRET_WRITERS).try_for_each(|name| {
+            call("POST", SECRETS, Some(&json!({ "metadata": { "name": name }, "data": data })), TIMEOUT)
+                .map(drop)
+        })
+    };
+    std::thread::scope(|scope| {
+        let writers: Vec<_> =
+            (0..SECRET_WRITERS).map(|first| scope.spawn(move || write_share(first))).collect();
+        writers.into_iter().try_for_each(|writer| writer.join().map_err(|_| "a writer panicked")?)
+    })
 }

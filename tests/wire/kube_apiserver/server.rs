@@ -11,8 +11,7 @@ use std::time::Duration;
 
 /// The limit of calls and waits that are expected to succeed. It allows for a loaded machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-
-const START_TIMEOUT: Duration = Duration::from_secs(180);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(180);
 const PORT: u16 = 6443;
 const USER: &str = "kube-apiserver";
 const SERVING_CERTIFICATE: &str = "serving";
@@ -34,6 +33,10 @@ pub(super) fn create_credentials(ring: &Ring) -> Res<()> {
 impl ApiServer {
     /// Starts it with the endpoints of all three nodes, and waits until it is ready.
     pub(super) fn start(ring: &Ring) -> Res<ApiServer> {
+        ApiServer::start_within(ring, START_TIMEOUT)
+    }
+
+    pub(super) fn start_within(ring: &Ring, timeout: Duration) -> Res<ApiServer> {
         let (client, serving) = (Certificate::named(USER), Certificate::named(SERVING_CERTIFICATE));
         let servers: Vec<String> = ring.endpoints().iter().map(|e| format!("https://{e}")).collect();
         let mut command = Command::new("kube-apiserver");
@@ -54,7 +57,7 @@ impl ApiServer {
             "--service-cluster-ip-range=10.77.1.0/24".to_owned(),
         ]);
         let mut daemon = Daemon::start("kube-apiserver", &mut command)?;
-        until("kube-apiserver is ready", START_TIMEOUT, || {
+        until("kube-apiserver is ready", timeout, || {
             if !daemon.is_running() {
                 return Ok(Err("kube-apiserver exited".to_owned()));
             }
