@@ -1,6 +1,10 @@
-//! Runs schedules: `run FROM COUNT`, `one SEED [BREACH]` with every event told, `breaches COUNT [BREACH]`.
+//! Runs random fault schedules against the Paxos log.
+//!
+//! - `run FROM COUNT` runs a range of seeds.
+//! - `one SEED [BREACH]` runs one seed and traces every event.
+//! - `breaches COUNT [BREACH]` checks that the oracle detects each deliberately broken rule.
 
-#![allow(clippy::disallowed_methods, reason = "tells how long it took")]
+#![allow(clippy::disallowed_methods, reason = "reads the clock to report the elapsed time")]
 
 #[path = "../tests/support/mod.rs"]
 mod support;
@@ -37,7 +41,7 @@ fn main() {
                             why.lines().next().unwrap_or_default()
                         );
                     }
-                    None => println!("{breach:?} ({rule}): NOT NOTICED in {count} schedules"),
+                    None => println!("{breach:?} ({rule}): NOT DETECTED in {count} schedules"),
                 }
             }
         }

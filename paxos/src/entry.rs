@@ -1,18 +1,18 @@
-//! The words of a log: ballots, entries, memberships.
+//! Basic types of the replicated log: ballots, entries and memberships.
 
 use core::fmt;
 use ring::{NodeId, NodeRef};
 use serde::{Deserialize, Serialize};
 
-/// An entry's place in its partition's log. The first entry has 1.
+/// The position of an entry in its partition's log. The first entry has index 1.
 pub type Index = u64;
 
-/// One try to lead: a node's round. Compared by round first.
+/// A Paxos ballot: one attempt by one node to become leader. Ordered by round, then by node id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Higher than every round that the node has heard of.
+    /// The round number, higher than every round that the proposer has seen.
     pub round: u64,
-    /// Whose try.
+    /// The proposer.
     pub node: NodeId,
 }
 
@@ -22,43 +22,44 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// What an entry does when it is applied.
+/// What a log entry does when it is applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command<C> {
-    /// A new leader's own first entry: nothing that others proposed before it is waited for any more.
+    /// The no-op that a new leader appends first. It fences off the proposals of earlier leaders: those that
+    /// are not in the log before it never take effect.
     Lead,
-    /// The last entry of its membership: names the next members. Behind another leader's [`Command::Lead`] it does
-    /// nothing: it may be old, and name nodes that are long gone.
+    /// Ends the current membership and names the next members. It is ignored if it follows another leader's
+    /// [`EntryPayload::NewLeader`], because it may be stale and name nodes that are long gone.
     Members(Vec<NodeRef>),
-    /// For the records.
+    /// A command for the state machine.
     Apply(C),
 }
 
-/// A change of the log's state.
+/// An entry of the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry<C> {
-    /// The ballot that made it, whoever proposes it later.
+    /// The ballot that created the entry. It does not change when a later leader proposes the entry again.
     pub by: Ballot,
-    /// What it does.
+    /// The payload.
     pub command: Command<C>,
 }
 
-/// Who votes, from one entry of the log to the next that names members.
+/// A configuration: the nodes that vote from one reconfiguration entry to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The index of the entry that named it: its name.
+    /// The index of the entry that created this membership, which also identifies it.
     pub index: Index,
     /// The members, in the order of the partition's slots.
     pub nodes: Vec<NodeRef>,
 }
 
 impl Membership {
-    /// How many votes decide.
+    /// The size of a majority.
     pub fn quorum(&self) -> usize {
         self.nodes.len() / 2 + 1
     }
 
-    /// Whether this node is a member.
+    /// Whether `id` is a member.
     pub fn contains(&self, id: NodeId) -> bool {
         self.nodes.iter().any(|n| n.id == id)
     }

@@ -1,11 +1,11 @@
-//! The replicated log of one partition as a machine without IO: Multi-Paxos whose members change by an entry.
+//! The replicated log of one partition: sans-IO Multi-Paxos with reconfiguration through the log.
 //!
-//! A [`Replica`] takes messages and gives messages; what it decides are [`Entry`]s, handed out in order. It knows nothing
-//! of keys: an entry carries a command of whatever kind the records understand. It has no timers either: who elects, and
-//! when something is sent again, is said from outside.
+//! A [`Replica`] consumes and produces messages, and delivers each decided [`Entry`] in order. It is generic
+//! over the state machine's command type and knows nothing about keys. It has no timers: the caller decides
+//! when to start an election and when to retransmit.
 //!
-//! Source: Lamport 2001, Paxos made simple; van Renesse and Altinbuken 2015, Paxos made moderately complex; Lamport,
-//! Malkhi, Zhou 2010, Reconfiguring a state machine (the log names its next members); `docs/protocol.md`.
+//! Source: Lamport 2001, Paxos made simple; van Renesse and Altinbuken 2015, Paxos made moderately complex;
+//! Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine; `docs/protocol.md`.
 
 pub mod entry;
 pub mod log;

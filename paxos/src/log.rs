@@ -1,14 +1,14 @@
-//! The entries that a replica keeps: the tail of the log, without gaps.
+//! The suffix of the log that a replica retains in memory.
 //!
-//! Keeps:
-//! 1. Entries lie without a gap from `cut() + 1` to `last()`.
+//! Invariants:
+//! 1. Entries are contiguous from `truncated() + 1` to `last()`.
 //! 2. An entry is replaced only by one accepted under a higher ballot.
 
 use crate::entry::{Ballot, Entry, Index};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// An entry and the ballot under which it was accepted here.
+/// An entry and the ballot under which this replica accepted it.
 #[derive(Debug)]
 pub(crate) struct Accepted<C> {
     pub(crate) ballot: Ballot,
@@ -21,10 +21,10 @@ impl<C> Clone for Accepted<C> {
     }
 }
 
-/// A partition at rest keeps room for so many entries at most; less would be asked for anew with each write.
+/// An empty log keeps an allocation of up to this many entries, so that not every write allocates.
 const CAPACITY_AT_REST: usize = 8;
 
-/// The tail of a log.
+/// The retained suffix of a log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log<C> {
     cut: Index,
@@ -32,17 +32,17 @@ pub(crate) struct Log<C> {
 }
 
 impl<C> Log<C> {
-    /// Nothing behind `cut`.
+    /// An empty log whose first entry will have index `truncated + 1`.
     pub(crate) fn new(cut: Index) -> Log<C> {
         Log { cut, entries: VecDeque::new() }
     }
 
-    /// The last index that was cut off.
+    /// The last index of the truncated prefix.
     pub(crate) fn cut(&self) -> Index {
         self.cut
     }
 
-    /// The last index that it has an entry for.
+    /// The index of the last entry, or of the truncation point if the log is empty.
     pub(crate) fn last(&self) -> Index {
         self.cut + len(&self.entries)
     }
@@ -51,17 +51,17 @@ impl<C> Log<C> {
         index.checked_sub(self.cut + 1).and_then(|i| usize::try_from(i).ok())
     }
 
-    /// The entry there.
+    /// The entry at `index`, if it is retained.
     pub(crate) fn get(&self, index: Index) -> Option<&Accepted<C>> {
         self.at(index).and_then(|i| self.entries.get(i))
     }
 
-    /// The entries from there on.
+    /// The retained entries from `index` on.
     pub(crate) fn from(&self, index: Index) -> impl Iterator<Item = &Accepted<C>> {
         self.entries.iter().skip(self.at(index).unwrap_or(0))
     }
 
-    /// Puts an entry at an index that it has, or at the one behind the last.
+    /// Overwrites the entry at `index`, or appends if `index` is `last() + 1`. Ignores a truncated index.
     pub(crate) fn put(&mut self, index: Index, ballot: Ballot, entry: Arc<Entry<C>>) {
         let Some(i) = self.at(index) else { return };
         let new = Accepted { ballot, entry };
@@ -74,12 +74,12 @@ impl<C> Log<C> {
         }
     }
 
-    /// Drops everything above `index`.
+    /// Drops all entries after `index`.
     pub(crate) fn truncate(&mut self, index: Index) {
         self.entries.truncate(usize::try_from(index.saturating_sub(self.cut)).unwrap_or(usize::MAX));
     }
 
-    /// Cuts off everything up to `index`.
+    /// Drops all entries up to and including `index`.
     pub(crate) fn cut_to(&mut self, index: Index) {
         while self.cut < index && self.entries.pop_front().is_some() {
             self.cut += 1;

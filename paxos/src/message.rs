@@ -1,109 +1,110 @@
-//! What replicas of one partition say to each other.
+//! Messages between the replicas of one partition.
 
 use crate::entry::{Ballot, Entry, Index, Membership};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A message between two replicas. Whoever carries it says which partition, and which two processes.
+/// A message between two replicas. The transport adds the partition, the sender and the receiver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Message<C> {
-    /// The membership that the sender knows. What is said of one membership means nothing in another.
+    /// The sender's current membership. Ballots and votes are valid only within one membership.
     pub membership: Index,
-    /// What is said.
+    /// The content.
     pub body: Body<C>,
 }
 
-/// What is said.
+/// The content of a [`PaxosMessage`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Body<C> {
-    /// "I want to lead."
+    /// Phase 1a: a candidate asks for promises.
     Prepare {
-        /// The try.
+        /// The candidate's ballot.
         ballot: Ballot,
-        /// All entries up to here are decided, and here.
+        /// The candidate has all entries up to this index and knows that they are decided.
         chosen: Index,
     },
-    /// "Nobody with a lower ballot gets my vote any more; this is what I accepted."
+    /// Phase 1b: the acceptor promises to reject lower ballots, and reports what it has accepted.
     Promise {
-        /// The try.
+        /// The promised ballot.
         ballot: Ballot,
-        /// What the answerer knows to be decided.
+        /// The highest index that the acceptor knows to be decided.
         chosen: Index,
-        /// The entries begin behind this index: the asker's `chosen`, or more if the answerer has cut off more.
+        /// The index before `entries`: the candidate's `chosen`, or the truncation point if higher.
         after: Index,
-        /// Each with the ballot under which it was accepted.
+        /// The accepted entries, each with the ballot under which it was accepted.
         entries: Vec<(Ballot, Arc<Entry<C>>)>,
     },
-    /// "I have promised more than that."
+    /// Rejects a `Prepare` or an `Accept` because the acceptor has promised a higher ballot.
     Refused {
-        /// The ballot refused.
+        /// The rejected ballot.
         ballot: Ballot,
-        /// What was promised.
+        /// The ballot that the acceptor has promised.
         promised: Ballot,
     },
-    /// "Accept these."
+    /// Phase 2a: the leader proposes entries.
     Accept {
-        /// Who leads.
+        /// The leader's ballot.
         ballot: Ballot,
-        /// The index before the first of them.
+        /// The index before the first of `entries`.
         after: Index,
-        /// The entries; none only tells what is chosen.
+        /// The proposed entries. An empty `Accept` still carries `chosen` and asks for a vote.
         entries: Vec<Arc<Entry<C>>>,
-        /// All up to here is decided.
+        /// All entries up to this index are decided.
         chosen: Index,
-        /// All members know that all up to here is decided: nobody will ask for it.
+        /// Every member knows that the entries up to this index are decided, so they can be truncated.
         everywhere: Index,
-        /// The leader's latest question, see [`crate::Process`].
+        /// The id of the leader's latest leadership check, see [`crate::ProcessState`].
         question: u64,
     },
-    /// "All up to there is accepted."
+    /// Phase 2b: the acceptor's cumulative vote.
     Accepted {
-        /// Under this ballot.
+        /// The ballot of the `Accept`.
         ballot: Ballot,
-        /// Up to here.
+        /// All undecided entries up to this index were accepted under `ballot`.
         up_to: Index,
-        /// What the voter knows to be decided.
+        /// The highest index that the acceptor knows to be decided.
         chosen: Index,
-        /// Whether entries before those of the Accept are missing.
+        /// Whether the acceptor lacks entries before those of the `Accept`, and so accepted none of them.
         is_missing: bool,
-        /// How often the voter's process has left this leader, see [`crate::Process`].
+        /// The acceptor's promise count for this leader, see [`crate::ProcessState`].
         number: u64,
-        /// From the Accept.
+        /// The leadership check id, echoed from the `Accept`.
         question: u64,
     },
-    /// "What is decided above this?"
+    /// Asks for the decided entries after `chosen`.
     Ask {
-        /// All that the asker has.
+        /// The highest index that the sender knows to be decided.
         chosen: Index,
     },
-    /// "This is decided."
+    /// Decided entries for a replica that is catching up.
     Decided {
-        /// The index before the first of them.
+        /// The index before the first of `entries`.
         after: Index,
-        /// The entries.
+        /// The decided entries, in order.
         entries: Vec<Arc<Entry<C>>>,
-        /// How far the sender knows.
+        /// The highest index that the sender knows to be decided.
         chosen: Index,
     },
-    /// "There is more than you have": ask, or be filled if it was cut off.
+    /// Tells a lagging replica to catch up: from the log, or from a snapshot if the entries are truncated.
     Ahead {
-        /// How far the sender knows.
+        /// The highest index that the sender knows to be decided.
         chosen: Index,
-        /// It has no entries up to here.
+        /// The sender has truncated its log up to this index.
         cut: Index,
     },
-    /// "You are out, and the next members have decided something: forget the partition."
+    /// The receiver was removed and the new members have decided an entry, so it can drop its replica.
     Over {
-        /// The members now.
+        /// The current membership.
         members: Membership,
     },
-    /// "Lead in my place": only to a member that has everything.
+    /// Asks a caught-up member to start an election now.
     TakeOver,
 }
 
 impl<C> Message<C> {
-    /// Whether a process without a replica of this partition is to be filled, by whoever says this. `forgotten` is the
-    /// index up to which the partition was over for it, or 0: what was said before then is late.
+    /// Whether a process that has no replica of this partition should request a snapshot from the sender.
+    /// `removed_at` is the index at which the process dropped its last replica of the partition, or 0.
+    /// Messages of memberships up to that index are stale.
     pub fn wants_replica(&self, forgotten: Index) -> bool {
         self.membership > forgotten
             && match self.body {

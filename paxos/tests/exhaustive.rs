@@ -1,5 +1,5 @@
-//! Every order in which messages can arrive on connections that keep their order and may break, in a small scope: three
-//! members, two tries to lead, and one change of members.
+//! Small-scope model check: explores every delivery order on FIFO connections that may break, with three
+//! members, two elections and one reconfiguration.
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
@@ -13,7 +13,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::sync::Arc;
 use support::stage::{A, B, C, Stage, node};
 
-/// Writes a value's debug text into a hash.
+/// Hashes a value's `Debug` output.
 #[derive(Default)]
 struct Print(DefaultHasher);
 
@@ -35,9 +35,9 @@ struct State {
     processes: Vec<Process>,
     replicas: Vec<Replica<char>>,
     decided: Vec<Vec<(Index, Arc<Entry<char>>)>>,
-    /// On their way, by connection and in order.
+    /// Messages in flight, sorted by connection and in FIFO order within each.
     sent: Vec<(usize, usize, Message<char>)>,
-    /// Who may still try to lead, write, and change the members.
+    /// The nodes that may still campaign, write and reconfigure, respectively.
     tries: Vec<usize>,
     writes: Vec<usize>,
     changes: Vec<usize>,
@@ -57,7 +57,7 @@ impl State {
         self.sent.sort_by_key(|m| (m.0, m.1));
     }
 
-    /// Everything that can happen next. A connection that breaks is one that delivers nothing more.
+    /// All successor states. A broken connection is modelled as one that delivers nothing more.
     fn next(&self) -> Vec<State> {
         let mut all = Vec::new();
         let is_first = |i: &usize| {
@@ -100,7 +100,7 @@ impl State {
     fn check(&self) {
         for (one, other) in [(A, B), (A, C), (B, C)] {
             let agree = self.decided[one].iter().zip(&self.decided[other]).all(|(a, b)| a == b);
-            assert!(agree, "two histories: {:#?}", self.decided);
+            assert!(agree, "the logs diverge: {:#?}", self.decided);
         }
     }
 }
@@ -110,7 +110,7 @@ fn no_order_of_messages_makes_two_histories() {
     println!("{} states", search(&[A]));
 }
 
-/// Visits every state, and tells how many there are.
+/// Visits every reachable state and returns their number.
 fn search(changes: &[usize]) -> usize {
     let stage = Stage::new(3, 3);
     let start = State {
@@ -133,6 +133,6 @@ fn search(changes: &[usize]) -> usize {
             }
         }
     }
-    assert!(changed > 0, "the members change in some of them");
+    assert!(changed > 0, "some states include a reconfiguration");
     seen.len()
 }

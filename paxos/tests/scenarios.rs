@@ -1,4 +1,4 @@
-//! The schedules in which a log is lost, forked or stopped if one of its rules is missing.
+//! Scripted schedules in which the log would lose entries, diverge or stall if a protocol rule were missing.
 
 mod support;
 
@@ -16,7 +16,7 @@ fn a_command_is_applied_everywhere_once_a_quorum_has_it() {
     s.away.clear();
     s.tend(A);
     assert_eq!(s.applied, ["xy", "xy", "xy"]);
-    assert!(s.replicas.iter().all(|r| r.kept() == 0), "nothing is kept that all have");
+    assert!(s.replicas.iter().all(|r| r.kept() == 0), "fully replicated entries are truncated");
 }
 
 #[test]
@@ -29,12 +29,12 @@ fn what_is_decided_stays_whatever_an_old_leader_still_has() {
     s.write(B, "x");
     s.away = vec![B];
     s.tend(A);
-    assert!(!s.replicas[A].is_leader(), "C has promised more");
+    assert!(!s.replicas[A].is_leader(), "C has promised a higher ballot");
     s.elect(A);
     s.write(A, "y");
     s.away.clear();
     s.tend(A);
-    // Nobody was told of the 3, which may be done or not.
+    // The 3 was never acknowledged, so it may or may not be applied.
     assert_eq!(s.applied, ["x3y", "x3y", "x3y"]);
 }
 
@@ -46,13 +46,13 @@ fn entries_behind_a_gap_are_no_votes() {
     s.propose(A, "x");
     s.sent.clear();
     s.propose(A, "y");
-    let (_, to, late) = s.sent.pop().expect("only y is on its way");
+    let (_, to, late) = s.sent.pop().expect("only y is in flight");
     s.call(to, |r, p, out| r.handle(p, node(A), late, out));
     let answer = &s.sent.last().expect("an answer").2.body;
     assert!(matches!(answer, Body::Accepted { is_missing: true, up_to: 1, .. }), "{answer:?}");
     assert_eq!(s.applied[A], "");
     s.run();
-    assert_eq!(s.applied[A], "xy", "what was missing is sent again at once");
+    assert_eq!(s.applied[A], "xy", "the missing entry is retransmitted immediately");
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn what_was_sent_again_may_be_lost_as_well() {
     s.propose(A, "y");
     s.run_but(|body| matches!(body, Body::Accept { after: 1, .. }));
     assert_eq!(s.applied[A], "");
-    // More is written all the time, so that a leader never looks after those who do not answer.
+    // Under continuous writes the tick never sees a stalled follower, so gap reports must trigger the retry.
     s.write(A, "z");
     assert_eq!(s.applied[A], "xyz");
 }
@@ -93,10 +93,10 @@ fn a_read_waits_for_a_confirmation_that_was_asked_after_it() {
     let second = s.processes[A].ask();
     assert!(
         !s.replicas[A].is_confirmed(&s.processes[A], second),
-        "a late answer says nothing of a later read"
+        "an earlier reply does not confirm a later read"
     );
 
-    // B follows C now: whatever it answers does not confirm A.
+    // B now follows C, so its reply does not confirm A.
     s.away = vec![A];
     s.elect(C);
     for n in [B, C] {
@@ -125,7 +125,7 @@ fn a_member_confirms_the_leader_by_asking_it_and_may_know_more_than_it() {
     assert!(s.replicas[A].chosen() < index && s.replicas[A].sent() == index, "a read has to wait for y");
     assert!(s.replicas[A].is_learnt_by(node(B).id, index));
 
-    // C does not hear that A is left, and B follows C: it confirms A no more.
+    // A is isolated and C is elected. B and C no longer confirm A.
     s.away = vec![A];
     s.elect(C);
     assert!(!asks(&s, B) && !asks(&s, C));
@@ -136,10 +136,10 @@ fn an_old_proposal_of_members_does_nothing_behind_another_leaders_own_entry() {
     let mut s = Stage::new(4, 3);
     s.elect(A);
     s.fill(A, D);
-    // Only A has what it proposes now.
+    // Only A has the following proposals.
     s.away = vec![A];
     s.write(A, "xy");
-    s.proposes_members(A, &[A, B, D]).expect("nobody knows yet that A is cut off");
+    s.proposes_members(A, &[A, B, D]).expect("A does not know yet that it is isolated");
     s.elect(B);
     s.away = vec![B, D];
     s.tend(A);
@@ -159,21 +159,21 @@ fn members_change_and_the_log_goes_on() {
     assert_eq!(s.proposes_members(A, &[A, B, D]), Err(Refusal::NotFilled(node(D).id)));
     s.fill(A, D);
     s.write(A, "y");
-    s.proposes_members(A, &[A, B, D]).expect("D is filled");
+    s.proposes_members(A, &[A, B, D]).expect("D has a snapshot");
     assert_eq!(
         s.call(A, |r, _, _| r.propose('!')),
         None,
-        "nothing is proposed above the last entry of a membership"
+        "nothing is proposed after a reconfiguration"
     );
     s.run();
     assert!(s.events.contains(&(A, Event::Leaderless(Wait::None))));
-    assert!(!s.replicas[A].is_leader(), "no ballot is good for two memberships");
+    assert!(!s.replicas[A].is_leader(), "a ballot is valid in only one membership");
     s.elect(A);
     s.write(A, "z");
     s.tend(A);
     assert_eq!(s.applied[D], "xyz");
     let over = s.replicas[A].members().clone();
-    assert!(s.events.contains(&(C, Event::Over(over))), "C may forget");
+    assert!(s.events.contains(&(C, Event::Over(over))), "C may drop its replica");
 }
 
 #[test]
@@ -182,11 +182,11 @@ fn whoever_has_entries_gives_them_to_the_next_members() {
     s.elect(A);
     s.fill(A, D);
     s.write(A, "x");
-    // D does not hear what was decided since it was filled, nor who is a member.
+    // D misses everything decided after its snapshot, including the new membership.
     s.away = vec![D];
-    s.proposes_members(A, &[A, B, D]).expect("D is near");
+    s.proposes_members(A, &[A, B, D]).expect("D is nearly caught up");
     s.run();
-    // Who led is gone: B needs the vote of D, and D the entries of B.
+    // The leader is gone: B needs D's vote, and D needs B's entries.
     s.away = vec![A];
     s.elect(B);
     s.tend(B);
@@ -202,7 +202,7 @@ fn a_member_that_is_filled_keeps_its_votes() {
     s.write(A, "x");
     s.propose(A, "y");
     s.run_but(|body| matches!(body, Body::Accepted { .. }));
-    // B has accepted y, and is filled with a state in which y is not yet decided.
+    // B has accepted y, and installs a snapshot in which y is not yet decided.
     s.write(A, "");
     let promised = s.replicas[B].promised();
     let last = s.replicas[B].last();
@@ -239,7 +239,7 @@ fn all_others_go_on_while_fewer_than_a_quorum_are_proved_dead() {
             if goes_on && dead > 0 {
                 let wanted: Vec<_> = (dead..size).map(node).collect();
                 let next = s.call(size - 1, |r, p, _| r.move_towards(p, &wanted, |_| true));
-                assert_eq!(next, Some(wanted), "the dead leave at once");
+                assert_eq!(next, Some(wanted), "dead members are removed immediately");
             }
         }
     }
@@ -297,7 +297,7 @@ fn leadership_is_handed_to_a_member_that_keeps_up() {
     assert_eq!(s.replicas[A].leader(), Some(node(B)));
     s.away = vec![C];
     s.write(B, "y");
-    assert!(!s.call(B, |r, _, out| r.hand_over(node(C).id, out)), "C lacks what is decided");
+    assert!(!s.call(B, |r, _, out| r.hand_over(node(C).id, out)), "C lacks decided entries");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn who_is_handed_the_lead_has_another_try_ahead_of_it() {
 fn who_was_out_and_is_filled_again_is_not_told_to_forget() {
     let mut s = Stage::new(3, 3);
     s.elect(A);
-    s.proposes_members(A, &[A, B]).expect("both have everything");
+    s.proposes_members(A, &[A, B]).expect("both are caught up");
     s.tend(A);
     s.elect(A);
     let is_told = |s: &Stage| s.events.iter().any(|e| matches!(e, (C, Event::Over(_))));

@@ -1,5 +1,5 @@
-//! Random schedules of faults: nothing is decided twice, no read is stale, and afterwards everything moves on. Thousands of
-//! them: `cargo run --release -p kvnode-paxos --example schedules -- run 1 10000`.
+//! Random fault schedules: no index is decided twice, no read is stale, and progress resumes afterwards.
+//! To run thousands: `cargo run --release -p kvnode-paxos --example schedules -- run 1 10000`.
 
 mod support;
 
@@ -14,7 +14,7 @@ fn nothing_goes_wrong_and_everything_moves_on() {
     }
 }
 
-/// Those rules first whose breach nearly every schedule shows.
+/// Covers the breaches that nearly every schedule exposes.
 #[test]
 fn the_oracle_notices_lies_about_votes() {
     for breach in [Breach::VoteBelowPromise, Breach::VotesUntold, Breach::GapsAccepted, Breach::OldVotesCount]
@@ -26,7 +26,7 @@ fn the_oracle_notices_lies_about_votes() {
 #[test]
 #[ignore = "takes a minute with optimisation, and many without"]
 fn every_rule_broken_on_purpose_is_noticed() {
-    // Side by side, so that one that is missed hides no other.
+    // In parallel, so that one undetected breach does not hide another.
     std::thread::scope(|all| {
         for (breach, rule) in ALL {
             all.spawn(|| notice(*breach, rule, 100_000));
@@ -37,5 +37,5 @@ fn every_rule_broken_on_purpose_is_noticed() {
 fn notice(breach: Breach, rule: &str, schedules: u64) {
     let seed = (1..=schedules).find(|seed| support::run(*seed, breach).is_err());
     println!("{breach:?}: seed {seed:?}");
-    assert!(seed.is_some(), "{breach:?}: {schedules} schedules do not show that {rule}");
+    assert!(seed.is_some(), "{breach:?}: {schedules} schedules detect no violation of: {rule}");
 }

@@ -1,4 +1,4 @@
-//! Electing: a member that gets promises from a quorum finds out what may have been decided, and leads.
+//! Leader election (Paxos phase 1): a candidate collects promises and recovers possibly decided entries.
 
 use super::leading::{Follower, Leader};
 use super::{Event, Outbox, Replica, Role, Wait, ends_membership};
@@ -8,7 +8,7 @@ use crate::process::Process;
 use ring::{NodeId, NodeRef};
 use std::sync::Arc;
 
-/// What a voter told with its promise.
+/// The content of an acceptor's promise.
 #[derive(Clone, Debug)]
 pub(super) struct Promise<C> {
     pub(super) chosen: Index,
@@ -17,7 +17,7 @@ pub(super) struct Promise<C> {
 }
 
 impl<C> Promise<C> {
-    /// What it told of an index; what is decided counts more than any ballot.
+    /// The entry reported for `index`, with its ballot. A decided entry outranks every ballot.
     fn get(&self, index: Index) -> Option<(Ballot, &Arc<Entry<C>>)> {
         let at = usize::try_from(index.checked_sub(self.after + 1)?).ok()?;
         let (ballot, entry) = self.entries.get(at)?;
@@ -26,7 +26,7 @@ impl<C> Promise<C> {
     }
 }
 
-/// A try to lead.
+/// An election in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate<C> {
     ballot: Ballot,
@@ -34,7 +34,7 @@ pub(super) struct Candidate<C> {
 }
 
 impl<C> Replica<C> {
-    /// Tries to lead.
+    /// Starts an election with a new ballot, unless this replica is the leader or not a member.
     pub fn elect(&mut self, process: &mut Process, out: &mut Outbox<C>) {
         if !self.is_member(process) || self.is_leader() {
             return;
@@ -46,7 +46,7 @@ impl<C> Replica<C> {
         self.try_to_win(process, out);
     }
 
-    /// Asks those for their vote who have not given it.
+    /// Sends `Prepare` to the members that have not promised yet.
     pub fn canvass(&self, process: &Process, out: &mut Outbox<C>) {
         let Role::Candidate(c) = &self.role else { return };
         let is_open = |n: &&NodeRef| n.id != process.me.id && c.promises.iter().all(|p| p.0.id != n.id);
@@ -88,7 +88,7 @@ impl<C> Replica<C> {
             return;
         }
         if promise.after > self.chosen {
-            // What it has cut off may be what decides.
+            // The acceptor has truncated decided entries that this candidate lacks.
             self.step_back(Wait::Random, out);
             out.events.push(Event::Lacks(from));
             return;
@@ -141,8 +141,8 @@ impl<C> Replica<C> {
         self.decide(process, out);
     }
 
-    /// The entries above `chosen` that may be decided, up to the first gap or the last entry of the membership; and whether
-    /// that was the last one.
+    /// The entries after `chosen` that may be decided: for each index, the one with the highest ballot. Stops
+    /// at the first gap or at an entry that ends the membership. The flag is true in the latter case.
     fn may_be_decided(&self, promises: &[(NodeRef, Promise<C>)]) -> (Vec<Arc<Entry<C>>>, bool) {
         let mut taken = Vec::new();
         let mut led_by = self.led_by;

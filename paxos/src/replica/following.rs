@@ -1,4 +1,4 @@
-//! Following: accepting what a leader proposes, and catching up.
+//! The follower role: accepting the leader's proposals, catching up, and truncating the log.
 
 use super::{Event, Outbox, Replica, Role, Wait};
 use crate::entry::{Ballot, Entry, Index, Membership};
@@ -7,12 +7,12 @@ use crate::process::Process;
 use ring::NodeRef;
 use std::sync::Arc;
 
-/// Entries of one answer to somebody who is behind.
+/// Maximum number of entries in one catch-up response.
 const CATCH_UP_MAX: usize = 512;
-/// Decided entries that are kept for members who lack them; who lacks more is filled.
+/// Maximum number of decided entries retained for lagging members. One that lags further gets a snapshot.
 const KEPT_MAX: u64 = 8192;
 
-/// An Accept without its name.
+/// The fields of an `Accept` message.
 pub(super) struct Accept<C> {
     pub(super) ballot: Ballot,
     pub(super) after: Index,
@@ -56,7 +56,7 @@ impl<C> Replica<C> {
             self.followed = self.followed.max(index);
         }
         let up_to = self.followed;
-        // Where two votes decide, these are the leader's and this one.
+        // With a quorum of two, the leader's vote and this one decide the entries.
         let decided = if self.members.quorum() <= 2 { up_to } else { chosen.min(up_to) };
         self.advance(decided, out);
         let number = process.number(from.id);
@@ -66,36 +66,36 @@ impl<C> Replica<C> {
         self.cut();
     }
 
-    /// Cuts off what neither members nor newcomers will ask for.
+    /// Truncates the delivered entries that no member or learner needs, and those beyond the retention limit.
     pub(super) fn cut(&mut self) {
         let too_old = self.handed.saturating_sub(KEPT_MAX);
         self.log.cut_to(self.everywhere.min(self.needed()).max(too_old).min(self.handed));
     }
 
-    /// Newcomers have what lies before.
+    /// The index up to which all learners have the log.
     pub(super) fn needed(&self) -> Index {
         self.newcomers.iter().map(|n| n.index).min().unwrap_or(Index::MAX)
     }
 
-    /// Keeps at most so many decided entries, where they take too much memory, and those that newcomers need: a member
-    /// that lacks more is filled.
+    /// Frees memory by truncating the log to `retained` decided entries, plus those that learners need.
+    /// A member that lags further gets a snapshot.
     pub fn shorten(&mut self, kept: u64) {
         self.log.cut_to(self.handed.saturating_sub(kept).min(self.needed()));
     }
 
-    /// Somebody is behind, or no member.
+    /// Handles a catch-up request from a replica that lags or is not a member.
     pub(super) fn on_ask(&mut self, from: NodeRef, membership: Index, chosen: Index, out: &mut Outbox<C>) {
-        // Who was filled to be a member looks like one who is out; the leader tells them apart.
+        // A learner looks like a removed member. Only the leader can tell them apart.
         let is_newcomer = self.note_newcomer(from.id, chosen);
         let is_known_out = membership < self.members.index || self.is_leader();
-        // Who is named by what is not decided yet may be a member, whoever filled it.
+        // A node in an undecided reconfiguration may become a member, no matter who sent its snapshot.
         let is_named = self.is_named(from.id);
         let is_out = !self.members.contains(from.id) && !is_newcomer && !is_named && is_known_out;
         if is_out && self.chosen > self.members.index {
             return self.send(from, Body::Over { members: self.members.clone() }, out);
         }
         if chosen > self.chosen {
-            // Who is out may be the only one that can tell the next members.
+            // A removed member may be the only replica that can bring the new members up to date.
             return self.ask(from, out);
         }
         if chosen == self.chosen {
@@ -110,7 +110,7 @@ impl<C> Replica<C> {
         self.send(from, Body::Decided { after: chosen, entries, chosen: self.chosen }, out);
     }
 
-    /// Takes decided entries, from whomever.
+    /// Learns decided entries from any replica.
     pub(super) fn on_decided(
         &mut self,
         from: NodeRef,
@@ -128,7 +128,8 @@ impl<C> Replica<C> {
             if index != self.chosen + 1 {
                 continue;
             }
-            // One ballot makes one entry for an index. What a leader does not know to be decided another one has.
+            // A ballot creates at most one entry per index. If the decided entry differs from this
+            // leader's, another leader has superseded it.
             if self.is_leader() && self.log.get(index).is_none_or(|a| a.entry.by != entry.by) {
                 self.step_back(Wait::Random, out);
             }
@@ -141,7 +142,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Somebody has more.
+    /// Catches up with a replica that is ahead, from its log or from a snapshot.
     pub(super) fn on_ahead(&mut self, from: NodeRef, chosen: Index, cut: Index, out: &mut Outbox<C>) {
         if chosen <= self.chosen {
             return;
@@ -153,7 +154,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// The next members have decided something.
+    /// Handles the notice that a membership has decided an entry without this replica.
     pub(super) fn on_over(
         &mut self,
         process: &Process,
@@ -172,21 +173,21 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Gives up leading, or trying to.
+    /// Becomes a follower without a leader.
     pub(super) fn step_back(&mut self, wait: Wait, out: &mut Outbox<C>) {
         self.role = Role::Follower { leader: None };
         out.events.push(Event::Leaderless(wait));
     }
 
-    /// Whom it follows is silent: somebody is to elect.
+    /// Called when the failure detector suspects the leader. A follower then needs an election.
     pub fn lose_leader(&mut self, out: &mut Outbox<C>) {
         if let Role::Follower { leader: Some(_) } = self.role {
             self.step_back(Wait::UnlessFirst, out);
         }
     }
 
-    /// Asks a node that may know more of this partition: whoever was left out, or has found no leader for long, asks the
-    /// members, and whom the ring names.
+    /// Asks `node` for newer decided entries. A replica that was removed, or has had no leader for a long
+    /// time, asks the members and the nodes of the target placement.
     pub fn ask(&self, node: NodeRef, out: &mut Outbox<C>) {
         self.send(node, Body::Ask { chosen: self.chosen }, out);
     }

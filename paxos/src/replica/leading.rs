@@ -1,4 +1,4 @@
-//! Leading: proposing, sending each member what it lacks, and deciding.
+//! The leader role (Paxos phase 2): proposing, replicating, deciding, and confirming leadership for reads.
 
 use super::{Outbox, Replica, Role};
 use crate::entry::{Ballot, Command, Entry, Index};
@@ -8,10 +8,10 @@ use ring::{NodeId, NodeRef};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// Entries of one Accept.
+/// Maximum number of entries in one `Accept`.
 const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
 
-/// An Accepted without the names of leader and ballot.
+/// The fields of an `Accepted` message, without the ballot.
 pub(super) struct Vote {
     pub(super) up_to: Index,
     pub(super) chosen: Index,
@@ -20,27 +20,27 @@ pub(super) struct Vote {
     pub(super) question: u64,
 }
 
-/// Another member, as its leader sees it.
+/// The leader's view of one follower's progress.
 #[derive(Clone, Debug)]
 pub(super) struct Follower {
     pub(super) node: NodeRef,
-    /// Sent up to here.
+    /// The highest index sent.
     sent: Index,
-    /// Accepted up to here.
+    /// The highest index accepted.
     pub(super) up_to: Index,
-    /// What it knows to be decided.
+    /// The highest index that the follower knows to be decided.
     chosen: Index,
-    /// What it was told to be known everywhere.
+    /// The `chosen_by_all` value last sent.
     told: Index,
-    /// Its number for this process, told with its last vote under this ballot.
+    /// The promise count in the follower's latest vote under this ballot.
     number: Option<u64>,
-    /// The latest question of which its votes here tell.
+    /// The highest leadership check id echoed by its votes in this partition.
     question: u64,
-    /// `sent` and `up_to` when the leader looked last.
+    /// `sent` and `up_to` at the previous tick.
     looked: (Index, Index),
-    /// Where it said last that entries are missing, and how often.
+    /// The index of the last reported gap, and how often it was reported.
     missed: (Index, u32),
-    /// It did not answer what it was sent: it gets no entries until it says what it has.
+    /// Whether replication is paused because the follower did not respond. Its next vote resumes it.
     is_silent: bool,
 }
 
@@ -60,22 +60,22 @@ impl Follower {
         }
     }
 
-    /// It says that entries are missing. Tells whether they are to be sent again: at the first time, and then ever more rarely, since
-    /// those on their way are answered so as well, and what is sent again may be lost.
+    /// Counts a gap report and returns whether to retransmit: on the first report, then with exponential
+    /// backoff. Every `Accept` in flight reports the same gap, but a retransmission can be lost too.
     fn misses(&mut self, up_to: Index) -> bool {
         let times = if self.missed.0 == up_to { self.missed.1 + 1 } else { 1 };
         self.missed = (up_to, times);
         times.is_power_of_two()
     }
 
-    /// Whether it follows the leader since this question was asked.
+    /// Whether the follower still followed this leader after leadership check `check_id` started.
     fn confirms(&self, process: &Process, question: u64) -> bool {
         self.number
             .is_some_and(|n| self.question >= question || process.still_follows(self.node.id, n, question))
     }
 }
 
-/// Each read looks at them, so two of them are kept in place.
+/// Every read scans the followers, so two are stored inline.
 type Followers = SmallVec<[Follower; 2]>;
 
 /// The state of a leader.
@@ -83,9 +83,10 @@ type Followers = SmallVec<[Follower; 2]>;
 pub(super) struct Leader {
     pub(super) me: NodeRef,
     pub(super) ballot: Ballot,
-    /// The index of its own first entry: once that is decided it may serve. Never, where the membership had ended before.
+    /// The index of this leader's `NewLeader` entry. It may serve once that is decided. `Index::MAX` if the
+    /// recovered entries already end the membership.
     pub(super) own: Index,
-    /// Whether the last entry names the next members: nothing is proposed above it.
+    /// Whether the last entry is a reconfiguration. Nothing is proposed after it.
     pub(super) has_ended: bool,
     pub(super) followers: Followers,
 }
@@ -102,7 +103,7 @@ impl Leader {
     }
 }
 
-/// What all Accepts of one moment have in common.
+/// The fields shared by all `Accept` messages sent together.
 #[derive(Clone, Copy)]
 struct Head {
     membership: Index,
@@ -130,8 +131,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Proposes a command, to be sent by [`Replica::replicate`]. None if this replica does not lead, or its membership ends:
-    /// nothing was done.
+    /// Appends a command, which [`Replica::replicate`] then sends. Returns `None`, and has no effect, if
+    /// this replica is not the leader or has already proposed a reconfiguration.
     pub fn propose(&mut self, command: C) -> Option<Index> {
         self.append(Command::Apply(command))
     }
@@ -147,12 +148,12 @@ impl<C> Replica<C> {
         Some(index)
     }
 
-    /// Whether it leads and its own first entry is decided.
+    /// Whether this replica is the leader and its `NewLeader` entry is decided.
     pub fn serves(&self) -> bool {
         matches!(&self.role, Role::Leader(l) if l.own <= self.chosen)
     }
 
-    /// Sends to each member what was proposed since the last call; and decides, where this node's own vote is enough.
+    /// Sends each follower the entries proposed since the last call. Decides them if no other vote is needed.
     pub fn replicate(&mut self, process: &Process, out: &mut Outbox<C>) {
         let head = self.head(process);
         let Role::Leader(l) = &mut self.role else { return };
@@ -161,7 +162,7 @@ impl<C> Replica<C> {
         for f in l.followers.iter_mut().filter(|f| !process.is_dead(f.node.id)) {
             is_alone = false;
             while f.sent < last && !f.is_silent {
-                // Who lacks what was cut off is filled when it says what it has.
+                // A follower that lacks truncated entries reports a gap, and then gets a snapshot.
                 let after = f.sent.max(self.log.cut());
                 let entries = self.log.from(after + 1).take(ENTRIES_PER_ACCEPT_MAX);
                 let entries: Vec<_> = entries.map(|a| Arc::clone(&a.entry)).collect();
@@ -175,14 +176,14 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Looks after what is open: asks again those who have not answered, tells what is decided to those who do not know it.
-    /// To be called again after a while as long as it says so.
+    /// Periodic work: retries unanswered messages, and tells followers about decisions that they have not
+    /// seen. Returns whether the caller must tick again after a delay.
     pub fn tend(&mut self, process: &Process, out: &mut Outbox<C>) -> bool {
         self.canvass(process, out);
-        // A proof of death may have come.
+        // A new proof of death may have lowered the number of votes needed.
         self.try_to_win(process, out);
         self.decide(process, out);
-        // Who was to come may not come any more.
+        // A learner that held back truncation may have been removed.
         self.note_everywhere(process);
         let mut is_open = self.serves() && self.tell_former(out);
         let head = self.head(process);
@@ -194,7 +195,7 @@ impl<C> Replica<C> {
                 continue;
             }
             is_open = true;
-            // While something goes to and fro it tells by itself.
+            // Probe only a follower without progress since the last tick. Normal traffic updates the rest.
             if std::mem::replace(&mut f.looked, (f.sent, f.up_to)) == (f.sent, f.up_to) {
                 f.is_silent = lacks;
                 f.told = head.everywhere;
@@ -204,7 +205,7 @@ impl<C> Replica<C> {
         is_open
     }
 
-    /// Asks members for a vote that tells their number and the latest question anew.
+    /// Sends empty `Accept`s, so that followers vote with their current promise count and check id.
     pub fn ask_for_votes(&mut self, process: &Process, out: &mut Outbox<C>) {
         let head = self.head(process);
         let Role::Leader(l) = &self.role else { return };
@@ -245,7 +246,7 @@ impl<C> Replica<C> {
         self.note_everywhere(process);
     }
 
-    /// What all members know to be decided, and those who are to come have, nobody will ask for.
+    /// Advances the index that all live members know to be decided and all learners have, then truncates.
     fn note_everywhere(&mut self, process: &Process) {
         let Role::Leader(l) = &self.role else { return };
         let living = l.followers.iter().filter(|f| !process.is_dead(f.node.id));
@@ -256,7 +257,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Notes what a quorum has accepted.
+    /// Advances `chosen` to the highest index that a quorum has accepted.
     pub(super) fn decide(&mut self, process: &Process, out: &mut Outbox<C>) {
         let Role::Leader(l) = &self.role else { return };
         let last = self.log.last();
@@ -270,7 +271,7 @@ impl<C> Replica<C> {
                 l.followers.iter().find(|f| f.node.id == id).map_or(0, |f| f.up_to)
             }
         };
-        // Only where some vote ends can there be something new.
+        // The new `chosen` can only be an index at which some member's vote ends.
         let mut to = self.chosen;
         for end in self.members.nodes.iter().map(|n| up_to(n.id)) {
             if end > to && self.is_enough(process, |id| up_to(id) >= end) {
@@ -283,15 +284,16 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Whether a quorum has confirmed, after the question was asked, that it follows this leader: what the records show now
-    /// is not older than the question.
+    /// Whether a quorum has confirmed this leader since leadership check `check_id` started. If so, the
+    /// state machine is at least as recent as that check.
     pub fn is_confirmed(&self, process: &Process, question: u64) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         let confirms = |id| l.followers.iter().any(|f| f.node.id == id && f.confirms(process, question));
         l.own <= self.chosen && self.is_enough(process, |id| id == process.me.id || confirms(id))
     }
 
-    /// Whether a member that asks for a read confirms this leader with that: it followed nobody else when it told this number.
+    /// Whether a read request from the member `reader` confirms this leader by itself. Its `promise_count`
+    /// shows whether it followed any other node when it sent the request.
     pub fn is_confirmed_by(&self, process: &Process, asker: NodeId, number: u64) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         let follows =
@@ -301,21 +303,23 @@ impl<C> Replica<C> {
             && (are_two_enough || self.is_enough(process, |id| id == process.me.id || follows(id)))
     }
 
-    /// Others may know all up to here to be decided, before this leader does: whoever reads from now on must see it.
+    /// The highest index sent to any follower. A follower may learn that it is decided before the leader
+    /// does, so a read that starts now must wait for this index.
     pub fn sent(&self) -> Index {
         let Role::Leader(l) = &self.role else { return self.chosen };
         l.followers.iter().map(|f| f.sent).fold(self.chosen, Index::max)
     }
 
-    /// Whether a member finds out by itself that an entry is decided: its vote and the leader's are enough, and the entry is on its
-    /// way there.
+    /// Whether member `id` will learn by itself that `index` is decided: the entry was sent to it, and its
+    /// vote and the leader's form a quorum.
     pub fn is_learnt_by(&self, id: NodeId, index: Index) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         let gets = |f: &Follower| f.node.id == id && f.sent >= index && !f.is_silent;
         self.members.quorum() <= 2 && l.followers.iter().any(gets)
     }
 
-    /// Whether the answers to a question, all being there, would not confirm: a vote has to tell the numbers anew.
+    /// Whether a leadership check would fail even if every peer replied, because the promise counts in the
+    /// last votes are missing or outdated. See [`Replica::send_empty_accepts`].
     pub fn needs_votes(&self, process: &Process) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         !self.is_enough(process, |id| {
@@ -326,7 +330,7 @@ impl<C> Replica<C> {
         })
     }
 
-    /// Lets another member lead, if it keeps up: it has all that is decided.
+    /// Asks member `to` to take over, if it has accepted all decided entries. Returns whether it was asked.
     pub fn hand_over(&self, to: NodeId, out: &mut Outbox<C>) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         match l.followers.iter().find(|f| f.node.id == to && f.up_to >= self.chosen) {

@@ -1,9 +1,11 @@
-//! The last entry of a membership: who may be named, and what follows when it is applied.
+//! Reconfiguration: learners, the conditions for proposing a new membership, and switching to it.
 //!
-//! Keeps:
-//! 1. Whoever is named is a present member, or was filled, and the log is kept from there on.
-//! 2. A quorum of the next members are present ones that have everything; a lone member may add one without that.
-//! 3. Who was left out keeps its replica until the next members have decided something.
+//! Invariants:
+//! 1. Every proposed member is a current member, or a learner that has a snapshot and for which the log is
+//!    retained from that snapshot on.
+//! 2. A quorum of the next membership consists of caught-up current members. As an exception, a sole member
+//!    may add a second one.
+//! 3. A removed member keeps its replica until the next membership has decided an entry.
 
 use super::{Event, Outbox, Replica, Role, Wait};
 use crate::entry::{Command, Index, Membership};
@@ -11,42 +13,45 @@ use crate::message::Body;
 use crate::process::Process;
 use ring::{NodeId, NodeRef};
 
-/// Why members are not changed now. Nothing was done.
+/// Why a reconfiguration cannot be proposed now. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This replica does not lead, does not serve yet, or its membership ends already.
+    /// This replica is not a serving leader, or has already proposed a reconfiguration.
     NotLeading,
-    /// They are the same.
+    /// The proposed members are the current members.
     Same,
-    /// One of them was not filled, or does not answer.
+    /// This new member has no recent snapshot, or does not respond.
     NotFilled(NodeId),
-    /// Too few of the present members answer and have everything.
+    /// Too few of the members respond and are caught up.
     TooFew,
 }
 
-/// A node that is to be a member.
+/// A non-voting node that is being prepared to become a member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Newcomer {
     node: NodeRef,
-    /// It has everything up to here.
+    /// The learner has, or is being sent, the state up to this index.
     pub(super) index: Index,
     is_whole: bool,
 }
 
-/// Calls of [`Replica::tend`] during which those who were left out are told so.
+/// For how many calls of [`Replica::tick`] removed members are notified.
 const FORMER_TOLD_MAX: u32 = 32;
 
-/// Entries that a newcomer may lack when it is named.
+/// How many entries a learner or member may lag and still count as caught up.
 const NEAR: u64 = 4096;
 
 impl<C> Replica<C> {
-    /// A node is being filled with the state as it is now: what follows is kept for it, until it is welcomed or dismissed.
+    /// Called when a snapshot transfer to `node` starts. Later entries are retained for the learner until it
+    /// is marked ready or removed.
     pub fn expect(&mut self, node: NodeRef) {
         self.dismiss(node.id);
         self.newcomers.push(Newcomer { node, index: self.handed, is_whole: false });
     }
 
-    /// A node has a whole replica up to there: it may be named as a member, and what it lacks is kept for it.
+    /// Records that `node` has a complete replica up to `index`. It can now be proposed as a member, and the
+    /// entries that it lacks are retained. Returns false if this replica is not the leader, those entries
+    /// are already truncated, or `node` is a member.
     pub fn welcome(&mut self, node: NodeRef, index: Index) -> bool {
         self.dismiss(node.id);
         if !self.is_leader() || index < self.log.cut() || self.members.contains(node.id) {
@@ -56,40 +61,42 @@ impl<C> Replica<C> {
         true
     }
 
-    /// The log is no longer kept for a node that was to come.
+    /// Stops retaining the log for a learner.
     pub fn dismiss(&mut self, node: NodeId) {
         self.newcomers.retain(|n| n.node.id != node);
     }
 
-    /// Who has a whole replica and is no member.
+    /// The learners that have a complete replica.
     pub fn newcomers(&self) -> impl Iterator<Item = NodeRef> + '_ {
         self.newcomers.iter().filter(|n| n.is_whole).map(|n| n.node)
     }
 
-    /// Whether nothing can be decided without this replica: it is one of two members at most, and has voted for no next ones. Those
-    /// might know before it that they are the members.
+    /// Whether no entry can be decided without this replica: it is one of at most two members, and has not
+    /// accepted a pending reconfiguration. The next members could learn of such a decision before it does.
     pub fn is_indispensable(&self, process: &Process) -> bool {
         self.is_member(process)
             && self.members.nodes.len() <= 2
             && !self.undecided().any(|(_, e)| matches!(e.command, Command::Members(_)))
     }
 
-    /// Whether an entry that is not decided yet names a node as a member.
+    /// Whether an undecided reconfiguration includes `id`.
     pub(super) fn is_named(&self, id: NodeId) -> bool {
         self.undecided()
             .any(|(_, e)| matches!(&e.command, Command::Members(nodes) if nodes.iter().any(|n| n.id == id)))
     }
 
-    /// Whether this member has accepted nearly everything: under load nobody ever has all.
+    /// Whether member `id` has accepted nearly all entries. Under load, a follower always lags a little.
     fn keeps_up(&self, id: NodeId) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         let last = self.log.last();
         id == l.me.id || l.followers.iter().any(|f| f.node.id == id && f.up_to > 0 && f.up_to + NEAR >= last)
     }
 
-    /// Takes the next step from the present members to the wanted ones, if one is possible now: a membership changes only
-    /// as far as a quorum of the next one has everything. The proved dead leave first. `answers` says who has just answered.
-    /// Gives the members that it proposed. Newcomers that are not wanted any more are dismissed.
+    /// Proposes the next step from the current members to `target`, if one is possible, and returns the
+    /// proposed members.
+    ///
+    /// Each step keeps a caught-up quorum. Members that are proved dead are removed first. `is_responsive`
+    /// says which nodes have responded recently. Ready learners outside `target` are removed.
     pub fn move_towards(
         &mut self,
         process: &Process,
@@ -118,11 +125,11 @@ impl<C> Replica<C> {
         steps.into_iter().find(|next| self.propose_members(process, next.clone(), &answers).is_ok())
     }
 
-    /// Proposes the next members. `answers` says who has just answered.
+    /// Proposes `next` as the membership. `is_responsive` says which nodes have responded recently.
     ///
     /// # Errors
     ///
-    /// A [`Refusal`]; it may be tried again later.
+    /// A [`ReconfigError`] if the change is not safe or not needed now. The caller may retry later.
     pub fn propose_members(
         &mut self,
         process: &Process,
@@ -163,7 +170,7 @@ impl<C> Replica<C> {
         Ok(index)
     }
 
-    /// The last entry of the membership is applied.
+    /// Switches to the membership of the reconfiguration entry that was just decided.
     pub(super) fn change_members(&mut self, nodes: Vec<NodeRef>, out: &mut Outbox<C>) {
         let index = self.chosen;
         let before = std::mem::replace(&mut self.members, Membership { index, nodes });
@@ -180,7 +187,7 @@ impl<C> Replica<C> {
             if self.members.contains(l.me.id) {
                 wait = Wait::None;
             }
-            // Whoever led is the first to know, and says so; then it answers nothing more.
+            // The leader announces the decision now, because it no longer acts in the old membership.
             for f in &l.followers {
                 let (ballot, question) = (l.ballot, 0);
                 let accept = Body::Accept {
@@ -198,7 +205,7 @@ impl<C> Replica<C> {
             if self.members.contains(new.node.id) {
                 self.on_ask(new.node, index, new.index, out);
             } else {
-                // Whoever led is likely to lead on, and to name it next.
+                // The old leader is likely to be re-elected and to add this learner next.
                 self.newcomers.push(new);
             }
         }
@@ -206,15 +213,16 @@ impl<C> Replica<C> {
         out.events.push(Event::Leaderless(wait));
     }
 
-    /// The present members have decided something: whoever was left out may forget. It is told a few times, ever more
-    /// rarely, as it may think that it follows somebody and ask nobody. False once that is enough.
+    /// Notifies removed members that they can drop their replicas, now that the new membership has decided
+    /// an entry. Repeats with exponential backoff, because a removed member that believes it has a leader
+    /// never asks. Returns false when no notices are left.
     pub(super) fn tell_former(&mut self, out: &mut Outbox<C>) -> bool {
         if self.former.is_empty() {
             return false;
         }
         self.former_told += 1;
         if self.former_told.is_power_of_two() {
-            // Who is on its way back has a new replica, and must not forget that.
+            // A node that is being added again has a new replica, which it must keep.
             let is_back = |id: NodeId| self.newcomers.iter().any(|n| n.node.id == id) || self.is_named(id);
             for node in self.former.iter().filter(|n| !is_back(n.id)) {
                 self.send(*node, Body::Over { members: self.members.clone() }, out);
@@ -226,8 +234,8 @@ impl<C> Replica<C> {
         true
     }
 
-    /// Whoever was left out and has not heard asks the present members. Who was filled to come waits with that for the
-    /// leader to name it.
+    /// If this replica is not a member, asks the members whether it can be dropped. A learner should delay
+    /// this call, to give the leader time to propose it.
     pub fn ask_whether_over(&self, process: &Process, out: &mut Outbox<C>) {
         if !self.is_member(process) {
             for to in &self.members.nodes {
@@ -236,7 +244,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Notes how far a newcomer is. False if it is none.
+    /// Records a learner's progress. Returns false if `id` is not a learner.
     pub(super) fn note_newcomer(&mut self, id: NodeId, chosen: Index) -> bool {
         let newcomer = self.newcomers.iter_mut().find(|n| n.node.id == id);
         newcomer.map(|n| n.index = n.index.max(chosen)).is_some()

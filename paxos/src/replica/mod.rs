@@ -1,14 +1,17 @@
-//! One replica of a partition's log: what it promised, accepted and knows to be decided.
+//! One replica of a partition's log: the Paxos proposer, acceptor and learner state.
 //!
-//! Keeps:
-//! 1. No index is decided twice.
-//! 2. Only a member votes, and it is one only once it has all entries up to the one that named it.
-//! 3. `chosen` and `promised` never go back; entries are handed out once, in order, and not before they are chosen.
-//! 4. An index belongs to one membership; nothing is proposed above the last entry of a membership, and whatever was
-//!    accepted above it is dropped when it is applied.
-//! 5. Entries accepted under a ballot are told only as far as none before them, down to `chosen`, was accepted under another.
+//! Elsewhere in this crate, *learner* means a non-voting future member, as in etcd.
 //!
-//! Relies on: messages come from the process that they name, to this one; a process that restarts has another id.
+//! Invariants:
+//! 1. At most one entry is decided for each index.
+//! 2. Only members vote. A replica is a member only once it has all entries up to the one that added it.
+//! 3. `chosen` and `promised` never decrease. Entries are delivered once, in order, and only when chosen.
+//! 4. Each index belongs to one membership. Nothing is proposed after a reconfiguration entry, and entries
+//!    accepted after it are dropped when it is applied.
+//! 5. A vote under a ballot covers only the contiguous entries after `chosen` that were all accepted under
+//!    that ballot.
+//!
+//! Assumes: a message's sender and receiver are authentic, and a restarted process has a new id.
 //!
 //! Source: Lamport 2001, Paxos made simple; Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine.
 
@@ -29,12 +32,12 @@ use std::sync::Arc;
 
 pub use members::Refusal;
 
-/// What a replica wants sent, and what became of it. One is used for many replicas in turn.
+/// Collects a replica's outgoing messages and events. One outbox is reused for many replicas.
 #[derive(Debug)]
 pub struct Outbox<C> {
-    /// To be sent.
+    /// Messages to send, each with its receiver.
     pub messages: Vec<(NodeRef, Message<C>)>,
-    /// To be acted upon.
+    /// Events for the caller to handle.
     pub events: Vec<Event>,
 }
 
@@ -44,31 +47,31 @@ impl<C> Default for Outbox<C> {
     }
 }
 
-/// What became of a replica.
+/// A change in a replica's state that the caller must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// It leads, and its own first entry is decided: it may serve.
+    /// The replica is the leader and its `NewLeader` entry is decided, so it may serve requests.
     Elected,
-    /// It follows this leader, and did not before.
+    /// The replica has started to follow this leader.
     Follows(NodeRef),
-    /// It leads no more, or follows nobody any more: it is to elect after this wait, if nobody leads by then.
+    /// The replica has no leader. It should campaign after this delay, unless a leader appears first.
     Leaderless(Wait),
-    /// The members changed.
+    /// The membership changed.
     Members,
-    /// It lacks entries that this node has cut off: it must be filled.
+    /// The replica lacks entries that this node has truncated, and needs a snapshot from it.
     Lacks(NodeRef),
-    /// It is out, and the next members have decided something: it is to be forgotten.
+    /// The replica was removed and this membership has decided an entry. The caller should drop the replica.
     Over(Membership),
 }
 
-/// How long a replica without a leader is to wait before it elects.
+/// How long a replica without a leader waits before it campaigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Not at all: it led until now, and knows what there is.
+    /// No delay: the replica was the leader until now and is up to date.
     None,
-    /// Not at all if it is the first live member in order, else for a random time.
+    /// No delay for the first live member in slot order, and a random delay for the others.
     UnlessFirst,
-    /// For a random time: somebody else tries, or it lacks something.
+    /// A random delay: another replica is campaigning, or this one is behind.
     Random,
 }
 
@@ -79,72 +82,75 @@ enum Role<C> {
     Leader(Box<Leader>),
 }
 
-/// The state of a log that a replica is filled with, beside the records.
+/// The log's part of a snapshot. It is transferred together with the state machine's data.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Snapshot {
-    /// The index at which all of it is the state.
+    /// The last index included in the snapshot.
     pub index: Index,
-    /// The members at that index.
+    /// The membership at that index.
     pub members: Membership,
-    /// Who led when that entry was made.
+    /// The ballot of the last `NewLeader` entry up to that index.
     pub led_by: Ballot,
 }
 
 /// One replica of a partition's log.
 ///
-/// What its caller does:
-/// 1. After each call it takes all of [`Replica::next_decided`] into the records, but for what [`Replica::is_stale`], then
-///    acts on the [`Event`]s, then sends the messages. A [`Snapshot`] may only be taken when the records have everything.
-/// 2. [`Event::Leaderless`]: it calls [`Replica::elect`] after the [`Wait`], unless [`Event::Follows`] or [`Event::Elected`]
-///    comes first. A replica that was just made knows of no leader either. A member without a leader always has an election
-///    ahead of it.
-/// 3. [`Event::Lacks`]: it has itself filled by that node, then calls [`Replica::refill`]; if that fails, it calls
-///    [`Replica::ask`] for the leader, and may hear of it again. A process without a replica does so
-///    where [`Message::wants_replica`], then makes one by [`Replica::filled`].
-/// 4. [`Event::Over`]: it drops the replica, and remembers the higher of that membership's index and its own
-///    [`Replica::chosen`]: a filling that ends below is never taken any more.
-/// 5. It calls [`Replica::replicate`] once after the proposals of a turn; [`Replica::tend`] some 100 ms after anything was
-///    proposed, an election began or a death was proved, and again as long as it says so; [`Replica::lose_leader`] when the
-///    leader is suspected.
-/// 6. Who fills others calls [`Replica::expect`] before it takes the snapshot, and [`Replica::dismiss`] when the filling fails;
-///    a leader calls [`Replica::welcome`] when the other is whole, and [`Replica::move_towards`] from time to time.
-/// 7. Whoever is no member, or has found no leader for long, asks others: [`Replica::ask_whether_over`], and
-///    [`Replica::ask`] for those whom the ring names.
-/// 8. It takes a proof of death only after it has found itself at its own address.
+/// The caller must do the following:
+/// 1. After each call, drain [`Replica::next_decided`] into the state machine, skipping entries for which
+///    [`Replica::is_stale`] holds. Then handle each [`ReplicaEvent`], then send the messages. Take a
+///    [`LogSnapshot`] only when all decided entries are applied.
+/// 2. On [`ReplicaEvent::Leaderless`], call [`Replica::campaign`] after the [`ElectionDelay`], unless
+///    [`ReplicaEvent::Follows`] or [`ReplicaEvent::Elected`] comes first. A new replica has no leader either.
+///    A member without a leader must always have an election scheduled.
+/// 3. On [`ReplicaEvent::NeedsSnapshot`], fetch a snapshot from that node and call
+///    [`Replica::install_snapshot`]. If the transfer fails, call [`Replica::request_catch_up`] with the
+///    leader, which may raise the event again. A process without a replica fetches a snapshot when
+///    [`PaxosMessage::requires_replica`] holds, and then calls [`Replica::from_snapshot`].
+/// 4. On [`ReplicaEvent::Removed`], drop the replica and remember the higher of that membership's index and
+///    [`Replica::chosen`]. Reject every later snapshot that ends below that index.
+/// 5. Call [`Replica::replicate`] once after the proposals of a loop iteration. Call [`Replica::tick`] about
+///    100 ms after a proposal, the start of an election or a proof of death, and again while it returns true.
+///    Call [`Replica::suspect_leader`] when the leader is suspected.
+/// 6. When sending a snapshot, call [`Replica::add_learner`] before taking it, and
+///    [`Replica::remove_learner`] if the transfer fails. On the leader, call [`Replica::mark_learner_ready`]
+///    when the transfer is complete, and [`Replica::reconfigure_towards`] periodically.
+/// 7. If the replica is not a member, or has had no leader for a long time, call
+///    [`Replica::check_if_removed`], and [`Replica::request_catch_up`] for the nodes of the target placement.
+/// 8. Accept a proof of death only after checking that this process still answers at its own address.
 #[derive(Clone, Debug)]
 pub struct Replica<C> {
     members: Membership,
-    /// Who was a member before and is not now, until the present ones have decided something.
+    /// Members that the last reconfiguration removed and that are still being notified of it.
     former: Vec<NodeRef>,
     former_told: u32,
-    /// Who is to be a member: the log is kept for them.
+    /// Future members, for which the log is retained.
     newcomers: Vec<Newcomer>,
-    /// The maker of the last applied [`Command::Lead`].
+    /// The ballot of the last decided [`EntryPayload::NewLeader`].
     led_by: Ballot,
     promised: Ballot,
-    /// The highest round heard of: the next try is above it.
+    /// The highest round seen. The next election uses a higher one.
     round: u64,
     chosen: Index,
-    /// All entries from `chosen` up to here were accepted under `promised`.
+    /// All entries after `chosen` up to this index were accepted under `promised`.
     followed: Index,
-    /// Entries up to here were handed to the records.
+    /// The last index delivered to the state machine.
     handed: Index,
-    /// The maker of the last [`Command::Lead`] among those.
+    /// The ballot of the last delivered [`EntryPayload::NewLeader`].
     handed_led_by: Ballot,
-    /// All members know that all up to here is decided.
+    /// Every member knows that the entries up to this index are decided.
     everywhere: Index,
     log: Log<C>,
     role: Role<C>,
 }
 
 impl<C> Replica<C> {
-    /// A first replica of a partition: the log is empty, and each of its first members makes one. Nobody makes it twice.
+    /// Creates the initial replica of a new partition, with an empty log. Each initial member does so once.
     pub fn found(nodes: Vec<NodeRef>) -> Replica<C> {
         let members = Membership { index: 0, nodes };
         Replica::filled(Snapshot { index: 0, members, led_by: Ballot::default() })
     }
 
-    /// A replica that somebody filled.
+    /// Creates a replica from a snapshot.
     pub fn filled(snapshot: Snapshot) -> Replica<C> {
         Replica {
             members: snapshot.members,
@@ -164,8 +170,9 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Goes on from a later state, given by somebody who has cut off what this replica lacks. What it promised stays, and
-    /// so does what it accepted above that state in the same membership.
+    /// Skips ahead to a snapshot from a replica that has truncated the entries that this one lacks. Keeps
+    /// the promise and, within the same membership, the entries accepted after the snapshot. Returns false
+    /// if the snapshot is not newer than `chosen`.
     pub fn refill(&mut self, snapshot: Snapshot, out: &mut Outbox<C>) -> bool {
         if snapshot.index <= self.chosen {
             return false;
@@ -179,9 +186,10 @@ impl<C> Replica<C> {
         }
         self.chosen = snapshot.index;
         (self.handed, self.handed_led_by) = (snapshot.index, snapshot.led_by);
-        // Votes above it are told with their own ballots; under the present one they may have a gap now.
+        // Entries after the snapshot are still reported with their own ballots. Under the current ballot
+        // they may follow a gap.
         self.followed = if is_same { self.followed.max(snapshot.index) } else { snapshot.index };
-        // Whoever was filled with less lacks what is cut off here now.
+        // Learners with an older snapshot need entries that are now truncated.
         self.newcomers.retain(|n| n.index >= snapshot.index);
         self.members = snapshot.members;
         self.led_by = snapshot.led_by;
@@ -196,50 +204,51 @@ impl<C> Replica<C> {
         true
     }
 
-    /// What another replica is to be filled with, beside the records as they are after the last entry handed out.
+    /// The log's part of a snapshot at the last delivered entry. Panics if a decided entry is undelivered.
     pub fn snapshot(&self) -> Snapshot {
-        assert!(self.handed == self.chosen, "the records have all that is chosen");
+        assert!(self.handed == self.chosen, "all chosen entries are delivered before a snapshot");
         Snapshot { index: self.chosen, members: self.members.clone(), led_by: self.led_by }
     }
 
-    /// The members.
+    /// The current membership.
     pub fn members(&self) -> &Membership {
         &self.members
     }
 
-    /// All entries up to here are decided, and here.
+    /// The commit index: this replica has all entries up to it and knows that they are decided.
     pub fn chosen(&self) -> Index {
         self.chosen
     }
 
-    /// The last entry that it has, decided or not.
+    /// The index of the last entry, decided or not.
     pub fn last(&self) -> Index {
         self.log.last()
     }
 
-    /// What it has promised.
+    /// The highest ballot promised.
     pub fn promised(&self) -> Ballot {
         self.promised
     }
 
-    /// Entries that it keeps.
+    /// The number of entries held in memory.
     pub fn kept(&self) -> u64 {
         self.log.last() - self.log.cut()
     }
 
-    /// How new what it has is: of two replicas of one membership that lost its quorum the one that shows more has whatever the
-    /// other may know to be decided.
+    /// How up to date the log is, for forced recovery. Of two replicas of a membership that has lost its
+    /// quorum, the one with the greater value has every entry that the other may know to be decided.
     pub fn newest(&self) -> (Ballot, Index) {
         let last = self.log.get(self.log.last()).map_or(self.led_by, |a| a.ballot);
         (last.max(self.led_by), self.log.last())
     }
 
-    /// What it has accepted and does not know to be decided: that may have been acknowledged, and a salvage keeps it.
+    /// The entries that are accepted but not known to be decided. They may have been acknowledged, so forced
+    /// recovery keeps them.
     pub fn undecided(&self) -> impl Iterator<Item = (Index, &Entry<C>)> {
         (self.chosen + 1..).zip(self.log.from(self.chosen + 1).map(|a| &*a.entry))
     }
 
-    /// Whom it follows; itself, if it leads.
+    /// The known leader, which may be this node.
     pub fn leader(&self) -> Option<NodeRef> {
         match &self.role {
             Role::Follower { leader } => *leader,
@@ -248,12 +257,12 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Whether it leads, perhaps without being served yet.
+    /// Whether this replica is the leader, even if it is not serving yet.
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Whether it tries to lead.
+    /// Whether this replica is campaigning.
     pub fn is_candidate(&self) -> bool {
         matches!(self.role, Role::Candidate(_))
     }
@@ -263,27 +272,28 @@ impl<C> Replica<C> {
         self.members.contains(process.me.id)
     }
 
-    /// The next decided entry for the records, once and in order.
+    /// Delivers the next decided entry to the state machine. Each entry is delivered once, in order.
     pub fn next_decided(&mut self) -> Option<(Index, Arc<Entry<C>>)> {
         if self.handed >= self.chosen {
             self.cut();
             return None;
         }
         self.handed += 1;
-        let accepted = self.log.get(self.handed).expect("what is chosen and not handed out is kept");
+        let accepted = self.log.get(self.handed).expect("chosen entries are retained until delivered");
         if matches!(accepted.entry.command, Command::Lead) {
             self.handed_led_by = accepted.entry.by;
         }
         Some((self.handed, Arc::clone(&accepted.entry)))
     }
 
-    /// Whether the entry that was handed out last stands behind another leader's [`Command::Lead`]. An election found it at a deposed
-    /// leader: nobody was told that it is done, and what made that leader propose it may hold no more. All replicas say the same.
+    /// Whether `entry`, the last one delivered, follows another leader's [`EntryPayload::NewLeader`] and must
+    /// be skipped. An election recovered such an entry from a deposed leader: it was never acknowledged, and
+    /// the reason for proposing it may no longer hold. All replicas return the same result.
     pub fn is_stale(&self, entry: &Entry<C>) -> bool {
         entry.by != self.handed_led_by
     }
 
-    /// A message of another process's replica of this partition.
+    /// Handles a message from another replica of this partition.
     pub fn handle(&mut self, process: &mut Process, from: NodeRef, message: Message<C>, out: &mut Outbox<C>) {
         let Message { membership, body } = message;
         let is_same = membership == self.members.index;
@@ -302,7 +312,7 @@ impl<C> Replica<C> {
                 }
             }
             Body::Accepted { is_missing: true, .. } if membership < self.members.index => {
-                // It has not heard how its membership ended, and nobody asks it for votes there any more.
+                // The sender missed the end of its membership, and will get no more `Accept`s in it.
                 self.send(from, Body::Ahead { chosen: self.chosen, cut: self.log.cut() }, out);
             }
             Body::Promise { .. } | Body::Refused { .. } | Body::Accepted { .. } if !is_same => {}
@@ -322,7 +332,7 @@ impl<C> Replica<C> {
                 self.on_accepted(process, from, ballot, &vote, out);
             }
             Body::TakeOver if self.leader() == Some(from) => {
-                // It follows nobody from now on, and this try may be lost as any other.
+                // Step down first, so that a retry is scheduled in case this election fails.
                 self.step_back(Wait::Random, out);
                 self.elect(process, out);
             }
@@ -334,7 +344,7 @@ impl<C> Replica<C> {
         out.messages.push((to, Message { membership: self.members.index, body }));
     }
 
-    /// Promises a ballot that is higher than what was promised.
+    /// Promises `ballot`, which must be higher than the current promise.
     fn promise(&mut self, process: &mut Process, ballot: Ballot) {
         process.leave(self.promised.node);
         self.promised = ballot;
@@ -342,7 +352,8 @@ impl<C> Replica<C> {
         self.followed = self.chosen;
     }
 
-    /// A quorum, or all others while fewer than a quorum are proved dead.
+    /// Whether the members for which `has` holds are a majority, or are all that remain while fewer than a
+    /// majority are proved dead.
     fn is_enough(&self, process: &Process, has: impl Fn(NodeId) -> bool) -> bool {
         let quorum = self.members.quorum();
         let (mut votes, mut dead, mut missing) = (0, 0, 0);
@@ -358,7 +369,7 @@ impl<C> Replica<C> {
         votes >= quorum || missing == 0 && votes > 0 && dead < quorum
     }
 
-    /// Notes that all up to `to` is decided, as far as it has it, and lets the log itself act on it.
+    /// Marks the entries up to `to` as decided, as far as they are present, and applies control entries.
     fn advance(&mut self, to: Index, out: &mut Outbox<C>) {
         let served = self.serves();
         while self.chosen < to {
@@ -382,7 +393,7 @@ impl<C> Replica<C> {
     }
 }
 
-/// Whether this entry ends its membership, `led_by` being the maker of the last [`Command::Lead`] before it.
+/// Whether `entry` ends its membership. `led_by` is the ballot of the last `NewLeader` entry before it.
 fn ends_membership<C>(entry: &Entry<C>, led_by: Ballot) -> bool {
     matches!(entry.command, Command::Members(_)) && entry.by == led_by
 }

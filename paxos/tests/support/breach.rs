@@ -1,4 +1,5 @@
-//! Rules of the log broken on purpose, from outside: by changed messages, or by a careless caller.
+//! Deliberate breaches of protocol rules, to check that the oracle detects them (mutation testing). They are
+//! injected from outside the replica, by tampering with messages or by misusing its API.
 
 use super::context::Context;
 use super::message::Say;
@@ -11,38 +12,38 @@ macro_rules! breaches {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Breach { None, $($name),* }
 
-        /// Each with the rule that it breaks.
+        /// Every breach, with the rule that it breaks.
         pub const ALL: &[(Breach, &str)] = &[$((Breach::$name, $rule)),*];
     };
 }
 
 breaches! {
-    VoteBelowPromise "who promised a ballot accepts nothing under a lower one",
-    VotesUntold "a promise tells what was accepted",
-    AnyBallotWins "of what was accepted a new leader takes the entry with the highest ballot",
-    GapsAccepted "who lacks entries before those of an Accept accepts none of them",
-    OldVotesCount "a vote speaks only of what was accepted under its ballot",
-    OneVoteLess "a quorum decides",
-    DeadVote "the dead have no votes: without a quorum all the others must agree",
-    ChosenBelieved "what is chosen is what was accepted under the leader's ballot",
-    AnyMembership "what is said of one membership means nothing in another",
+    VoteBelowPromise "an acceptor rejects ballots below its promise",
+    VotesUntold "a promise reports the accepted entries",
+    AnyBallotWins "a new leader proposes the accepted entry with the highest ballot",
+    GapsAccepted "an acceptor accepts no entries after a gap",
+    OldVotesCount "a vote covers only entries accepted under its ballot",
+    OneVoteLess "a decision needs a quorum",
+    DeadVote "dead members do not vote: without a quorum, all survivors must agree",
+    ChosenBelieved "the chosen index applies only to entries accepted under the leader's ballot",
+    AnyMembership "a message is valid only in its own membership",
     MemoryLost "a replica that has lost its votes does not vote",
-    FillingDropsVotes "a member that is filled keeps what it promised and accepted",
-    FilledWithLess "who has forgotten a partition takes no filling that ends before that",
-    ForgetAtOnce "who is out keeps its replica until the next members have decided something",
-    ManyAtOnce "a quorum of the next members are present ones that answer and have everything",
-    TimeoutProves "no time-out proves a death",
-    OwnAddressUnasked "who takes a proof of death first looks for itself at its own address",
+    FillingDropsVotes "installing a snapshot keeps promises and accepted entries",
+    FilledWithLess "a process rejects snapshots from before it dropped its replica",
+    ForgetAtOnce "a removed member keeps its replica until the next membership has decided an entry",
+    ManyAtOnce "a quorum of the next membership are responsive, caught-up current members",
+    TimeoutProves "a timeout is no proof of death",
+    OwnAddressUnasked "a process checks its own address before it accepts a proof of death",
     ReadUnconfirmed "a read is confirmed by a quorum",
-    ReadTooSoon "a read waits for what others may know to be decided",
-    ConfirmedBefore "a confirmation counts only for reads that came before its question",
-    LateConfirmation "a late answer confirms only what its own question asked",
-    NumberStays "the number for a leader grows before another one is promised anything",
-    OnlyTheDeadAreFollowed "who finds itself without a leader elects, though nobody died",
-    OnlyLeadersTell "anybody who has entries or records gives them",
+    ReadTooSoon "a read waits for entries that followers may know to be decided",
+    ConfirmedBefore "a leadership check confirms only reads that arrived before it",
+    LateConfirmation "a late reply confirms only its own leadership check",
+    NumberStays "the promise count for a leader grows before a promise to another node",
+    OnlyTheDeadAreFollowed "a leaderless member campaigns even if no node has died",
+    OnlyLeadersTell "any replica serves catch-up and snapshot requests",
 }
 
-/// What becomes of a message on its way. None if it is lost, or was answered in the receiver's place.
+/// Applies the active breach to a message in transit. `None` if it is dropped or gets a forged reply.
 pub fn distort(from: NodeRef, say: Say, to: &mut Node, cx: &mut Context) -> Option<Say> {
     let breach = cx.breach;
     let (p, Message { mut membership, mut body }) = match say {
@@ -99,7 +100,7 @@ pub fn distort(from: NodeRef, say: Say, to: &mut Node, cx: &mut Context) -> Opti
             }
         }
         Body::Accepted { .. } if breach == Breach::OneVoteLess => {
-            // The vote of the first member counts for the second one, too.
+            // Count the first member's vote for the second member too.
             let mut others = replica.members().nodes.iter().filter(|n| n.id != to.process.me.id);
             if let (Some(first), Some(second)) = (others.next(), others.next())
                 && first.id == from.id
@@ -112,7 +113,7 @@ pub fn distort(from: NodeRef, say: Say, to: &mut Node, cx: &mut Context) -> Opti
             }
         }
         Body::Accepted { up_to, .. } if breach == Breach::OldVotesCount => {
-            // The entries that a leader sends next lie behind those of other ballots.
+            // Claim a vote for all of the leader's entries, including those accepted under other ballots.
             *up_to = (*up_to).max(replica.last());
         }
         Body::Accepted { question, .. } if breach == Breach::LateConfirmation => {
@@ -125,7 +126,7 @@ pub fn distort(from: NodeRef, say: Say, to: &mut Node, cx: &mut Context) -> Opti
     Some(Say::Log(p, Message { membership, body }))
 }
 
-/// Votes in the name of those that are proved dead.
+/// Forges promises and votes from the members that are proved dead.
 pub fn vote_for_dead(replica: &mut Replica<u32>, process: &mut Process, out: &mut Outbox<u32>) {
     let (membership, ballot) = (replica.members().index, replica.promised());
     let mut members = replica.members().nodes.clone();

@@ -1,4 +1,4 @@
-//! What every process of a schedule can reach: time, chance, the oracle, and who lives.
+//! State shared by all simulated processes: the clock, the RNG, the oracle and process liveness.
 
 use super::breach::Breach;
 use super::draw::Draw;
@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 pub const PARTITIONS: usize = 2;
 
-/// A process, seen from outside.
+/// The simulator's view of a process.
 pub struct Life {
     pub addr: usize,
     pub is_alive: bool,
@@ -29,15 +29,15 @@ pub struct Context {
     pub is_healed: bool,
     pub trace: bool,
     pub lives: Vec<Life>,
-    /// The newest process of each address.
+    /// The newest process at each address.
     pub at: Vec<usize>,
-    /// By partition: the addresses that should have a replica.
+    /// The target placement of each partition, as addresses.
     pub wanted: Vec<Vec<usize>>,
     pub cut_until: u64,
     pub cut: u64,
     pub sent: Vec<(NodeRef, NodeRef, Say)>,
     pub answers: Vec<(Call, Outcome)>,
-    /// Who asked for each write, by partition: any member that knows it to be decided says so.
+    /// The client call of each (partition, write). Any member that learns of the decision acknowledges it.
     pub asked: BTreeMap<(usize, u32), Call>,
     pub elections: u64,
     pub fillings: u64,
@@ -45,13 +45,13 @@ pub struct Context {
     pub last_death: u64,
 }
 
-/// The number of a process.
+/// The index of the process with this id.
 pub fn number(id: NodeId) -> usize {
     usize::try_from((id.0 >> 48) - 1).unwrap()
 }
 
 impl Context {
-    /// The name of a process.
+    /// The id and address of a process.
     pub fn node(&self, process: usize) -> NodeRef {
         let port = u16::try_from(self.lives[process].addr + 1).unwrap();
         NodeRef {
@@ -69,12 +69,12 @@ impl Context {
         life.is_alive && life.stalls_until <= self.now
     }
 
-    /// Whether nothing of `other` is heard at `me` now.
+    /// Whether `me` currently receives nothing from `other`.
     pub fn is_silent(&self, me: usize, other: usize) -> bool {
         !self.is_up(other) || self.is_cut(other, me)
     }
 
-    /// Two sides, some pairs, or some pairs one way.
+    /// Whether a network fault blocks this link: a two-way split, or random links cut both ways or one way.
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         if self.is_healed || self.now >= self.cut_until {
             return false;

@@ -1,4 +1,4 @@
-//! Chance, from a seed.
+//! A seeded random number generator.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
@@ -14,12 +14,12 @@ impl Draw {
         self.0.next_u64()
     }
 
-    /// From 0, below `n`.
+    /// A number in `0..n`.
     pub fn below(&mut self, n: u64) -> u64 {
         self.0.next_u64() % n.max(1)
     }
 
-    /// An index of a list of that length.
+    /// An index into a list of length `len`.
     pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).unwrap()
     }
@@ -28,7 +28,7 @@ impl Draw {
         list[self.index(list.len())]
     }
 
-    /// True `p` times in a thousand.
+    /// True with probability `p / 1000`.
     pub fn permille(&mut self, p: u64) -> bool {
         p > 0 && self.below(1000) < p
     }

@@ -1,15 +1,15 @@
-//! What processes and clients say to each other, beside what replicas say.
+//! Messages of the simulated processes and clients, in addition to the Paxos messages.
 
 use paxos::{Body, Index, Message, Snapshot};
 
-/// The records: the last command, the index of the last entry, and a sum over all of them.
+/// The state machine: the last applied index, and a checksum of all applied commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Records {
     pub at: Index,
     pub sum: u64,
 }
 
-/// A client's operation.
+/// Identifies a client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
     pub client: usize,
@@ -26,29 +26,29 @@ pub enum Work {
 pub enum Outcome {
     Written,
     Read(Index),
-    /// Ask that process, if it is known.
+    /// Rejected. Carries the leader to retry at, if it is known.
     Refused(Option<usize>),
 }
 
 #[derive(Clone, Debug)]
 pub enum Say {
     Log(usize, Message<u32>),
-    /// "Do your partitions still follow me?"
+    /// A leadership check for all partitions.
     Confirm(u64),
     Confirmed(u64, u64),
-    /// "You are wanted: have you all above this index?"
+    /// Invites a node of the target placement to become a learner. It needs the state up to this index.
     Invite(usize, Index),
     FillMe(usize),
     Filling(usize, Snapshot, Records),
-    /// "My replica has all up to there."
+    /// The sender has a complete replica up to this index.
     Whole(usize, Index),
     Request(usize, Call, Work),
-    /// "I have nothing of that partition."
+    /// The sender has no replica of this partition.
     NotHere(usize),
 }
 
 impl Say {
-    /// A number for each kind.
+    /// A distinct number for each message type.
     pub fn kind(&self) -> usize {
         match self {
             Say::Log(_, m) => match m.body {

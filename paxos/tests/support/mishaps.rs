@@ -1,4 +1,4 @@
-//! Faults of processes and networks, and changes of who is wanted.
+//! Fault injection: crashes, stalls, network partitions and changes of the target placement.
 
 use super::breach::Breach;
 use super::context::{Context, PARTITIONS, number};
@@ -7,7 +7,7 @@ use super::world::World;
 use paxos::Replica;
 
 impl World {
-    /// Something happens, or nothing.
+    /// Injects random faults, possibly none.
     pub fn mishap(&mut self) {
         let cx = &mut self.cx;
         if cx.draw.permille(cx.plan.change) {
@@ -44,7 +44,7 @@ impl World {
             cx.lives[process].is_replaced = true;
             cx.lives[process].stalls_until = cx.now + 100 + cx.draw.below(1000);
             cx.last_death = cx.now;
-            cx.say(|| format!("{process} is replaced while it stands still"));
+            cx.say(|| format!("{process} is replaced while it is stalled"));
             self.start(addr);
         } else {
             cx.kill(process);
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// Whether every membership that counts bears it: fewer than a quorum dead.
+    /// Whether every active membership tolerates this crash: fewer than a quorum would be dead.
     fn may_die(&self, process: usize) -> bool {
         let cx = &self.cx;
         let is_gone = |n: usize| n == process || !cx.lives[n].is_alive || cx.lives[n].is_replaced;
@@ -69,7 +69,7 @@ impl World {
             })
     }
 
-    /// A new process at this address.
+    /// Starts a new process at `addr`.
     pub fn start(&mut self, addr: usize) -> usize {
         let process = self.nodes.len();
         self.cx.lives.push(super::context::Life {
@@ -88,7 +88,7 @@ impl World {
         process
     }
 
-    /// A process looks who lives at the address of some other one.
+    /// Lets `process` check who answers at a random member's address, which may yield a proof of death.
     pub fn look_for_dead(&mut self, process: usize) {
         let cx = &mut self.cx;
         let chance = if cx.is_healed { 800 } else { cx.plan.proof };
@@ -116,7 +116,7 @@ impl World {
     }
 }
 
-/// Other members are wanted.
+/// Picks a new random target placement for one partition.
 pub fn draw_wanted(cx: &mut Context) {
     let p = cx.draw.index(PARTITIONS);
     let mut all: Vec<usize> = (0..cx.at.len()).collect();

@@ -1,9 +1,9 @@
-//! Many processes with the replicas of two partitions, under a schedule drawn from a seed.
+//! A deterministic simulation of several processes that replicate two partitions under random faults.
 //!
-//! [`World`] carries messages and plants faults, [`node::Node`] does what a caller of [`paxos::Replica`] does, and
-//! [`oracle::Oracle`] sees every decided entry and every answer to a client. One seed is one run.
+//! [`World`] delivers messages and injects faults, [`node::Node`] plays the caller of [`paxos::Replica`], and
+//! [`oracle::Oracle`] checks every decided entry and every client response. One seed reproduces one run.
 
-#![allow(dead_code, unreachable_pub, reason = "each test program uses a part")]
+#![allow(dead_code, unreachable_pub, reason = "each test binary uses only some of these items")]
 #![allow(
     clippy::unwrap_used,
     clippy::as_conversions,
@@ -25,9 +25,9 @@ pub mod world;
 pub use breach::Breach;
 pub use world::{Tally, World};
 
-/// Runs one schedule; an error says what went wrong, and how to see it again.
+/// Runs one schedule. An error describes the violation and how to reproduce it.
 pub fn run(seed: u64, breach: Breach) -> Result<Tally, String> {
     World::new(seed, breach).run().map_err(|why| {
-        format!("seed {seed}: {why}\n  again: cargo run -p kvnode-paxos --example schedules -- one {seed} {breach:?}")
+        format!("seed {seed}: {why}\n  rerun: cargo run -p kvnode-paxos --example schedules -- one {seed} {breach:?}")
     })
 }

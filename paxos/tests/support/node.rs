@@ -1,4 +1,4 @@
-//! One process: what a caller of [`paxos::Replica`] does with it.
+//! One simulated process, which fulfils the caller's contract of [`paxos::Replica`].
 
 use super::breach::Breach;
 use super::context::{Context, PARTITIONS, number};
@@ -8,25 +8,25 @@ use ring::{NodeId, NodeRef};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A partition's replica, with what its caller keeps beside it.
+/// A partition's replica and the state that its caller keeps for it.
 #[derive(Default)]
 pub struct Part {
     pub replica: Option<Replica<u32>>,
     pub records: Records,
-    /// No replica that ends below is taken any more.
+    /// Snapshots that end below this index are rejected.
     pub forgotten: Index,
-    /// A new replica knows of no leader.
+    /// When to campaign. A new replica has no leader, so it starts with an election scheduled.
     pub elects_at: Option<u64>,
-    /// Since when it waits for whom to be filled.
+    /// The source and start time of the pending snapshot request.
     filling: Option<(NodeRef, u64)>,
-    /// Whom it fills, since when.
+    /// The receiver and start time of each snapshot sent.
     given: Vec<(NodeId, u64)>,
-    /// How many looks it had no leader, or was no member.
+    /// Consecutive ticks without a leader or without being a member.
     pub lost: u32,
     writes: Vec<(Index, u32, Call)>,
-    /// The question that confirms each, and what it must show.
+    /// Pending reads: the leadership check that confirms each, and the index that it must wait for.
     reads: Vec<(u64, Index, Call)>,
-    /// For [`Breach::ChosenBelieved`]: whatever was proposed to it.
+    /// For [`Breach::ChosenBelieved`]: every entry proposed to this replica.
     pub accepted: BTreeMap<Index, Arc<Entry<u32>>>,
 }
 
@@ -106,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Connections were broken and are made anew: whoever is followed may have moved on meanwhile.
+    /// Called when broken connections are restored. Catches up, since the leader may have moved on.
     pub fn reconnect(&mut self, cx: &mut Context) {
         for p in 0..PARTITIONS {
             if let Some(r) = &self.parts[p].replica
@@ -145,7 +145,7 @@ impl Node {
                 }
             }
         }
-        // What comes at once is sent together.
+        // Sometimes delay replication, so that proposals are batched.
         if cx.draw.permille(500)
             && let Some(r) = &mut self.parts[p].replica
         {
@@ -192,12 +192,12 @@ impl Node {
         part.records = records;
         cx.fillings += 1;
         let me = self.me();
-        cx.say(|| format!("{me}/{p} is filled up to {index} by {}", number(from.id)));
+        cx.say(|| format!("{me}/{p} installs a snapshot at {index} from {}", number(from.id)));
         self.send(from, Say::Whole(p, index), cx);
         self.settle(p, cx);
     }
 
-    /// What follows every call: the records take what is decided, then the events are acted upon.
+    /// Runs after every replica call: applies decided entries, handles events, then sends messages.
     fn settle(&mut self, p: usize, cx: &mut Context) {
         loop {
             self.apply(p, cx);
@@ -221,7 +221,7 @@ impl Node {
         while let Some((index, entry)) = r.next_decided() {
             is_new = true;
             if index != part.records.at + 1 {
-                cx.oracle.fail(format!("partition {p}: {index} is handed out behind {}", part.records.at));
+                cx.oracle.fail(format!("partition {p}: {index} is delivered after {}", part.records.at));
             }
             part.records.at = index;
             cx.oracle.decided(p, index, &entry);
@@ -310,7 +310,7 @@ impl Node {
         }
     }
 
-    /// What a caller does from time to time.
+    /// The caller's periodic work.
     pub fn tick(&mut self, cx: &mut Context) {
         let me = self.me();
         for other in cx.at.clone() {
@@ -330,7 +330,7 @@ impl Node {
         let has_failed = part.filling.take_if(|f| cx.now > f.1 + 150 + 2 * cx.plan.filling).is_some();
         let Some(r) = &mut part.replica else { return };
         if has_failed && let Some(leader) = r.leader() {
-            // Another one may have offered it meanwhile.
+            // Another node may have offered a snapshot in the meantime.
             r.ask(leader, &mut self.out);
         }
         if let Some(leader) = r.leader()
@@ -340,7 +340,7 @@ impl Node {
         {
             r.lose_leader(&mut self.out);
         }
-        // Who was to be filled and says nothing is waited for no more.
+        // Give up on learners that never acknowledged their snapshot.
         part.given.retain(|(node, at)| {
             let is_late = cx.now > at + 200 + 2 * cx.plan.filling;
             if is_late && r.newcomers().all(|n| n.id != *node) {
@@ -354,7 +354,7 @@ impl Node {
         let is_lost = r.leader().is_none() || !r.is_member(&self.process);
         part.lost = if is_lost { part.lost + 1 } else { 0 };
         if part.lost > 5 {
-            // Nobody there may know: the ring names others.
+            // The known members may all have dropped the partition, so also ask a random node.
             r.ask_whether_over(&self.process, &mut self.out);
             let anybody = cx.draw.of(&cx.at);
             r.ask(cx.node(anybody), &mut self.out);
@@ -380,7 +380,7 @@ impl Node {
         }
     }
 
-    /// A leader moves its partition to the wanted members, and hands over leadership.
+    /// The leader's periodic work: reconfigures towards the target placement, and transfers leadership.
     fn lead(&mut self, p: usize, cx: &mut Context) {
         let now = cx.now;
         let (heard, is_careless) = (&self.heard, cx.breach == Breach::ManyAtOnce);
@@ -389,7 +389,7 @@ impl Node {
             let to = r.members().nodes[cx.draw.index(r.members().nodes.len())];
             r.hand_over(to.id, &mut self.out);
         }
-        // A large membership bears it if somebody is named who has just died; of a small one nothing would be left.
+        // A large membership tolerates adding a node that has just died. A small one would lose its quorum.
         let is_small = r.members().nodes.len() < 3 || cx.wanted[p].len() < 3;
         let lives = &cx.lives;
         let is_there = |id| !is_small || lives[number(id)].is_alive && !lives[number(id)].is_replaced;

@@ -1,10 +1,10 @@
-//! Sees what every replica decides and what every client is told.
+//! Checks every entry that a replica decides and every response that a client receives.
 //!
 //! Checks:
 //! 1. One entry per index over all replicas, none decided before the one below it.
 //! 2. All replicas agree on the members at each index.
 //! 3. No command is decided twice.
-//! 4. No write is acknowledged that is not decided; no read is older than what was known when it began.
+//! 4. Every acknowledged write is decided. No read is older than what a client had seen when it began.
 
 use paxos::{Command, Entry, Index, Membership};
 use ring::NodeId;
@@ -19,7 +19,7 @@ pub struct Log {
     places: BTreeMap<u32, Index>,
     /// The highest index that any client has seen.
     pub seen: Index,
-    /// Next members that somebody proposed, and that may yet be decided.
+    /// Proposed memberships that may still be decided.
     pub proposed: Vec<(Index, Vec<NodeId>)>,
 }
 
@@ -34,7 +34,7 @@ impl Oracle {
         self.violation.get_or_insert(why);
     }
 
-    /// A replica hands out a decided entry.
+    /// Called when a replica delivers a decided entry.
     pub fn decided(&mut self, p: usize, index: Index, entry: &Entry<u32>) {
         let log = &mut self.logs[p];
         let at = usize::try_from(index - 1).unwrap();
@@ -57,7 +57,7 @@ impl Oracle {
         }
     }
 
-    /// The members that a replica has at this index.
+    /// Called with a replica's membership at `index`.
     pub fn members(&mut self, p: usize, index: Index, members: &Membership) {
         let log = &mut self.logs[p];
         let at = usize::try_from(index).unwrap();
@@ -74,7 +74,7 @@ impl Oracle {
         }
     }
 
-    /// A client hears that its write is done.
+    /// Called when a client's write is acknowledged.
     pub fn acknowledged(&mut self, p: usize, write: u32, began_at: Index) {
         match self.logs[p].places.get(&write).copied() {
             None => self.fail(format!("partition {p}: {write} is acknowledged and not decided")),
@@ -87,7 +87,7 @@ impl Oracle {
         }
     }
 
-    /// A client hears the state at this index.
+    /// Called when a client reads the state at `index`.
     pub fn read(&mut self, p: usize, index: Index, began_at: Index) {
         if index < began_at {
             self.fail(format!(
@@ -102,8 +102,8 @@ impl Oracle {
         self.logs[p].entries.len() as Index
     }
 
-    /// The memberships that need a quorum alive: the newest, the one before until the newest has decided something, and
-    /// those that may come.
+    /// The memberships that need a live quorum: the newest, its predecessor until the newest has decided an
+    /// entry, and those that are proposed.
     pub fn needed(&self, p: usize) -> Vec<Vec<NodeId>> {
         let log = &self.logs[p];
         let ids = |m: &Membership| m.nodes.iter().map(|n| n.id).collect::<Vec<_>>();
@@ -121,7 +121,7 @@ impl Oracle {
         all
     }
 
-    /// The newest members.
+    /// The newest membership.
     pub fn newest(&self, p: usize) -> Option<&Membership> {
         self.logs[p].members.iter().rev().flatten().next()
     }

@@ -1,8 +1,8 @@
-//! What a schedule is like: which faults there are, and how many.
+//! The parameters of a schedule: which faults occur, and how often.
 
 use super::draw::Draw;
 
-/// Times are in milliseconds, chances in a thousand.
+/// Times are in milliseconds, and probabilities in thousandths.
 pub struct Plan {
     pub addresses: usize,
     pub replication: usize,
@@ -11,30 +11,30 @@ pub struct Plan {
     pub heal_at: u64,
     pub loss: u64,
     pub double: u64,
-    /// How late a double comes at most.
+    /// The maximum delay of a duplicated message.
     pub late_max: u64,
     pub latency_max: u64,
-    /// One kind of message is lost more often.
+    /// The message type that is lost more often than the others.
     pub deaf: usize,
     pub crash: u64,
-    /// Whether more may die than a membership bears: then only safety counts.
+    /// Whether more processes may crash than a membership tolerates. If so, only safety is checked.
     pub is_harsh: bool,
-    /// A new process starts at the address of one that only stands still.
+    /// The probability that a crash is only a stall, during which a new process takes over the address.
     pub replace: u64,
     pub stall: u64,
     pub cut: u64,
     pub change: u64,
-    /// Candidates that come for no reason.
+    /// The probability that a follower campaigns for no reason.
     pub usurp: u64,
     pub hand_over: u64,
     pub election_wait_max: u64,
     pub proof: u64,
-    /// How long a filling is on its way.
+    /// The extra latency of a snapshot.
     pub filling: u64,
     pub client_pause: u64,
-    /// Decided entries that a replica keeps; from 100 on as many as it likes.
+    /// How many decided entries a replica retains. 100 or more means no extra limit.
     pub kept: u64,
-    /// Reads are confirmed by one message for all partitions, not by votes.
+    /// Whether reads are confirmed by one leadership check for all partitions instead of by votes.
     pub confirms_by_process: bool,
 }
 
@@ -67,7 +67,7 @@ impl Plan {
             confirms_by_process: draw.permille(600),
         };
         if seed.is_multiple_of(3) {
-            // Few members, and many old leaders whom somebody still hears.
+            // Few members, and many deposed leaders that can still reach some of them.
             plan.replication = draw.of(&[2, 3]);
             plan.loss = 100;
             plan.double = 200;

@@ -1,4 +1,4 @@
-//! A few replicas of one partition whose messages go where the script says.
+//! A few replicas of one partition, with message delivery controlled by the test.
 
 use paxos::{Body, Command, Event, Index, Membership, Message, Outbox, Process, Replica, Snapshot};
 use ring::{NodeId, NodeRef};
@@ -12,12 +12,12 @@ pub const D: usize = 3;
 pub struct Stage {
     pub processes: Vec<Process>,
     pub replicas: Vec<Replica<char>>,
-    /// What each has applied.
+    /// The commands that each replica has applied.
     pub applied: Vec<String>,
     pub events: Vec<(usize, Event)>,
-    /// On their way.
+    /// Messages in flight.
     pub sent: Vec<(usize, usize, Message<char>)>,
-    /// Nothing reaches them or comes from them.
+    /// Nodes that neither send nor receive messages.
     pub away: Vec<usize>,
 }
 
@@ -27,7 +27,7 @@ pub fn node(n: usize) -> NodeRef {
 }
 
 impl Stage {
-    /// So many processes, of which the first are members with an empty log.
+    /// Creates `count` processes with empty logs, of which the first `members` are members.
     pub fn new(count: usize, members: usize) -> Stage {
         let members = Membership { index: 0, nodes: (0..members).map(node).collect() };
         let snapshot = || Snapshot { index: 0, members: members.clone(), led_by: Default::default() };
@@ -41,7 +41,7 @@ impl Stage {
         }
     }
 
-    /// Calls a replica, and does with what comes of it what every caller does; but elects nobody.
+    /// Calls replica `n`, applies its decided entries and queues its output. Starts no elections.
     pub fn call<T>(
         &mut self,
         n: usize,
@@ -64,12 +64,12 @@ impl Stage {
         answer
     }
 
-    /// Delivers until nothing is on its way.
+    /// Delivers messages until none is in flight.
     pub fn run(&mut self) {
         self.run_but(|_| false);
     }
 
-    /// The same, and loses some.
+    /// Like `run`, but drops the messages for which `is_lost` holds.
     pub fn run_but(&mut self, is_lost: impl Fn(&Body<char>) -> bool) {
         for _ in 0..10_000 {
             if self.sent.is_empty() {
@@ -80,7 +80,7 @@ impl Stage {
                 self.call(to, |r, p, out| r.handle(p, node(from), message, out));
             }
         }
-        panic!("messages without end: {:?}", self.sent);
+        panic!("the message exchange does not terminate: {:?}", self.sent);
     }
 
     pub fn elect(&mut self, n: usize) {
@@ -103,7 +103,7 @@ impl Stage {
         self.run();
     }
 
-    /// Two looks of the leader: the first one only notes how things stand.
+    /// Ticks replica `n` several times, since the first tick only records the followers' progress.
     pub fn tend(&mut self, n: usize) {
         for _ in 0..4 {
             self.call(n, |r, p, out| r.tend(p, out));
@@ -120,7 +120,7 @@ impl Stage {
         })
     }
 
-    /// Fills one replica from another, and welcomes it.
+    /// Installs a snapshot of `from` at `to`, and marks `to` as a ready learner.
     pub fn fill(&mut self, from: usize, to: usize) {
         let snapshot = self.replicas[from].snapshot();
         let index = snapshot.index;

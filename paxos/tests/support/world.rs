@@ -1,4 +1,5 @@
-//! Carries messages between processes and clients, late, lost, doubled and out of order, until all is well or something is not.
+//! The simulation's event loop. It delays, drops, duplicates and reorders messages, and runs until the system
+//! converges or a check fails.
 
 use super::breach::{self, Breach};
 use super::context::{Context, PARTITIONS, number};
@@ -13,7 +14,7 @@ use ring::NodeRef;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// What a run went through.
+/// Statistics of one run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     pub messages: u64,
@@ -23,7 +24,7 @@ pub struct Tally {
     pub fillings: u64,
     pub proofs: u64,
     pub processes: u64,
-    /// Time from the end of the faults until all was well.
+    /// The time from the end of the faults until convergence.
     pub recovery: u64,
 }
 
@@ -39,7 +40,7 @@ enum Happening {
 #[derive(Default)]
 struct Client {
     serial: u32,
-    /// Partition, its highest index seen when this began, what, and until when it waits.
+    /// The pending operation: partition, highest index seen when it began, operation and deadline.
     open: Option<(usize, Index, Work, u64)>,
     ask: usize,
     done: u32,
@@ -54,10 +55,10 @@ pub struct World {
     count: u64,
     writes: u32,
     tally: Tally,
-    /// When everything is to be quiet: all was well some time before, and no client asks any more.
+    /// When the system must be idle: some time after convergence, at which point the clients stop.
     rests_at: Option<u64>,
     late_messages: u64,
-    /// Whether the schedule ends with a time of rest.
+    /// Whether the schedule ends with an idle phase.
     has_rest: bool,
 }
 
@@ -115,7 +116,7 @@ impl World {
         world
     }
 
-    /// The first members have an empty log.
+    /// Creates the initial members of partition `p`, with empty logs.
     fn found(&mut self, p: usize) {
         let first: Vec<usize> = (0..self.cx.plan.replication).map(|i| (i + p) % self.cx.at.len()).collect();
         let nodes: Vec<_> = first.iter().map(|n| self.cx.node(*n)).collect();
@@ -254,7 +255,7 @@ impl World {
         }
     }
 
-    /// Whether the wanted members are reached and every client is served.
+    /// Whether every partition has reached its target placement and every client makes progress.
     fn is_well(&self) -> bool {
         self.clients.iter().all(|c| c.done > 3)
             && (0..PARTITIONS).all(|p| {
@@ -295,7 +296,7 @@ impl World {
         self.carry();
     }
 
-    /// Until all is well after the faults, or an error.
+    /// Runs until the system converges after the faults, or a check fails.
     pub fn run(mut self) -> Result<Tally, String> {
         while let Some(Reverse((at, n))) = self.queue.pop() {
             self.cx.now = at;
@@ -330,10 +331,10 @@ impl World {
         Ok(Tally { entries, elections, fillings, proofs, processes: self.nodes.len() as u64, ..self.tally })
     }
 
-    /// A partition at rest costs no message, and keeps nothing that all members have.
+    /// Checks that idle partitions send no messages and retain no log entries.
     fn check_rest(&self) -> Result<(), String> {
         if self.late_messages > 0 {
-            return Err(self.describe(&format!("{} messages at rest", self.late_messages)));
+            return Err(self.describe(&format!("{} messages while idle", self.late_messages)));
         }
         for (n, node) in self.nodes.iter().enumerate().filter(|n| self.cx.lives[n.0].is_alive) {
             for p in 0..PARTITIONS {
@@ -343,7 +344,7 @@ impl World {
                     Some(r) if is_member && r.chosen() == self.cx.oracle.last(p) && r.kept() == 0 => {}
                     None if !is_member => {}
                     Some(_) | None => {
-                        return Err(self.describe(&format!("{n} is not at rest with partition {p}")));
+                        return Err(self.describe(&format!("{n} is not idle in partition {p}")));
                     }
                 }
             }
@@ -357,7 +358,7 @@ impl World {
             let numbers = |nodes: &[NodeRef]| nodes.iter().map(|n| number(n.id)).collect::<Vec<_>>();
             let (wanted, newest) = (numbers(&self.cx.wanted(p)), self.cx.oracle.newest(p).unwrap());
             text += &format!(
-                "\n  partition {p}: wanted {wanted:?}, since {} {:?}",
+                "\n  partition {p}: target {wanted:?}, since {} {:?}",
                 newest.index,
                 numbers(&newest.nodes)
             );
