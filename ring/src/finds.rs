@@ -1,29 +1,29 @@
-//! Where lookups found partitions to belong, in a ring that is too large for the table of all members to say so.
+//! A cache of Chord lookup results, used for placement in rings too large to rely on the member table.
 
 use crate::{NodeId, NodeRef, PartitionId, Slot, Time};
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What was found is not looked up again for a client within this.
+/// A client request does not trigger a new lookup for a partition that was found less than this long ago.
 const FRESH: Duration = Duration::from_millis(500);
 
-/// The nodes from the place of a partition on, in each slot.
+/// The successors of a partition's position in each slot.
 #[derive(Debug, Default)]
 struct Place {
     found: Time,
     slots: BTreeMap<Slot, Vec<NodeRef>>,
 }
 
-/// What Chord found.
+/// The cached results of Chord lookups, by partition.
 #[derive(Debug, Default)]
 pub struct Finds {
     places: BTreeMap<PartitionId, Place>,
-    /// What is to be looked up.
+    /// Partitions that need a lookup.
     sought: BTreeSet<PartitionId>,
 }
 
 impl Finds {
-    /// Who should hold a partition, of those who stay; none while some of its slots are not found.
+    /// A partition's target members among the nodes for which `stays` holds. `None` if a slot is unknown.
     pub fn wanted(
         &self,
         id: PartitionId,
@@ -39,19 +39,19 @@ impl Finds {
         Some(out)
     }
 
-    /// Asks for a partition's place, unless it was found a moment ago.
+    /// Queues a lookup for a partition, unless its cached result is recent.
     pub fn seek(&mut self, id: PartitionId, now: Time) {
         if self.places.get(&id).is_none_or(|p| now.since(p.found) >= FRESH) {
             self.sought.insert(id);
         }
     }
 
-    /// The next partition that is to be looked up.
+    /// Takes the next partition that needs a lookup.
     pub fn poll_sought(&mut self) -> Option<PartitionId> {
         self.sought.pop_first()
     }
 
-    /// These nodes come from a partition's place in a slot on. Tells whether that is news.
+    /// Records the successors of a partition's position in `slot`. Returns whether they changed.
     pub fn learn(&mut self, now: Time, id: PartitionId, slot: Slot, nodes: Vec<NodeRef>) -> bool {
         let place = self.places.entry(id).or_default();
         place.found = now;

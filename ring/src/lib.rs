@@ -1,7 +1,7 @@
-//! Positions and partitions of the ring, the nodes that should hold them, and the members with their failure detector.
+//! The ring: key partitioning, replica placement, Chord routing, and SWIM membership with failure detection.
 //!
-//! Nothing here does IO, reads a clock or draws randomness of its own. What the ring says is a hint whom to
-//! ask; who has a partition is written in the partition's log (`docs/protocol.md`).
+//! Nothing here does IO, reads a clock or uses unseeded randomness. The ring provides only routing and
+//! placement hints. A partition's log is the authority on which nodes hold it (`docs/protocol.md`).
 
 pub mod chord;
 pub mod finds;

@@ -1,11 +1,11 @@
-//! The partitions of the key space: P equal parts of the offsets, fixed when the ring is created.
+//! The partitions of the key space: P equal ranges of offsets, fixed when the ring is created.
 //!
-//! A key hashes to an offset, and the offset falls into one partition. The partition has R replicas, one in each
-//! slot of the ring, as its keys have (symmetric replication).
+//! A key hashes to an offset, and the offset falls into one partition. A partition has R replicas, one in
+//! each slot of the ring (symmetric replication).
 //!
-//! Keeps:
-//! 1. The extents of all partitions tile all offsets: every offset is in exactly one.
-//! 2. Extents are equally long, but for the last, which may lack fewer than P offsets.
+//! Invariants:
+//! 1. The partitions' extents tile the offsets: every offset is in exactly one.
+//! 2. All extents have the same length, except that the last may be shorter by fewer than P offsets.
 //!
 //! Source: Ghodsi 2006, symmetric replication; Glendenning et al. 2011, Scatter (groups on a ring).
 
@@ -23,7 +23,7 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// How the key space is cut: the same at every node of a ring.
+/// The partitioning of the key space, identical on every node of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partitions {
     space: Space,
@@ -31,17 +31,17 @@ pub struct Partitions {
 }
 
 impl Partitions {
-    /// P where nothing else was said.
+    /// The default P.
     pub const COUNT_DEFAULT: u32 = 1024;
     /// The largest P.
     pub const COUNT_MAX: u32 = 65_536;
 
-    /// `count` partitions of `space`; a power of two, at most [`Self::COUNT_MAX`].
+    /// Splits `space` into `count` partitions. `count` must be a power of two, at most [`Self::COUNT_MAX`].
     pub fn new(space: Space, count: u32) -> Option<Partitions> {
         (count.is_power_of_two() && count <= Self::COUNT_MAX).then_some(Partitions { space, count })
     }
 
-    /// The space that is cut.
+    /// The identifier space that is partitioned.
     pub fn space(&self) -> &Space {
         &self.space
     }
@@ -51,12 +51,12 @@ impl Partitions {
         self.count
     }
 
-    /// All partitions in their order.
+    /// All partitions, in order.
     pub fn all(&self) -> impl ExactSizeIterator<Item = PartitionId> + use<> {
         (0..self.count).map(PartitionId)
     }
 
-    /// Whether there is such a partition; to be asked of ids that came from outside.
+    /// Whether `partition` exists. Use this to validate ids from peers and clients.
     pub fn contains(&self, partition: PartitionId) -> bool {
         partition.0 < self.count
     }
@@ -67,9 +67,9 @@ impl Partitions {
         (self.of(offset), slot, offset)
     }
 
-    /// The partition of an offset; one beyond the space counts as the last.
+    /// The partition of an offset. An offset beyond the space maps to the last partition.
     pub fn of(&self, offset: Offset) -> PartitionId {
-        // The length may be 2^128, but only of a single partition.
+        // The length overflows to 2^128 only if there is a single partition.
         let number = self.length_less_one().checked_add(1).map_or(0, |length| offset / length);
         PartitionId(u32::try_from(number).unwrap_or(u32::MAX).min(self.count - 1))
     }
@@ -80,12 +80,12 @@ impl Partitions {
         Extent::new(lo, lo.saturating_add(self.length_less_one()).min(self.space.whole().hi))
     }
 
-    /// Where the replica in `slot` belongs: the position of the partition's first offset there.
+    /// The ring position of the partition's replica in `slot`: that of its first offset in the slot.
     pub fn position(&self, partition: PartitionId, slot: Slot) -> Position {
         self.space.position(slot, self.begin(partition))
     }
 
-    /// The slot whose member should lead, while there are at least R nodes.
+    /// The slot of the preferred leader, provided that there are at least R nodes.
     pub fn preferred(&self, partition: PartitionId) -> Slot {
         u8::try_from(partition.0 % u32::from(self.space.replicas())).unwrap_or(0)
     }

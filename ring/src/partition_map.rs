@@ -1,8 +1,8 @@
-//! Something for each of many partitions, found by its number without a search.
+//! A map from partition ids to values, with constant-time lookup.
 
 use crate::partition::PartitionId;
 
-/// A map from partitions, in their order. It is meant for many of them: its room grows with the highest number.
+/// An ordered map backed by a vector. It suits dense ids: its size grows with the highest id.
 #[derive(Clone, Debug)]
 pub struct PartitionMap<T> {
     all: Vec<Option<Box<T>>>,
@@ -20,24 +20,24 @@ fn place(id: PartitionId) -> usize {
 }
 
 impl<T> PartitionMap<T> {
-    /// What there is for a partition.
+    /// The value for a partition.
     #[inline]
     pub fn get(&self, id: PartitionId) -> Option<&T> {
         self.all.get(place(id))?.as_deref()
     }
 
-    /// The same, to be changed.
+    /// The value for a partition, mutably.
     #[inline]
     pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut T> {
         self.all.get_mut(place(id))?.as_deref_mut()
     }
 
-    /// Whether there is something for a partition.
+    /// Whether the partition has a value.
     pub fn contains(&self, id: PartitionId) -> bool {
         self.get(id).is_some()
     }
 
-    /// Puts something in the place of what was there.
+    /// Sets the value for a partition and returns the previous one.
     pub fn insert(&mut self, id: PartitionId, value: T) -> Option<T> {
         let at = place(id);
         if at >= self.all.len() {
@@ -48,29 +48,29 @@ impl<T> PartitionMap<T> {
         old.map(|old| *old)
     }
 
-    /// Takes what there is for a partition.
+    /// Removes and returns the value for a partition.
     pub fn remove(&mut self, id: PartitionId) -> Option<T> {
         let old = self.all.get_mut(place(id))?.take()?;
         self.len -= 1;
         Some(*old)
     }
 
-    /// How many partitions there is something for.
+    /// The number of values.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is nothing at all.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// All that there is, in the order of partitions.
+    /// The values, in partition order.
     pub fn values(&self) -> impl Iterator<Item = &T> + Clone {
         self.all.iter().filter_map(|slot| slot.as_deref())
     }
 
-    /// The same, taken out.
+    /// Consumes the map and yields its values in partition order.
     pub fn into_values(self) -> impl Iterator<Item = T> {
         self.all.into_iter().flatten().map(|value| *value)
     }

@@ -1,23 +1,23 @@
-//! The space of positions: R slots, each a copy of the same range of offsets.
+//! The ring's identifier space: R slots, each a copy of the same range of offsets.
 //!
-//! A key hashes to an offset; its R replicas lie at that offset in each of the R slots, STEP apart
-//! (symmetric replication). An extent is an inclusive range of offsets, so that the whole range needs no
-//! special case even where STEP is 2^128 (R = 1).
+//! A key hashes to an offset. Its R replicas lie at that offset in each of the R slots, STEP apart (symmetric
+//! replication). An extent is an inclusive range of offsets, so the full range needs no special case even
+//! when STEP is 2^128 (R = 1).
 //!
-//! Keeps:
-//! 1. `position(slot, offset)` grows with (slot, offset) compared lexicographically.
-//! 2. `locate` is a function of the key's bytes and R alone.
+//! Invariants:
+//! 1. `position(slot, offset)` increases with the lexicographic order of (slot, offset).
+//! 2. `locate` depends only on the key's bytes and R.
 //!
-//! Source: Ghodsi 2006, symmetric replication; `docs/protocol.md`, "Where a key is".
+//! Source: Ghodsi 2006, symmetric replication; `docs/protocol.md`.
 
 use core::fmt;
 use sha2::{Digest, Sha256};
 
 /// The number of a replica's slot, `0..R`.
 pub type Slot = u8;
-/// The place of a key within a slot, `0..STEP`.
+/// The offset of a key within a slot, `0..STEP`.
 pub type Offset = u128;
-/// A point of the ring, `0..R*STEP`.
+/// A point on the ring, `0..R*STEP`.
 pub type Position = u128;
 
 /// An inclusive, non-empty range of offsets.
@@ -30,7 +30,7 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// The extent `lo..=hi`. Panics if it is empty, which is a programmer's error.
+    /// The extent `lo..=hi`. Panics if it is empty.
     pub fn new(lo: Offset, hi: Offset) -> Extent {
         assert!(lo <= hi, "an extent is never empty");
         Extent { lo, hi }
@@ -63,7 +63,7 @@ impl fmt::Debug for Extent {
     }
 }
 
-/// The space of a ring with replication factor R.
+/// The identifier space of a ring with replication factor R.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     r: u8,
@@ -105,12 +105,12 @@ impl Space {
         Extent { lo: 0, hi: self.last_offset }
     }
 
-    /// STEP, or nothing where it is 2^128 (R = 1).
+    /// STEP, the length of a slot. `None` if it is 2^128 (R = 1).
     pub fn step(&self) -> Option<u128> {
         self.last_offset.checked_add(1)
     }
 
-    /// R*STEP, or nothing where it is 2^128.
+    /// R*STEP, the length of the ring. `None` if it is 2^128.
     fn total(&self) -> Option<u128> {
         self.step().and_then(|s| s.checked_mul(u128::from(self.r)))
     }
@@ -140,7 +140,7 @@ impl Space {
         self.step().map_or(offset, |s| u128::from(slot) * s + offset)
     }
 
-    /// The slot and offset of a position; a position beyond the space counts as its last.
+    /// The slot and offset of a position. A position beyond the space maps to the last one.
     pub fn split(&self, position: Position) -> (Slot, Offset) {
         match self.step() {
             None => (0, position),

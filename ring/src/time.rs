@@ -1,27 +1,27 @@
-//! Time as the cores see it: a monotonic count given to them with every input.
+//! Time in the sans-IO core: a monotonic timestamp that the caller passes with every input.
 
 use core::fmt;
 use core::ops::Add;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-/// A monotonic moment in microseconds since an arbitrary start. Only differences mean anything, and no
-/// safety property rests on them.
+/// A monotonic timestamp in microseconds since an arbitrary start. Only differences are meaningful, and no
+/// safety property depends on them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// The moment `micros` microseconds after the start.
+    /// The time `micros` microseconds after the start.
     pub const fn from_micros(micros: u64) -> Time {
         Time(micros)
     }
 
-    /// The moment `millis` milliseconds after the start.
+    /// The time `millis` milliseconds after the start.
     pub const fn from_millis(millis: u64) -> Time {
         Time(millis * 1000)
     }
 
-    /// The time passed since `earlier`, zero if it is later.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Time) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }

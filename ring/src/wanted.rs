@@ -1,65 +1,65 @@
-//! Who should hold a partition, and where a newcomer settles so that all hold about as much.
+//! Replica placement by consistent hashing, and the choice of a joining node's position for even load.
 //!
-//! Replica i of a partition belongs at the partition's position in slot i, at the first live node clockwise from
-//! there that does not hold another replica of the same partition. A node's load is therefore the arc between its
-//! predecessor and itself, and all of a partition's replicas are on different nodes. This is a hint, computed by
-//! every node from the members it knows: who holds a partition is written in the partition's log.
+//! Replica i of a partition belongs on the first live node clockwise from the partition's position in slot i
+//! that holds no other replica of the partition. A node's load is therefore the arc from its predecessor to
+//! itself, and a partition's replicas are all on different nodes. This *target placement* is a hint that each
+//! node computes from the members it knows. A partition's log is the authority on its actual members.
 //!
-//! Keeps:
-//! 1. A partition is wanted at min(R, N) different nodes.
-//! 2. While no arc is longer than a slot, a node that comes takes replicas from its successor alone, and one that
-//!    goes leaves them to its successor alone.
-//! 3. A newcomer's position is nobody else's.
+//! Invariants:
+//! 1. A partition is placed on min(R, N) distinct nodes.
+//! 2. While no arc is longer than a slot, a joining node takes replicas only from its successor, and a
+//!    leaving node hands them only to its successor.
+//! 3. A joining node gets a position that no other node has.
 //!
-//! Source: Stoica et al. 2001, Chord, section 4 (successors); Ghodsi 2006, symmetric replication; de Bruijn and
-//! Erdős 1949, Sequences of points on a circle (where to cut so that arcs stay even at every number of nodes).
+//! Source: Stoica et al. 2001, Chord, section 4 (successors); Ghodsi 2006, symmetric replication; de Bruijn
+//! and Erdős 1949, Sequences of points on a circle (where to split so that arcs stay even for every N).
 
 use crate::ident::{NodeId, NodeRef};
 use crate::partition::{PartitionId, Partitions};
 use crate::space::{Position, Space};
 use std::collections::BTreeMap;
 
-/// Live nodes by their positions. A node stands at one position; nodes may share one.
+/// The live nodes, ordered by position. Each node has one position, and nodes may share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Circle {
-    /// In the order of positions, and of ids at one of them.
+    /// Sorted by position, then by id.
     nodes: Vec<(Position, NodeRef)>,
 }
 
 impl Circle {
-    /// Nobody.
+    /// An empty ring.
     pub fn new() -> Circle {
         Circle::default()
     }
 
-    /// Puts a node at a position, and away from where it stood before.
+    /// Adds a node at `position`, or moves it there if it is already present.
     pub fn insert(&mut self, position: Position, node: NodeRef) {
         self.remove(node.id);
         self.nodes.insert(self.before(position, node.id), (position, node));
     }
 
-    /// How many stand before such a node.
+    /// The number of nodes that sort before (`position`, `node`).
     fn before(&self, position: Position, node: NodeId) -> usize {
         self.nodes.partition_point(|(p, n)| (*p, n.id) < (position, node))
     }
 
-    /// Takes a node away; its position, if it was there.
+    /// Removes a node and returns its position, if it was present.
     pub fn remove(&mut self, node: NodeId) -> Option<Position> {
         let at = self.nodes.iter().position(|(_, n)| n.id == node)?;
         Some(self.nodes.remove(at).0)
     }
 
-    /// Where a node stands.
+    /// The position of `node`.
     pub fn position(&self, node: NodeId) -> Option<Position> {
         self.iter().find(|(_, n)| n.id == node).map(|(position, _)| position)
     }
 
-    /// How many nodes there are.
+    /// The number of nodes.
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether nobody is there.
+    /// Whether the ring has no nodes.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
@@ -69,7 +69,7 @@ impl Circle {
         self.nodes.iter().copied()
     }
 
-    /// All nodes clockwise from a position, once around; whoever stands there is the first.
+    /// All nodes clockwise from `position`, starting with any node exactly at it.
     pub fn successors(&self, position: Position) -> impl Iterator<Item = (Position, NodeRef)> {
         let (before, from) = self.nodes.split_at(self.before(position, NodeId(0)));
         from.iter().chain(before).copied()
@@ -85,7 +85,7 @@ impl FromIterator<(Position, NodeRef)> for Circle {
     }
 }
 
-/// The nodes that should hold a partition, in the order of slots; all of them where there are fewer than R.
+/// The target members of a partition, in slot order. With fewer than R nodes, all nodes are included.
 pub fn wanted(partitions: &Partitions, partition: PartitionId, nodes: &Circle) -> Vec<NodeRef> {
     let mut out: Vec<NodeRef> = Vec::with_capacity(usize::from(partitions.space().replicas()));
     for slot in partitions.space().slots() {
@@ -96,8 +96,8 @@ pub fn wanted(partitions: &Partitions, partition: PartitionId, nodes: &Circle) -
     out
 }
 
-/// The partitions that should be held by a node. While no arc is longer than a slot these are the ones with a position in its own
-/// arc, and only those are looked at.
+/// The partitions whose target placement includes `node`. While no arc is longer than a slot, these all have
+/// a position in the node's own arc, so only those partitions are checked.
 pub fn wanted_at(partitions: &Partitions, node: NodeId, nodes: &Circle) -> Vec<PartitionId> {
     let space = partitions.space();
     let Some(end) = nodes.position(node) else { return Vec::new() };
@@ -111,19 +111,20 @@ pub fn wanted_at(partitions: &Partitions, node: NodeId, nodes: &Circle) -> Vec<P
     partitions.all().filter(|id| !is_even || is_near(*id)).filter(is_wanted).collect()
 }
 
-/// Which of a partition's wanted nodes should lead it: the one of the preferred slot, and with fewer than R nodes
-/// each in turn.
+/// The preferred leader among a partition's target members: the one in the preferred slot. With fewer than R
+/// nodes, leadership is spread round-robin by partition id.
 pub fn wanted_leader(partition: PartitionId, wanted: &[NodeRef]) -> Option<NodeRef> {
     let nth = usize::try_from(partition.0).unwrap_or(0).checked_rem(wanted.len())?;
     wanted.get(nth).copied()
 }
 
-/// Where `new` should stand: it halves one of the longest arcs, so that it takes over replicas of one node alone.
+/// Chooses the position of the joining node `new`. It roughly halves one of the longest arcs, so that the
+/// node takes replicas from only one other node.
 ///
-/// `jitter` decides between arcs that are about equally long, and shifts the place a little, so that two nodes that
-/// join at once without knowing of each other never choose the same place. They may choose the same arc, and one
-/// then gets little of it: loads are more even where one host chooses for all who come through it, and counts those
-/// that are still on their way as there.
+/// `jitter` picks among arcs of about equal length and shifts the position slightly, so that two nodes that
+/// join concurrently never choose the same position. They may choose the same arc, in which case one gets
+/// little of it. Load is more even if one host chooses for all nodes that join through it, and includes
+/// those that are still joining in the ring.
 pub fn choose_position(circle: &Circle, partitions: &Partitions, new: NodeId, jitter: u64) -> Position {
     let space = partitions.space();
     let chance = mix(new.0 ^ mix(jitter));
@@ -134,8 +135,8 @@ pub fn choose_position(circle: &Circle, partitions: &Partitions, new: NodeId, ji
     arcs.retain(|a| a.1 >= longest - longest / 16);
     let nth = usize::try_from(chance >> 32).unwrap_or(0) % arcs.len();
     let (from, length) = arcs.get(nth).copied().unwrap_or_default();
-    // Halves that differ a little keep the longest arc below 1.45 times the mean at every number of nodes;
-    // equal ones let it grow to twice the mean before each power of two.
+    // Slightly unequal halves keep the longest arc below 1.45 times the mean for every number of nodes.
+    // With equal halves it would grow to twice the mean just before each power of two.
     let n = u128::try_from(circle.len()).unwrap_or(u128::MAX >> 8);
     let near = length / (4 * n + 3) * (2 * n + 1);
     let shift = (length >> 38).saturating_mul(u128::from(chance & 0xffff_ffff));
@@ -146,7 +147,7 @@ pub fn choose_position(circle: &Circle, partitions: &Partitions, new: NodeId, ji
     position
 }
 
-/// The arcs between neighbours: where each begins and how long it is.
+/// The start and length of each arc between adjacent nodes.
 fn arcs(space: &Space, circle: &Circle) -> Vec<(Position, u128)> {
     let Some((mut before, _)) = circle.iter().next_back() else { return Vec::new() };
     let alone = circle.len() == 1;
@@ -162,7 +163,7 @@ fn anywhere(space: &Space, chance: u64) -> Position {
     space.position(slot, offset)
 }
 
-/// Spreads the bits of a number (the finalizer of SplitMix64).
+/// Mixes the bits of a number (the finalizer of SplitMix64).
 fn mix(x: u64) -> u64 {
     let x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -190,7 +191,7 @@ mod tests {
         circle.insert(position, node(id));
     }
 
-    /// The most that a node holds, and leads, in thousandths of the mean.
+    /// The highest replica count and leader count of any node, in thousandths of the mean.
     fn imbalance(circle: &Circle, partitions: &Partitions) -> (u64, u64) {
         let mut held: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
         for partition in partitions.all() {
@@ -198,7 +199,7 @@ mod tests {
             for node in &wanted {
                 held.entry(node.id).or_default().0 += 1;
             }
-            held.entry(wanted_leader(partition, &wanted).expect("somebody").id).or_default().1 += 1;
+            held.entry(wanted_leader(partition, &wanted).expect("a leader").id).or_default().1 += 1;
         }
         let n = u64::try_from(circle.len()).expect("small");
         let ratio = |of: fn(&(u64, u64)) -> u64| {
@@ -207,7 +208,7 @@ mod tests {
         (ratio(|h| h.0), ratio(|h| h.1))
     }
 
-    /// `cargo test -p kvnode-ring --lib wanted -- --nocapture` prints the most that a node holds and leads.
+    /// `cargo test -p kvnode-ring --lib placement -- --nocapture` prints the replica and leader imbalance.
     #[test]
     fn load_stays_even_while_nodes_come_and_go() {
         let p = partitions(3);
@@ -225,7 +226,7 @@ mod tests {
                 let w = worst.entry(circle.len()).or_default();
                 (w[0], w[1]) = (w[0].max(held), w[1].max(led));
             }
-            // All but three leave by chance, and as many come, twice.
+            // Twice, all but three nodes leave in random order and as many join.
             for round in 0..68 {
                 if round / 17 % 2 == 0 {
                     let nth = usize::try_from(mix(seed ^ round << 8) >> 32).expect("64 bits") % circle.len();

@@ -1,4 +1,4 @@
-//! Questions to neighbours under way, each repeated a few times before its silence counts as death.
+//! Pending `GetNeighbours` queries. Each is retried a few times before the peer is considered dead.
 
 use super::peer::Peer;
 use crate::ident::NodeId;
@@ -21,11 +21,11 @@ struct Ask {
     until: Time,
 }
 
-/// What an expired question leads to.
+/// What to do about a query that has timed out.
 pub(super) enum Expired {
-    /// It is asked again.
+    /// Resend the query with this id.
     Again(Peer, u64),
-    /// It was asked often enough.
+    /// The retries are used up, so the peer is considered dead.
     Silent(Peer),
 }
 
@@ -34,7 +34,7 @@ impl Asks {
         Asks { open: Vec::new(), last: 0, answer_wait, tries_max }
     }
 
-    /// The number of a new question, unless this node is being asked already.
+    /// Starts a query and returns its id, unless one to this peer is already pending.
     pub(super) fn start(&mut self, now: Time, peer: Peer) -> Option<u64> {
         if self.open.iter().any(|a| a.peer.node.id == peer.node.id) {
             return None;
@@ -44,13 +44,13 @@ impl Asks {
         Some(self.last)
     }
 
-    /// Who answered, if it is the answer to an open question.
+    /// Completes the pending query that this reply matches, if any, and returns its peer.
     pub(super) fn finish(&mut self, from: NodeId, number: u64) -> Option<Peer> {
         let nth = self.open.iter().position(|a| a.number == number && a.peer.node.id == from)?;
         Some(self.open.swap_remove(nth).peer)
     }
 
-    /// Nobody waits for this node any more.
+    /// Cancels any pending query to `node`.
     pub(super) fn drop(&mut self, node: NodeId) {
         self.open.retain(|a| a.peer.node.id != node);
     }

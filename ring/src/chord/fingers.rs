@@ -1,4 +1,4 @@
-//! A node's fingers: for each power of two beyond its successor list, the first node that far away.
+//! The finger table: for each power of two beyond the successor list, the first node at least that far away.
 //!
 //! Source: Stoica et al. 2001, Chord, section 4.3.
 
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub(super) struct Fingers {
     me: Position,
     table: BTreeMap<u32, Peer>,
-    /// The finger after the next one to renew.
+    /// The finger fixed last. The one below it is fixed next.
     next: u32,
 }
 
@@ -20,7 +20,7 @@ impl Fingers {
         Fingers { me, table: BTreeMap::new(), next: u128::BITS }
     }
 
-    /// All fingers, the nearest first; a node may be several.
+    /// All fingers, nearest first. One node may appear several times.
     pub(super) fn iter(&self) -> impl Iterator<Item = Peer> {
         self.table.values().copied()
     }
@@ -29,12 +29,12 @@ impl Fingers {
         self.table.get(&finger).copied()
     }
 
-    /// From where on a finger's node is looked for.
+    /// The start of a finger's interval. The finger is the successor of this position.
     pub(super) fn start(&self, finger: u32) -> Position {
         self.me.wrapping_add(1 << finger)
     }
 
-    /// Whether that changes anything.
+    /// Sets a finger and returns whether it changed.
     pub(super) fn set(&mut self, finger: u32, peer: Peer) -> bool {
         self.table.insert(finger, peer) != Some(peer)
     }
@@ -43,8 +43,8 @@ impl Fingers {
         self.table.extract_if(.., |_, p| p.node.id == node).last().map(|(_, p)| p)
     }
 
-    /// The next finger to renew, the farthest first; nothing once in each turn, when all have been renewed.
-    /// Those within `reach`, which the successor list covers, are forgotten.
+    /// The next finger to fix, farthest first. Returns `None` once at the end of each round, and then drops
+    /// the fingers within `reach`, the distance that the successor list covers.
     pub(super) fn turn(&mut self, reach: u128) -> Option<u32> {
         match self.next.checked_sub(1) {
             Some(finger) if 1 << finger > reach => {

@@ -1,10 +1,10 @@
-//! Lookups under way: whom each has asked, and whom it asks next.
+//! State of the lookups in progress: which nodes each has queried, and which it queries next.
 //!
-//! A lookup is iterative: the one that looks asks one node after the other, each nearer to the position. Whoever
-//! is dead on the way costs one wait and is passed by, since the others that were nearly as near are known.
+//! Lookups are iterative: the originator queries one node after another, each closer to the position. A dead
+//! node on the path costs one timeout, after which the lookup continues with the next closest candidate.
 //!
-//! Keeps:
-//! 1. A lookup ends: by an answer, or after a bounded number of questions.
+//! Invariants:
+//! 1. Every lookup terminates, with a result or after a bounded number of queries.
 //!
 //! Source: Stoica et al. 2001, Chord, section 4.3.
 
@@ -15,14 +15,14 @@ use crate::time::Time;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-/// What the answer is for.
+/// Why a lookup was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The node around the ring asked.
+    /// The caller requested it with `Chord::lookup`.
     Caller,
-    /// A finger is renewed.
+    /// It fixes this finger.
     Finger(u32),
-    /// This node looks for its own place, as others see it.
+    /// A self-lookup: this node looks up its own position, to learn how other nodes see the ring there.
     Place,
 }
 
@@ -32,11 +32,11 @@ pub(super) struct Lookup {
     pub(super) purpose: Purpose,
     pub(super) hops: u32,
     asks: u32,
-    /// Whom to ask first, wherever it stands.
+    /// The node to query first, regardless of its position.
     via: Option<NodeRef>,
-    /// Who was asked first.
+    /// The node that was queried first.
     pub(super) first: NodeId,
-    /// Not asked yet.
+    /// Nodes that have not been queried yet.
     candidates: Vec<Peer>,
     asked: Vec<NodeId>,
     open: Option<(NodeRef, Time)>,
@@ -55,7 +55,7 @@ impl Lookups {
         Lookups { open: BTreeMap::new(), last: 0, answer_wait, asks_max }
     }
 
-    /// A number that no lookup had.
+    /// Allocates a new lookup id.
     pub(super) fn number(&mut self) -> u64 {
         self.last += 1;
         self.last
@@ -87,12 +87,12 @@ impl Lookups {
         self.open.len()
     }
 
-    /// Lookups of this node's own place.
+    /// The number of self-lookups in progress.
     pub(super) fn count_places(&self) -> usize {
         self.open.values().filter(|l| l.purpose == Purpose::Place).count()
     }
 
-    /// Whom a lookup asks next; nobody if it has to end.
+    /// Picks the next node to query. `None` means that the lookup has failed.
     pub(super) fn next(&mut self, now: Time, number: u64) -> Option<NodeRef> {
         let (wait, asks_max) = (self.answer_wait, self.asks_max);
         let lookup = self.open.get_mut(&number)?;
@@ -107,11 +107,11 @@ impl Lookups {
         Some(node)
     }
 
-    /// Somebody named nearer nodes; whether the next one is to be asked now.
+    /// Adds the candidates from a `Closer` reply. Returns whether to send the next query now.
     pub(super) fn closer(&mut self, from: NodeRef, number: u64, peers: &[Peer]) -> bool {
         let Some(lookup) = self.open.get_mut(&number) else { return false };
         lookup.candidates.extend(peers.iter().take(CANDIDATES_MAX));
-        // An answer after its time is still worth having, but somebody else has been asked since.
+        // A late reply still provides candidates, but the next query has already been sent.
         let is_open = lookup.open.is_some_and(|(node, _)| node.addr == from.addr);
         if is_open {
             lookup.hops += 1;
@@ -124,7 +124,7 @@ impl Lookups {
         self.open.get(&number).map(|l| l.position)
     }
 
-    /// Whether a node is being asked for this node's place.
+    /// Whether a self-lookup is waiting for a reply from `node`.
     pub(super) fn is_asking(&self, node: NodeRef) -> bool {
         let is_open =
             |l: &Lookup| l.purpose == Purpose::Place && l.open.is_some_and(|(n, _)| n.addr == node.addr);
@@ -135,7 +135,7 @@ impl Lookups {
         self.open.remove(&number)
     }
 
-    /// A lookup whose question was not answered in time, and by whom.
+    /// The id of a lookup whose query has timed out, and the node that did not reply.
     pub(super) fn expired(&mut self, now: Time) -> Option<(u64, NodeRef)> {
         self.open.iter_mut().find_map(|(number, lookup)| {
             let (node, _) = lookup.open.take_if(|(_, until)| *until <= now)?;
@@ -148,11 +148,11 @@ impl Lookups {
     }
 }
 
-/// Nodes remembered for a lookup that were not asked yet.
+/// Maximum number of unqueried candidates kept per lookup.
 const CANDIDATES_MAX: usize = 16;
 
 impl Lookup {
-    /// Takes out the candidate that is nearest before the position.
+    /// Removes and returns the candidate that most closely precedes the position.
     fn nearest(&mut self) -> Option<NodeRef> {
         self.candidates.retain(|c| !self.asked.contains(&c.node.id));
         self.candidates.sort_unstable_by_key(|c| c.rank_from(self.position));

@@ -1,83 +1,83 @@
-//! What nodes say to each other about the ring, and what it tells the node around it.
+//! Chord's peer messages, and its outputs to the caller.
 
 use super::peer::Peer;
 use crate::ident::NodeRef;
 use crate::space::Position;
 use serde::{Deserialize, Serialize};
 
-/// A message between two nodes. Any may be lost, late or doubled.
+/// A message between two Chord nodes. Any message may be lost, delayed or duplicated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChordMessage {
-    /// Who follows `position`? Answered by `Found` or `Closer`.
+    /// Asks for the successors of `position`. Answered by `Found` or `Closer`.
     Find {
-        /// The asker's number of the lookup.
+        /// The sender's lookup id.
         lookup: u64,
-        /// What is looked for.
+        /// The position to look up.
         position: Position,
     },
-    /// The nodes around a position.
+    /// The result of a lookup: the nodes around the position.
     Found {
-        /// The asker's number.
+        /// The lookup id from the request.
         lookup: u64,
         /// The node before the position.
         predecessor: Option<Peer>,
-        /// The nodes from the position on, clockwise; at least half a successor list, or everybody.
+        /// The position's successors, clockwise: at least half a successor list, or all nodes.
         successors: Vec<Peer>,
     },
-    /// Who is nearer to the position, nearest first; nobody if the one asked is no member.
+    /// Refers a lookup to nodes that are closer to the position.
     Closer {
-        /// The asker's number.
+        /// The lookup id from the request.
         lookup: u64,
-        /// Whom to ask.
+        /// The nodes to query next, closest first. Empty if the sender is not a member.
         peers: Vec<Peer>,
     },
-    /// Who are your neighbours? Also says that the asker lives, and is a member where it says its position.
+    /// Asks for the receiver's neighbours (`stabilize`). With a position, it also acts as Chord's `notify`.
     Ask {
-        /// The asker's number, above zero.
+        /// The sender's query id, never zero.
         ask: u64,
-        /// Where the asker stands; nothing while it joins.
+        /// The sender's position, or `None` while it is joining.
         position: Option<Position>,
     },
-    /// The sender's neighbours.
+    /// The sender's predecessor and successor list.
     Tell {
-        /// The asker's number; zero where nobody asked and a successor list changed.
+        /// The query id from the request, or zero for an unsolicited update after the list changed.
         ask: u64,
-        /// The node before the sender.
+        /// The sender's predecessor.
         predecessor: Option<Peer>,
-        /// The nodes after the sender, clockwise.
+        /// The sender's successors, clockwise.
         successors: Vec<Peer>,
     },
-    /// To a former successor: this one now stands between us, and seems not to know of you.
+    /// Introduces a nearby node that may not know the receiver, so that split rings merge.
     Meet {
-        /// The new successor.
+        /// The sender's new successor if the receiver is its former one, or else the sender itself.
         peer: Peer,
     },
-    /// The sender goes; these were its nearest neighbours.
+    /// The sender is leaving the ring.
     Leave {
-        /// The node before and the one after the sender.
+        /// The sender's predecessor and first successor.
         neighbours: Vec<Peer>,
     },
 }
 
-/// What the ring wants done or known outside.
+/// An action or notification for the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChordOutput {
     /// Send a message.
     Send(NodeRef, ChordMessage),
-    /// A lookup has its answer.
+    /// A lookup has succeeded.
     Found {
-        /// Its number.
+        /// The lookup id.
         lookup: u64,
-        /// What was looked for.
+        /// The position that was looked up.
         position: Position,
-        /// The nodes from there on, clockwise; at least half a successor list, or everybody.
+        /// The position's successors, clockwise: at least half a successor list, or all nodes.
         successors: Vec<Peer>,
-        /// How many nodes were asked and answered.
+        /// How many nodes were queried and replied.
         hops: u32,
     },
-    /// Nobody who could be reached knows more.
+    /// A lookup has failed: no reachable node knew more, this node is not a member, or a limit was hit.
     Failed {
-        /// The lookup's number.
+        /// The lookup id.
         lookup: u64,
     },
     /// The predecessor or the successor list changed.

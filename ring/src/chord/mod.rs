@@ -1,22 +1,22 @@
-//! Chord: how nodes find each other on a ring of any size, with no table of all members.
+//! Chord: routing on a ring of any size, without a table of all members.
 //!
-//! Every node keeps its predecessor, a list of successors and fingers, and finds the nodes at any position in
-//! O(log N) hops. A newcomer looks its own position up through any known host, asks the successor that it finds for its
-//! whole list, and only then is a member. From then on each member asks its first successor now and then for its
-//! neighbours: often while the ring changes, seldom while it does not. What it knows is a hint whom to ask; who
-//! holds a partition is written in the partition's log.
+//! Every node keeps its predecessor, a successor list and a finger table, and finds the successors of any
+//! position in O(log N) hops. A joining node looks up its own position through any known host, fetches its
+//! successor's list, and only then becomes a member. Each member then stabilises periodically with its first
+//! successor: often while the ring changes, rarely while it is stable. Chord's results are only routing
+//! hints. A partition's log is the authority on which nodes hold the partition.
 //!
-//! Two rings of members that lost sight of each other become one as soon as one node hears of one on the other
-//! side: it looks its own place up there, and whoever is replaced as a successor on the way does the same.
+//! Two rings that were separated merge as soon as one node learns of a node on the other side. It looks up
+//! its own position there, and every node that is displaced as a successor in the process does the same.
 //!
-//! Keeps:
-//! 1. A node is a member only once it has its successor's whole list.
-//! 2. A successor or predecessor is adopted only after it answered or spoke, and a living one replaced only by a
-//!    closer one.
-//! 3. At rest a node sends a bounded number of messages in each interval, however large the ring is.
+//! Invariants:
+//! 1. A node is a member only once it has its successor's complete list.
+//! 2. A successor or predecessor is adopted only after a message from it, and a live one is replaced only by
+//!    a closer one.
+//! 3. An idle node sends a bounded number of messages per interval, regardless of the ring's size.
 //! 4. The same inputs and seed give the same outputs.
 //!
-//! Relies on: node ids that are never used again; a node stands at one position for all its life.
+//! Assumes: node ids are never reused, and a node keeps one position for its lifetime.
 //!
 //! Source: Stoica et al. 2001, Chord; Zave 2017, Reasoning about Identifier Spaces: How to Make Chord Correct;
 //! Shafaat, Ghodsi, Haridi 2009, Dealing with network partitions in structured overlay networks (merging).
@@ -52,19 +52,19 @@ use std::collections::VecDeque;
 /// The settings of Chord.
 #[derive(Clone, Debug)]
 pub struct ChordConfig {
-    /// The length of the successor list, at least 2R. A ring of at most so many nodes knows itself whole.
+    /// The length of the successor list, at least 2R. In a ring of up to this size, every node knows all.
     pub successors: usize,
-    /// Between two questions to the first successor, and between two renewals of a finger, while things change.
+    /// The interval of stabilisation and of fixing fingers while the ring is changing.
     pub interval_min: Duration,
-    /// The same while nothing changes.
+    /// The same interval while the ring is stable.
     pub interval_max: Duration,
-    /// How long an answer is waited for.
+    /// How long to wait for a reply.
     pub answer_wait: Duration,
-    /// Questions without an answer after which a neighbour counts as dead.
+    /// The number of unanswered queries after which a neighbour is considered dead.
     pub tries_max: u32,
-    /// Nodes asked in one lookup.
+    /// Maximum number of nodes queried in one lookup.
     pub lookup_asks_max: u32,
-    /// Lookups of the caller under way.
+    /// The number of concurrent lookups at which the caller's new ones fail.
     pub lookups_max: usize,
 }
 
@@ -82,46 +82,46 @@ impl Default for ChordConfig {
     }
 }
 
-/// Nearer nodes named in one answer: enough to get past some that are dead.
+/// Maximum number of nodes in a `Closer` reply: enough to route around a few dead ones.
 const CLOSER_MAX: usize = 4;
-/// Lookups of a node's own place under way.
+/// Maximum number of concurrent self-lookups.
 const PLACES_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Looking for its place through a host.
+    /// Looking up its own position through a host.
     Joining,
     Member,
     Gone,
 }
 
-/// One node's part of the ring.
+/// The sans-IO Chord state machine of one node.
 #[derive(Clone, Debug)]
 pub struct Chord {
     config: ChordConfig,
     me: Peer,
     rng: ChaCha8Rng,
     phase: Phase,
-    /// Through whom this node joined; the first is asked next.
+    /// The hosts that this node joins through, queried round-robin.
     hosts: VecDeque<NodeRef>,
     neighbours: Neighbours,
-    /// When the predecessor last spoke.
+    /// When the last message from the predecessor arrived.
     predecessor_heard: Time,
     fingers: Fingers,
     asks: Asks,
     lookups: Lookups,
     stabilise: Pace,
     renew: Pace,
-    /// Peers that fell silent: one of them may be the way to a part of the ring that was cut off.
+    /// Peers that stopped responding. One of them may lead to a partitioned-off part of the ring.
     lost: VecDeque<Peer>,
-    /// Whether this input changed the neighbours, and whether the successor list among them.
+    /// Whether the current input changed the neighbours, and whether it changed the successor list.
     is_changed: bool,
     is_list_changed: bool,
     outputs: VecDeque<ChordOutput>,
 }
 
 impl Chord {
-    /// A node that is a ring of its own, until it joins another or is joined.
+    /// Creates a node that forms a ring of its own until it joins another or is joined.
     pub fn new(config: ChordConfig, me: Peer, seed: u64, now: Time) -> Chord {
         Chord {
             me,
@@ -143,14 +143,14 @@ impl Chord {
         }
     }
 
-    /// Joins the ring of any of these hosts, whose ids need not be known. Tried until it succeeds.
+    /// Joins the ring through any of `hosts`, whose ids need not be known. Retries until it succeeds.
     pub fn join(&mut self, now: Time, hosts: &[NodeRef]) {
         self.phase = Phase::Joining;
         self.hosts = hosts.iter().copied().filter(|h| h.addr != self.me.node.addr).collect();
         self.ask_next_host(now);
     }
 
-    /// Leaves the ring; the neighbours are told, and nothing is said or heard after that.
+    /// Leaves the ring and notifies the neighbours. Afterwards the node sends nothing and ignores messages.
     pub fn leave(&mut self) {
         let around = [self.neighbours.predecessor(), self.neighbours.first()];
         let neighbours: Vec<Peer> = around.into_iter().flatten().collect();
@@ -162,7 +162,7 @@ impl Chord {
         self.phase = Phase::Gone;
     }
 
-    /// Whether this node is in a ring, be it alone.
+    /// Whether this node is a member of a ring, possibly the only one.
     pub fn is_member(&self) -> bool {
         self.phase == Phase::Member
     }
@@ -172,22 +172,22 @@ impl Chord {
         self.me
     }
 
-    /// The node before this one.
+    /// This node's predecessor.
     pub fn predecessor(&self) -> Option<Peer> {
         self.neighbours.predecessor()
     }
 
-    /// The nodes after this one, clockwise.
+    /// This node's successor list, clockwise.
     pub fn successors(&self) -> &[Peer] {
         self.neighbours.successors()
     }
 
-    /// The nodes about a power of two away, beyond the successors, the nearest first; a node may come twice.
+    /// The finger table beyond the successor list, nearest first. One node may appear several times.
     pub fn fingers(&self) -> impl Iterator<Item = Peer> {
         self.fingers.iter()
     }
 
-    /// Looks for the nodes from a position on; the number comes back with `Found` or `Failed`.
+    /// Starts a lookup of the successors of `position`. The returned id appears in `Found` or `Failed`.
     pub fn lookup(&mut self, now: Time, position: Position) -> u64 {
         let lookup = self.lookups.number();
         if !self.is_member() || self.lookups.count() >= self.config.lookups_max {
@@ -200,14 +200,14 @@ impl Chord {
         lookup
     }
 
-    /// A failure detector takes this node for dead.
+    /// Called when the failure detector declares `node` dead.
     pub fn peer_lost(&mut self, now: Time, node: NodeId) {
         self.asks.drop(node);
         self.forget(now, node, true);
         self.after_input();
     }
 
-    /// Somebody else knows this member, who may be on the other side of a ring that was cut in two.
+    /// Introduces a member known from another source. If it belongs to a split-off ring, the rings merge.
     pub fn introduce(&mut self, now: Time, peer: Peer) {
         let known = self.neighbours.successors().iter().copied().chain(self.fingers.iter()).chain([self.me]);
         let is_known = known.map(|p| p.node.id).any(|id| id == peer.node.id);
@@ -216,7 +216,7 @@ impl Chord {
         }
     }
 
-    /// Takes a message. Bytes from outside may say anything: nothing here panics.
+    /// Handles a message from a peer. No message content causes a panic.
     pub fn handle_message(&mut self, now: Time, from: NodeRef, message: ChordMessage) {
         if self.phase == Phase::Gone || from.id == self.me.node.id {
             return;
@@ -256,7 +256,7 @@ impl Chord {
         self.after_input();
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Time) {
         if self.phase == Phase::Gone {
             return;
@@ -286,7 +286,7 @@ impl Chord {
         self.after_input();
     }
 
-    /// When `handle_timeout` wants to be called next.
+    /// When to call `handle_timeout` next.
     pub fn next_timeout(&self) -> Option<Time> {
         if self.phase == Phase::Gone {
             return None;
@@ -295,7 +295,7 @@ impl Chord {
         waits.into_iter().flatten().chain([self.stabilise.at(), self.renew.at()]).min()
     }
 
-    /// What is to be done outside, in order.
+    /// The next output for the caller, in order.
     pub fn poll_output(&mut self) -> Option<ChordOutput> {
         self.outputs.pop_front()
     }

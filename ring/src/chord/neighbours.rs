@@ -1,7 +1,7 @@
 //! A node's predecessor and successor list.
 //!
-//! Keeps:
-//! 1. The list is in clockwise order, without the node itself and without gaps that its first successor knew of.
+//! Invariants:
+//! 1. The list is clockwise, excludes this node, and skips no node that the first successor reported.
 //! 2. A predecessor is replaced only by a closer one, or after it was found dead.
 //!
 //! Source: Zave 2017, Reasoning about Identifier Spaces: How to Make Chord Correct, section 4 (stabilise, rectify).
@@ -16,7 +16,7 @@ pub(super) struct Neighbours {
     length: usize,
     predecessor: Option<Peer>,
     successors: Vec<Peer>,
-    /// Whether the list goes once around the ring: it is everybody.
+    /// Whether the list wraps around the ring and so contains all other nodes.
     is_whole: bool,
 }
 
@@ -44,7 +44,7 @@ impl Neighbours {
         self.is_whole
     }
 
-    /// Nobody else is left.
+    /// Marks this node as the only one in the ring, if it has no successors.
     pub(super) fn set_alone(&mut self) {
         self.is_whole = self.successors.is_empty();
     }
@@ -59,18 +59,18 @@ impl Neighbours {
         peer.node.id != self.me.node.id && self.first().is_none_or(is_first)
     }
 
-    /// Whether `peer` should be the predecessor in place of the present one.
+    /// Whether `peer` should replace the current predecessor.
     pub(super) fn is_closer_before(&self, peer: &Peer) -> bool {
         peer.node.id != self.me.node.id && self.predecessor.is_none_or(|p| p.passes(peer, &self.me))
     }
 
-    /// Takes a successor that answered as the first one, and its list as the rest; whether that changes anything.
+    /// Makes `first` the first successor, followed by its list `rest`. Returns whether the list changed.
     pub(super) fn adopt(&mut self, first: Peer, rest: &[Peer]) -> bool {
         let mut successors = vec![first];
         let mut last = self.me.rank(&first);
         for peer in rest.iter().take(self.length - 1) {
             let rank = self.me.rank(peer);
-            // This node itself, or one behind it that does not know it yet.
+            // The list has wrapped around: to this node, or past it if the successor does not know it yet.
             if rank <= last || peer.node.id == self.me.node.id {
                 break;
             }
@@ -83,7 +83,7 @@ impl Neighbours {
         is_new
     }
 
-    /// Takes a living node as the predecessor if it is closer; whether that changes anything.
+    /// Zave's `rectify`: adopts a live `peer` as predecessor if it is closer. Returns whether it did.
     pub(super) fn rectify(&mut self, peer: Peer) -> bool {
         let is_closer = self.is_closer_before(&peer);
         if is_closer {
@@ -92,7 +92,7 @@ impl Neighbours {
         is_closer
     }
 
-    /// Forgets a node that is dead or gone; as what it was known, if it was.
+    /// Removes a node that is dead or has left. Returns it if it was a neighbour.
     pub(super) fn remove(&mut self, node: NodeId) -> Option<Peer> {
         let mut removed = self.successors.extract_if(.., |s| s.node.id == node).last();
         if self.predecessor.is_some_and(|p| p.node.id == node) {
@@ -101,7 +101,7 @@ impl Neighbours {
         removed
     }
 
-    /// The nodes around a position, if enough of them are known here.
+    /// The predecessor and successors of `position`, if this node knows enough of them.
     pub(super) fn around(&self, position: Position) -> Option<Around> {
         if self.is_whole {
             let mut all: Vec<Peer> = self.successors.iter().copied().chain([self.me]).collect();

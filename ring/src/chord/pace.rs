@@ -1,4 +1,4 @@
-//! When something periodic is next done: often while things change, seldom while they do not.
+//! A periodic timer with exponential backoff: frequent while the ring changes, rare while it is stable.
 
 use crate::time::Time;
 use core::time::Duration;
@@ -20,13 +20,13 @@ impl Pace {
         self.at
     }
 
-    /// Sets the next time, after an interval up to a quarter shorter than the last one doubled.
+    /// Doubles the interval up to the maximum and schedules the next run, up to a quarter early (jitter).
     pub(super) fn slow_down(&mut self, now: Time, chance: u32) {
         self.interval = (self.interval * 2).min(self.max);
         self.at = now + (self.interval - self.interval / 4096 * (chance % 1024));
     }
 
-    /// Something changed.
+    /// Returns to the minimum interval after a change.
     pub(super) fn hurry(&mut self, now: Time) {
         self.interval = self.min / 2;
         self.at = self.at.min(now + self.min);

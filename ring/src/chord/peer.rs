@@ -1,7 +1,7 @@
-//! A node and where it stands, and the order of nodes around the ring.
+//! A node with its position, and the order of nodes around the ring.
 //!
-//! Keeps:
-//! 1. Nodes are in one circular order, by position and then by id, so that two may stand at one position.
+//! Invariants:
+//! 1. Nodes have one circular order, by position and then by id, so two nodes may share a position.
 
 use crate::ident::{NodeId, NodeRef};
 use crate::space::Position;
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 /// A member of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Peer {
-    /// The node.
+    /// The node's id and address.
     pub node: NodeRef,
-    /// Where it stands, for as long as it lives.
+    /// The node's position, fixed for its lifetime.
     pub position: Position,
 }
 
-/// Where a peer comes in the order from another one; compared, never computed with.
+/// A sort key for the clockwise order from some peer. It is only compared, never used in arithmetic.
 pub(super) type Rank = (bool, u128, NodeId);
 
 impl Peer {
@@ -26,12 +26,12 @@ impl Peer {
         (is_behind, other.position.wrapping_sub(self.position), other.node.id)
     }
 
-    /// Whether one comes upon `between` on the way from this peer to `to`.
+    /// Whether `between` comes before `to`, going clockwise from this peer.
     pub(super) fn passes(&self, between: &Peer, to: &Peer) -> bool {
         self.rank(between) < self.rank(to)
     }
 
-    /// The rank clockwise from a position; whoever stands there comes first.
+    /// This peer's rank clockwise from `position`. A node exactly at `position` comes first.
     pub(super) fn rank_from(&self, position: Position) -> (u128, NodeId) {
         (self.position.wrapping_sub(position), self.node.id)
     }

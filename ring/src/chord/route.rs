@@ -1,4 +1,4 @@
-//! How a lookup gets from node to node, and what its answer is good for.
+//! Routing: answering lookup queries, advancing this node's lookups, and using their results.
 //!
 //! Source: Stoica et al. 2001, section 4.3.
 
@@ -17,7 +17,7 @@ impl Chord {
         self.send(from, answer);
     }
 
-    /// The known nodes between this one and a position, the nearest to the position first.
+    /// The known nodes between this node and `position`, closest to `position` first.
     fn preceding(&self, position: Position) -> Vec<Peer> {
         if !self.is_member() {
             return Vec::new();
@@ -39,14 +39,14 @@ impl Chord {
         purpose: Purpose,
         via: Option<NodeRef>,
     ) {
-        // Another part of the ring is asked without the help of this one.
+        // A self-lookup through another node may be probing another ring, so it uses no local candidates.
         let is_elsewhere = purpose == Purpose::Place && via.is_some();
         let candidates = if is_elsewhere { Vec::new() } else { self.preceding(position) };
         self.lookups.start(lookup, position, purpose, via, candidates);
         self.go_on(now, lookup);
     }
 
-    /// Asks the next node, or gives up.
+    /// Queries the next node, or fails the lookup.
     pub(super) fn go_on(&mut self, now: Time, number: u64) {
         if let Some(node) = self.lookups.next(now, number) {
             if let Some(position) = self.lookups.position(number) {

@@ -1,4 +1,4 @@
-//! How a member keeps its neighbours and fingers right: stabilise, rectify, renew, and find its own place.
+//! Ring maintenance: stabilise, rectify, fix fingers, and the self-lookups that join and merge rings.
 //!
 //! Source: Zave 2017, section 4; Stoica et al. 2001, section 4.4; Shafaat, Ghodsi, Haridi 2009.
 
@@ -9,7 +9,7 @@ use crate::time::Time;
 use rand_core::RngCore;
 
 impl Chord {
-    /// Looks for this node's place through a host that is not among its successors.
+    /// Starts a self-lookup through the next join host, unless that host is one of the successors.
     pub(super) fn ask_next_host(&mut self, now: Time) {
         self.hosts.rotate_left(self.hosts.len().min(1));
         if let Some(host) = self.hosts.front().copied()
@@ -19,14 +19,14 @@ impl Chord {
         }
     }
 
-    /// Keeps a silent node in mind. The oldest is forgotten when there are too many.
+    /// Remembers an unresponsive peer for later probing. The list is bounded and evicts its last entry.
     pub(super) fn remember_lost(&mut self, peer: Peer) {
         self.lost.retain(|p| p.node.id != peer.node.id);
         self.lost.push_front(peer);
         self.lost.truncate(self.config.successors * 2);
     }
 
-    /// Asks the first successor for its neighbours, and the predecessor if it did not speak for long.
+    /// Queries the first successor for its neighbours, and also the predecessor if it has long been silent.
     pub(super) fn on_stabilise(&mut self, now: Time) {
         if !self.is_member() {
             self.ask_next_host(now);
@@ -45,7 +45,7 @@ impl Chord {
         }
     }
 
-    /// All successors died at once: the ring may go on elsewhere.
+    /// Looks for a successor through the predecessor or a finger, after the whole successor list has failed.
     fn seek_successor(&mut self, now: Time) {
         match self.predecessor().or_else(|| self.fingers.iter().next()) {
             Some(known) => self.find_place(now, Some(known.node)),
@@ -53,7 +53,7 @@ impl Chord {
         }
     }
 
-    /// Renews one finger; after the last one, asks a node far away, or one that was lost, for its own place.
+    /// Fixes one finger. After each round, starts self-lookups through a lost peer and a distant node.
     pub(super) fn on_renew(&mut self, now: Time) {
         if !self.is_member() {
             return;
@@ -62,7 +62,7 @@ impl Chord {
         let last = self.successors().last().filter(|_| !is_whole);
         let reach = last.map_or(u128::MAX, |last| last.position.wrapping_sub(self.me.position));
         if let Some(finger) = self.fingers.turn(reach) {
-            // At rest the present one answers at once that it is still the first there.
+            // In a stable ring the current finger confirms itself in one hop.
             let via = self.fingers.get(finger).map(|p| p.node);
             let lookup = self.lookups.number();
             self.start_lookup(now, lookup, self.fingers.start(finger), Purpose::Finger(finger), via);
@@ -83,7 +83,7 @@ impl Chord {
         }
     }
 
-    /// Looks this node's own position up, as `via` and those it names see it.
+    /// Looks up this node's own position, as seen by `via` and the nodes that it refers to.
     pub(super) fn find_place(&mut self, now: Time, via: Option<NodeRef>) {
         if self.lookups.count_places() < PLACES_MAX && !via.is_some_and(|v| self.lookups.is_asking(v)) {
             let lookup = self.lookups.number();
@@ -91,13 +91,13 @@ impl Chord {
         }
     }
 
-    /// This node's own position was looked up: these are before and after it, as somebody else sees the ring.
+    /// Handles the result of a self-lookup: this node's predecessor and successor in another node's view.
     pub(super) fn on_place(&mut self, now: Time, before: Option<Peer>, next: Option<Peer>) {
         let Some(next) = next else { return };
         if self.neighbours.is_next(&next) {
             self.consider(now, next);
         } else {
-            // There the present successor is not known: the ring may be two, and that one stands between them.
+            // That view lacks the current successor, so the ring may be split. Start a merge from `next`.
             self.send(next.node, ChordMessage::Meet { peer: self.me });
         }
         if let Some(before) = before.filter(|_| self.is_member()) {
@@ -105,7 +105,7 @@ impl Chord {
         }
     }
 
-    /// Asks a node that might be a closer neighbour than the present ones.
+    /// Queries `peer` if it may be a closer neighbour than the current ones.
     pub(super) fn consider(&mut self, now: Time, peer: Peer) {
         let is_next = self.neighbours.first() != Some(peer) && self.neighbours.is_next(&peer);
         if is_next || self.neighbours.is_closer_before(&peer) {
@@ -117,7 +117,7 @@ impl Chord {
         if !self.is_member() {
             return;
         }
-        // The neighbours from before the asker is one of them: it may belong between.
+        // Reply before adopting the sender, so that it learns the previous predecessor.
         self.tell(from, ask);
         let Some(position) = position else { return };
         let peer = Peer { node: from, position };
@@ -126,7 +126,7 @@ impl Chord {
         }
         match self.predecessor() {
             Some(predecessor) if predecessor == peer => self.predecessor_heard = now,
-            // The asker takes this node for its successor: the nodes between them may be dead.
+            // The sender takes this node for its successor, so the nodes between them may be dead.
             Some(predecessor) if now.since(self.predecessor_heard) > self.config.interval_min * 2 => {
                 self.ask(now, predecessor);
             }
@@ -135,7 +135,7 @@ impl Chord {
         self.consider(now, peer);
     }
 
-    /// A node answered: it lives, and is adopted if it is the next one on either side.
+    /// Handles a peer's neighbours. The peer is alive, so it is adopted if it is the closest on either side.
     pub(super) fn on_tell(&mut self, now: Time, peer: Peer, before: Option<Peer>, after: &[Peer]) {
         let first = self.neighbours.first();
         if self.neighbours.is_next(&peer) {
@@ -154,7 +154,7 @@ impl Chord {
             self.stabilise.hurry(now);
             self.ask(now, peer);
         }
-        // Whoever it knows between itself and this node would be a closer predecessor.
+        // Any of the peer's successors that lies before this node would be a closer predecessor.
         let between = after.iter().take_while(|p| p.node.id != self.me.node.id && peer.passes(p, &self.me));
         match between.last().copied() {
             Some(closest) => self.consider(now, closest),
@@ -169,7 +169,7 @@ impl Chord {
         }
     }
 
-    /// A node is dead, or has left.
+    /// Removes a node that has failed (`is_lost`) or left.
     pub(super) fn forget(&mut self, now: Time, node: NodeId, is_lost: bool) {
         let first = self.neighbours.first();
         let neighbour = self.neighbours.remove(node);
@@ -194,7 +194,7 @@ impl Chord {
         self.stabilise.hurry(now);
     }
 
-    /// Tells of changed neighbours once for each input: the node around, and the predecessor, whose list follows.
+    /// Reports changes once per input: to the caller, and to the predecessor, whose list extends this one.
     pub(super) fn after_input(&mut self) {
         if core::mem::take(&mut self.is_changed) {
             self.outputs.push_back(ChordOutput::Neighbours);

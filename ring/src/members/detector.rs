@@ -1,13 +1,13 @@
-//! The failure detector of one node: when to ping, when to ask others, when to suspect and when to give up.
+//! Timing of the failure detector: when to ping, probe indirectly, suspect a member and declare it dead.
 //!
-//! A member is pursued from the first ping that was not answered at once until anything is heard of it. Silence
-//! counts from the last sign of life, but at most three steps before the pursuit began: nobody is
-//! suspected for a silence in which nobody asked.
+//! A member is *being probed* from the first unanswered ping until any message from it arrives. Its silence
+//! counts from the last contact, but from at most three steps before probing began, so a member is never
+//! suspected for a period in which it was not pinged.
 //!
-//! Keeps:
-//! 1. Suspicion follows only unanswered direct probes, and unanswered indirect ones where there is somebody
-//!    to ask; death follows only suspicion.
-//! 2. Time in which this node itself stood still is nobody's silence.
+//! Invariants:
+//! 1. A member is suspected only after unanswered direct probes, and unanswered indirect probes if there is
+//!    a relay. Only a suspected member is declared dead.
+//! 2. Time in which this node was stalled does not count as a member's silence.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard (local health).
 
@@ -17,34 +17,34 @@ use core::time::Duration;
 /// The settings of the member table and its failure detector.
 #[derive(Clone, Debug)]
 pub struct DetectorConfig {
-    /// A member that was not heard for this long is pinged; pings not answered are repeated up to five times as often.
+    /// A member is pinged after this much silence. Unanswered pings are retried up to five times as often.
     pub ping_interval: Duration,
     /// Silence after which a member is suspected.
     pub suspect_after: Duration,
-    /// Silence after which a member counts as dead.
+    /// Silence after which a suspected member is declared dead.
     pub dead_after: Duration,
-    /// One dead member is pinged in this time, so that a returned one learns that it must refute.
+    /// One dead member is pinged per interval, so that one that is back learns that it must refute its death.
     pub knock_interval: Duration,
-    /// Tables are compared with one random member in this time.
+    /// The interval of anti-entropy with one random member.
     pub digest_interval: Duration,
-    /// Members asked for an indirect probe, per direct one.
+    /// The number of relays asked for an indirect probe, per direct probe.
     pub indirect_probes: usize,
-    /// News that rides on one message.
+    /// Maximum number of updates piggybacked on one message.
     pub updates_per_message_max: usize,
-    /// Random members told at once where there is news.
+    /// The number of random members contacted per round while an urgent update is queued.
     pub fanout: usize,
-    /// Up to this many members, all are watched.
+    /// In rings of up to this size, every member is monitored.
     pub watched_all_max: usize,
-    /// In larger rings, the neighbours watched on each side.
+    /// In larger rings, the number of neighbours monitored on each side.
     pub neighbours_per_side: usize,
-    /// Entries sent in one answer to a digest.
+    /// Maximum number of entries in one reply to a digest.
     pub table_members_max: usize,
-    /// Entries kept.
+    /// Maximum number of entries in the member table.
     pub members_max: usize,
-    /// Indirect probes under way for others.
+    /// Maximum number of concurrent probes relayed for other members.
     pub relays_max: usize,
-    /// Members that are dead or have left are forgotten after this; for the second half of it they are not
-    /// told of any more.
+    /// How long the entry of a member that is dead or has left is kept. It is gossiped only during the first
+    /// half of this time.
     pub forget_after: Duration,
 }
 
@@ -70,30 +70,30 @@ impl Default for DetectorConfig {
 }
 
 impl DetectorConfig {
-    /// How often the detector looks at those it pursues.
+    /// The detector's tick interval while it is probing a member.
     pub(super) fn step(&self) -> Duration {
         (self.ping_interval / 5).max(Duration::from_millis(1))
     }
 }
 
-/// What the silence of a pursued member means.
+/// The detector's conclusion about a member that is being probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nothing yet.
+    /// No conclusion yet.
     Open,
-    /// It is suspected.
+    /// The member is suspected.
     Suspected,
-    /// It counts as dead.
+    /// The member is declared dead.
     Dead,
 }
 
-/// An unanswered question after a member.
+/// The state of probing a member that has not responded yet.
 #[derive(Clone, Debug)]
 pub(super) struct Pursuit {
     silent_since: Time,
     began: Time,
     hinted: Option<Time>,
-    /// Answers to probes before this number say nothing.
+    /// Acks for probes below this sequence number are stale.
     pub(super) probe_first: u64,
     /// Direct probes sent.
     pub(super) pings: u32,
@@ -101,18 +101,18 @@ pub(super) struct Pursuit {
     pub(super) requests: u32,
 }
 
-/// Deaths that were refuted behind our back double the patience, this many times at most.
+/// Each death that is refuted only indirectly doubles the death timeout, up to this many times.
 const PATIENCE_MAX: u32 = 6;
 
 impl Pursuit {
-    /// Begins at the first ping after `heard`.
+    /// Starts probing, at the first ping after the last contact at `heard`.
     pub(super) fn new(config: &DetectorConfig, now: Time, heard: Time, probe_first: u64) -> Pursuit {
         let earliest = Time(now.0.saturating_sub(micros(3 * config.step())));
         let silent_since = heard.max(earliest);
         Pursuit { silent_since, began: now, hinted: None, probe_first, pings: 0, requests: 0 }
     }
 
-    /// Notes that the connection broke. False if that was known.
+    /// Records that the connection broke. Returns false if that was already known.
     pub(super) fn hint(&mut self, now: Time) -> bool {
         let is_new = self.hinted.is_none();
         self.hinted.get_or_insert(now);
@@ -124,12 +124,12 @@ impl Pursuit {
         self.hinted.is_some()
     }
 
-    /// Whether it is time to ask others.
+    /// Whether it is time for indirect probes.
     pub(super) fn wants_indirect(&self, config: &DetectorConfig, now: Time) -> bool {
         self.hinted.is_some() || now.since(self.began) >= config.step()
     }
 
-    /// This node stood still for `stall`: that much silence is its own.
+    /// Subtracts a local stall from the member's silence. After a long stall, probing starts over.
     pub(super) fn credit(&mut self, config: &DetectorConfig, now: Time, stall: Duration) {
         self.silent_since = (self.silent_since + stall).min(now);
         self.hinted = self.hinted.map(|h| (h + stall).min(now));
@@ -139,7 +139,7 @@ impl Pursuit {
         }
     }
 
-    /// What the silence means now. `patience` counts deaths that were refuted without our hearing it.
+    /// The verdict at `now`. The death timeout is doubled `timeout_doublings` times.
     pub(super) fn verdict(
         &self,
         config: &DetectorConfig,

@@ -1,9 +1,9 @@
-//! Answers to gossip: pings and acks, probes for others, and the comparison of tables.
+//! Handling of gossip messages: pings, acks, indirect probes and anti-entropy.
 //!
-//! Keeps:
-//! 1. A digest is answered with at most one table and, unless one was sent to that node a moment ago, one digest:
-//!    no conversation goes on for ever. All strangers together count as one node.
-//! 2. A probe for another is reported only if the target answered this very probe.
+//! Invariants:
+//! 1. A digest is answered with at most one table and one digest. Digests are rate-limited per node, so every
+//!    exchange terminates. All unknown senders share one limit.
+//! 2. An indirect ack is sent only if the target answered the relayed probe itself.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Demers et al. 1987, epidemic algorithms (push-pull anti-entropy).
 
@@ -13,7 +13,7 @@ use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
 use std::collections::BTreeMap;
 
-/// A probe sent for another node.
+/// A probe sent on behalf of another node.
 #[derive(Clone, Debug)]
 pub(super) struct Relay {
     asker: NodeRef,
@@ -23,7 +23,7 @@ pub(super) struct Relay {
 }
 
 impl Members {
-    /// A message from another node's table. It is a sign of life too.
+    /// Handles a gossip message, which also counts as contact with its sender.
     pub fn handle_gossip(&mut self, now: Time, from: NodeRef, gossip: Gossip) {
         if from.id == self.me.node.id {
             return;
@@ -104,7 +104,7 @@ impl Members {
         }
     }
 
-    /// Entries newer than theirs go out; what they have newer is asked for.
+    /// Push-pull anti-entropy: sends the entries that are newer here, and a digest if this node is behind.
     fn on_digest(&mut self, now: Time, from: NodeRef, entries: &[(NodeId, u64, MemberState)]) {
         let theirs: BTreeMap<NodeId, (u64, MemberState)> =
             entries.iter().map(|(id, incarnation, state)| (*id, (*incarnation, *state))).collect();
@@ -116,7 +116,7 @@ impl Members {
             .chain(told)
             .filter(|info| theirs.get(&info.node.id).is_none_or(|t| rank(info) > *t))
             .collect();
-        // Long answers begin anywhere, so that after a few digests everything was sent.
+        // A reply that must be truncated starts at a random entry, so a few digests cover the whole table.
         let begin = Members::draw(&mut self.rng, untold.len());
         let members: Vec<MemberInfo> = untold
             .iter()
@@ -136,7 +136,7 @@ impl Members {
         }
     }
 
-    /// Sends all we know in short, unless that was just done.
+    /// Sends a digest of the table, unless one was sent to this node recently.
     pub(super) fn send_digest(&mut self, now: Time, to: NodeRef) {
         let (last, pause) = match self.table.others.get_mut(&to.id) {
             Some(m) => (&mut m.digested, self.config.digest_interval / 2),
@@ -154,7 +154,7 @@ impl Members {
         self.send(to, Gossip::Digest { entries, has_data: self.has_data });
     }
 
-    /// The news for one message.
+    /// The updates to piggyback on one message.
     pub(super) fn news_for(&mut self, to: NodeId) -> Vec<MemberInfo> {
         let members = self.table.others.len() + 1;
         let sends_max = 3 * (usize::BITS - members.leading_zeros()) + 3;

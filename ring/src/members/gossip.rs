@@ -1,8 +1,8 @@
-//! What member tables say to each other, and the queue of news that rides on it.
+//! Gossip messages, and the queue of membership updates that are piggybacked on them.
 //!
-//! Keeps:
-//! 1. A piece of news is sent a bounded number of times; what is lost then, the digests bring.
-//! 2. News of coming and going is sent before news of load, and what was sent least is sent first.
+//! Invariants:
+//! 1. An update is sent a bounded number of times. Anti-entropy repairs any remaining loss.
+//! 2. Membership changes are sent before load updates. Within each class, the least sent update goes first.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 4.1 (dissemination by piggybacking).
 
@@ -11,69 +11,69 @@ use crate::members::info::{MemberInfo, MemberState};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A message between two member tables.
+/// A message of the membership protocol.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Gossip {
-    /// "Are you there?"
+    /// A direct probe (SWIM `ping`).
     Ping {
-        /// Echoed.
+        /// The probe's sequence number, echoed in the ack.
         probe: u64,
-        /// News.
+        /// Piggybacked updates.
         updates: Vec<MemberInfo>,
-        /// Whether anything may have been acknowledged in the ring.
+        /// Whether the ring may have acknowledged a write.
         has_data: bool,
     },
-    /// "I am."
+    /// The reply to a ping (SWIM `ack`).
     Ack {
-        /// From the ping.
+        /// The sequence number of the ping.
         probe: u64,
-        /// News.
+        /// Piggybacked updates.
         updates: Vec<MemberInfo>,
-        /// Whether anything may have been acknowledged in the ring.
+        /// Whether the ring may have acknowledged a write.
         has_data: bool,
     },
-    /// "Ping that one for me."
+    /// Asks the receiver to probe `target` for the sender (SWIM `ping-req`).
     PingRequest {
-        /// Echoed.
+        /// The probe's sequence number, echoed in the indirect ack.
         probe: u64,
-        /// Who does not answer the sender.
+        /// The member that does not respond to the sender.
         target: NodeRef,
-        /// News.
+        /// Piggybacked updates.
         updates: Vec<MemberInfo>,
     },
-    /// "It answered me."
+    /// Reports that the target of a `PingRequest` responded.
     IndirectAck {
-        /// From the request.
+        /// The sequence number of the request.
         probe: u64,
-        /// Who answered.
+        /// The member that responded.
         target: NodeId,
     },
-    /// All the sender knows, in short: send what is newer, ask for what is older.
+    /// A summary of the sender's table. The receiver sends its newer entries and asks for those it lacks.
     Digest {
-        /// (node, incarnation, state), the sender among them.
+        /// (node, incarnation, state) for each entry, including the sender's own.
         entries: Vec<(NodeId, u64, MemberState)>,
-        /// Whether anything may have been acknowledged in the ring.
+        /// Whether the ring may have acknowledged a write.
         has_data: bool,
     },
-    /// Entries that the receiver does not have or has in an older form.
+    /// Entries that the receiver lacks or has in an older version.
     Table {
         /// The entries.
         members: Vec<MemberInfo>,
-        /// Whether anything may have been acknowledged in the ring.
+        /// Whether the ring may have acknowledged a write.
         has_data: bool,
     },
 }
 
-/// The news that still has to be sent, by whom it is about.
+/// The members whose updates still have to be disseminated, in priority order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct News {
-    /// (whether it is about load only, how often it was sent, about whom).
+    /// (whether only load changed, number of transmissions, member).
     queue: BTreeSet<(bool, u32, NodeId)>,
     places: BTreeMap<NodeId, (bool, u32)>,
 }
 
 impl News {
-    /// Queues what is new about `id`. News of coming and going keeps its rank when a load follows.
+    /// Queues an update about `id`. A queued membership change keeps its priority if a load update follows.
     pub(super) fn push(&mut self, id: NodeId, is_load: bool) {
         let was_load = self.remove(id).unwrap_or(true);
         let place = (is_load && was_load, 0);
@@ -81,20 +81,22 @@ impl News {
         self.queue.insert((place.0, place.1, id));
     }
 
-    /// Takes back what is queued about `id`.
+    /// Removes the queued update about `id`. Returns whether it was a load update.
     pub(super) fn remove(&mut self, id: NodeId) -> Option<bool> {
         let (is_load, sent) = self.places.remove(&id)?;
         self.queue.remove(&(is_load, sent, id));
         Some(is_load)
     }
 
-    /// Whether somebody came or went. Only that is worth messages of its own: loads change all the time, and ride on others.
+    /// Whether a membership change is queued. Only those justify extra messages. Load changes constantly and
+    /// is only piggybacked.
     pub(super) fn is_urgent(&self) -> bool {
         self.queue.first().is_some_and(|(is_load, _, _)| !is_load)
     }
 
-    /// Whom the next message to `to` tells about: at most `count`, each `sends_max` times in all. News about `to` itself
-    /// counts as told, or in a ring of two it would wait for ever.
+    /// Picks up to `count` members whose updates go into the next message to `to`. Each update is sent
+    /// `sends_max` times in total. An update about `to` itself is left out but counts as sent, because in a
+    /// ring of two it would otherwise stay queued forever.
     pub(super) fn pick(&mut self, to: NodeId, count: usize, sends_max: u32) -> Vec<NodeId> {
         let picked: Vec<_> = self.queue.iter().take(count).copied().collect();
         for (is_load, sent, id) in &picked {

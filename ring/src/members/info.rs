@@ -1,46 +1,46 @@
-//! What a node says of itself, spread by gossip. All of it is a hint.
+//! The information that a node gossips about itself. All of it is advisory.
 
 use crate::ident::NodeRef;
 use crate::space::Position;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// Where a node is in its life.
+/// A member's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberState {
-    /// In the ring and answering.
+    /// In the ring and responding.
     Alive,
-    /// In the ring, handing over what it has before it goes.
+    /// In the ring, and handing off its replicas before it leaves.
     Leaving,
-    /// Gone after it handed over everything.
+    /// Has left after handing off all replicas.
     Left,
-    /// Nobody has heard it for long enough; it may come back with a higher incarnation.
+    /// Declared dead by the failure detector. It can refute this with a higher incarnation.
     Dead,
 }
 
-/// A node's entry in the member table. The one with the higher (incarnation, state) replaces the other.
+/// A node's entry in the member table. An entry with a higher (incarnation, state) supersedes a lower one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// The node.
+    /// The node's id and peer address.
     pub node: NodeRef,
-    /// Where it answers clients.
+    /// The address at which it serves clients.
     pub client_addr: Option<SocketAddr>,
-    /// Counted up by the node itself at every change of its entry, and to refute that it is dead.
+    /// Incremented by the node itself on every change to its entry, and to refute its death.
     pub incarnation: u64,
-    /// Its state.
+    /// Its lifecycle state.
     pub state: MemberState,
     /// Its position on the ring.
     pub end: Position,
-    /// Partitions of which it is a member.
+    /// The number of partitions of which it is a member.
     pub replicas: u32,
-    /// Keys in its memory, replicas of all partitions together.
+    /// The number of keys in all of its replicas.
     pub keys: u64,
-    /// Bytes in its memory.
+    /// Its memory usage in bytes.
     pub bytes: u64,
     /// Whether its memory is full.
     pub is_full: bool,
-    /// By how many milliseconds it is called later than it asked for, in coarse steps: it gets too little of a processor.
+    /// How late its timers fire, in coarse steps. A high value means that it gets too little CPU time.
     pub late_ms: u16,
-    /// The largest packets that pass between it and most others; 0 where all do.
+    /// The largest packet that gets through between it and most peers, or 0 if no limit was detected.
     pub packet_bytes: u16,
 }

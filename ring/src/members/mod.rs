@@ -1,22 +1,23 @@
-//! The member table: who is in the ring, what each says of itself, and who still answers.
+//! SWIM membership: the member table, gossip and the failure detector.
 //!
-//! One machine without IO per node. It pings, asks others to ping, suspects and gives up; it spreads news on
-//! these messages and compares whole tables now and then. What it says is a hint whom to ask and whom to
-//! replace: a wrong entry costs a hop or a handover, never a wrong answer.
+//! Each node runs one sans-IO state machine. It probes members directly and indirectly, suspects them and
+//! declares them dead. It piggybacks updates on the probes and runs periodic anti-entropy. The result is only
+//! a hint for routing and for replacing replicas: a wrong entry costs a hop or a replica move, never a wrong
+//! response.
 //!
-//! Keeps:
-//! 1. Tables merge by union; of two entries of a node the one with the higher (incarnation, state) stays, so
-//!    that all tables that hear of each other become equal.
-//! 2. Only the node itself raises its incarnation; one that is called dead, or left while it has not, does so.
-//! 3. Suspicion is a node's own and not spread. Death is spread, and not believed by one who just heard the node.
-//! 4. The cost per node and second does not grow with the ring but for the digests.
+//! Invariants:
+//! 1. Tables merge by union. Of two entries for a node, the higher (incarnation, state) wins, so all tables
+//!    that communicate converge.
+//! 2. Only a node itself raises its incarnation. It does so when it is wrongly reported as dead or left.
+//! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after recent direct contact.
+//! 4. Apart from digests, the cost per node and second does not grow with the ring.
 //! 5. The same inputs and seed give the same outputs.
 //!
-//! Relies on: inputs in the order of their times; at most a few messages lost in a row between live nodes.
+//! Assumes: inputs arrive in time order, and live nodes lose at most a few consecutive messages.
 //!
-//! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard; `docs/protocol.md`,
-//! "Where a key is". Differs from Scalaris: one detector with indirect probes in place of one heartbeat process per
-//! watched node.
+//! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard; `docs/protocol.md`.
+//! Unlike Scalaris, which runs one heartbeat process per monitored node, this is one detector with indirect
+//! probes.
 
 mod detector;
 mod exchange;
@@ -46,29 +47,29 @@ use rand_core::SeedableRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use table::{Applied, Table};
 
-/// What changed about a member, for the node around the table.
+/// A change in the member table, reported to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// An unknown node is in the ring.
+    /// A previously unknown node is in the ring.
     Up(NodeId),
-    /// A member says something new of itself.
+    /// A member has updated its entry.
     Updated(NodeId),
-    /// A member is silent; only this node thinks so.
+    /// This node suspects a member. Other nodes are not told.
     Suspected(NodeId),
-    /// A suspected member was heard, or one that was dead or had left is back.
+    /// A suspected member has responded, or one that was dead or had left is back.
     Refuted(NodeId),
-    /// A member counts as dead.
+    /// A member was declared dead.
     Dead(NodeId),
-    /// A member left after handing over.
+    /// A member has left gracefully.
     Left(NodeId),
 }
 
-/// What the member table wants done or known outside.
+/// An action or notification for the caller.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembersOutput {
     /// Send a message.
     Send(NodeRef, Gossip),
-    /// Something changed.
+    /// The member table changed.
     Event(MemberEvent),
 }
 
@@ -80,13 +81,13 @@ pub struct Members {
     table: Table,
     news: News,
     has_data: bool,
-    /// The last probe's number.
+    /// The sequence number of the last probe.
     probe: u64,
-    /// Probes sent for others, by our number.
+    /// Probes relayed for other members, by local sequence number.
     relays: BTreeMap<u64, Relay>,
-    /// Those with an open pursuit, and perhaps some without.
+    /// The members that are being probed. May include some that have since responded.
     pursued: BTreeSet<NodeId>,
-    /// When a digest was last sent to one who is not in the table.
+    /// When a digest was last sent to a node that is not in the table.
     stranger_digested: Option<Time>,
     schedule: Schedule,
     rng: ChaCha8Rng,
@@ -94,7 +95,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// A table that knows only `me`. `seed` is all the randomness it will ever use.
+    /// Creates a table that contains only `me`. `seed` is its only source of randomness.
     pub fn new(config: DetectorConfig, me: MemberInfo, seed: u64) -> Members {
         Members {
             config,
@@ -117,9 +118,9 @@ impl Members {
         &self.me
     }
 
-    /// Changes this node's own entry. If `f` changed something, the incarnation grows and the entry is spread;
-    /// an incarnation set by `f` is kept if it is higher still. A node that sets Left tells it at once and then
-    /// falls silent. Panics if `f` changes the node's id, which is a programmer's error.
+    /// Changes this node's own entry. If `f` changes anything, the incarnation is incremented and the entry
+    /// is gossiped. A higher incarnation set by `f` is kept. A node that sets `Left` announces it immediately
+    /// and stops probing. Panics if `f` changes the node id.
     pub fn update_me(&mut self, now: Time, f: impl FnOnce(&mut MemberInfo)) {
         let before = self.me.clone();
         f(&mut self.me);
@@ -142,7 +143,7 @@ impl Members {
         }
     }
 
-    /// Takes in a whole table, as from the answer to a join, and makes this node known to its members.
+    /// Merges a whole table, such as the one in a join response, and announces this node to its members.
     pub fn merge(&mut self, now: Time, members: Vec<MemberInfo>) {
         self.news.push(self.me.node.id, false);
         for info in members {
@@ -150,7 +151,7 @@ impl Members {
         }
     }
 
-    /// Notes a sign of life: any message of that node. Cheap.
+    /// Records that a message of any kind arrived from `from`. Cheap enough to call for every message.
     pub fn heard(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
         m.heard = m.heard.max(now);
@@ -163,7 +164,7 @@ impl Members {
         }
     }
 
-    /// Forgets one that is of another ring than this node. If others tell of it, it is back.
+    /// Removes a node that belongs to another ring. Gossip about it can add it again.
     pub fn remove(&mut self, id: NodeId) {
         if self.table.others.remove(&id).is_some() {
             self.table.has_changed = true;
@@ -173,12 +174,12 @@ impl Members {
         }
     }
 
-    /// What to do next outside. Ask until there is none after every input.
+    /// The next output for the caller, who must drain them after every input.
     pub fn poll_output(&mut self) -> Option<MembersOutput> {
         self.outputs.pop_front()
     }
 
-    /// All other nodes known, dead and left ones too, by id.
+    /// All other known nodes in id order, including those that are dead or have left.
     pub fn iter(&self) -> impl Iterator<Item = &Member> + Clone {
         self.table.others.values()
     }
@@ -188,28 +189,29 @@ impl Members {
         self.table.others.get(&id)
     }
 
-    /// Whether it is this node, or a member that is not suspected.
+    /// Whether `id` is this node or an unsuspected member.
     pub fn is_live(&self, id: NodeId) -> bool {
         id == self.me.node.id || self.get(id).is_some_and(|m| m.is_in_ring() && !m.is_suspected)
     }
 
-    /// Whether it is a member that is suspected, or dead.
+    /// Whether `id` is a suspected or dead member.
     pub fn is_suspected_or_dead(&self, id: NodeId) -> bool {
         self.get(id).is_some_and(|m| m.is_suspected || m.info.state == MemberState::Dead)
     }
 
-    /// This node and every member, suspected ones too: they count until they are dead.
+    /// The entries of this node and all members. Suspected members are included until declared dead.
     pub fn live_infos(&self) -> impl Iterator<Item = &MemberInfo> + Clone {
         core::iter::once(&self.me).chain(self.iter().filter(|m| m.is_in_ring()).map(|m| &m.info))
     }
 
-    /// The dead that are not forgotten.
+    /// The entries of dead members that have not expired yet.
     pub fn lost(&self) -> impl Iterator<Item = &MemberInfo> {
         self.iter().filter(|m| m.info.state == MemberState::Dead).map(|m| &m.info)
     }
 
-    /// Who should hold something, if the set of members, a state or an end has changed since this was asked last. Whoever leaves
-    /// is wanted nowhere, unless nobody stays; and of several at one address only the last one can be there still.
+    /// The nodes eligible for placement, if the members, their states or their positions have changed since
+    /// the last call. Leaving nodes are excluded unless all nodes are leaving. Of several nodes with one
+    /// address only the newest is included, since the others cannot still be running there.
     pub fn poll_circle(&mut self) -> Option<Circle> {
         if !core::mem::take(&mut self.table.has_changed) {
             return None;
@@ -226,12 +228,12 @@ impl Members {
         Some(if staying.is_empty() { of(MemberState::Leaving) } else { staying })
     }
 
-    /// Whether anything may have been acknowledged in the ring: gossiped, and never taken back by gossip.
+    /// Whether the ring may have acknowledged a write. Gossip sets this flag but never clears it.
     pub fn has_data(&self) -> bool {
         self.has_data
     }
 
-    /// Says whether anything may have been acknowledged in this node's ring.
+    /// Sets whether this node's ring may have acknowledged a write.
     pub fn set_has_data(&mut self, has_data: bool) {
         self.has_data = has_data;
     }
@@ -244,7 +246,7 @@ impl Members {
         self.outputs.push_back(MembersOutput::Send(to, gossip));
     }
 
-    /// Takes in what somebody said of a node, and draws the consequences.
+    /// Merges one gossiped entry, and emits the resulting events and messages.
     fn apply(&mut self, now: Time, teller: Option<NodeRef>, info: MemberInfo) {
         let id = info.node.id;
         if id == self.me.node.id {
@@ -278,7 +280,7 @@ impl Members {
         self.start(now);
     }
 
-    /// Somebody says of this node what it does not say of itself.
+    /// Refutes a report about this node that would supersede its own entry, by raising the incarnation.
     fn refute(&mut self, incarnation: u64, state: MemberState) {
         if (incarnation, state) <= (self.me.incarnation, self.me.state) {
             return;

@@ -1,7 +1,7 @@
-//! The step of the failure detector: whom to ping now, whom to suspect, whom to give up.
+//! The failure detector's periodic step: probing, suspicion, dissemination and anti-entropy.
 //!
-//! All members of a small ring are watched; in a large one the neighbours by end, and a random one now and then.
-//! Whoever is watched and does not answer is pursued at every step.
+//! In a small ring every member is monitored. In a large ring the neighbours by position are, plus an
+//! occasional random member. A monitored member that does not respond is probed again at every step.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 3; Dadgar, Phillips, Currey 2018, Lifeguard.
 
@@ -14,47 +14,47 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use std::collections::BTreeSet;
 
-/// For so many times `dead_after` a member counts as having just come.
+/// A member counts as recently joined for this many times `dead_after`.
 const NEW_FOR: u32 = 5;
-/// While a crowd comes, the silence that means death is doubled so often.
+/// During a mass join, the death timeout is doubled this many times.
 const CROWD_PATIENCE: u32 = 3;
 
-/// When the step does what, and to whom.
+/// The deadlines and targets of the periodic tasks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
     step: Option<Time>,
     round: Time,
     digest: Time,
     knock: Time,
-    /// The dead one knocked at last.
+    /// The dead member that was probed last.
     knocked: NodeId,
-    /// Whether somebody is dead that may come back.
+    /// Whether the table has a dead member, which may come back.
     has_dead: bool,
-    /// Whether this node says something new of itself, which those that it watches hear at once.
+    /// Whether this node's entry has changed. Monitored members are sent the change at the next step.
     pub(super) has_own_news: bool,
-    /// Whether the two lists below have to be made again.
+    /// Whether the two lists below need rebuilding.
     pub(super) is_stale: bool,
     /// Members, by id.
     members: Vec<NodeId>,
-    /// Those of them that are pinged whenever they are silent.
+    /// The members that are pinged whenever they are silent.
     watched: Vec<NodeId>,
 }
 
 impl Members {
-    /// When [`Members::handle_timeout`] is due; none while there is nobody to watch.
+    /// When to call [`Members::handle_timeout`]. `None` while there is no member to monitor.
     pub fn next_timeout(&self) -> Option<Time> {
         let step = self.schedule.step?;
         Some(self.rests_until().map_or(step, |rest| step.max(rest)))
     }
 
-    /// How long a member may be silent before it is pinged. Of two who heard each other at the same moment one asks first, and the
-    /// other one has heard it then.
+    /// How long a member may be silent before it is pinged. The two sides of a pair use different values, so
+    /// that one pings first and the other does not need to.
     fn patience(&self, id: NodeId) -> Duration {
         let interval = self.config.ping_interval;
         if id < self.me.node.id { interval } else { interval + interval / 8 }
     }
 
-    /// Until when there is nothing to do, if all who are watched have answered and there is nothing to tell.
+    /// The next deadline if the detector is idle: no probe is unanswered and no urgent update is queued.
     fn rests_until(&self) -> Option<Time> {
         let s = &self.schedule;
         let is_pursued = |id: &NodeId| self.get(*id).is_some_and(|m| m.pursuit.is_some());
@@ -69,7 +69,7 @@ impl Members {
         Some(until)
     }
 
-    /// The moment of [`Members::next_timeout`] has come. How much later it is counts as this node's own stall.
+    /// Runs the step that is due. Any delay after [`Members::next_timeout`] counts as a local stall.
     pub fn handle_timeout(&mut self, now: Time) {
         let Some(due) = self.next_timeout().filter(|due| *due <= now) else { return };
         if self.table.others.is_empty() || self.me.state == MemberState::Left {
@@ -99,8 +99,8 @@ impl Members {
         }
     }
 
-    /// The connection to `peer` broke or could not be made: it is probed at once, directly and through others,
-    /// and suspected sooner if nothing answers.
+    /// Called when the connection to `peer` breaks or cannot be established. The peer is probed immediately,
+    /// both directly and indirectly, and is suspected sooner if it does not respond.
     pub fn connection_lost(&mut self, now: Time, peer: NodeId) {
         let probe_first = self.probe + 1;
         let Some(m) = self.table.others.get_mut(&peer).filter(|m| m.is_in_ring()) else { return };
@@ -114,12 +114,12 @@ impl Members {
         }
     }
 
-    /// Sets the clock going, if it is not.
+    /// Starts the periodic step, unless it is running.
     pub(super) fn start(&mut self, now: Time) {
         if self.schedule.step.is_some() || self.me.state == MemberState::Left {
             return;
         }
-        // Nodes that start together do not stay in step.
+        // Jitter keeps nodes that start together from running in lockstep.
         let spread = micros(self.config.digest_interval).max(1);
         self.schedule.step = Some(now);
         self.schedule.digest = Time(now.0.saturating_add(self.rng.next_u64() % spread));
@@ -133,7 +133,7 @@ impl Members {
         }
     }
 
-    /// Makes the lists of members and watched ones again after a change.
+    /// Rebuilds the lists of members and monitored members, if they are stale.
     fn refresh(&mut self) {
         if !core::mem::take(&mut self.schedule.is_stale) {
             return;
@@ -146,7 +146,7 @@ impl Members {
         self.schedule.has_dead = has_dead;
     }
 
-    /// The nearest members by end, on both sides.
+    /// The nearest members by position, on both sides.
     fn neighbours(&self) -> Vec<NodeId> {
         let mut ring: Vec<_> = self.live_infos().map(|i| (i.end, i.node.id)).collect();
         ring.sort_unstable();
@@ -160,8 +160,9 @@ impl Members {
         near.into_iter().collect()
     }
 
-    /// Whether many have just come. They all connect to each other, and answer late. Whoever counted as dead for that would have its
-    /// place given to the next newcomer, and one of the two would hold next to nothing.
+    /// Whether many nodes have joined recently. They all connect to each other and so respond slowly. If one
+    /// were wrongly declared dead, the next joiner would get its position, and one of the two would end up
+    /// holding almost nothing.
     fn is_crowd_coming(&self, now: Time) -> bool {
         let new_for = self.config.dead_after.saturating_mul(NEW_FOR);
         let new = self.iter().filter(|m| m.is_in_ring() && now.since(m.since) < new_for);
@@ -220,7 +221,7 @@ impl Members {
         if !self.schedule.watched.iter().any(|id| is_silent(id, self.patience(*id))) {
             return;
         }
-        // Who would be next is pinged along with the others: that saves a turn, here and there.
+        // Also ping the members that are due soon. This saves loop iterations on both sides.
         let soon = self.config.ping_interval / 2;
         let silent: Vec<NodeId> =
             self.schedule.watched.iter().filter(|id| is_silent(id, soon)).copied().collect();
@@ -239,8 +240,8 @@ impl Members {
         }
     }
 
-    /// Carries news to random members. Whether those live others look after: with one more pursuer for each message a ring whose
-    /// nodes are all slow would be kept slow by their questions.
+    /// Sends urgent updates to random members. Unmonitored ones are pinged without starting to probe them:
+    /// otherwise the additional probes would keep an overloaded ring overloaded.
     fn spread(&mut self, now: Time) {
         if !self.news.is_urgent() {
             return;
@@ -254,7 +255,7 @@ impl Members {
         }
     }
 
-    /// Compares tables with one random member, and takes the round trip to it.
+    /// Expires old entries, then sends one random member a digest, and a ping to measure the round-trip time.
     fn compare(&mut self, now: Time) {
         self.table.forget(&self.config, now);
         for id in self.sample(1, self.me.node.id) {
@@ -264,7 +265,7 @@ impl Members {
         }
     }
 
-    /// Pings a member; from then on it is pursued until it is heard.
+    /// Pings a member and keeps probing it until it responds.
     fn ping(&mut self, now: Time, id: NodeId) {
         let probe = self.probe + 1;
         let Some(m) = self.table.others.get_mut(&id).filter(|m| m.is_in_ring()) else { return };
@@ -275,7 +276,7 @@ impl Members {
         self.ask(now, id);
     }
 
-    /// Pings a member, and does not mind if it is silent.
+    /// Sends one ping. A missing ack has no consequence.
     fn ask(&mut self, now: Time, id: NodeId) {
         let probe = self.next_probe();
         let Some(m) = self.table.others.get_mut(&id) else { return };
@@ -285,7 +286,7 @@ impl Members {
         self.send(to, Gossip::Ping { probe, updates, has_data: self.has_data });
     }
 
-    /// Asks others to ping a member: first the one who last had an answer, then random ones.
+    /// Asks relays to ping a member: first the relay that last reached it, then random members.
     fn ask_others(&mut self, id: NodeId) {
         let Some(target) = self.get(id).map(|m| m.info.node) else { return };
         let voucher = self.get(id).and_then(|m| m.voucher).filter(|v| *v != id && self.is_live(*v));
@@ -306,14 +307,15 @@ impl Members {
         }
     }
 
-    /// Tells one that counts as dead here that it does, at most once per interval.
+    /// Tells a member that it is considered dead, so that it can refute. Sent at most once per interval.
     pub(super) fn knock(&mut self, now: Time, id: NodeId) {
         if let Some(info) = self.get(id).map(|m| m.info.clone()) {
             self.tell_dead(now, info);
         }
     }
 
-    /// Somebody calls dead whom we just heard: it is told, so that it refutes, and so is the teller.
+    /// Handles a death report about a member with recent direct contact. Tells the member, so that it
+    /// refutes, and sends the local entry to the reporter.
     pub(super) fn dispute(&mut self, now: Time, teller: Option<NodeRef>, id: NodeId, incarnation: u64) {
         let Some(ours) = self.get(id).map(|m| m.info.clone()) else { return };
         let is_told =
@@ -346,7 +348,7 @@ impl Members {
         self.knock(now, next);
     }
 
-    /// Tells as many members as there are news slots that this node has left.
+    /// Announces that this node has left to the monitored members and `updates_per_message_max` random ones.
     pub(super) fn say_goodbye(&mut self, now: Time) {
         self.schedule.is_stale = true;
         self.refresh();
@@ -367,13 +369,13 @@ impl Members {
         self.probe
     }
 
-    /// A random index below `n`, 0 if there is none.
+    /// A random index below `n`, or 0 if `n` is 0.
     pub(super) fn draw(rng: &mut ChaCha8Rng, n: usize) -> usize {
         let n = u64::try_from(n).unwrap_or(u64::MAX).max(1);
         usize::try_from(rng.next_u64() % n).unwrap_or(0)
     }
 
-    /// Up to `count` different random members without `except`, those not suspected first.
+    /// Up to `count` distinct random members other than `except`, preferring unsuspected ones.
     fn sample(&mut self, count: usize, except: NodeId) -> Vec<NodeId> {
         let mut picked: Vec<NodeId> = Vec::with_capacity(count);
         let n = self.schedule.members.len();

@@ -1,9 +1,9 @@
-//! The member table: one entry per known node, and the rule by which entries replace each other.
+//! The member table: one entry per known node, and the rule for merging entries.
 //!
-//! Keeps:
-//! 1. Of two entries of a node the one with the higher (incarnation, state) stays, whatever the order of arrival.
-//! 2. Nobody is believed dead on hearsay who was heard here within `suspect_after`.
-//! 3. At most `members_max` entries; the longest lost make room for the living.
+//! Invariants:
+//! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
+//! 2. A death report is ignored if there was direct contact with the member within `suspect_after`.
+//! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest.
 
 use crate::ident::NodeId;
 use crate::members::detector::{DetectorConfig, Pursuit};
@@ -12,32 +12,33 @@ use crate::time::Time;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Pings remembered for their round trip.
+/// Maximum number of unanswered pings tracked per member for measuring the round-trip time.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// A known node.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// What it says of itself, or others say in its stead when it is dead.
+    /// The member's gossiped entry. The `Dead` state is set by other nodes.
     pub info: MemberInfo,
     /// Whether this node suspects it.
     pub is_suspected: bool,
-    /// The last sign of life: a message of its own, one that another node had, or its coming into the table.
+    /// The last evidence that it is alive: a direct message, an indirect ack, or its entry into the table.
     pub heard: Time,
-    /// Round-trip time of pings, smoothed.
+    /// The smoothed round-trip time of pings.
     pub round_trip: Option<Duration>,
-    /// Since when it is in its state, as far as this node knows.
+    /// When this node learned of the member's current state.
     pub since: Time,
-    /// Whether `heard` was a message of its own.
+    /// Whether `last_contact` was a direct message.
     pub(super) has_spoken: bool,
     pub(super) pursuit: Option<Pursuit>,
     pub(super) knocked: Option<Time>,
     pub(super) digested: Option<Time>,
-    /// How often it came back from death without our hearing it.
+    /// How often its death was refuted by gossip alone. Each time doubles the death timeout.
     pub(super) patience: u32,
-    /// Who last had a sign of life of it.
+    /// The member that last reported it alive.
     pub(super) voucher: Option<NodeId>,
-    /// Whether it was gone when this node first heard of it: it is told to nobody, or such entries would go round for ever.
+    /// Whether it was already gone when this node first learned of it. Such entries are not gossiped, or they
+    /// would circulate forever.
     is_hearsay: bool,
     in_flight: VecDeque<(u64, Time)>,
 }
@@ -61,7 +62,7 @@ impl Member {
         }
     }
 
-    /// Whether it counts as a member: Alive or Leaving.
+    /// Whether the node is in the ring: `Alive` or `Leaving`.
     pub fn is_in_ring(&self) -> bool {
         is_in_ring(self.info.state)
     }
@@ -74,20 +75,20 @@ impl Member {
         self.in_flight.push_back((probe, now));
     }
 
-    /// Whether pings to it are not answered at present, or its connection broke and it was not heard since. It may be gone long
-    /// before it can be suspected: a message that was on its way for long is taken for a sign of life.
+    /// Whether the member is leaving pings unanswered, or has been silent since its connection broke. This
+    /// can be true long before it is suspected, because a long-delayed message still counts as contact.
     pub fn is_silent(&self) -> bool {
         self.pursuit.as_ref().is_some_and(|p| p.pings >= 2 || p.is_hinted())
     }
 
-    /// Whether the answer to the last ping may still be on its way, as far as answers of this member take. Where many nodes share a
-    /// processor that is long, and whoever asks again meanwhile makes it longer.
+    /// Whether the last ping is younger than the member's usual round-trip time. That time is long when many
+    /// nodes share a CPU, and retrying earlier would make it longer.
     pub(super) fn may_answer_yet(&self, config: &DetectorConfig, now: Time) -> bool {
         let usual = self.round_trip.unwrap_or_default().min(config.suspect_after / 3);
         self.in_flight.back().is_some_and(|(_, sent)| now.since(*sent) < usual)
     }
 
-    /// Takes the round trip of an answered ping into the mean.
+    /// Updates the smoothed round-trip time from an ack.
     pub(super) fn on_ack(&mut self, now: Time, probe: u64) {
         let Some(at) = self.in_flight.iter().position(|(p, _)| *p == probe) else { return };
         let Some((_, sent)) = self.in_flight.remove(at) else { return };
@@ -101,44 +102,44 @@ pub(super) fn is_in_ring(state: MemberState) -> bool {
     matches!(state, MemberState::Alive | MemberState::Leaving)
 }
 
-/// The rank of an entry.
+/// The precedence of an entry: the higher one wins a merge.
 pub(super) fn rank(info: &MemberInfo) -> (u64, MemberState) {
     (info.incarnation, info.state)
 }
 
-/// What an entry did to the table.
+/// The result of merging an entry into the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Applied {
-    /// Nothing: as new as ours or older.
+    /// No change: the entry is not newer than the local one, or the table is full.
     Ignored,
-    /// Nothing: it says alive of one that counts as dead here, and is not new enough to refute.
+    /// No change: the entry reports a dead member as alive, but is too old to refute the death.
     Contradicted,
-    /// Nothing: it says dead of one that was just heard.
+    /// No change: the entry reports the death of a member with recent direct contact.
     Disputed,
-    /// An unknown node, in the ring.
+    /// An unknown node was added as a member.
     Came,
-    /// An unknown node, gone already.
+    /// An unknown node was added that is already dead or has left.
     CameGone,
-    /// A member says something new of itself.
+    /// A member has updated its entry.
     Updated {
-        /// Whether only loads changed.
+        /// Whether only its load figures changed.
         is_load: bool,
     },
-    /// A dead or left node is back.
+    /// A node that was dead or had left is back.
     Returned,
     /// A member is dead.
     Died,
     /// A node has left.
     Left,
-    /// A gone node is gone in another form.
+    /// A node that was already gone has a newer entry, and is still gone.
     StillGone,
 }
 
-/// All known nodes but this one.
+/// All known nodes except this one.
 #[derive(Clone, Debug)]
 pub(super) struct Table {
     pub(super) others: BTreeMap<NodeId, Member>,
-    /// Whether the set, a state or an end has changed since the circle was taken.
+    /// Whether the members, a state or a position have changed since the hash ring was last built.
     pub(super) has_changed: bool,
 }
 
@@ -147,7 +148,7 @@ impl Table {
         Table { others: BTreeMap::new(), has_changed: true }
     }
 
-    /// Takes an entry in if it is newer.
+    /// Merges an entry if it is newer than the local one.
     pub(super) fn apply(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> Applied {
         let Some(m) = self.others.get_mut(&info.node.id) else { return self.insert(config, now, info) };
         if rank(&info) <= rank(&m.info) {
@@ -208,7 +209,7 @@ impl Table {
         oldest.is_some_and(|id| self.others.remove(&id).is_some())
     }
 
-    /// Forgets who is gone for long enough.
+    /// Removes the entries of nodes that have been gone for `forget_after`.
     pub(super) fn forget(&mut self, config: &DetectorConfig, now: Time) {
         let before = self.others.len();
         self.others.retain(|_, m| m.is_in_ring() || now.since(m.since) < config.forget_after);
@@ -217,7 +218,7 @@ impl Table {
         }
     }
 
-    /// The entries that are told to others: not those that are about to be forgotten.
+    /// The entries to gossip. Gone nodes are left out if they expire soon or are known only by hearsay.
     pub(super) fn told(&self, config: &DetectorConfig, now: Time) -> impl Iterator<Item = &Member> {
         let half = config.forget_after / 2;
         self.others.values().filter(move |m| m.is_in_ring() || !m.is_hearsay && now.since(m.since) < half)

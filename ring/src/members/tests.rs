@@ -1,4 +1,4 @@
-//! A small network of member tables with delay, loss, cuts and pauses, drawn from one seed.
+//! A small seeded network simulation for member tables, with delay, loss, link failures and pauses.
 
 mod alone;
 mod many;
@@ -37,18 +37,18 @@ type Filter = Box<dyn Fn(Time, NodeId, NodeId) -> bool>;
 struct Net {
     now: Time,
     nodes: BTreeMap<NodeId, Members>,
-    /// Killed nodes, and until when paused ones stand still.
+    /// Until when each node is paused. `NEVER` for a killed node.
     stopped: BTreeMap<NodeId, Time>,
     /// In order of arrival.
     wire: BTreeMap<(Time, u64), (NodeRef, NodeRef, Gossip)>,
     sent: u64,
     loss_percent: u64,
-    /// Every message takes so much longer, as where nodes have more to do than they can.
+    /// Extra latency for every message, as in an overloaded cluster.
     late: Duration,
     is_cut: Filter,
     rng: ChaCha8Rng,
     events: Vec<(Time, NodeId, MemberEvent)>,
-    /// Kept if `is_recorded`.
+    /// Events, and also messages if `is_recorded`.
     transcript: Vec<String>,
     is_recorded: bool,
 }
@@ -113,7 +113,7 @@ impl Net {
         self.stopped.get(&id).copied().unwrap_or(Time(0))
     }
 
-    /// Runs for a time. What reaches a paused node is there when it goes on.
+    /// Runs for `d`. Messages to a paused node are delivered when it resumes.
     fn run(&mut self, d: Duration) {
         let end = self.now + d;
         loop {
@@ -163,7 +163,7 @@ impl Net {
         self.stopped.insert(NodeId(i), self.now + d);
     }
 
-    /// Events of that kind, by (time, seen by).
+    /// The time and observer of each occurrence of `event`.
     fn seen(&self, event: MemberEvent) -> Vec<(Time, NodeId)> {
         self.events.iter().filter(|e| e.2 == event).map(|e| (e.0, e.1)).collect()
     }
@@ -172,7 +172,7 @@ impl Net {
         self.events.iter().filter(|e| is(&e.2)).count()
     }
 
-    /// Whether all running nodes see exactly these in the ring, none of them suspected.
+    /// Whether each node in `alive` sees exactly those nodes in the ring, and suspects none.
     fn agree_on(&self, alive: &[u64]) -> bool {
         let want: BTreeSet<NodeId> = alive.iter().map(|i| NodeId(*i)).collect();
         want.iter().all(|id| {

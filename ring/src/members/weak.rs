@@ -1,25 +1,25 @@
-//! Weak members: those that should not lead, by what all say of themselves.
+//! Leader eligibility: finds the degraded members, which should not lead, from their gossiped entries.
 //!
-//! Keeps: on a machine that is busy with other work all nodes are late, and none is slow. Where no large packets pass to anybody,
-//! all are alike as well.
+//! Invariant: degradation is relative to the other members. If all nodes are equally delayed, as on a busy
+//! machine, none is slow. Likewise, none is degraded if large packets reach no node.
 
 use super::MemberInfo;
 use crate::ident::NodeRef;
 
-/// Who is later than so many milliseconds and than the others by this factor is slow.
+/// A member is slow if its scheduling delay is at least this, and at least `SLOW_FACTOR` times the median.
 const SLOW_MS: u16 = 32;
 const FACTOR: u16 = 4;
 
-/// Why a member should not lead: whatever it leads would wait with it.
+/// Why a member should not lead: it would slow down every partition that it led.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weakness {
-    /// It gets much less of a processor than the others.
+    /// It gets much less CPU time than the other members.
     Slow,
-    /// Only packets up to so many bytes pass between it and most others.
+    /// Only packets of up to this many bytes get through between it and most peers.
     SmallPackets(u16),
 }
 
-/// Those that are later than most by far, and those to whom only small packets pass while larger ones pass between the others.
+/// The members with a scheduling delay far above the median, or with a packet size limit that most lack.
 pub fn weak<'a>(all: impl Iterator<Item = &'a MemberInfo> + Clone) -> Vec<(NodeRef, Weakness)> {
     if all.clone().all(|m| m.late_ms < SLOW_MS && m.packet_bytes == 0) {
         return Vec::new();
@@ -43,7 +43,7 @@ mod tests {
     use crate::ident::NodeId;
     use crate::members::MemberState;
 
-    /// The places of those that are weak.
+    /// The indexes of the degraded members, given each member's delay and packet size limit.
     fn weak_of(all: &[(u16, u16)]) -> Vec<(u64, Weakness)> {
         let of = |(i, (late_ms, packet_bytes)): (u64, &(u16, u16))| MemberInfo {
             node: NodeRef { id: NodeId(i), addr: ([127, 0, 0, 1], 1).into() },

@@ -1,14 +1,14 @@
-//! Rings that lose nodes, messages and each other, and have to close again.
+//! The ring must converge after node failures, message loss and network partitions.
 
 use super::net::Net;
 use crate::chord::{ChordConfig, Peer};
 use core::time::Duration;
 
-/// Random schedules in each run; thousands take a minute or two.
+/// The number of random schedules per run. Thousands take a minute or two.
 const SEEDS: u64 = 100;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A ring with short lists, so that few nodes are enough for fingers and gaps.
+/// A converged ring with short successor lists, so that a few nodes are enough to exercise fingers and gaps.
 fn ring(seed: u64, nodes: usize) -> Net {
     let mut net = Net::new(seed, ChordConfig { successors: 6, ..ChordConfig::default() });
     let position = net.random_position();
@@ -73,11 +73,11 @@ fn lookups_get_past_nodes_that_just_died() {
     net.run(SECOND * 5);
     assert_eq!((net.found.len(), net.failed), (500, 0));
     let is_right = |(_, position, successors, _): &&(u64, u128, Vec<Peer>, u32)| {
-        let living = order.iter().min_by_key(|p| p.rank_from(*position)).expect("somebody");
+        let living = order.iter().min_by_key(|p| p.rank_from(*position)).expect("a live node");
         successors.iter().find(|p| order.contains(p)) == Some(living)
     };
     let right = net.found.iter().filter(is_right).count();
-    assert!(right >= 490, "{right} of 500 name the first living node");
+    assert!(right >= 490, "{right} of 500 lookups return the first live successor");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn whatever_was_lost_or_late_the_ring_closes_once_it_is_quiet() {
                     let lost = net.machines[other].chord.me().node.id;
                     net.with(one, |chord, now| chord.peer_lost(now, lost));
                 }
-                // A part of the ring is cut off, or comes back.
+                // Partition the network, or heal it.
                 3 => {
                     let sides = 1 + net.random(2);
                     for nth in 1..net.machines.len() {

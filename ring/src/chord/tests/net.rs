@@ -1,4 +1,4 @@
-//! Many nodes of Chord on one simulated network, with one seed.
+//! A deterministic, seeded network simulation for many Chord nodes.
 
 use crate::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
 use crate::ident::{NodeId, NodeRef};
@@ -16,11 +16,11 @@ enum Event {
     Wake(usize),
 }
 
-/// One node, and what the network knows of it.
+/// One node and its simulation state.
 pub(super) struct Machine {
     pub(super) chord: Chord,
     pub(super) is_up: bool,
-    /// Machines of different sides do not hear each other.
+    /// The side of the network partition. Machines on different sides cannot communicate.
     pub(super) side: u8,
     pub(super) sent: u64,
     woken_at: Option<Time>,
@@ -29,9 +29,9 @@ pub(super) struct Machine {
 pub(super) struct Net {
     pub(super) now: Time,
     pub(super) machines: Vec<Machine>,
-    /// Messages lost, in thousands.
+    /// The message loss rate, in thousandths.
     pub(super) loss: u32,
-    /// One message in a hundred comes so much later.
+    /// The extra delay of one message in a hundred.
     pub(super) delay: Duration,
     pub(super) config: ChordConfig,
     pub(super) found: Vec<(u64, Position, Vec<Peer>, u32)>,
@@ -69,7 +69,7 @@ impl Net {
         u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64())
     }
 
-    /// Starts a machine at a position; it is a ring of its own.
+    /// Starts a machine at `position`, as a ring of its own.
     pub(super) fn start(&mut self, position: Position) -> usize {
         let id = u32::try_from(self.machines.len()).expect("few") + 1;
         let node = NodeRef { id: NodeId(u64::from(id)), addr: (id.to_be_bytes(), 1).into() };
@@ -80,7 +80,7 @@ impl Net {
         nth
     }
 
-    /// Starts a machine that joins through another one, or the first; of these it knows only the addresses.
+    /// Starts a machine that joins through `host` or machine 0, knowing only their addresses.
     pub(super) fn join(&mut self, position: Position, host: usize) -> usize {
         let nth = self.start(position);
         let hosts = [host, 0].map(|h| NodeRef { id: NodeId::ANY, ..self.machines[h].chord.me().node });
@@ -88,7 +88,7 @@ impl Net {
         nth
     }
 
-    /// Calls a machine, and takes what it puts out.
+    /// Calls a machine and processes its outputs.
     pub(super) fn with<T>(&mut self, nth: usize, call: impl FnOnce(&mut Chord, Time) -> T) -> T {
         let out = call(&mut self.machines[nth].chord, self.now);
         self.settle(nth);
@@ -166,14 +166,14 @@ impl Net {
         self.events.push(Reverse((at, self.count, event)));
     }
 
-    /// The machines that are up, in the order of the ring.
+    /// The running machines, in ring order.
     pub(super) fn order(&self) -> Vec<Peer> {
         let mut up: Vec<Peer> = self.machines.iter().filter(|m| m.is_up).map(|m| m.chord.me()).collect();
         up.sort_unstable_by_key(|p| (p.position, p.node.id));
         up
     }
 
-    /// Machines whose predecessor or first successor is wrong, and those with anything wrong in their lists.
+    /// Counts the machines with a wrong predecessor or first successor, and those with a wrong list.
     pub(super) fn wrong(&self) -> (usize, usize) {
         let order = self.order();
         let at = |nth: usize| order[nth % order.len()];
@@ -190,7 +190,7 @@ impl Net {
         (next, lists)
     }
 
-    /// Runs until all neighbours and lists are right; how long that took, or nothing if it takes longer than `most`.
+    /// Runs until all neighbours are correct. Returns the elapsed time, or `None` if it exceeds `most`.
     pub(super) fn run_until_closed(&mut self, most: Duration) -> Option<Duration> {
         let begin = self.now;
         while self.wrong() != (0, 0) {
@@ -202,7 +202,7 @@ impl Net {
         Some(self.now.since(begin))
     }
 
-    /// Ends a machine without a word.
+    /// Stops a machine without notifying any peer.
     pub(super) fn crash(&mut self, nth: usize) {
         self.machines[nth].is_up = false;
     }

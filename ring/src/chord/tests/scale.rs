@@ -10,7 +10,7 @@ struct Figures {
     closed_after: Duration,
     hops: f64,
     hops_max: u32,
-    /// Messages sent by a node in a minute at rest, on average and at most.
+    /// Messages sent per idle node and minute: the mean and the maximum.
     sent: f64,
     sent_max: u64,
 }
@@ -26,7 +26,7 @@ fn measure(nodes: usize) -> Figures {
         net.join(position, host);
     }
     let closed_after =
-        net.run_until_closed(Duration::from_secs(60)).expect("the ring closes within a minute");
+        net.run_until_closed(Duration::from_secs(60)).expect("the ring converges within a minute");
     net.run(Duration::from_secs(240));
     let before: Vec<u64> = net.machines.iter().map(|m| m.sent).collect();
     net.run(Duration::from_secs(60));
@@ -57,7 +57,7 @@ fn measure(nodes: usize) -> Figures {
 #[test]
 fn a_thousand_nodes_join_within_a_minute_and_find_each_other_in_few_hops() {
     println!(
-        "| nodes | closed after | hops, mean | at most | messages a node and minute at rest | at most |"
+        "| nodes | converged after | hops, mean | max | messages per idle node and minute | max |"
     );
     for nodes in [3, 10, 100, 1000] {
         let f = measure(nodes);
@@ -71,6 +71,6 @@ fn a_thousand_nodes_join_within_a_minute_and_find_each_other_in_few_hops() {
         );
         let log = f64::from(u32::try_from(nodes).expect("small")).log2();
         assert!(f.hops <= log / 2.0 + 1.0);
-        assert!(f.sent < 60.0, "as many in a ring of any size");
+        assert!(f.sent < 60.0, "idle traffic does not grow with the ring");
     }
 }

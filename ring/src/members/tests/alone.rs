@@ -1,9 +1,9 @@
-//! One member table, or two, whose others are played.
+//! Tests of one or two member tables, with the other members scripted.
 
 use super::*;
 use proptest::prelude::*;
 
-/// One table that knows some others, alive.
+/// The table of node `i`, with `others` as live members.
 fn lone(config: DetectorConfig, i: u64, others: impl Iterator<Item = u64>) -> Members {
     let mut m = Members::new(config, info(i, 1, MemberState::Alive), i);
     m.merge(Time::from_millis(1000), others.map(|o| info(o, 1, MemberState::Alive)).collect());
@@ -63,7 +63,7 @@ fn a_death_is_not_believed_of_one_who_was_just_heard() {
     assert_eq!(*members, [info(2, 1, MemberState::Alive)]);
     assert!(m.is_live(NodeId(2)));
     m.handle_gossip(now + Duration::from_millis(600), node(3), rumour);
-    assert!(!m.is_live(NodeId(2)), "believed after a silence");
+    assert!(!m.is_live(NodeId(2)), "the report is accepted once the contact is old");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_death_refuted_again_and_again_by_others_is_declared_ever_later() {
     assert!((5..25).contains(&deaths), "{deaths} deaths in ten minutes");
 }
 
-/// Delivers what two tables say to each other until they are silent, or `max` messages went by.
+/// Delivers gossip between two tables until they stop or `max` messages have passed. Returns the count.
 fn talk(now: Time, a: &mut Members, b: &mut Members, max: usize) -> usize {
     let mut count = 0;
     loop {
@@ -225,7 +225,7 @@ proptest! {
     }
 }
 
-/// Nodes hear of a death at different times, and forget it as late. What one has forgotten the others must not tell it again.
+/// Nodes learn of a death, and so expire it, at different times. Gossip must not revive an expired entry.
 #[test]
 fn who_is_gone_is_forgotten_by_all() {
     let (c, min) = (DetectorConfig::default(), |m: u64| Time(0) + Duration::from_secs(60 * m));

@@ -1,4 +1,4 @@
-//! Many member tables that talk to each other.
+//! Tests of many member tables on a simulated network.
 
 use super::*;
 
@@ -113,7 +113,7 @@ fn who_answers_late_is_not_asked_ever_more() {
         (net.sent - before) / 600
     };
     let (usual, late) = (per_node_second(Duration::ZERO), per_node_second(Duration::from_millis(80)));
-    assert!(late <= 3 * usual, "{usual} messages per node and second, and {late} of those that are late");
+    assert!(late <= 3 * usual, "{usual} messages per node and second, but {late} with high latency");
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn who_is_late_while_a_crowd_comes_keeps_its_place_and_who_is_killed_does_not() 
     assert_eq!(net.seen(MemberEvent::Dead(NodeId(3))).len(), 39);
 }
 
-/// Messages of a node in each of ten seconds, before each of which all do something.
+/// Messages per node and second over ten seconds, while every node applies `change` once per second.
 fn sent_while(net: &mut Net, change: impl Fn(&mut MemberInfo)) -> u64 {
     let before = net.sent;
     for _ in 0..10 {
@@ -275,7 +275,7 @@ fn loads_that_change_all_the_time_cost_few_messages_and_reach_everybody() {
         net.run(Duration::from_secs(10));
         let at_rest = sent_while(&mut net, |_| {});
         let loaded = sent_while(&mut net, |m| m.keys += 1);
-        assert!(loaded <= at_rest + 10, "{n} nodes: {loaded} messages a second, {at_rest} at rest");
+        assert!(loaded <= at_rest + 10, "{n} nodes: {loaded} messages a second, {at_rest} when idle");
         net.run(Duration::from_secs(n / 10));
         assert!(net.nodes.values().flat_map(Members::live_infos).all(|m| m.keys == 11), "{n} nodes");
     }
