@@ -1,4 +1,4 @@
-//! What a node's surroundings say to it and hear from it.
+//! The interface between the core and the process that drives it: requests, replies, effects and events.
 
 mod shown;
 
@@ -21,142 +21,143 @@ use store::{Change, Edit, Edited, Fault, Key, OpId, Refusal, Value};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What a client or the process asks of its node. Every request gets exactly one reply.
+/// A request to the core, from a client or from the server process. Every request gets exactly one reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
-    /// Begins: creates a ring or joins one. Replied to at once; [`Event`]s tell what came of it.
+    /// Bootstraps a ring or joins one. The reply is immediate; [`Event`]s report the result.
     Start {
-        /// Known hosts, resolved; the node's own address among them or none at all means: may create.
+        /// The resolved join addresses. The node may bootstrap if the list is empty or has its own address.
         seeds: Vec<SocketAddr>,
-        /// Creates a ring without probation. For tests and benchmarks: after a restart this causes split brain.
+        /// Bootstraps without probation. For tests and benchmarks: after a restart this causes split brain.
         creates_at_once: bool,
-        /// The replication factor it insists on; none takes the ring's.
+        /// The required replication factor. `None` accepts that of the ring.
         replication_factor: Option<u8>,
     },
-    /// The known hosts, resolved again.
+    /// Replaces the join addresses after they were resolved again.
     Seeds(Vec<SocketAddr>),
     /// A linearizable read.
     Get {
         /// The key.
         key: Key,
     },
-    /// A change of one key.
+    /// A write to one plain key.
     Change {
         /// The key.
         key: Key,
-        /// What to do.
+        /// The write to apply.
         change: Change,
     },
-    /// A change of a collection.
+    /// A write to a collection.
     Edit {
-        /// Its name.
+        /// The collection's name.
         collection: Key,
-        /// What to do.
+        /// The write to apply.
         edit: Edit,
     },
-    /// Something of a collection, as it is now.
+    /// A linearizable query of a collection.
     Look {
-        /// Its name.
+        /// The collection's name.
         collection: Key,
-        /// What.
+        /// What to read.
         query: Query,
     },
-    /// Like `Look`, but answered at once from this node's replica, which may be stale. Fails if the node has no replica.
+    /// Like `Query`, but served at once from this node's replica, which may be stale. Fails without a
+    /// replica.
     LookLocal {
         /// The collection's name.
         collection: Key,
         /// A range, or the list of leases.
         query: Query,
     },
-    /// Operations of a transaction, and its commit.
+    /// Executes operations of a transaction, and optionally commits it.
     Transact(Box<Transact>),
-    /// The node's and the ring's state in short.
+    /// A summary of the state of the node and its ring.
     Status,
-    /// How much of what the node holds and does.
+    /// The node's gauges and counters.
     Insight,
-    /// What each replica has of a key, as it says itself.
+    /// Asks every replica of a key for its local state of that key.
     Inspect {
         /// The key.
         key: Key,
     },
-    /// Which collections there are.
+    /// Lists the collections of the ring.
     List,
     /// The member table.
     Members,
-    /// Who owns what, as this node sees it.
+    /// The members and leader of each partition, as this node sees them.
     Ring,
     /// Where a key's replicas are.
     Locate {
         /// The key.
         key: Key,
     },
-    /// What this node's memory holds, below replication.
+    /// Lists the plain keys in this node's own replicas, without consulting a quorum.
     Scan {
         /// The first position.
         from: Position,
         /// The last position.
         to: Position,
-        /// Where the answer before ended.
+        /// The last key of the previous page.
         after: Option<(Position, Key)>,
     },
-    /// Decides anew, from what is left, whatever has lost its quorum: an operator's command.
+    /// Restarts every partition that has lost its quorum from its best surviving replica (`kvnode salvage`).
     Salvage {
-        /// Only tell what would be done.
+        /// Only report what would be done.
         is_dry: bool,
     },
-    /// Gives up the data of this node's ring, another one with data being heard: an operator's command. The process
-    /// is to begin the node anew at [`Event::RingGivenUp`].
+    /// Resolves a split brain by discarding this node's ring in favour of another ring with data
+    /// (`kvnode dissolve`). The process must restart the node on [`Event::RingDissolved`].
     Dissolve {
-        /// The ring to give up, nothing being done if it is not this node's; without one it is only told what that would mean.
+        /// The ring to discard. Nothing is done unless it is this node's ring; `None` makes a dry run.
         ring: Option<RingId>,
     },
-    /// Hands over everything and leaves the ring; replied to when it has left, or cannot.
+    /// Hands over all replicas and leaves the ring. The reply comes when the node has left or timed out.
     Leave,
 }
 
-/// The answer to a request.
+/// The reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     /// To `Start` and `Seeds`.
     Ok,
-    /// To `Get`. Version 0: the key is not there and its version is not remembered.
+    /// To `Get`. Version 0 means that the key does not exist.
     Value {
-        /// The value, if the key is there.
+        /// The value, if the key exists.
         value: Option<Value>,
         /// Its version.
         version: u64,
     },
-    /// To `Change`: done, once.
+    /// To `Change`: applied exactly once.
     Changed {
-        /// The key's version after it.
+        /// The key's version after the write.
         version: u64,
-        /// The new value, where the change computes one (AddOnNumber).
+        /// The new value, if the write computes one (`AddOnNumber`).
         value: Option<Value>,
     },
-    /// To `Change`: not done, for a reason in the key's state.
+    /// To `Change`: not applied, because of the key's state.
     Refused {
-        /// Why.
+        /// The reason.
         refusal: Refusal,
-        /// The key's present version.
+        /// The key's current version.
         version: u64,
-        /// Its present value.
+        /// The key's current value.
         value: Option<Value>,
     },
     /// To `Edit`.
     Edited(Box<Result<Edited, Fault>>),
-    /// To `Look`.
+    /// To `Query` and `QueryLocal`.
     Looked(Box<Result<Looked, Fault>>),
-    /// To `Get`, `Change`, `Edit`, `Look` or `Transact`: no answer about the key.
+    /// To `Get`, `Change`, `Edit`, `Query` or `Transact`: the request failed without a result.
     Failed(Failure),
     /// To `Transact`.
     Transacted(Box<Transacted>),
     /// To `Status`.
     Status(Box<Status>),
-    /// To `Insight`.
+    /// To `Stats`.
     Insight(Box<Insight>),
     /// To `Inspect`, by slot.
     Inspected(Vec<InspectedReplica>),
-    /// To `List`.
+    /// To `ListCollections`.
     Listed(Box<Listed>),
     /// To `Members`.
     Members(Vec<MemberView>),
@@ -164,160 +165,159 @@ pub enum Reply {
     Ring(Vec<PartitionView>),
     /// To `Locate`.
     Located(Box<Location>),
-    /// To `Scan`: in the order of position and key.
+    /// To `Scan`: one page, ordered by position and key.
     Scanned {
         /// The keys that have a value.
         held: Vec<Held>,
-        /// Whether there may be more after the last of them.
+        /// Whether more keys may follow the last one.
         is_more: bool,
     },
-    /// To `Salvage`.
+    /// To `ForceRecovery`.
     Salvaged(Box<SalvageReport>),
     /// To `Dissolve`.
     Dissolved(Box<DissolveReport>),
-    /// To `Leave`: everything was handed over, or there was nobody to hand it to.
+    /// To `Leave`.
     Left {
-        /// Whether every piece found a new owner.
+        /// Whether every replica was handed over, or no node remains that could take one.
         is_clean: bool,
     },
 }
 
-/// A call of a transaction: operations on its log, and whether it is committed after them.
+/// One call of a transaction: operations to execute against its log, optionally followed by the commit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Transact {
-    /// The log that the call before gave back; empty at first.
+    /// The log that the previous call returned; empty in the first call.
     pub log: TxLog,
-    /// The operations, each seeing those before it.
+    /// The operations. Each sees the effects of the earlier ones.
     pub steps: Vec<Step>,
-    /// Whether it is committed.
+    /// Whether to commit after the operations.
     pub commit: bool,
-    /// The commit's id, if it may be asked for a second time: the same log with the same id is committed once. The
-    /// operations with it may name only keys that are in the log.
+    /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
+    /// With an id, `steps` may only name keys that are already in the log.
     pub op: Option<OpId>,
-    /// Whether a commit with this id was asked for before.
+    /// Whether a commit with this id was sent before.
     pub is_repeated: bool,
-    /// How often the transaction was begun anew after a conflict.
+    /// How often the transaction was retried after a conflict.
     pub conflicts: u32,
-    /// Whether it will only read, as far as is known: what the first call reads is then of one moment.
+    /// Whether the transaction is expected to be read-only. Its first call then reads a consistent snapshot.
     pub only_reads: bool,
 }
 
-/// What came of a call.
+/// The result of a [`TxRequest`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Transacted {
-    /// For the next call; empty at the end of the transaction.
+    /// The log to pass to the next call; empty once the transaction has ended.
     pub log: TxLog,
-    /// One reply for each operation: `Value`, `Changed` or `Refused`. What is written but not committed has
-    /// version 0.
+    /// One reply for each operation: `Value`, `Changed` or `Refused`. Uncommitted writes have version 0.
     pub results: Vec<Reply>,
-    /// How it stands.
+    /// The state of the transaction after this call.
     pub outcome: TxOutcome,
 }
 
-/// How a transaction stands after a call.
+/// The state of a transaction after a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxOutcome {
-    /// It goes on.
+    /// Still open: no commit was requested.
     Open,
-    /// Committed; the keys written, with their versions where this call has installed them.
+    /// Committed. Lists the written keys and their versions, if it was this call that committed them.
     Committed(Vec<(Key, u64)>),
     /// Not committed: an operation on this key failed.
     Failed(Key),
-    /// Not committed: these keys were changed or held by others. None are named if the coordinator was taken for
-    /// dead.
+    /// Not committed: other clients changed or locked these keys. The list is empty if the transaction was
+    /// aborted because its coordinator was presumed dead.
     Conflict(Vec<Key>),
 }
 
-/// Why there is no answer about a key. Unknown and not-done are never mixed up.
+/// Why a request has no result. "Not applied" and "outcome unknown" are never confused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Not done: this node is not in a ring, or leaves it.
+    /// Not applied: this node is not in a ring, or is leaving it.
     NotReady {
-        /// What it is doing instead.
+        /// The node's current phase.
         phase: Phase,
     },
-    /// Not done: no quorum for this key answered in time.
+    /// Not applied: no quorum of the key's partition responded in time.
     Unavailable {
-        /// How long it was tried.
+        /// How long the gateway retried.
         waited: Duration,
     },
-    /// Not done: a queue is full.
+    /// Not applied: a queue is full.
     Busy,
-    /// Not done: the memory of a member is full.
+    /// Not applied: a member of the partition has reached its memory limit.
     Full,
-    /// Not done: there is no such key for clients.
+    /// Not applied: the key is reserved for internal use.
     KeyReserved,
-    /// Not done: a commit that names itself must have seen every key before.
+    /// Not applied: a commit with an id names a key that is not in the transaction's log.
     KeyNotInLog,
-    /// Not done: the transaction has too many keys.
+    /// Not applied: the transaction has too many keys.
     TooManyKeys {
-        /// Its keys.
+        /// The number of keys in the transaction.
         keys: usize,
         /// The limit.
         keys_max: usize,
     },
-    /// Not done: the lists that the transaction edits are too long for so many edits.
+    /// Not applied: the call makes too many edits to large lists.
     TooMuchEdited {
-        /// The limit, in bytes of lists, each as often as it is edited.
+        /// The limit on the edited bytes. A list's size counts once per edit.
         edited_bytes_max: usize,
     },
-    /// Not done: too many items are to be removed from a list at once.
+    /// Not applied: the write removes too many list items at once.
     TooManyRemoved {
-        /// The items.
+        /// The number of items to remove.
         items: usize,
         /// The limit.
         items_max: usize,
     },
-    /// Not done: it would write a key twice at once.
+    /// Not applied: the request would write the same key twice in one revision.
     KeyTwice,
-    /// Not done: the key is too long.
+    /// Not applied: the key is too long.
     KeyTooLong {
-        /// Its bytes.
+        /// The size of the key.
         size_bytes: usize,
         /// The limit.
         limit_bytes: usize,
     },
-    /// Not done: the value is too long.
+    /// Not applied: the value is too large.
     ValueTooLong {
-        /// Its bytes.
+        /// The size of the value.
         size_bytes: usize,
         /// The limit.
         limit_bytes: usize,
     },
-    /// It may have been done, or may still be.
+    /// Outcome unknown: the write may have been applied, or may still be.
     Unknown {
-        /// How long an answer was waited for.
+        /// How long the gateway waited for a response.
         waited: Duration,
     },
 }
 
-/// Where the node is in its life.
+/// The stage of a node's lifecycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Not started.
     Idle,
-    /// Asking to be let into a ring.
+    /// Asking to join a ring.
     Joining,
-    /// Created a ring and waits to be called home.
+    /// Has bootstrapped a ring, but first waits for a rejoin probe from a ring that it may have been in.
     Probation,
-    /// Serves.
+    /// A member of a ring that serves clients.
     Member,
-    /// Hands over what it has.
+    /// Handing its replicas over to other nodes.
     Leaving,
-    /// Has left.
+    /// Has left the ring.
     Left,
 }
 
-/// What the node wants done outside.
+/// An output of the core, to be carried out by the process that drives it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Send a message. A `to.id` of [`ring::NodeId::ANY`] means whoever listens at the address.
+    /// Send a message. A `to.id` of [`ring::NodeId::ANY`] addresses whichever process listens there.
     Send {
         /// The receiver.
         to: NodeRef,
         /// The message.
         message: Message,
-        /// The trace it is part of, to be sent beside it.
+        /// The trace context to send with the message.
         trace: Option<Trace>,
     },
     /// Reply to a request.
@@ -327,87 +327,87 @@ pub enum Effect {
         /// The reply.
         reply: Reply,
     },
-    /// Tell the log and the operator.
+    /// Report an event to the operator.
     Announce(Event),
 }
 
 /// Something an operator may want to know.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// The node is a member and serves.
+    /// The node has become a member and serves clients.
     Joined {
         /// The ring.
         ring: RingId,
-        /// Whether it created it.
+        /// Whether this node bootstrapped the ring.
         is_creator: bool,
     },
-    /// The node's ring, in which nothing was acknowledged, was founded anew by this node, together with others.
+    /// This node replaced its ring, which had no acknowledged write, by bootstrapping a new one.
     FoundedAnew {
-        /// The ring that is there now.
+        /// The new ring.
         ring: RingId,
         /// The other founders.
         nodes: Vec<NodeRef>,
     },
-    /// The node comes back to a ring that it left when that had no data. It may not vote there as the one it was: the node has
-    /// ended, and its process is to begin it anew.
+    /// The node is returning to a ring that it co-founded and left while that ring had no data. It must not
+    /// vote there under its old id, so it has stopped, and the process must restart it with a new id.
     BeginsAnew {
         /// A member of the ring.
         at: SocketAddr,
     },
-    /// The node gave up a ring of its own that had no data, and joins another.
+    /// The node abandoned its own ring, which had no data, to join another.
     Dissolved {
-        /// The ring given up.
+        /// The abandoned ring.
         ring: RingId,
     },
-    /// No ring let it in so far.
+    /// A node refused this node's request to join.
     JoinDenied {
-        /// Who answered.
+        /// The node that refused.
         by: NodeRef,
-        /// The answer.
+        /// The reason.
         refusal: JoinRefusal,
     },
-    /// A ring with data answers at an address of ours.
+    /// Split brain: another ring with data responds at an address that this ring knows.
     ForeignRing {
-        /// Who answered.
+        /// The node that responded.
         by: NodeRef,
         /// Its ring.
         ring: RingId,
     },
-    /// The data of this node's ring were given up for another ring's: the node has ended, and its process is to begin it
-    /// anew, with another id, no data, and that address as known host.
+    /// An operator discarded this node's ring in favour of another. The node has stopped, and the process
+    /// must restart it with a new id, no data, and `at` as its join address.
     RingGivenUp {
-        /// The ring that was given up.
+        /// The discarded ring.
         ring: RingId,
-        /// The ring to be joined.
+        /// The ring to join.
         other: RingId,
-        /// A member of it.
+        /// The address of a member of `other`.
         at: SocketAddr,
     },
-    /// A member came.
+    /// A member joined, or refuted a report of its failure.
     MemberUp(NodeRef),
-    /// A member is suspected.
+    /// A member is suspected of having failed.
     MemberSuspected(NodeRef),
-    /// A member should not lead, for this reason.
+    /// A member is degraded for the given reason, and should not lead partitions.
     MemberWeak(NodeRef, Weakness),
-    /// A member counts as dead.
+    /// The failure detector declared a member dead.
     MemberDead(NodeRef),
-    /// A member left after handing over.
+    /// A member left gracefully.
     MemberLeft(NodeRef),
-    /// A new process was found at a member's address: the member is gone for good.
+    /// A new process responds at a member's address, which proves that the member is dead.
     ProvedDead(NodeRef),
-    /// Another process lives at this node's address, and the ring goes on with that one: this node has ended.
+    /// Another process responds at this node's address and has replaced it in the ring. This node has
+    /// stopped.
     Replaced {
         /// The other process.
         by: NodeRef,
     },
-    /// A partition that had lost its quorum goes on with what was left, at an operator's command, or since nothing in it was
-    /// ever acknowledged.
+    /// A partition that had lost its quorum was restarted from this node's replica by a forced recovery.
     Salvaged {
         /// The partition.
         partition: PartitionId,
-        /// Its new lineage.
+        /// Its new recovery epoch.
         lineage: u64,
-        /// The keys that were left.
+        /// The number of keys that survived.
         keys: usize,
     },
 }

@@ -1,4 +1,4 @@
-//! What is asked of a collection, and what it shows.
+//! Queries of collections, and their results.
 //!
 //! Source: `docs/protocol.md`, "Collections".
 
@@ -7,48 +7,48 @@ use serde::{Deserialize, Serialize};
 use store::collection::{Budget, Item, Page, Range, Revision};
 use store::{Key, LeaseId};
 
-/// A question about a collection, to the leader of its partition.
+/// A query of a collection, normally served by the leader of its partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// Its keys, as far as the budget goes.
+    /// A range of keys, up to the page budget.
     Page(Range, Budget),
-    /// What has changed after a revision. If nothing has, the answer waits for a while for something that does.
+    /// The changes after a revision. If there are none yet, the leader waits for one (long poll).
     Changes {
-        /// The last revision that is known.
+        /// The last revision that the caller has seen.
         after: Index,
-        /// Whether each key is shown as it was before, too.
+        /// Whether each event includes the key's previous value.
         shows_before: bool,
     },
     /// All leases.
     Leases,
     /// One lease.
     Lease(LeaseId),
-    /// Leases are to last as long as at first, from now on.
+    /// Resets each of these leases to its full TTL.
     Renew(Vec<LeaseId>),
 }
 
-/// What a collection shows.
+/// The data that a [`Query`] returns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum View {
     /// To [`Query::Page`].
     Page(Page),
     /// To [`Query::Changes`].
     Changes {
-        /// Revisions in their order, each whole.
+        /// Complete revisions, in ascending order.
         revisions: Vec<Revision>,
-        /// Nothing else has changed up to this one.
+        /// The result contains every change up to this revision.
         up_to: Index,
     },
     /// To [`Query::Leases`].
     Leases(Vec<LeaseId>),
-    /// To [`Query::Lease`]; none if there is no such lease.
+    /// To [`Query::Lease`]; `None` if there is no such lease.
     Lease(Option<LeaseView>),
-    /// To [`Query::Renew`]: how many seconds each lasts, if it is there.
+    /// To [`Query::Renew`]: the TTL of each lease in seconds, or `None` if it does not exist.
     Renewed(Vec<(LeaseId, Option<u64>)>),
 }
 
 impl Looked {
-    /// Bytes that it takes on its way, about.
+    /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         match &self.view {
             View::Page(page) => page.items.iter().map(Item::size_bytes).sum(),
@@ -60,37 +60,37 @@ impl Looked {
     }
 }
 
-/// A collection in short.
+/// The name and size of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// Its name.
     pub name: Key,
     /// Its revision.
     pub revision: Index,
-    /// Keys that are there.
+    /// The number of live keys.
     pub keys: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: u64,
-    /// Bytes that it takes with its history, about.
+    /// Its approximate size in memory, including history.
     pub bytes: u64,
 }
 
 /// A lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseView {
-    /// How long it lasts without being renewed.
+    /// The granted TTL.
     pub ttl_s: u64,
-    /// How long it still lasts.
+    /// The time until the lease expires.
     pub left_ms: u64,
-    /// The keys that end with it.
+    /// The keys attached to the lease.
     pub keys: Vec<Key>,
 }
 
-/// An answer, with the collection's revision.
+/// The result of a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Looked {
-    /// The revision.
+    /// The collection's revision at the time of the query.
     pub revision: Index,
-    /// What was asked for.
+    /// The requested data.
     pub view: View,
 }

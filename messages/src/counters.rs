@@ -1,28 +1,28 @@
-//! What a node counts while it works: numbers that only grow, for whoever watches it.
+//! Monotonic counters for monitoring.
 //!
-//! Relies on: nothing reads a counter to decide anything.
+//! Assumes: no decision of the core depends on a counter.
 
 use crate::message::Message;
 
-/// A round of votes or answers, by what it is for.
+/// The purpose of a consensus round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RoundKind {
-    /// A member tries to lead.
+    /// A leader election.
     Elect,
-    /// Entries are to be accepted.
+    /// Replication of log entries.
     Accept,
-    /// Leaderships are confirmed for the reads that wait.
+    /// A leadership check for pending reads.
     Confirm,
-    /// The members of a partition are to change.
+    /// A change of a partition's membership.
     Change,
 }
 
 impl RoundKind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [RoundKind; 4] =
         [RoundKind::Elect, RoundKind::Accept, RoundKind::Confirm, RoundKind::Change];
 
-    /// Its name.
+    /// The value of the metric label.
     pub fn name(self) -> &'static str {
         match self {
             RoundKind::Elect => "elect",
@@ -33,12 +33,12 @@ impl RoundKind {
     }
 }
 
-/// Rounds begun, by kind.
+/// Rounds started, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rounds([u64; RoundKind::ALL.len()]);
 
 impl Rounds {
-    /// Notes that a round began.
+    /// Counts the start of a round.
     pub fn began(&mut self, kind: RoundKind) {
         for (k, n) in RoundKind::ALL.iter().zip(&mut self.0) {
             *n += u64::from(*k == kind);
@@ -51,42 +51,42 @@ impl Rounds {
     }
 }
 
-/// What has happened since the start.
+/// Counters since the start of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Leaderships that began here.
+    /// Elections that this node won.
     pub elected: u64,
-    /// Replicas that this node gave to others.
+    /// Snapshots that this node sent completely.
     pub given: u64,
-    /// The keys in them.
+    /// Keys in the sent snapshots.
     pub given_keys: u64,
-    /// Replicas that this node was filled with.
+    /// Snapshots that this node installed.
     pub taken: u64,
 }
 
-/// What a message is part of.
+/// The category of a peer message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageKind {
-    /// Joining a ring, or calling another one home.
+    /// Joining, rejoin probes, identity probes and dissolving a ring.
     Join,
-    /// Pings and news of members.
+    /// Failure detection, membership updates and Chord.
     Gossip,
     /// Elections.
     Elect,
-    /// Entries and votes for them.
+    /// Log replication.
     Accept,
-    /// Confirmations of leaderships.
+    /// Leadership checks.
     Confirm,
-    /// Operations on their way to and from leaders.
+    /// Operations forwarded to leaders, and their results.
     Operation,
-    /// Catching up, filling replicas, and news of members of partitions.
+    /// Log catch-up, snapshot transfer, leader hints and removal notices.
     Fill,
-    /// An operator's questions and commands.
+    /// Operator queries and commands.
     Inspect,
 }
 
 impl MessageKind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [MessageKind; 8] = [
         MessageKind::Join,
         MessageKind::Gossip,
@@ -98,7 +98,7 @@ impl MessageKind {
         MessageKind::Inspect,
     ];
 
-    /// What a message is part of.
+    /// The category of `message`.
     pub fn of(message: &Message) -> MessageKind {
         use paxos::Body;
         match message {
@@ -135,7 +135,7 @@ impl MessageKind {
         }
     }
 
-    /// Its name.
+    /// The value of the metric label.
     pub fn name(self) -> &'static str {
         match self {
             MessageKind::Join => "join",

@@ -1,7 +1,7 @@
-//! All that is said to the core of a node, and that it says: requests and replies, what nodes tell each other, and what it shows
-//! of itself.
+//! The inputs and outputs of a node's core: client requests and replies, peer messages, events and status.
 //!
-//! The core is the crate `dht`. Whoever only writes or reads its words, as the wire does, needs nothing of it.
+//! The core itself is the crate `dht`. Code that only encodes or decodes these types, such as the peer
+//! protocol, does not need to depend on it.
 
 pub mod api;
 pub mod collections;

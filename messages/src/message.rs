@@ -1,15 +1,16 @@
-//! Everything that nodes say to each other, in one table.
+//! The messages that nodes exchange.
 //!
-//! | about | messages |
+//! | purpose | messages |
 //! |---|---|
-//! | coming into a ring | `Join`, `JoinAccepted`, `JoinDenied`, `Knock`, `KnockDenied`, `Dissolve` |
-//! | who is there | `Gossip`, `Chord`, `WhoIsThere`, `ThisIs` |
-//! | a partition's log | `Log` (its own kinds: [`paxos::Body`]), `Confirm`, `Confirmed` |
-//! | operations on their way to a leader | `Attempt`, `Answered` |
-//! | filling a replica | `Leads`, `FillMe`, `Part`, `Took` |
-//! | an operator's questions | `Inspect`, `Inspected`, `List`, `Listed`, `Survey`, `Surveyed`, `Salvage` |
+//! | joining a ring | `Join`, `JoinAccepted`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
+//! | membership | `Gossip`, `Chord`, `IdentityProbe`, `IdentityReply` |
+//! | consensus | `Log` (wraps a [`paxos::PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
+//! | forwarding to a leader | `Attempt`, `AttemptReply` |
+//! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck` |
+//! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply` |
+//! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
-//! Relies on: the transport names both processes; a message for another process than this one does not arrive here.
+//! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
 use crate::api::{Listed, ReplicaSight};
 use crate::collections::{Looked, Query};
@@ -20,295 +21,295 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use store::{Action, Answer, Command, Fault, Key, Part, Standing, Ticket, TxId, Value};
 
-/// A ring, for whoever may join it.
+/// Describes a ring to a node that may join it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingInfo {
     /// Its id.
     pub ring: RingId,
-    /// Rings without anything in whose place it came.
+    /// Empty rings that this one replaced when it was bootstrapped.
     pub replaced: Vec<RingId>,
-    /// R.
+    /// The number of replicas per partition.
     pub replication_factor: u8,
-    /// P.
+    /// The number of partitions.
     pub partitions: u32,
-    /// Whether anything may have been acknowledged in it.
+    /// Whether the ring may have acknowledged a write.
     pub has_data: bool,
 }
 
-/// What a node has to know that is let into a ring.
+/// The state that a node needs when it is admitted to a ring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The ring.
     pub info: RingInfo,
-    /// Where the newcomer stands.
+    /// The position assigned to the new node.
     pub position: Position,
-    /// Everybody else.
+    /// The other members.
     pub members: Vec<MemberInfo>,
-    /// Who makes the ring's first replicas, and where each stands then.
+    /// The nodes that create the ring's initial replicas, with their positions at bootstrap.
     pub founders: Vec<(Position, NodeRef)>,
 }
 
-/// Why a node is not let in.
+/// Why a join request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinRefusal {
-    /// The node asked is not in a ring, or leaves it.
+    /// The contacted node is not in a ring, or is leaving it.
     NotReady,
-    /// The node asked was in a ring whose data may still be somewhere.
+    /// The contacted node is leaving a ring that may still have data.
     FormerRing,
-    /// The ring has another replication factor than the newcomer insists on.
+    /// The ring's replication factor differs from the one that the new node requires.
     ReplicationFactor {
-        /// The ring's.
+        /// The ring's replication factor.
         ring: u8,
     },
-    /// Somebody else in the ring has this node id.
+    /// Another member of the ring has this node id.
     IdTaken,
 }
 
-/// What a leader is asked to do.
+/// An operation that a gateway sends to a partition's leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Work {
     /// Read a key.
     Read(Key),
-    /// Tell how a transaction stands.
+    /// Read the status of a transaction.
     Stand(TxId),
-    /// Show something of a collection.
+    /// Query a collection.
     Look(Key, Query),
-    /// Tell up to which entry a replica must have everything to be read now.
+    /// Get the index that a replica must have applied to serve a linearizable follower read.
     Horizon,
-    /// Open a table for the asker, under its name for that.
+    /// Open a client session for the sender. The nonce identifies retries of this request.
     Open(u64),
-    /// Do something once.
+    /// Apply an action at most once, deduplicated by its sequence number in the client session.
     Do(Ticket, Action),
-    /// End a transaction in this partition, as it was decided.
+    /// Release a transaction's locks in this partition, applying its writes if the flag says committed.
     End(TxId, bool),
 }
 
-/// Why an attempt was refused. It did nothing, and never will.
+/// Why an attempt was rejected. A rejected attempt has no effect, now or later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Denial {
-    /// The node asked does not lead the partition; this one does, or should know who does.
+    /// The receiver does not lead the partition. The hint is the leader, or a node that should know it.
     NotLeader(Option<NodeRef>),
-    /// The memory of a member is full.
+    /// A member of the partition has reached its memory limit.
     Full,
-    /// Too much waits there.
+    /// The leader has too many pending operations, or has to free memory first.
     Busy,
-    /// A transaction holds the key for too long.
+    /// A transaction has locked the key, and the attempt could not wait or waited too long.
     Locked,
 }
 
-/// What came of an attempt.
+/// The result of one attempt of a [`PartitionOp`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// To [`Work::Read`]. For a key that is not there the version is that of the partition's last removal.
+    /// To [`PartitionOp::Read`]. A missing key has the version of the partition's last deletion.
     Read {
         /// The version.
         version: Index,
         /// The value.
         value: Option<Value>,
     },
-    /// To [`Work::Stand`].
+    /// To [`PartitionOp::TxnStatus`].
     Stands(Standing),
-    /// To [`Work::Look`].
+    /// To [`PartitionOp::Query`].
     Looked(Box<Result<Looked, Fault>>),
-    /// To [`Work::Horizon`].
+    /// To [`PartitionOp::ReadIndex`].
     Horizon(Index),
-    /// To [`Work::Do`] and [`Work::Open`]: the answer of the applied entry.
+    /// To `Execute`, `OpenSession` and `FinishTxn`: the result of applying the log entry.
     Applied(Answer),
-    /// This attempt was refused.
+    /// This attempt was rejected.
     Denied(Denial),
-    /// The node asked leads no more: it may be done or not, the next leader knows.
+    /// The receiver lost its leadership after proposing. The outcome is unknown: retry at the next leader.
     AskAgain,
 }
 
-/// What a node has of a partition, for a salvage.
+/// A node's replica of one partition, as reported for a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holding {
     /// The partition.
     pub partition: PartitionId,
-    /// The newest membership that it knows.
+    /// The latest membership that the replica knows.
     pub members: Membership,
-    /// How new what it has is.
+    /// The ballot and index of the end of its log, which rank the replicas of one membership.
     pub newest: (Ballot, Index),
-    /// Its keys.
+    /// The number of keys in the replica.
     pub keys: u64,
 }
 
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// "Let me in."
+    /// Asks to join the receiver's ring.
     Join {
-        /// What the newcomer says of itself.
+        /// The new node's entry for the member table.
         info: MemberInfo,
-        /// The replication factor that it insists on.
+        /// The replication factor that the new node requires, if any.
         replication_factor: Option<u8>,
-        /// Whether it has a ring of its own, to be given up.
+        /// Whether the sender has a ring of its own, which it would abandon.
         has_ring: bool,
     },
-    /// "You are in."
+    /// Admits the sender of a `Join`.
     JoinAccepted(Welcome),
-    /// "Not here."
+    /// Refuses a `Join`.
     JoinDenied(JoinRefusal),
-    /// "There is a ring that knows your address: who lives there?"
+    /// Invites the process at a lost member's address, or at a join address, to join the sender's ring.
     Knock {
-        /// The ring.
+        /// The sender's ring.
         info: RingInfo,
-        /// Its members alive.
+        /// Its number of live members; at least 2 if the ring cannot be abandoned.
         members: u32,
     },
-    /// "I have a ring of my own, and it stays."
+    /// Declines a `RejoinProbe`: the sender stays in its own ring, which this describes.
     KnockDenied(RingInfo),
-    /// "This ring is given up for another one": an operator's command.
+    /// Tells a member that an operator has discarded its ring in favour of another.
     Dissolve {
-        /// The ring that ends.
+        /// The discarded ring.
         ring: RingId,
-        /// The one that stays.
+        /// The ring to join.
         other: RingId,
-        /// A member of it.
+        /// The address of a member of `other`.
         at: SocketAddr,
     },
-    /// News of members, pings and their answers.
+    /// Membership updates, pings and their acks.
     Gossip(Gossip),
-    /// Neighbours on the ring, and lookups.
+    /// Chord maintenance and lookups.
     Chord(ChordMessage),
-    /// "Who lives at your address?" Asked of an address, whoever it is.
+    /// Asks whichever process listens at an address to identify itself, for a proof of death.
     WhoIsThere {
-        /// Echoed.
+        /// Echoed in the reply.
         nonce: u64,
     },
-    /// "I do."
+    /// Replies to an `IdentityProbe`. The transport carries the sender's id.
     ThisIs {
-        /// From the question.
+        /// The nonce of the probe.
         nonce: u64,
     },
-    /// Between the replicas of a partition.
+    /// A Multi-Paxos message between replicas of a partition.
     Log {
         /// The partition.
         partition: PartitionId,
-        /// What they say.
+        /// The Paxos message.
         message: paxos::Message<Command>,
     },
-    /// "Do your partitions still follow me?"
+    /// Asks a peer whether it still follows the sender, for all partitions at once.
     Confirm {
-        /// The asker's number for the question.
+        /// The sender's id for this check.
         question: u64,
     },
-    /// "So often have I left you."
+    /// Replies to a `LeadershipCheck`.
     Confirmed {
-        /// From the question.
+        /// The id of the check.
         question: u64,
-        /// The number.
+        /// How often one of the sender's replicas has stopped following the receiver.
         number: u64,
     },
-    /// An operation, to a partition's leader.
+    /// One attempt of an operation, sent by a gateway to a partition's leader.
     Attempt {
         /// The partition.
         partition: PartitionId,
-        /// The gateway's name for the operation.
+        /// The gateway's id for the operation.
         operation: u64,
-        /// Which of its attempts.
+        /// The number of the attempt, from 1.
         attempt: u32,
-        /// Whether it waits behind the locks of transactions; otherwise it is refused there.
+        /// Whether to wait for transaction locks. If not, a write to a locked key is rejected.
         waits: bool,
-        /// How often the gateway's process has left this leader, see [`paxos::Process`]: a member's read confirms the leader.
+        /// The sender's promise count for this leader. With it, a member's read is also a leadership check.
         number: u64,
-        /// What to do.
+        /// The operation to execute.
         work: Work,
     },
-    /// What came of it.
+    /// Replies to an `Attempt`.
     Answered {
-        /// The operation.
+        /// The gateway's id for the operation.
         operation: u64,
-        /// The attempt.
+        /// The number of the attempt.
         attempt: u32,
-        /// The outcome.
+        /// The result of the attempt.
         outcome: Outcome,
     },
-    /// "Fill my replica": from who lacks what others have cut off.
+    /// Asks for a snapshot, because the sender needs entries that the receiver has truncated.
     FillMe {
         /// The partition.
         partition: PartitionId,
     },
-    /// A part of a partition's state.
+    /// One chunk of a partition's snapshot.
     Part {
         /// The partition.
         partition: PartitionId,
-        /// The giver's name for this filling.
+        /// The sender's id for this transfer.
         filling: u64,
-        /// The part.
+        /// The chunk.
         part: Part,
-        /// With the last part: the state of the log that all of it is.
+        /// In the last chunk only: the log state to which the complete snapshot corresponds.
         snapshot: Option<paxos::Snapshot>,
     },
-    /// "I have so many parts"; after the last one: "I have it all."
+    /// Acknowledges snapshot chunks.
     Took {
         /// The partition.
         partition: PartitionId,
-        /// The filling.
+        /// The id of the transfer.
         filling: u64,
-        /// Parts taken.
+        /// The number of chunks received so far.
         parts: u32,
-        /// The index at which the new replica is whole.
+        /// The index of the snapshot, once it is complete and installed.
         whole_at: Option<Index>,
     },
-    /// "I lead these partitions, of which you should have replicas": so that whoever the ring names can name the members.
+    /// Tells a target member that has no replica yet who leads these partitions, so it can redirect gateways.
     Leads {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
-    /// "What has your replica of this key?"
+    /// Asks for the state of a key in the receiver's replica.
     Inspect {
-        /// Echoed.
+        /// Echoed in the reply.
         inspection: u64,
         /// The key.
         key: Key,
     },
-    /// "This."
+    /// Replies to an `Inspect`.
     Inspected {
-        /// From the question.
+        /// The id of the request.
         inspection: u64,
-        /// What it has.
+        /// The state of the key.
         sight: ReplicaSight,
     },
-    /// "Which collections do you lead?"
+    /// Asks for the collections that the receiver leads.
     List {
-        /// Echoed.
+        /// Echoed in the reply.
         listing: u64,
     },
-    /// "These."
+    /// Replies to a `ListCollections`.
     Listed {
-        /// From the question.
+        /// The id of the request.
         listing: u64,
-        /// They.
+        /// The sender's part of the listing.
         listed: Listed,
     },
-    /// "What have you of each partition?": for a salvage.
+    /// Asks for a summary of each of the receiver's replicas, to plan a forced recovery.
     Survey {
-        /// Echoed.
+        /// Echoed in the reply.
         survey: u64,
     },
-    /// "This."
+    /// Replies to a `RecoverySurvey`. A reply may span several messages.
     Surveyed {
-        /// From the question.
+        /// The id of the survey.
         survey: u64,
-        /// By partition; the last message of an answer has `is_last`.
+        /// One summary per replica.
         holdings: Vec<Holding>,
-        /// Whether that is all.
+        /// Whether this is the last message of the reply.
         is_last: bool,
     },
-    /// "Go on alone with what you have": to whoever has the most of a partition that lost its quorum.
+    /// Tells the node with the best replica of a partition without a quorum to continue as its only member.
     Salvage {
         /// The partition.
         partition: PartitionId,
-        /// The membership that has lost its quorum.
+        /// The index of the membership that has lost its quorum.
         lost: Index,
-        /// The index at which the new lineage begins.
+        /// The index at which the new recovery epoch starts.
         begin: Index,
     },
 }
 
 impl Message {
-    /// The partition that it is about, if it is about one.
+    /// The partition that the message is about, if it is about exactly one.
     pub fn partition(&self) -> Option<PartitionId> {
         if let Message::Log { partition, .. }
         | Message::Attempt { partition, .. }
@@ -322,7 +323,7 @@ impl Message {
         None
     }
 
-    /// Whether members of different rings say it to each other.
+    /// Whether the message is valid between nodes that are not in the same ring.
     pub fn is_between_rings(&self) -> bool {
         matches!(
             self,

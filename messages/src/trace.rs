@@ -1,27 +1,27 @@
-//! The trace that an operation is part of: it travels beside messages and with what waits, so that whoever
-//! watches several nodes can tell what belongs together.
+//! The trace context of an operation. It accompanies peer messages and pending work, so that the spans of
+//! several nodes can be correlated.
 //!
-//! Keeps:
-//! 1. Nothing here looks into it or decides anything by it.
-//! 2. Where none is given there is none, and nothing is kept for it.
+//! Invariants:
+//! 1. The core never inspects a trace context, and no decision depends on one.
+//! 2. The core never starts a trace, and keeps no trace state for an untraced operation.
 //!
 //! Source: W3C Trace Context; OpenTelemetry.
 
 use crate::message::Message;
 use core::num::NonZeroU64;
 
-/// A trace, and the span of it that causes what it is attached to.
+/// A trace, and the span that is the parent of the work to which this is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trace {
-    /// The two halves of the trace's id, the higher one first.
+    /// The trace id, high half first.
     pub id: [u64; 2],
-    /// The span.
+    /// The id of the parent span.
     pub span: NonZeroU64,
 }
 
 impl Message {
-    /// Whether it asks something for an operation, so that a trace goes with it. Answers need none: whoever asked
-    /// knows.
+    /// Whether the message is a request on behalf of an operation, and so carries its trace context. Replies
+    /// need none, because the requester has it already.
     pub fn is_traced(&self) -> bool {
         use paxos::Body;
         if let Message::Log { message, .. } = self {

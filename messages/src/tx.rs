@@ -1,4 +1,4 @@
-//! What a transaction carries from call to call, and what is told of it afterwards.
+//! The log that a transaction carries from call to call, and the report on a finished transaction.
 
 pub mod log;
 pub mod report;

@@ -1,4 +1,4 @@
-//! What a node shows of itself and its ring.
+//! Status reports about a node and its ring.
 
 use super::Phase;
 use crate::collections::Summary;
@@ -10,43 +10,43 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use store::{Key, Value};
 
-/// What a salvage did, or would do.
+/// What a forced recovery did, or would do in a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SalvageReport {
-    /// Nothing was done: the node is not in a ring, or is at it already.
+    /// Nothing was done, because the node is not in a ring or is already running a forced recovery.
     pub is_refused: bool,
-    /// Nodes in the member table that did not answer, dead ones too; what only they have is not counted as there.
+    /// Nodes in the member table that did not respond, including dead ones. Their replicas count as lost.
     pub silent: usize,
     /// Partitions without a quorum.
     pub partitions: usize,
-    /// How much of all positions they are, in millionths.
+    /// The share of the key space that those partitions cover, in parts per million.
     pub share_ppm: u32,
-    /// Partitions of them of which nothing is left.
+    /// Partitions without a quorum of which no replica is left.
     pub lost_whole: usize,
-    /// Replicas that were there and could not be read to their end.
+    /// Surviving replicas that could not be read completely. The current core always reports 0.
     pub sources_lost: usize,
-    /// Partitions that could not be brought back, to be commanded again.
+    /// Partitions that could not be recovered. The command has to be repeated for them.
     pub failed: usize,
-    /// Keys found in what was brought back.
+    /// Keys in the recovered partitions.
     pub keys: usize,
-    /// How often this ring was salvaged: the highest lineage of any partition.
+    /// The highest recovery epoch of any partition, which counts the ring's forced recoveries.
     pub lineage: u64,
 }
 
-/// What is given up by dissolving a ring. It was done, if that was asked for and both rings are there.
+/// What dissolving a ring discards. It was dissolved if the request named `ring` and `other` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DissolveReport {
-    /// The ring; none if the node is not a member of one.
+    /// This node's ring; `None` if the node is not a member of one.
     pub ring: Option<RingId>,
-    /// Its members that this node knows, itself included.
+    /// The number of live members that this node knows, including itself.
     pub members: usize,
-    /// About how many keys it has, as its members told last.
+    /// The approximate number of keys in the ring, from the members' latest gossip.
     pub keys: u64,
-    /// The other ring with data, and the address of a member of it; none if none was heard lately.
+    /// The other ring with data and the address of one of its members, if one responded recently.
     pub other: Option<(RingId, SocketAddr)>,
 }
 
-/// The node and its ring in short.
+/// A summary of the state of a node and its ring.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
     /// This node.
@@ -57,56 +57,57 @@ pub struct Status {
     pub ring: Option<RingId>,
     /// The replication factor.
     pub replication_factor: u8,
-    /// Members alive.
+    /// Live members.
     pub members_alive: usize,
-    /// Members suspected or dead and not yet forgotten.
+    /// Members that are suspected, or dead and still in the member table.
     pub members_lost: usize,
-    /// Those of them that are suspected only.
+    /// The part of `members_lost` that is only suspected.
     pub members_suspected: usize,
-    /// Members that lead nothing, and why.
+    /// Members that should not lead partitions, each with the reason.
     pub weak: Vec<(NodeRef, Weakness)>,
     /// How many more nodes may fail at once without any key losing its quorum, as far as this node sees.
     pub tolerated_failures: usize,
-    /// Whether every position has a live complete owner, as far as this node sees.
+    /// Whether every partition has its full number of live members, as far as this node sees.
     pub is_fully_replicated: bool,
     /// Partitions of the ring.
     pub partitions: usize,
-    /// Those whose keys can be neither read nor changed, since no quorum of their members is alive.
+    /// Partitions that can be neither read nor written, because no quorum of their members is alive.
     pub partitions_without_quorum: usize,
-    /// Partitions that the ring wants this node to have, and that it has not taken over yet.
+    /// Partitions whose target placement includes this node, but of which it is not a member yet.
     pub partitions_awaited: usize,
-    /// Keys in this node's memory, those of collections included, replicas of all partitions together.
+    /// Keys in all replicas on this node, including the keys of collections.
     pub keys: u64,
     /// Leases in this node's memory. A lease without keys is data too.
     pub leases: u64,
-    /// Bytes in this node's memory.
+    /// Bytes of data in all replicas on this node.
     pub bytes: u64,
-    /// The limit on them.
+    /// The memory limit for `bytes`.
     pub bytes_max: u64,
-    /// Writes refused for lack of memory in the last minute, by this node as leader or to this node's clients.
+    /// Writes refused for lack of memory in the last minute, by this node as leader or to this node's
+    /// clients.
     pub writes_refused: u64,
     /// Replicas in this node's memory.
     pub replicas: usize,
-    /// Operations open at this gateway.
+    /// Operations in flight at this gateway.
     pub operations_open: usize,
-    /// Another ring with data that answered at an address of ours, if any.
+    /// Another ring with data that recently responded at an address that this ring knows (split brain).
     pub foreign_ring: Option<RingId>,
-    /// How often the ring was salvaged, as far as this node's memory tells: acknowledged writes may have been lost then.
+    /// The highest recovery epoch of this node's replicas. Above 0, acknowledged writes may have been lost.
     pub lineage: u64,
 }
 
 /// Replicas in this node's memory by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCounts {
-    /// They vote.
+    /// Voting replicas.
     pub members: usize,
-    /// They are being filled.
+    /// Replicas for which a snapshot is being received.
     pub filling: usize,
-    /// They are out, and kept until the next members have decided something.
+    /// Non-voting replicas, such as removed ones that are kept until the next membership decides an entry.
     pub former: usize,
 }
 
-/// What the node holds and does, in numbers. [`Rounds`] count from its start, all else is the present.
+/// A node's statistics. [`Rounds`] and [`Totals`] count from its start; all other fields are gauges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Insight {
     /// Replicas by state.
@@ -117,36 +118,36 @@ pub struct Insight {
     pub partitions_under_replicated: usize,
     /// Partitions that this node leads.
     pub led: usize,
-    /// Rounds of votes begun here.
+    /// Consensus rounds started by this node.
     pub rounds: Rounds,
-    /// What has happened since the start.
+    /// Other counters.
     pub totals: Totals,
-    /// Operations open at this gateway.
+    /// Operations in flight at this gateway.
     pub operations_open: usize,
-    /// Operations that wait at partitions led here.
+    /// Operations pending in the partitions that this node leads.
     pub operations_waiting: usize,
-    /// Entries kept in the logs here.
+    /// Entries retained in this node's logs.
     pub entries: usize,
     /// Effects not yet carried out.
     pub effects_waiting: usize,
-    /// Fillings given.
+    /// Snapshots being sent.
     pub fillings_given: usize,
-    /// Fillings received.
+    /// Snapshots being received.
     pub fillings_received: usize,
-    /// Partitions led here whose members are not the wanted ones.
+    /// Partitions led by this node that have not reached their target placement.
     pub partitions_misplaced: usize,
 }
 
-/// What a replica has of a key.
+/// The state of a key in one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaSight {
-    /// It was not asked or did not answer in time.
+    /// The replica was not asked, or did not respond in time.
     Silent,
-    /// It does not vote at present, or is not the owner.
+    /// The node has no voting replica of the key's partition.
     Refused,
-    /// No record.
+    /// The replica has no record for the key.
     Nothing,
-    /// A record.
+    /// The replica has a record for the key.
     Record {
         /// The version.
         version: u64,
@@ -155,12 +156,12 @@ pub enum ReplicaSight {
     },
 }
 
-/// Collections, as their leaders say.
+/// The collections of a ring, as reported by their leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// They, by name.
+    /// The collections, ordered by name.
     pub collections: Vec<Summary>,
-    /// Whether these are all: everybody was asked and told of all that it leads.
+    /// Whether the list is complete: every member was asked and reported all collections that it leads.
     pub is_whole: bool,
 }
 
@@ -169,20 +170,20 @@ pub struct Listed {
 pub struct InspectedReplica {
     /// Its slot.
     pub slot: Slot,
-    /// Its owner, as far as known.
+    /// The node that holds it, if known.
     pub owner: Option<NodeRef>,
-    /// What it has.
+    /// The state of the key in this replica.
     pub sight: ReplicaSight,
 }
 
 /// A member as this node sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberView {
-    /// What it says of itself.
+    /// The member's gossiped state.
     pub info: MemberInfo,
     /// Whether this node suspects it.
     pub is_suspected: bool,
-    /// When it was last heard, ago.
+    /// The time since the last contact with it.
     pub heard_ago: Duration,
     /// Round-trip time of pings, smoothed.
     pub round_trip: Option<Duration>,
@@ -191,14 +192,14 @@ pub struct MemberView {
 /// A partition, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionView {
-    /// Which.
+    /// The partition's id.
     pub partition: PartitionId,
-    /// Its offsets.
+    /// The range of key offsets that it covers.
     pub extent: Extent,
-    /// Its members in the order of slots, and whether each is alive. Where this node has no replica, those that it should
-    /// have.
+    /// Its members in slot order, each with whether it is alive. If this node has no replica of the
+    /// partition, this is the target placement.
     pub members: Vec<(NodeRef, bool)>,
-    /// Who leads it, if this node knows.
+    /// Its leader, if this node knows it.
     pub leader: Option<NodeRef>,
 }
 
@@ -209,21 +210,21 @@ pub struct Held {
     pub position: Position,
     /// The key.
     pub key: Key,
-    /// Its value there.
+    /// The value in this replica.
     pub value: Value,
-    /// Its version there.
+    /// The version in this replica.
     pub version: u64,
     /// Its remaining TTL, if it has one. Only the leader counts it down; other replicas report the full TTL.
     pub ttl: Option<Duration>,
 }
 
-/// Where a key lives.
+/// The placement of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
     /// The key's partition.
     pub partition: PartitionId,
-    /// The slot whose member should lead it.
+    /// The slot of the partition's preferred leader.
     pub home: Slot,
-    /// Its positions by slot, with the owner as this node sees it.
+    /// The key's position in each slot, with the node that holds that replica as far as this node knows.
     pub replicas: Vec<(Position, Option<NodeRef>)>,
 }

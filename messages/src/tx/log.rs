@@ -1,12 +1,12 @@
-//! The log of a transaction: what it saw of each key and what it will write, as a value without a home.
+//! The log of a transaction: the version that it read of each key, and its buffered writes.
 //!
-//! A client gets the log back after each call and hands it in with the next, at whatever node; nobody keeps it
-//! meanwhile. Operations are executed on the log alone, each seeing those before it.
+//! The client receives the log with each response and sends it with the next call, to any node. No server
+//! keeps it between calls. Operations execute against the log alone, and each sees the earlier ones.
 //!
-//! Keeps:
-//! 1. Every key in it has been read: a commit depends on the state seen, so committing a log twice has its
-//!    effect once.
-//! 2. What was seen of a key never changes; a key that must be read again and is not as it was is a conflict.
+//! Invariants:
+//! 1. Every key in the log has been read. A commit is conditional on the versions read, so committing the
+//!    same log twice takes effect once.
+//! 2. The version read of a key never changes. If a key is read again and differs, that is a conflict.
 //!
 //! Source: Scalaris' transaction log; `docs/transactions.md`.
 
@@ -15,43 +15,43 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use store::{Change, Intent, Key, Outcome, Record, Refusal, Seen, Value};
 
-/// The bytes of lists that one call may edit, each list as often as it is edited: the node does nothing else meanwhile.
+/// Bounds the list bytes that one call may edit, counted once per edit, because edits block the event loop.
 const EDITED_BYTES_MAX: usize = 64 << 20;
 
-/// A key in a log.
+/// The read and the buffered write of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
-    /// The state in which it was seen.
+    /// The state in which the key was read.
     pub seen: Seen,
-    /// The value seen; none if the log does not carry it.
+    /// The value read. `None` if the log omits it, `Some(None)` if the key did not exist.
     pub value: Option<Option<Value>>,
-    /// What will be written: a value, or a deletion.
+    /// The buffered write, if any. `Some(None)` is a deletion.
     pub write: Option<Option<Value>>,
 }
 
 /// The log of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxLog {
-    /// By key.
+    /// The entry of each key.
     pub entries: BTreeMap<Key, LogEntry>,
-    /// The key of the first operation that failed: the transaction cannot be committed any more.
+    /// The key of the first operation that failed. Once it is set, the transaction cannot commit.
     pub failed: Option<Key>,
-    /// Whether all that was seen was so at one moment of the transaction: if it only reads, that is its place in the
-    /// order.
+    /// Whether all reads were valid at one instant during the transaction. A read-only transaction is
+    /// serialized at that instant.
     pub is_of_one_moment: bool,
 }
 
-/// One operation of a transaction: a read, or a change as clients make it.
+/// One operation of a transaction: a read or a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     /// The key.
     pub key: Key,
-    /// The change; none reads.
+    /// The write, or `None` for a read.
     pub change: Option<Change>,
 }
 
 impl Step {
-    /// Whether what it does depends on the value.
+    /// Whether the result depends on the key's current value.
     fn needs_value(&self) -> bool {
         match &self.change {
             Some(Change::Put { condition, .. } | Change::PutFor { condition, .. }) => {
@@ -81,7 +81,7 @@ impl TxLog {
         keys
     }
 
-    /// Notes what a read shows; false if the key was seen in another state before.
+    /// Records a read. Returns false if the key was read in a different state before.
     pub fn note(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
         let seen = Seen::of(version, value.is_some());
         match self.entries.get_mut(key) {
@@ -99,18 +99,18 @@ impl TxLog {
         true
     }
 
-    /// Notes what another look at a key shows, in place of what was seen before; whether that still holds.
+    /// Replaces the recorded read of a key. Returns whether the previous read was still valid.
     pub fn renew(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
         let seen = Seen::of(version, value.is_some());
         let before = self.entries.insert(key.clone(), LogEntry { seen, value: Some(value), write: None });
         before.is_some_and(|e| e.seen.still_holds(seen))
     }
 
-    /// Executes steps whose keys are all here; one reply for each.
+    /// Executes steps whose keys have all been read, and returns one reply for each.
     ///
     /// # Errors
     ///
-    /// [`Failure::TooMuchEdited`]; the log is of no use then.
+    /// [`Failure::TooMuchEdited`]. The log must be discarded after that.
     pub fn execute(&mut self, steps: &[Step], value_bytes_max: usize) -> Result<Vec<Reply>, Failure> {
         let mut edited_bytes = 0;
         let go = |s: &Step| {
@@ -134,7 +134,7 @@ impl TxLog {
             return Reply::Failed(Failure::Busy);
         };
         let value = entry.write.clone().or_else(|| entry.value.clone()).flatten();
-        // What it wrote itself has no version yet.
+        // An uncommitted write has no version yet.
         let version = if entry.write.is_some() { 0 } else { entry.seen.number() };
         let Some(change) = &step.change else { return Reply::Value { value, version } };
         let record = Record { version, value };
@@ -149,7 +149,7 @@ impl TxLog {
                 Reply::Changed { version, value }
             }
             Outcome::Refused(refusal) => {
-                // That there was nothing to delete is an answer, not a failure.
+                // An unconditional delete of a missing key does not fail the transaction.
                 let is_harmless = refusal == Refusal::NotFound
                     && matches!(change, Change::Delete { condition } if *condition == store::Condition::Always);
                 if !is_harmless && self.failed.is_none() {
@@ -160,7 +160,7 @@ impl TxLog {
         }
     }
 
-    /// The keys that it writes, with the state seen and what becomes of them.
+    /// The write set: each key with the state in which it was read and its write intent.
     pub fn writes(&self) -> impl Iterator<Item = (&Key, Seen, Intent)> {
         self.entries.iter().filter_map(|(k, e)| {
             let intent = match e.write.as_ref()? {
@@ -171,7 +171,7 @@ impl TxLog {
         })
     }
 
-    /// The keys that it only read.
+    /// The keys that were read but not written.
     pub fn reads(&self) -> impl Iterator<Item = (&Key, Seen)> {
         self.entries.iter().filter(|(_, e)| e.write.is_none()).map(|(k, e)| (k, e.seen))
     }
@@ -199,7 +199,7 @@ mod tests {
         let steps = [get("a"), put("a", 2), get("a")];
         assert_eq!(log.missing(&steps), [key("a")]);
         assert!(log.note(&key("a"), 7, Some(Value::int(1))));
-        let replies = log.execute(&steps, 100).expect("it is little");
+        let replies = log.execute(&steps, 100).expect("no list is edited");
         assert_eq!(replies[0], Reply::Value { value: Some(Value::int(1)), version: 7 });
         assert_eq!(replies[2], Reply::Value { value: Some(Value::int(2)), version: 0 });
         let writes: Vec<_> = log.writes().collect();
@@ -212,10 +212,10 @@ mod tests {
         let mut log = TxLog::default();
         log.note(&key("a"), 3, None);
         let delete = Step { key: key("a"), change: Some(Change::Delete { condition: Condition::Always }) };
-        log.execute(&[get("a"), delete], 100).expect("it is little");
+        log.execute(&[get("a"), delete], 100).expect("no list is edited");
         assert_eq!(log.failed, None);
         let swap = Change::TestAndSet { old: Value::int(1), new: Value::int(2) };
-        log.execute(&[Step { key: key("a"), change: Some(swap) }], 100).expect("it is little");
+        log.execute(&[Step { key: key("a"), change: Some(swap) }], 100).expect("no list is edited");
         assert_eq!(log.failed, Some(key("a")));
     }
 

@@ -1,37 +1,37 @@
-//! What a transaction went through, told once its client has its reply.
+//! A diagnostic report on a transaction, produced when its client gets the reply.
 //!
-//! Relies on: nothing reads it to decide anything; it is kept only where [`crate::Config::tells_transactions`]
-//! says so.
+//! Assumes: no decision depends on a report. Reports are only produced if the core's setting
+//! `reports_transactions` is on.
 
 use crate::api::{Failure, Reply, TxOutcome};
 use crate::tx::log::TxLog;
 use ring::Time;
 use store::Key;
 
-/// Entries of each list of a report; what is beyond is counted only.
+/// The most keys in each list of a report.
 const ENTRIES_MAX: usize = 8;
-/// Phases noted of one transaction; one that is tried again and again repeats them.
+/// The most phases recorded for one transaction. Each retry repeats phases.
 const PHASES_MAX: usize = 32;
 
-/// What a transaction does at a time.
+/// A phase of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TxPhase {
     /// Reads keys.
     Read,
-    /// Looks whether what it read still holds.
+    /// Validates that its reads are still current.
     Validate,
-    /// Writes all of its keys by one entry.
+    /// Commits in a single partition, with one log entry.
     Install,
     /// Locks its keys.
     Lock,
     /// Waits for the decision.
     Decide,
-    /// Looks up the decision of an earlier try.
+    /// Looks up the outcome of an earlier attempt to commit.
     LookUp,
 }
 
 impl TxPhase {
-    /// Its name.
+    /// The name of the phase in reports.
     pub fn name(self) -> &'static str {
         match self {
             TxPhase::Read => "read",
@@ -47,40 +47,40 @@ impl TxPhase {
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxEnd {
-    /// It is committed.
+    /// It committed.
     Committed,
     /// An operation on this key failed.
     Failed(Key),
-    /// Others changed or held what it needs.
+    /// Other clients changed or locked its keys.
     Conflict,
-    /// No quorum, no room, or nobody knows.
+    /// It failed for another reason, such as no quorum or no memory, or its outcome is unknown.
     Unanswered(Failure),
 }
 
-/// What a transaction went through.
+/// The timeline and outcome of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxReport {
-    /// When its commit was asked for.
+    /// When the call with the commit arrived.
     pub began: Time,
-    /// When it was replied to.
+    /// When the client got its reply.
     pub ended: Time,
     /// Its phases, with the time at which each began.
     pub phases: Vec<(TxPhase, Time)>,
-    /// How often it was begun anew after a conflict.
+    /// How often it was retried after a conflict.
     pub conflicts: u32,
-    /// Where conflicts were met, the first few.
+    /// The first few keys on which it had conflicts.
     pub met: Vec<Key>,
     /// The first few of its keys, and whether each is written.
     pub keys: Vec<(Key, bool)>,
-    /// All its keys.
+    /// The total number of its keys.
     pub keys_count: usize,
-    /// Those that are written.
+    /// The number of keys that it writes.
     pub writes_count: usize,
     /// How it ended.
     pub end: TxEnd,
 }
 
-/// What is noted while it is under way.
+/// Collects the data for a [`TxReport`] while the transaction runs.
 #[derive(Clone, Debug, Default)]
 pub struct Trail {
     phases: Vec<(TxPhase, Time)>,
@@ -88,14 +88,14 @@ pub struct Trail {
 }
 
 impl Trail {
-    /// It does this from now on.
+    /// Records the start of a phase.
     pub fn enter(&mut self, phase: TxPhase, now: Time) {
         if self.phases.last().is_none_or(|p| p.0 != phase) && self.phases.len() < PHASES_MAX {
             self.phases.push((phase, now));
         }
     }
 
-    /// It met others here.
+    /// Records a conflict on these keys.
     pub fn meet(&mut self, keys: &[Key]) {
         for key in keys {
             if self.met.len() < ENTRIES_MAX && !self.met.contains(key) {
@@ -104,7 +104,7 @@ impl Trail {
         }
     }
 
-    /// All of it, at the end. None for a call that does not commit.
+    /// Builds the report. Returns `None` for a call that leaves the transaction open.
     pub fn report(
         &mut self,
         began: Time,
