@@ -1,81 +1,82 @@
-//! Every bound and every time of a node, with its unit in its name: one struct, and one place of defaults.
+//! The limits and timeouts of the core, with their defaults.
 
 use core::time::Duration;
 
 /// The settings of one node's core.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The replication factor of a ring that this node creates.
+    /// The replication factor of a ring that this node bootstraps.
     pub replication_factor: u8,
-    /// The number of partitions of a ring that this node creates.
+    /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// In a ring of more members than this Chord says where things are, and not the table of all members.
+    /// Above this many members, placement comes from Chord lookups instead of the member table.
     pub table_members_max: usize,
-    /// The length of Chord's successor list, at least 2R.
+    /// The length of Chord's successor list, at least twice the replication factor.
     pub successors: usize,
-    /// Whether the leaders that were found are remembered. Without that each operation looks for its own.
+    /// Whether the gateway caches partition leaders. If not, every operation has to find the leader itself.
     pub remembers_leaders: bool,
     /// Keys longer than this are refused.
     pub key_bytes_max: usize,
     /// Values longer than this are refused.
     pub value_bytes_max: usize,
-    /// Above this weight of all records, writes that do not shrink are refused.
+    /// The memory limit for data. Above it, only writes that shrink the data are accepted.
     pub memory_bytes_max: usize,
-    /// Entries of logs together, about, that are kept for members that lack them; beyond that these members are filled.
+    /// The approximate total of log retained for lagging members. Beyond it, they get a snapshot instead.
     pub log_bytes_max: usize,
-    /// A client's operation is answered within this.
+    /// The time within which a client's operation gets a reply.
     pub operation_deadline: Duration,
-    /// An attempt that was not answered for this long is followed by another.
+    /// The gateway retries an attempt that has had no response for this long.
     pub attempt_timeout: Duration,
-    /// Client operations open at once at this gateway.
+    /// The most client operations in flight at this gateway.
     pub operations_max: usize,
-    /// Operations that wait at one partition's leader.
+    /// The most operations pending at the leader of one partition.
     pub waiting_per_partition_max: usize,
-    /// A node is pinged once in this time.
+    /// The interval between the failure detector's pings to a node.
     pub ping_interval: Duration,
-    /// Without any sign of life for this long a node is suspected.
+    /// A node is suspected after this long without contact.
     pub suspect_after: Duration,
-    /// Without any sign of life for this long a node counts as dead and is replaced.
+    /// A node is declared dead, and its replicas are replaced, after this long without contact.
     pub dead_after: Duration,
-    /// How long a creator waits to be called home before it serves; zero ends the probation at once.
+    /// How long a founder waits for a rejoin probe before it serves. The actual wait is at least
+    /// `suspect_after` plus two `rejoin_probe_interval`s.
     pub probation: Duration,
-    /// A node that lost members, or that is not in a ring, knocks once in this time.
+    /// The interval between rejoin probes to lost members, and between join requests.
     pub knock_interval: Duration,
-    /// How often a leader looks for members that lack something.
+    /// How often a leader checks for lagging members.
     pub tend_interval: Duration,
-    /// The longest random wait before a member tries to lead.
+    /// The upper bound of the random delay before an election, without backoff.
     pub election_wait_max: Duration,
-    /// How often a leader compares the members of its partitions with the wanted ones.
+    /// How often a leader rechecks partitions that have not reached their target placement.
     pub move_interval: Duration,
     /// How long the member table must be unchanged before partitions move.
     pub settle_time: Duration,
-    /// Bytes of a part of a filling.
+    /// The size limit of a snapshot chunk.
     pub part_bytes_max: usize,
-    /// Bytes of fillings that a node gives at once, about.
+    /// The approximate limit on unacknowledged chunks, over all outgoing snapshots of a node.
     pub fillings_bytes_max: usize,
-    /// A filling of which nothing was heard for this long has ended.
+    /// A snapshot transfer is aborted after this long without a message from the other side.
     pub filling_timeout: Duration,
-    /// How long a question for changes of a collection waits for one.
+    /// How long the leader parks a watch query while the collection does not change.
     pub news_wait: Duration,
-    /// How long collections remember what they were, at least, if that is not too much.
+    /// How long collections keep their history, unless a size limit forces an earlier compaction.
     pub history_time: Duration,
-    /// Revisions that one collection remembers.
+    /// The most revisions in the history of one collection.
     pub history_revisions_max: usize,
-    /// Bytes that one collection remembers beside what it is, about.
+    /// The approximate size limit of one collection's history, excluding its live data.
     pub history_bytes_max: usize,
-    /// How long a client's operation waits behind transactions' locks.
+    /// How long a client's operation waits for transaction locks.
     pub lock_patience: Duration,
-    /// A transaction that somebody has met and that is undecided for so long is aborted.
+    /// An undecided transaction is aborted once it has blocked another operation for this long.
     pub lock_age_max: Duration,
-    /// How long a transaction is tried again after conflicts.
+    /// How long a transaction is retried after conflicts.
     pub transaction_patience: Duration,
-    /// Transactions under way at once at this gateway.
+    /// The most concurrent transactions at this gateway.
     pub transactions_max: usize,
-    /// Keys of one transaction.
+    /// The most keys in one transaction.
     pub transaction_keys_max: usize,
-    /// How long a commit that may be asked for again is remembered, at least.
+    /// The minimum time for which the id of a commit is kept to deduplicate retries.
     pub commit_memory: Duration,
-    /// Whether what each transaction went through is told afterwards.
+    /// Whether a report is produced for each finished transaction.
     pub tells_transactions: bool,
 }
 

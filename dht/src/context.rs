@@ -1,4 +1,4 @@
-//! What every machine of a node uses: who it is, its settings, what it knows of the others, the way out.
+//! The state that all components of a node share: identity, settings, clock, membership and output queues.
 
 use crate::api::{Effect, Event, Phase, Reply, RequestId, Weakness};
 use crate::config::Config;
@@ -17,42 +17,42 @@ use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::VecDeque;
 use store::{Answer, Key, Ticket};
 
-/// A node that counts as dead is not expected back after this.
+/// A node that has been dead for this long is no longer expected to return.
 pub(crate) const GONE_AFTER: Duration = Duration::from_secs(30);
 
-/// The surroundings of the machines of one node.
+/// The state that all components of one node share.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) me: NodeRef,
     pub(crate) config: Config,
     pub(crate) now: Time,
-    /// The time through which this node has lived: its clock may jump, and it may stand still. What ends for others ends by this.
+    /// The time during which this node was running, without stalls and clock jumps. Expiry is based on it.
     pub(crate) lived: Time,
     pub(crate) phase: Phase,
     pub(crate) partitions: Partitions,
     pub(crate) ring: Option<RingId>,
     pub(crate) members: Members,
-    /// Who should hold something: the live members that stay, by position.
+    /// The live members that are not leaving, by position. The target placement is computed from it.
     pub(crate) circle: Circle,
-    /// Who should hold something where there are more nodes than the table is for.
+    /// Results of Chord lookups, which give the target placement in rings too large for the member table.
     pub(crate) finds: Finds,
-    /// Who should not lead, and why.
+    /// Members that should not lead partitions, each with the reason.
     pub(crate) weak: Vec<(NodeRef, Weakness)>,
-    /// When the circle last changed, and how often it has.
+    /// When the inputs to placement last changed. `placement_version` counts those changes.
     pub(crate) circle_changed: Time,
     pub(crate) circle_changes: u64,
     pub(crate) process: Process,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) effects: VecDeque<Effect>,
-    /// Messages of this node to itself, handled before the present input is done with.
+    /// Messages from this node to itself, handled before the current input returns.
     pub(crate) local: VecDeque<(Message, Option<Trace>)>,
-    /// What became of numbers of this node's gateway, as its own replicas tell.
+    /// Results of this gateway's writes, as applied by this node's follower replicas.
     pub(crate) heard: VecDeque<(PartitionId, Ticket, Answer)>,
-    /// The trace that the present input is part of.
+    /// The trace context of the current input.
     pub(crate) trace: Option<Trace>,
-    /// What operations that are open here carry, and what has come of fillings.
+    /// Bytes held by this gateway's pending operations and by incomplete incoming snapshots.
     pub(crate) bytes_waiting: usize,
-    /// What the process uses of the memory for data for something else.
+    /// The part of the memory limit that the process is using outside the core.
     pub(crate) bytes_elsewhere: usize,
     /// Writes refused for lack of memory, by this node as leader or to this node as gateway.
     pub(crate) refused_writes: RefusedWrites,
@@ -103,7 +103,7 @@ impl Context {
         self.send_in(self.trace, to, message);
     }
 
-    /// Sends a message as part of a trace other than the present input's.
+    /// Sends a message with a trace context other than that of the current input.
     pub(crate) fn send_in(&mut self, trace: Option<Trace>, to: NodeRef, message: Message) {
         let trace = trace.filter(|_| message.is_traced());
         if to.id == self.me.id {
@@ -121,7 +121,7 @@ impl Context {
         self.effects.push_back(Effect::Announce(event));
     }
 
-    /// A number that this process gives to nothing else.
+    /// An id that is unique within this node.
     pub(crate) fn draw_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -131,27 +131,27 @@ impl Context {
         id == self.me.id || self.members.is_live(id)
     }
 
-    /// Whether it may answer: a member that was let in just now may not have heard so yet.
+    /// Whether a live member has confirmed its join. A node that was just admitted may not know it yet.
     pub(crate) fn has_come(&self, id: NodeId) -> bool {
         let has_spoken = || self.members.get(id).is_some_and(|m| m.info.incarnation > 1);
         id == self.me.id || self.members.is_live(id) && has_spoken()
     }
 
-    /// Whether it is this node, or a member that answers, and answered a moment ago.
+    /// Whether this is the local node, or a live member that has responded recently.
     pub(crate) fn answers(&self, id: NodeId) -> bool {
         id == self.me.id || self.members.is_live(id) && self.members.get(id).is_some_and(|m| !m.is_silent())
     }
 
-    /// Whether it may lead: it answers, and is not weaker than the others by far.
+    /// Whether a node should lead partitions: it is responsive and not degraded.
     pub(crate) fn keeps_up(&self, id: NodeId) -> bool {
         self.answers(id) && !self.weak.iter().any(|(n, _)| n.id == id)
     }
 
-    /// Whether a node has left, or counts as dead: what it asked for is not asked again.
+    /// Whether a node has left or is dead for good, so that it will not retry its operations.
     pub(crate) fn is_gone(&self, id: NodeId) -> bool {
         let is_out = |m: &ring::members::Member| match m.info.state {
             MemberState::Left => true,
-            // One that is only cut off may have something on its way.
+            // A node behind a network partition may still have operations in flight.
             MemberState::Dead => self.now.since(m.heard) >= GONE_AFTER,
             MemberState::Alive | MemberState::Leaving => false,
         };
@@ -163,17 +163,17 @@ impl Context {
         self.partitions.locate(key.as_bytes()).0
     }
 
-    /// Whether the table of members says where everything should be.
+    /// Whether the ring is small enough to compute the placement from the member table.
     pub(crate) fn knows_all(&self) -> bool {
         self.circle.len() <= self.config.table_members_max
     }
 
-    /// Who should hold a partition as the table has it, which is good enough to be shown in a ring of any size.
+    /// A partition's placement according to the member table. Good enough for display at any ring size.
     pub(crate) fn shown(&self, partition: PartitionId) -> Vec<NodeRef> {
         wanted(&self.partitions, partition, &self.circle)
     }
 
-    /// Who should hold a partition, in the order of slots; nobody where that has to be looked up.
+    /// A partition's target members in slot order. Empty if they still have to be looked up through Chord.
     pub(crate) fn wanted(&self, partition: PartitionId) -> Vec<NodeRef> {
         if self.knows_all() {
             return self.shown(partition);
@@ -184,13 +184,13 @@ impl Context {
             if id == self.me.id { self.members.me().state } else { other() }
         };
         match self.finds.wanted(partition, slots, |id| state(id) == MemberState::Alive) {
-            // A lookup misses who has just come, and may end at one who leaves: that is no reason for fewer replicas.
+            // A lookup can miss a new node or return a leaving one. That must not reduce the replica count.
             Some(stay) if stay.len() < slots.min(self.circle.len()) => self.shown(partition),
             found => found.unwrap_or_default(),
         }
     }
 
-    /// Takes the circle anew from the member table, and who should not lead.
+    /// Updates the hash ring and the list of degraded members from the member table.
     pub(crate) fn refresh_circle(&mut self) {
         let weak = weak(self.members.live_infos());
         let mut has_changed = weak != self.weak;
@@ -207,12 +207,12 @@ impl Context {
         }
     }
 
-    /// `base` lengthened by up to a half, so that nodes do not act in step.
+    /// `base` plus a random amount of up to half of it, so that nodes do not act in lockstep.
     pub(crate) fn jitter(&mut self, base: Duration) -> Duration {
         base + self.random_wait(base / 2)
     }
 
-    /// Any time up to `max`.
+    /// A random duration below `max`.
     pub(crate) fn random_wait(&mut self, max: Duration) -> Duration {
         let micros = u64::try_from(max.as_micros()).unwrap_or(0).max(1);
         Duration::from_micros(self.rng.next_u64() % micros)

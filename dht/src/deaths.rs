@@ -1,10 +1,10 @@
-//! Proofs of death: no time-out proves one, but a new process at the same address does.
+//! Proofs of death. A timeout cannot prove that a member is dead, but a new process at its address does.
 //!
-//! Keeps:
-//! 1. A proof rests on an answer to a question that this process asked, after it missed the member: hearsay and late messages
-//!    prove nothing.
-//! 2. Before it takes a proof a process reaches itself at its own address in the same way. If another process answers there, this
-//!    one is the one that was replaced.
+//! Invariants:
+//! 1. A proof rests on the reply to a probe that this process sent after the member went missing. Gossip and
+//!    delayed messages prove nothing.
+//! 2. Before it accepts a proof, a process probes its own address in the same way. If another process replies
+//!    there, it is this process that has been replaced.
 //!
 //! Source: `docs/protocol.md`, "Proof of death".
 
@@ -14,12 +14,12 @@ use core::time::Duration;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeMap;
 
-/// How long an address is asked who lives there, again and again.
+/// How long the address of a missing member is probed.
 const ASKED_FOR: Duration = Duration::from_secs(3600);
-/// In rings of more members each asks more seldom: a node that is only late would not come to anything else.
+/// In larger rings each node probes less often, so that probes do not overwhelm a member that is only slow.
 const ASKERS_MAX: usize = 16;
 
-/// How many times more seldom.
+/// The number of extra intervals between probes in a ring of this size.
 fn seldom(ctx: &Context) -> u32 {
     u32::try_from(ctx.circle.len() / ASKERS_MAX).unwrap_or(u32::MAX)
 }
@@ -29,33 +29,33 @@ struct Missed {
     node: NodeRef,
     since: Time,
     nonce: u64,
-    /// Whether another process has answered this nonce.
+    /// Whether a different process has replied to this nonce.
     is_replaced: bool,
 }
 
-/// What an answer shows.
+/// What the reply to an identity probe proves.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Shown {
     /// Nothing yet.
     Nothing,
-    /// These are gone for good.
+    /// These members are dead.
     Dead(Vec<NodeRef>),
-    /// Another process lives at this one's address: this one was replaced.
+    /// Another process listens at this node's address and has replaced it.
     Replaced(NodeRef),
 }
 
-/// Members that do not answer, and the questions to their addresses.
+/// The unresponsive members, and the identity probes sent to their addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Deaths {
     missed: BTreeMap<NodeId, Missed>,
-    /// The question to this node's own address, asked with the others.
+    /// The nonce of the probe to this node's own address, which is sent with each round of probes.
     own_nonce: u64,
     is_home: bool,
     next_ask: Option<Time>,
 }
 
 impl Deaths {
-    /// A member is silent, or somebody else was heard at its address.
+    /// Starts probing a member that is unresponsive, or at whose address another node has appeared.
     pub(crate) fn miss(&mut self, ctx: &mut Context, node: NodeRef) {
         if node.id != ctx.me.id && !ctx.process.is_dead(node.id) {
             self.missed.entry(node.id).or_insert(Missed {
@@ -70,7 +70,7 @@ impl Deaths {
         }
     }
 
-    /// Misses the dead at whose addresses other members live: a late message of theirs may have ended the questions.
+    /// Resumes probing dead members whose address is in use again: a delayed message may have stopped it.
     pub(crate) fn miss_replaced(&mut self, ctx: &mut Context) {
         let is_taken = |n: &NodeRef| ctx.members.iter().any(|m| m.is_in_ring() && m.info.node.addr == n.addr);
         let lost = ctx.members.lost().map(|m| m.node).filter(|n| !self.missed.contains_key(&n.id));
@@ -78,14 +78,14 @@ impl Deaths {
         replaced.into_iter().for_each(|node| self.miss(ctx, node));
     }
 
-    /// It was heard.
+    /// Stops probing a member from which a message has arrived.
     pub(crate) fn heard(&mut self, node: NodeId) {
         if !self.missed.is_empty() {
             self.missed.remove(&node);
         }
     }
 
-    /// Asks the addresses of the missed, and this node's own, who lives there.
+    /// Probes the addresses of the missing members, and this node's own.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         if self.next_ask.is_none_or(|t| t > ctx.now) {
             return;
@@ -105,12 +105,12 @@ impl Deaths {
             ctx.send(NodeRef { id: NodeId::ANY, addr: m.node.addr }, Message::WhoIsThere { nonce: m.nonce });
             oldest = oldest.max(now.since(m.since));
         }
-        // Whoever restarts does it soon, or nobody is in a hurry.
+        // Back off over time: a restart usually comes soon, and a late one is not urgent.
         let wait = (ctx.config.knock_interval * (1 + seldom(ctx))).max(oldest / 16);
         self.next_ask = Some(now + ctx.jitter(wait));
     }
 
-    /// Somebody answered at an address.
+    /// Handles the reply to an identity probe.
     pub(crate) fn on_this_is(&mut self, ctx: &Context, from: NodeRef, nonce: u64) -> Shown {
         if nonce == self.own_nonce && nonce != 0 {
             if from.id != ctx.me.id {

@@ -1,11 +1,12 @@
-//! Fillings: a partition's records and the state of its log, given to a newcomer or to a member that lacks what was cut off.
+//! Snapshot transfer: sends a partition's records and log state to a learner, or to a member that needs
+//! truncated entries.
 //!
-//! The source pushes parts, one at a time; whoever is filled says how many it has. The last part names the index at which all of
-//! it is the state. What the receiver had before stays until the new replica is whole.
+//! The sender pushes one chunk at a time, and the receiver acknowledges how many it has. The last chunk gives
+//! the log index of the snapshot. The receiver keeps its old replica until the snapshot is complete.
 //!
-//! Keeps:
-//! 1. A filling has one source and numbered parts, each taken once.
-//! 2. If its source is gone, or nothing comes, it has ended: it begins anew.
+//! Invariants:
+//! 1. A transfer has one sender and numbered chunks, each of which is applied once.
+//! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
 //!
 //! Source: `docs/protocol.md`, "Members change by an entry".
 
@@ -18,7 +19,7 @@ use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 use store::{Filling, Part};
 
-/// A part that was not confirmed is sent again after this.
+/// An unacknowledged chunk is retransmitted after this long.
 const AGAIN_AFTER: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
@@ -41,44 +42,42 @@ struct Taken {
     heard: Time,
 }
 
-/// The fillings of one node, given and received.
+/// The outgoing and incoming snapshot transfers of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Fillings {
     given: BTreeMap<(PartitionId, NodeId), Given>,
     taken: BTreeMap<PartitionId, Taken>,
-    /// Whole replicas that were just taken: the last confirmation may be lost.
+    /// Recently completed incoming transfers, kept in case the final ack is lost.
     whole: BTreeMap<PartitionId, (u64, u32, Index)>,
-    /// When this node asked to be filled.
+    /// When this node last requested a snapshot of each partition.
     asked: BTreeMap<PartitionId, Time>,
-    /// What those that are given may have on their way.
+    /// Bytes reserved for the unacknowledged chunks of outgoing transfers.
     bytes: usize,
-    /// What has come of those that are not whole.
+    /// Bytes received for incomplete incoming transfers.
     taken_bytes: usize,
     next_look: Option<Time>,
 }
 
 impl Fillings {
-    /// Fillings given.
     pub(crate) fn given(&self) -> usize {
         self.given.len()
     }
 
-    /// Fillings received.
     pub(crate) fn taken(&self) -> usize {
         self.taken.len()
     }
 
-    /// Bytes that have come and are in no replica yet.
+    /// Bytes that have been received but not yet installed in a replica.
     pub(crate) fn bytes_taken(&self) -> usize {
         self.taken_bytes
     }
 
-    /// Whether one is given to this node.
+    /// Whether a snapshot of the partition is being sent to `to`.
     pub(crate) fn is_given(&self, id: PartitionId, to: NodeId) -> bool {
         self.given.contains_key(&(id, to))
     }
 
-    /// Begins to fill a node, if there is room for one more.
+    /// Starts sending a snapshot if the in-flight limit allows it. Returns whether a transfer is running.
     pub(crate) fn give(
         &mut self,
         ctx: &mut Context,
@@ -111,7 +110,7 @@ impl Fillings {
         let next = replicas.get_mut(id).and_then(|p| {
             let part = p.records.next_part(g.id, ctx.config.part_bytes_max)?;
             let snapshot = part.rest.as_ref().map(|_| {
-                // What is decided from here on is kept for it.
+                // Retain the entries decided from here on, so that the receiver can catch up from the log.
                 p.log.expect(g.to);
                 p.log.snapshot()
             });
@@ -149,7 +148,7 @@ impl Fillings {
         }
     }
 
-    /// Somebody has taken parts. Tells whether its replica is whole, at which index.
+    /// Handles an ack. Returns whether the receiver has installed the snapshot.
     pub(crate) fn on_took(
         &mut self,
         ctx: &mut Context,
@@ -174,13 +173,13 @@ impl Fillings {
         if parts == g.part.number + 1 {
             self.send_next(ctx, replicas, id, from.id);
         } else if parts < g.part.number {
-            // It had given this filling up, and begun it again: the parts before are not sent twice.
+            // The receiver dropped this transfer and started over. Earlier chunks cannot be sent again.
             self.fail(replicas, id, from.id);
         }
         false
     }
 
-    /// A part has come.
+    /// Handles a chunk, and installs the snapshot after the last one.
     pub(crate) fn on_part(
         &mut self,
         ctx: &mut Context,
@@ -236,7 +235,7 @@ impl Fillings {
         }
     }
 
-    /// A replica here lacks what that node has cut off.
+    /// Requests a snapshot from a node that has truncated entries which the local replica needs.
     pub(crate) fn ask(&mut self, ctx: &mut Context, id: PartitionId, from: NodeRef) {
         let is_new = self.asked.get(&id).is_none_or(|t| ctx.now.since(*t) >= AGAIN_AFTER);
         if is_new && !self.taken.contains_key(&id) {
@@ -246,7 +245,7 @@ impl Fillings {
         }
     }
 
-    /// A node is gone: what it gave or took has ended.
+    /// Aborts the transfers to and from a node that is suspected or gone.
     pub(crate) fn lose(&mut self, replicas: &mut Replicas, node: NodeId) {
         let lost: Vec<(PartitionId, NodeId)> =
             self.given.keys().filter(|(_, to)| *to == node).copied().collect();
@@ -261,7 +260,7 @@ impl Fillings {
         self.taken_bytes = self.taken.values().map(|t| t.bytes).sum();
     }
 
-    /// Sends again what was lost, and ends what has stopped.
+    /// Retransmits unacknowledged chunks, and aborts transfers that have timed out.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if self.next_look.is_none_or(|t| t > ctx.now) {
             return;

@@ -1,15 +1,19 @@
-//! Founding a ring: whoever is there at the beginning has every partition from its first entry on.
+//! Bootstrapping a ring, so that the nodes present at its start replicate each partition from its first
+//! entry.
 //!
-//! A founder names as founders all who ask to be let in at that time. Each of them makes the first replicas by itself: they are
-//! empty, so nothing has to be filled, and any minority of the founders may be gone at once. A founder that is still alone, in a
-//! ring that has nothing, founds it anew together with whoever comes.
+//! The bootstrapping node makes a founder of every node that is waiting to join. Each founder creates its
+//! initial replicas locally. They are empty, so no snapshot is needed and any minority of the founders may
+//! fail right away. A founder that is still alone in an empty ring bootstraps again with the next nodes to
+//! join.
 //!
-//! Keeps:
-//! 1. A process makes the first replicas of a ring once: without what it promised there it never comes back to it.
-//! 2. A ring is founded anew only if nobody alive has anything of it, and whoever had is proved dead, or could not have decided
-//!    anything without this node; or is one node, not heard for long, in a ring of which nobody here knows a key.
+//! Invariants:
+//! 1. A process creates the initial replicas of a ring at most once. Having discarded its promises there, it
+//!    never returns to that ring under the same id.
+//! 2. A ring is bootstrapped again only if no live node has any of its data, and the nodes that had replicas
+//!    are proved dead or could not have decided anything without this node. The one exception is a single
+//!    holder that has been silent for a long time, in a ring of which no live node knows a key.
 //!
-//! Source: `docs/protocol.md`, "Joining".
+//! Source: `docs/protocol.md`, on bootstrap and rejoin.
 
 use crate::api::Phase;
 use crate::context::Context;
@@ -23,18 +27,18 @@ use ring::{Circle, NodeId, NodeRef, Position, RingId, Time, choose_position};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// Applicants that are remembered; the others ask again by themselves.
+/// The most applicants that are remembered. The others retry by themselves.
 const APPLICANTS_MAX: usize = 64;
-/// Rings that are remembered after another one came in their place.
+/// The most ids of replaced rings that are remembered.
 const REPLACED_MAX: usize = 16;
-/// How long a lone founder waits for others that start at the same time.
+/// How long a lone founder waits for other nodes that start at the same time.
 const GATHERING: Duration = Duration::from_millis(100);
-/// How long nobody founds a ring anew beside one whose last holder is not heard, in times after which a node counts as dead.
+/// How long to wait for a ring's last, silent holder before bootstrapping again, in units of `dead_after`.
 const MISSED_TIMES: u32 = 30;
-/// Of several who could found the ring anew, each waits so long for the one before it.
+/// If several nodes could bootstrap again, each waits this much longer than the one with the next lower id.
 const TURN: Duration = Duration::from_secs(1);
 
-/// Somebody who asked to be let in while there was no ring to be in.
+/// A node that asked to join while this node could not admit it yet.
 #[derive(Debug)]
 struct Applicant {
     info: MemberInfo,
@@ -42,24 +46,24 @@ struct Applicant {
     asked: Time,
 }
 
-/// The beginnings of rings.
+/// The bootstrap state of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
-    /// The founders of this node's ring, and where each stood; the one who named them is the first.
+    /// The founders of this node's ring and their initial positions. The bootstrapping node is the first.
     founders: Vec<(Position, NodeRef)>,
-    /// Rings without anything in whose place this node's ring came.
+    /// Empty rings that this node's ring has replaced.
     replaced: Vec<RingId>,
-    /// Rings of which this process has made first replicas.
+    /// Rings for which this process has created initial replicas.
     made: BTreeSet<RingId>,
     applicants: Vec<Applicant>,
-    /// When this node, still alone, founds its ring anew with the applicants.
+    /// When this node, if it is still alone, bootstraps again with the applicants.
     gathers_until: Option<Time>,
-    /// Since when nobody has anything of this node's ring.
+    /// Since when no live node has had any data of this ring.
     lost_since: Option<Time>,
 }
 
 impl Founding {
-    /// Remembers an applicant. Tells whether it is the first time that it asks.
+    /// Remembers an applicant. Returns whether this is its first request.
     pub(crate) fn apply(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) -> bool {
         let before = self.applicants.len();
         self.applicants.retain(|a| a.info.node.id != info.node.id);
@@ -70,15 +74,15 @@ impl Founding {
         is_new
     }
 
-    /// A founder that is still alone founds its ring anew, once all have asked who start now.
+    /// Schedules a lone founder's new bootstrap, late enough to include nodes that start at the same time.
     pub(crate) fn gather(&mut self, ctx: &Context, has_ring: bool) {
-        // Who has a ring of its own lets nobody in while it waits, and does not wait for long.
+        // An applicant with its own ring admits no node while it waits, and its request expires soon.
         let wait = if has_ring { Duration::ZERO } else { GATHERING };
         let at = ctx.now + wait;
         self.gathers_until = Some(self.gathers_until.map_or(at, |t| t.min(at)));
     }
 
-    /// Whether the time to found the ring anew has come.
+    /// Whether the scheduled bootstrap is due. Clears the deadline if it is.
     pub(crate) fn has_gathered(&mut self, now: Time) -> bool {
         self.gathers_until.take_if(|t| *t <= now).is_some()
     }
@@ -87,13 +91,13 @@ impl Founding {
         self.gathers_until
     }
 
-    /// Those who still wait to be let in, and go nowhere else; and the others.
+    /// Splits the applicants into those that are still waiting for this node, and all others.
     pub(crate) fn take_applicants(&mut self, ctx: &Context) -> (Vec<MemberInfo>, Vec<NodeRef>) {
         let mut waiting = Vec::new();
         let mut others = Vec::new();
         for a in core::mem::take(&mut self.applicants) {
             let is_fresh = ctx.now.since(a.asked) <= ctx.config.knock_interval * 2;
-            // Of two founders on probation the one with the higher id waits for the other.
+            // Of two founders on probation, the one with the higher id defers to the other.
             if is_fresh && (!a.has_ring || a.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
                 waiting.push(a.info);
             } else {
@@ -103,7 +107,7 @@ impl Founding {
         (waiting, others)
     }
 
-    /// Founds a ring with these others, in place of the one that this node is in.
+    /// Bootstraps a ring with `others` as co-founders, replacing this node's current ring.
     pub(crate) fn found(&mut self, ctx: &mut Context, replicas: &mut Replicas, others: Vec<MemberInfo>) {
         replicas.clear(ctx);
         self.replaced.extend(ctx.ring.replace(RingId(ctx.rng.next_u64().max(1))));
@@ -137,7 +141,7 @@ impl Founding {
         }
     }
 
-    /// This node is in another ring now, which these have founded.
+    /// Records the founders of this node's new ring, and creates the initial replicas if it is one of them.
     pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,
@@ -159,12 +163,12 @@ impl Founding {
         self.founders.first().map(|(_, node)| node.addr)
     }
 
-    /// Whether this process has made first replicas of a ring, in which it is no more.
+    /// Whether this process has ever created initial replicas of `ring`.
     pub(crate) fn was_in(&self, ring: RingId) -> bool {
         self.made.contains(&ring)
     }
 
-    /// Tells somebody that it is in this ring.
+    /// Tells a node that it has been admitted to this ring.
     pub(crate) fn let_in(&self, ctx: &mut Context, to: NodeRef, position: Position) {
         let Some(info) = self.info(ctx) else { return };
         let mut members: Vec<MemberInfo> = ctx.members.live_infos().cloned().collect();
@@ -174,7 +178,7 @@ impl Founding {
         ctx.send(to, Message::JoinAccepted(Welcome { info, position, members, founders }));
     }
 
-    /// This node's ring, as others are told of it.
+    /// The description of this node's ring for other nodes.
     pub(crate) fn info(&self, ctx: &Context) -> Option<RingInfo> {
         Some(RingInfo {
             ring: ctx.ring?,
@@ -185,16 +189,16 @@ impl Founding {
         })
     }
 
-    /// Whether another ring came in the place of this node's, which has nothing.
+    /// Whether this node's ring is empty and the ring `by` has replaced it.
     pub(crate) fn is_replaced(ctx: &Context, replicas: &Replicas, by: &RingInfo) -> bool {
         ctx.phase == Phase::Member
             && ctx.ring.is_some_and(|r| by.replaced.contains(&r))
             && !replicas.may_have_data()
     }
 
-    /// Whether this node is to found its ring anew: nobody has anything of it, and nobody can come back who had.
+    /// Whether this node should bootstrap again: no live node has data, and no node with data can return.
     pub(crate) fn is_lost(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
-        // Who was let in just now may have something.
+        // A node that was just admitted may have replicas that it has not gossiped yet.
         let has_something = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
         let others = ctx.members.live_infos().filter(|m| m.node.id != ctx.me.id);
         if ctx.phase != Phase::Member
@@ -211,7 +215,8 @@ impl Founding {
         let wait = if unheard == 0 {
             Duration::ZERO
         } else if replicas.is_empty() && unheard == 1 {
-            // It may only stand still, and acknowledge something when it goes on. Several are rather cut off than dead.
+            // The holder may only be stalled, and acknowledge a write when it resumes. Several silent holders
+            // suggest a network partition, which is why this case is limited to one.
             ctx.config.dead_after * MISSED_TIMES
         } else if self.is_half(ctx, replicas) {
             TURN
@@ -223,7 +228,8 @@ impl Founding {
         since >= wait + if is_alone { Duration::ZERO } else { TURN * before }
     }
 
-    /// Whether this node has named the founders, and takes part in whatever is decided. Its partner may think the same, and waits.
+    /// Whether this node bootstrapped the ring and is part of every quorum. The other of two members is part
+    /// of every quorum too, so only the bootstrapping node acts on it.
     fn is_half(&self, ctx: &Context, replicas: &Replicas) -> bool {
         self.founders.first().is_some_and(|f| f.1.id == ctx.me.id)
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
@@ -231,7 +237,7 @@ impl Founding {
     }
 }
 
-/// Whether no leader can be elected while those stay away who are away.
+/// Whether the partition cannot elect a leader while its missing members stay away.
 fn lacks_quorum(ctx: &Context, p: &Partition) -> bool {
     let members = p.log.members();
     let count = |is: &dyn Fn(NodeId) -> bool| members.nodes.iter().filter(|n| is(n.id)).count();
@@ -240,7 +246,7 @@ fn lacks_quorum(ctx: &Context, p: &Partition) -> bool {
     live < members.quorum() && (live + dead < members.nodes.len() || live == 0 || dead >= members.quorum())
 }
 
-/// Whether this node knows of nothing that was acknowledged in its ring.
+/// Whether this node knows of no acknowledged write in its ring.
 pub(crate) fn has_nothing(ctx: &Context, replicas: &Replicas) -> bool {
     !ctx.members.has_data() && !replicas.may_have_data()
 }

@@ -1,15 +1,17 @@
-//! The gateway: operations from their arrival at this node to their one answer.
+//! The gateway: tracks each operation from its arrival at this node to its single result.
 //!
-//! An operation goes to the leader of its partition, in attempts, until an answer is definite or its deadline has come.
-//! Changes have a number in this node's table of that partition, so that however many attempts arrive one is done.
+//! The gateway sends an operation to the leader of its partition, and retries until it has a definite result
+//! or the deadline passes. Each write has a sequence number in this node's client session in that partition,
+//! so it is applied at most once however many attempts arrive.
 //!
-//! Keeps:
-//! 1. An operation is reported as not done only if every attempt sent was refused; with an attempt unaccounted for at its
-//!    deadline its outcome is not known.
-//! 2. An operation stays under its number, whoever leads; only if each of its attempts was refused may it get another one.
-//! 3. What is confirmed to a table (`low`) is answered: nothing at or below it is ever asked for again.
+//! Invariants:
+//! 1. A write is reported as not applied only if every attempt was rejected. If an attempt is unaccounted for
+//!    at the deadline, the outcome is unknown.
+//! 2. A write keeps its sequence number across leaders. It gets a new one only if every attempt was rejected.
+//! 3. The gateway acknowledges a sequence number to the session only when all operations up to it have ended.
+//!    None of them is ever retried.
 //!
-//! Source: Lee et al. 2015 (RIFL); `docs/protocol.md`, "Once, and only once".
+//! Source: Lee et al. 2015 (RIFL); `docs/protocol.md`, on client sessions.
 
 mod acks;
 mod ask;
@@ -32,13 +34,13 @@ use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
 use store::{Answer, Ticket, TxId};
 
-/// The first pause after a refusal.
+/// The backoff after the first rejection.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// The longest pause.
+/// The upper bound of the backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// What is longer than this takes its time on the way: sent again too early, it would only be in its own way.
+/// Larger operations get a longer attempt timeout, because an early retry would only slow the transfer.
 const LONG_BYTES: usize = 256 << 10;
-/// How much of it arrives in a millisecond, at least.
+/// The minimum throughput assumed for large operations.
 const BYTES_PER_MS: usize = 4 << 10;
 
 #[derive(Debug)]
@@ -47,11 +49,12 @@ struct Open {
     asker: Asker,
     partition: PartitionId,
     ask: Ask,
-    /// Bytes that it carries.
+    /// Bytes of keys and values in the operation.
     size: usize,
     ticket: Option<Ticket>,
     attempt: u32,
-    /// Attempts sent and not refused. An answer may come twice, so they are told apart.
+    /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
+    /// duplicated.
     unanswered: SmallVec<[u32; 2]>,
     target: Option<NodeRef>,
     pause: Duration,
@@ -62,7 +65,7 @@ struct Open {
 }
 
 impl Open {
-    /// How it ends if nobody waits for answers any more.
+    /// The result if the gateway stops waiting now.
     fn given_up(&self, waited: Duration) -> End {
         let is_reading =
             matches!(self.ask, Ask::Read(_) | Ask::Await(_) | Ask::Stand(_) | Ask::Look(..) | Ask::Near(..));
@@ -70,7 +73,7 @@ impl Open {
     }
 }
 
-/// The operations of one node.
+/// The pending operations of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Gateway {
     open: Vec<Option<Open>>,
@@ -80,31 +83,31 @@ pub(crate) struct Gateway {
     generation: u64,
     lanes: Lanes,
     acks: Acks,
-    /// When attempts that were sent are given up, in their order.
+    /// The timeouts of sent attempts, in ascending order.
     timeouts: VecDeque<(Time, u64)>,
-    /// When operations that pause go on.
+    /// The ends of backoffs, and timeouts that do not fit the order of `timeouts`.
     pauses: BTreeSet<(Time, u64)>,
-    /// What is read from a replica here that has all up to an entry.
+    /// Follower reads that have their read index and are ready to be served from the local replica.
     pub(crate) near: VecDeque<(u64, Index)>,
-    /// What has ended.
+    /// Results that have yet to be delivered to their waiters.
     pub(crate) ended: VecDeque<(Asker, End)>,
 }
 
-/// Names of operations: the place in the low bits, and above them how many there were before.
+/// The low bits of an operation id are its slot in `pending`; the high bits are a generation counter.
 const PLACE_BITS: u32 = 24;
 
 impl Gateway {
-    /// Operations that are open.
+    /// The number of pending operations.
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// Bytes that they carry.
+    /// Bytes of keys and values in the pending operations.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether a change is under way.
+    /// Whether any write is pending.
     pub(crate) fn is_changing(&self) -> bool {
         let is_change = |o: &Open| matches!(o.ask, Ask::Do(_) | Ask::Try(_) | Ask::DoAs(..));
         self.open.iter().flatten().any(is_change)
@@ -118,9 +121,9 @@ impl Gateway {
         self.open.get_mut(Gateway::place(name))?.as_mut().filter(|o| o.name == name)
     }
 
-    /// Begins an operation.
+    /// Starts an operation.
     pub(crate) fn begin(&mut self, ctx: &mut Context, asker: Asker, partition: PartitionId, ask: Ask) {
-        // A question about a collection may wait for news.
+        // A query of a collection may be a long poll.
         let news_wait = if matches!(ask, Ask::Look(..)) { ctx.config.news_wait } else { Duration::ZERO };
         let patience = ctx.config.operation_deadline + news_wait;
         self.generation += 1;
@@ -154,7 +157,8 @@ impl Gateway {
         self.go_on(ctx, name);
     }
 
-    /// A number for a deciding operation, before it is begun: it names the transaction. None until the table is open.
+    /// Reserves the sequence number of a transaction's decision, which is its id. `None` until the session
+    /// opens.
     pub(crate) fn draw_decision(&mut self, ctx: &mut Context, partition: PartitionId) -> Option<Ticket> {
         let lane = LaneId { partition, decides: true };
         let drawn = self.lanes.get(lane).draw(0);
@@ -164,7 +168,7 @@ impl Gateway {
         drawn
     }
 
-    /// A transaction is over everywhere: its decision may be forgotten.
+    /// Lets the session drop the decision of a transaction that has finished in all partitions.
     pub(crate) fn confirm_decision(&mut self, tx: &TxId) {
         self.lanes.get(LaneId { partition: tx.partition, decides: true }).answered(tx.table, tx.number);
     }
@@ -176,7 +180,7 @@ impl Gateway {
         }
     }
 
-    /// Sends the next attempt, or waits for a table.
+    /// Sends the next attempt, or waits for the client session to open.
     fn go_on(&mut self, ctx: &mut Context, name: u64) {
         let Some(o) = self.get(name) else { return };
         let lane = LaneId { partition: o.partition, decides: matches!(o.ask, Ask::DoAs(..)) };
@@ -237,7 +241,7 @@ impl Gateway {
         );
     }
 
-    /// The leader, as far as anybody told; else somebody who should know.
+    /// The cached leader if there is one, or else a target member, which should know the leader.
     fn whom_to_ask(&mut self, ctx: &mut Context, name: u64) -> Option<NodeRef> {
         let o = self.get(name)?;
         let (partition, last) = (o.partition, o.target);
@@ -250,7 +254,7 @@ impl Gateway {
         }
         let live: Vec<NodeRef> = wanted.iter().copied().filter(|n| ctx.has_come(n.id)).collect();
         let from = match last {
-            // One after the other, beginning with the one that should lead.
+            // Round robin, starting with the preferred leader.
             Some(l) => live.iter().position(|n| n.id == l.id).map_or(0, |i| i + 1),
             None => usize::try_from(partition.0).unwrap_or(0),
         };
@@ -268,7 +272,7 @@ impl Gateway {
         }
     }
 
-    /// An answer of a leader, or of somebody who was taken for one.
+    /// Handles the reply to an attempt, from the leader or from a node that was assumed to be the leader.
     pub(crate) fn on_answered(
         &mut self,
         ctx: &mut Context,
@@ -326,7 +330,7 @@ impl Gateway {
                     self.lanes.get(LaneId { partition, decides: decision }).closed(t.table);
                 }
                 if is_certain && !decision {
-                    // Nothing was done under that number: it begins anew under another table.
+                    // The write was not applied in the closed session, so it can be retried in a new one.
                     self.go_on(ctx, name);
                 } else {
                     self.end(ctx, name, End::Unknown(waited));
@@ -340,7 +344,7 @@ impl Gateway {
         }
     }
 
-    /// Reads a collection here, or has its leader show it if this replica lacks something.
+    /// Serves a query from the local replica, or sends it to the leader if the replica is behind `index`.
     pub(crate) fn read_here(&mut self, ctx: &mut Context, replicas: &Replicas, name: u64, index: Index) {
         let Some(o) = self.get(name) else { return };
         let Ask::Near(collection, query) = &o.ask else { return };
@@ -354,7 +358,7 @@ impl Gateway {
         }
     }
 
-    /// A replica here has done what an operation asked: its leader says no more of it.
+    /// Completes a write that a local follower replica has applied. The leader may send no reply for it.
     pub(crate) fn on_heard(&mut self, ctx: &mut Context, id: PartitionId, ticket: Ticket, answer: Answer) {
         let lane = self.lanes.get(LaneId { partition: id, decides: false });
         if let Some(name) = lane.operation(ticket) {
@@ -373,7 +377,7 @@ impl Gateway {
         }
         if let Some(t) = o.ticket {
             let lane = self.lanes.get(LaneId { partition: o.partition, decides: false });
-            // What may still be done keeps its number: confirmed, a late attempt would be refused, and that is as well.
+            // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
             lane.answered(t.table, t.number);
             if let End::Outcome(Outcome::Applied(answer)) = &end {
                 self.acks.on_answer(ctx.now, o.partition, t, answer);
@@ -399,7 +403,7 @@ impl Gateway {
         self.open.get(Gateway::place(name)).is_some_and(|o| o.as_ref().is_some_and(|o| o.name == name))
     }
 
-    /// This node is in another ring now: what it knew of partitions is of no use.
+    /// Ends all operations and drops all sessions and cached leaders, because this node has changed rings.
     pub(crate) fn forget_ring(&mut self, ctx: &mut Context) {
         (self.lanes, self.acks) = (Lanes::default(), Acks::default());
         let names: Vec<u64> = self.open.iter().flatten().map(|o| o.name).collect();
@@ -410,7 +414,7 @@ impl Gateway {
         }
     }
 
-    /// A node is gone or suspected: what was asked there is asked elsewhere.
+    /// Schedules a retry of the attempts that were sent to a node which is now suspected or gone.
     pub(crate) fn lose(&mut self, ctx: &mut Context, node: NodeId) {
         self.lanes.lose(node);
         let names: Vec<u64> = self
@@ -425,7 +429,7 @@ impl Gateway {
         }
     }
 
-    /// Goes on with what has waited long enough, and gives up what waited too long.
+    /// Retries operations whose timeout or backoff has elapsed, and fails those that are past their deadline.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         self.send_acks(ctx);
         let now = ctx.now;
@@ -444,7 +448,7 @@ impl Gateway {
                 self.end(ctx, name, end);
             } else if o.wake_at <= now {
                 if o.unanswered.contains(&o.attempt) {
-                    // The one asked last does not answer.
+                    // The target of the last attempt has not responded.
                     let partition = o.partition;
                     self.lanes.set_leader(partition, None);
                 }

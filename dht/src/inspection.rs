@@ -1,8 +1,8 @@
-//! Inspections: what each replica has of a key, as it says itself.
+//! Inspection of a key: asks each replica for its local state of the key.
 //!
-//! Keeps:
-//! 1. An inspection is answered within its time, with what was heard so far.
-//! 2. What it says is each replica's own view: for a look at the copies, never for a decision.
+//! Invariants:
+//! 1. An inspection is answered within its timeout, with the replies received by then.
+//! 2. The result is each replica's own view. It serves diagnosis only, and no decision depends on it.
 
 use crate::api::{InspectedReplica, ReplicaSight, Reply, RequestId};
 use crate::context::Context;
@@ -13,9 +13,9 @@ use ring::{NodeRef, Slot, Time};
 use std::collections::BTreeMap;
 use store::Key;
 
-/// How long replicas may take to answer.
+/// How long replicas may take to reply.
 const WAIT: Duration = Duration::from_millis(700);
-/// Inspections under way; more are answered with what is known without asking.
+/// The most concurrent inspections. Further ones report only the local replica.
 const OPEN_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -25,13 +25,13 @@ struct Inspection {
     replicas: Vec<InspectedReplica>,
 }
 
-/// The inspections under way.
+/// The inspections in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Inspections {
     open: BTreeMap<u64, Inspection>,
 }
 
-/// What this node's replica has of a key.
+/// The state of a key in this node's replica.
 pub(crate) fn sight(ctx: &Context, replicas: &Replicas, key: &Key) -> ReplicaSight {
     let (partition, _, _) = ctx.partitions.locate(key.as_bytes());
     let Some(p) = replicas.get(partition).filter(|p| p.log.is_member(&ctx.process)) else {
@@ -71,7 +71,7 @@ impl Inspections {
         self.open.insert(inspection, Inspection { id, until: ctx.now + WAIT, replicas: seen });
     }
 
-    /// A replica answered.
+    /// Handles a replica's reply.
     pub(crate) fn on_inspected(
         &mut self,
         ctx: &mut Context,

@@ -1,13 +1,15 @@
-//! Join or found: how a node comes into a ring, and how lost ones are called home.
+//! Joining or bootstrapping a ring, and bringing restarted nodes back into it.
 //!
-//! A founder that names itself as known host, or names none, waits a moment, on probation, to be called by a ring that lost it; members of a ring
-//! that lost somebody knock at the lost addresses and the configured ones. A called founder that is alone and has nothing asks to
-//! be let in, and gives its ring up to join. Two rings with data never merge by themselves.
+//! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation, so
+//! that a ring which has lost it can reclaim it: members send rejoin probes to the addresses of lost members
+//! and to the join addresses. A probed founder that is alone and has no data asks to join, and abandons its
+//! own ring. Two rings with data never merge automatically.
 //!
-//! Keeps:
-//! 1. A ring is given up only while nobody else can hold anything of it: its one member has all of it, without a key.
-//! 2. Who serves gives its ring up only in the step in which it joins the other one: there is always a ring to be in.
-//! 3. Who asked to be let in elsewhere lets nobody in meanwhile, so that two do not go to each other.
+//! Invariants:
+//! 1. A ring ends only while no other node can hold any of it: its single member has all replicas, and no
+//!    key. A node leaves a larger ring for another only if it knows of no acknowledged write.
+//! 2. A serving node abandons its ring only in the step in which it joins the other, so it is always in one.
+//! 3. A node that has asked to join another ring admits no node meanwhile, so two nodes cannot swap rings.
 
 mod knocking;
 
@@ -22,34 +24,32 @@ use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, RingId, Space, Time, choose_position};
 use std::net::SocketAddr;
 
-/// A ring that was not heard for this long may be gone: rings that know of each other knock several times a second.
+/// A foreign ring is forgotten after this long without contact. A live one sends several probes per second.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Another ring with data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ForeignRing {
-    /// Which.
     pub(crate) ring: RingId,
-    /// The member that was heard last.
+    /// The member of that ring that was in contact last.
     pub(crate) by: NodeRef,
-    /// When.
     pub(crate) heard: Time,
 }
 
-/// The way into a ring.
+/// The state of joining a ring and of sending rejoin probes.
 #[derive(Debug, Default)]
 pub(crate) struct Joining {
     seeds: Vec<SocketAddr>,
     replication_factor: Option<u8>,
     next_knock: Option<Time>,
-    /// There is nobody to knock at: it is enough to look when something else is due.
+    /// There is no address to probe, so `next_probe` sets no timer and is only checked when another fires.
     is_complete: bool,
     probation_until: Time,
-    /// A founder on probation serves no sooner: another one is to found the ring.
+    /// A founder on probation does not serve before this time, because another node may bootstrap the ring.
     waits_until: Time,
-    /// A member that could leave its ring for another one lets nobody in before.
+    /// Until this time a request to join another ring is pending, and a lone member admits no node.
     asked_until: Time,
-    /// Addresses that are no configured ones, until this node is in a ring.
+    /// Join addresses that were learned rather than configured. They are kept until this node joins a ring.
     met: Vec<SocketAddr>,
     knock_turn: usize,
     foreign: Option<ForeignRing>,
@@ -57,24 +57,24 @@ pub(crate) struct Joining {
     founding: Founding,
 }
 
-/// Long enough that a ring that lost this address has noticed, and knocked twice.
+/// Long enough for a ring that has lost this address to notice, and to send two rejoin probes.
 fn probation(ctx: &Context) -> Duration {
     let c = &ctx.config;
     c.probation.max(c.suspect_after + c.knock_interval * 2)
 }
 
-/// Whether this ring may be given up: this node is alone in it, and nothing was acknowledged.
+/// Whether this node may abandon its ring: it is the only member, and no write was acknowledged.
 pub(crate) fn may_dissolve(ctx: &Context, replicas: &Replicas) -> bool {
     matches!(ctx.phase, Phase::Probation | Phase::Member)
-        // Who was let in and never said so itself went elsewhere.
+        // A node that was admitted but never confirmed its join has joined another ring.
         && ctx.members.iter().all(|m| m.info.incarnation <= 1 && !ctx.is_live(m.info.node.id))
         && has_nothing(ctx, replicas)
-        // Of others who were to found this ring as well none ever came.
+        // None of the co-founders ever took part.
         && replicas.iter().all(|p| p.log.members().nodes.len() == 1 || p.log.chosen() == 0)
 }
 
 impl Joining {
-    /// Begins.
+    /// Starts to bootstrap or to join.
     pub(crate) fn start(
         &mut self,
         ctx: &mut Context,
@@ -108,7 +108,7 @@ impl Joining {
         self.probation_until = ctx.now + probation(ctx);
     }
 
-    /// The process was stalled for this long. It could not hear its old ring meanwhile, so that time is no part of its probation.
+    /// Extends the probation by the length of a stall, during which no rejoin probe could be received.
     pub(crate) fn on_stall(&mut self, ctx: &Context, stall: Duration) {
         if ctx.phase == Phase::Probation {
             self.probation_until = self.probation_until + stall;
@@ -116,7 +116,7 @@ impl Joining {
         }
     }
 
-    /// The known hosts, resolved again.
+    /// Replaces the configured join addresses after they were resolved again.
     pub(crate) fn set_seeds(&mut self, ctx: &Context, mut seeds: Vec<SocketAddr>) {
         seeds.retain(|a| *a != ctx.me.addr);
         self.seeds = seeds;
@@ -125,7 +125,7 @@ impl Joining {
         }
     }
 
-    /// Where there was or may be a ring to join, beside the known hosts.
+    /// Adds an address at which there was or may be a ring to the join addresses.
     fn remember_seed(&mut self, ctx: &Context, addr: SocketAddr) {
         if addr == ctx.me.addr {
             return;
@@ -144,7 +144,7 @@ impl Joining {
         ctx.announce(Event::Joined { ring, is_creator });
     }
 
-    /// The end of the probation: nobody called, so this node founds a ring with all who wait for one.
+    /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
     fn end_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let (waiting, others) = self.founding.take_applicants(ctx);
         if !waiting.is_empty() {
@@ -163,9 +163,9 @@ impl Joining {
         }
     }
 
-    /// Founds the ring anew, with these others.
+    /// Bootstraps a new ring with `others`, in place of the current one.
     fn found_anew(&mut self, ctx: &mut Context, replicas: &mut Replicas, others: Vec<MemberInfo>) {
-        // Whoever is left behind is called.
+        // Former members that are not among the founders will get rejoin probes.
         let former: Vec<SocketAddr> = ctx.members.iter().map(|m| m.info.node.addr).collect();
         former.into_iter().for_each(|addr| self.remember_seed(ctx, addr));
         let nodes = others.iter().map(|o| o.node).collect();
@@ -175,7 +175,7 @@ impl Joining {
         }
     }
 
-    /// Founds the ring anew if all that was in it is lost, without anything acknowledged. Tells whether it did.
+    /// Bootstraps again if the ring's replicas are lost and it had no data. Returns whether it did.
     pub(crate) fn mend_ring(&mut self, ctx: &mut Context, replicas: &mut Replicas) -> bool {
         let is_lost = self.founding.is_lost(ctx, replicas);
         if is_lost {
@@ -186,7 +186,7 @@ impl Joining {
         is_lost
     }
 
-    /// Gives this node's ring up, to be let into another one or to begin anew.
+    /// Abandons this node's ring in order to join another.
     pub(crate) fn dissolve(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if let Some(ring) = ctx.ring.take() {
             ctx.announce(Event::Dissolved { ring });
@@ -194,7 +194,7 @@ impl Joining {
         let gone: Vec<NodeRef> = ctx.members.iter().map(|m| m.info.node).collect();
         for node in gone {
             ctx.members.remove(node.id);
-            // One that only was not heard, or starts again, lets this node in.
+            // A former member that was only unreachable, or that restarts, can admit this node.
             self.remember_seed(ctx, node.addr);
         }
         replicas.clear(ctx);
@@ -203,7 +203,7 @@ impl Joining {
         self.next_knock = Some(ctx.now);
     }
 
-    /// Somebody asks to be let in.
+    /// Handles a join request.
     pub(crate) fn on_join(
         &mut self,
         ctx: &mut Context,
@@ -232,7 +232,7 @@ impl Joining {
                 return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
             }
             Some((_, end)) => {
-                // It is still on its way.
+                // A retry from a node that was admitted and does not know it yet.
                 ctx.members.heard(ctx.now, from.id);
                 end
             }
@@ -252,21 +252,22 @@ impl Joining {
         self.founding.let_in(ctx, from, position);
     }
 
-    /// Somebody is called as soon as this node is in a ring.
+    /// Remembers a node to admit or probe as soon as this node is a member of a ring.
     fn remember_applicant(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
         if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
             return;
         }
         let id = info.node.id;
         let is_new = self.founding.apply(ctx, info, has_ring);
-        // Of founders that ask each other the one with the lowest id founds the ring. The others wait until it must have, and
-        // has called them: if several did, each might let somebody in, and none could go any more.
+        // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
+        // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
+        // merge.
         if is_new && has_ring && id < ctx.me.id && ctx.now < self.probation_until {
             self.waits_until = ctx.now + probation(ctx) + ctx.config.knock_interval;
         }
     }
 
-    /// Let in. Tells whether it is.
+    /// Handles the acceptance of a join request. Returns whether this node has joined the ring.
     pub(crate) fn on_join_accepted(
         &mut self,
         ctx: &mut Context,
@@ -277,7 +278,7 @@ impl Joining {
         let Welcome { info, position, members, founders } = welcome;
         if self.founding.was_in(info.ring) {
             if ctx.ring != Some(info.ring) && self.asked_until > ctx.now {
-                // It votes there under this id no more: its process goes on as another node.
+                // This node must not vote there under its old id, so the process restarts it with a new one.
                 ctx.phase = Phase::Left;
                 ctx.announce(Event::BeginsAnew { at: by });
             }
@@ -288,7 +289,7 @@ impl Joining {
             Phase::Probation | Phase::Member
                 if ctx.ring != Some(info.ring)
                     && has_nothing(ctx, replicas)
-                    // Who serves goes only to a ring that was there a moment ago.
+                    // A serving node only switches to a ring that it has just asked to join.
                     && (ctx.phase == Phase::Probation || self.asked_until > ctx.now) =>
             {
                 self.dissolve(ctx, replicas);
@@ -318,7 +319,7 @@ impl Joining {
         true
     }
 
-    /// Not let in.
+    /// Handles the refusal of a join request.
     pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
         self.asked_until = ctx.now;
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
@@ -342,7 +343,8 @@ impl Joining {
         ctx.send(NodeRef { id: NodeId::ANY, addr }, Message::Join { info, replication_factor, has_ring });
     }
 
-    /// Knocks and asks again. `is_idle`: no client waits for anything. Tells whether this node's ring is another one now.
+    /// Sends due probes and join requests, and runs a scheduled bootstrap if `is_idle` (no client operation
+    /// is pending). Returns whether that bootstrap replaced this node's ring.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,

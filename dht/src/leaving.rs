@@ -1,12 +1,15 @@
-//! Leaving: a node gives everything to others before it goes, and the end of a ring at an operator's command.
+//! Leaving a ring gracefully, and dissolving a ring on an operator's command.
 //!
-//! Who leaves says so; then nobody wants it as a member any more, and the leaders of its partitions, itself among them, replace
-//! it as they replace anybody. It has left when it has no replica, or when nobody stays to take them.
+//! A leaving node gossips its state, which removes it from the target placement. The leaders of its
+//! partitions, possibly including itself, then replace it by ordinary rebalancing. It has left when it has no
+//! replica, or when no node remains that could take one.
 //!
-//! Keeps:
-//! 1. A node that has left has nothing that anybody needs, or nobody stays who could take it.
-//! 2. What clients began at a node that leaves is brought to its end before the others hear that it has left, and forget its numbers.
-//! 3. Of two rings with data one ends only by a command that names it, while the other one is heard.
+//! Invariants:
+//! 1. A node that has left holds no data that is still needed, unless no node remained to take it.
+//! 2. Writes that clients started at a leaving node finish before it announces that it has left, because that
+//!    announcement closes its client sessions.
+//! 3. Of two rings with data, one is dissolved only by a command that names it, while the other is in
+//!    contact.
 
 use crate::api::{DissolveReport, Event, Phase, Reply, RequestId};
 use crate::context::Context;
@@ -18,15 +21,15 @@ use ring::members::{Gossip, MemberState};
 use ring::{NodeRef, RingId, Time};
 use std::net::SocketAddr;
 
-/// How long it goes on answering after it has left: others may not have heard it.
+/// How long a drained node keeps responding, since other nodes may not know of the handover yet.
 const LINGER: Duration = Duration::from_millis(50);
 
-/// The way out of a ring.
+/// The state of a graceful leave.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
     requests: Vec<RequestId>,
     since: Time,
-    /// Since when there is nothing left to hand over.
+    /// Since when there has been nothing left to hand over.
     done: Option<Time>,
 }
 
@@ -52,31 +55,31 @@ impl Leaving {
         }
     }
 
-    /// Whether this node lets others in while it leaves: somebody stays, who had the time to say so if it leaves as well.
+    /// Whether this node admits others while it leaves: a member remains, and has had time to say otherwise.
     pub(crate) fn lets_in(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
             && ctx.now.since(self.since) >= ctx.config.suspect_after
             && ctx.members.iter().any(|m| m.info.state == MemberState::Alive)
     }
 
-    /// The ring ends, and with it whatever was to be handed over.
+    /// Fails the pending leave requests, because the ring was dissolved with the data still to hand over.
     pub(crate) fn give_up(&mut self, ctx: &mut Context) {
         for id in core::mem::take(&mut self.requests) {
             ctx.reply(id, Reply::Left { is_clean: false });
         }
     }
 
-    /// Whether clients are to ask others: nothing is left here but to go.
+    /// Whether the handover is complete, so that clients should use other nodes.
     pub(crate) fn is_done(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving && self.done.is_some()
     }
 
-    /// Whether it is time to go. `is_idle` tells that no change is under way of those that clients began here.
+    /// Completes the leave when it is due. `is_idle` means that no client write is pending at this node.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas, is_idle: bool) {
         if ctx.phase != Phase::Leaving {
             return;
         }
-        // One that is only not heard may be cut off, and stay.
+        // A member that is declared but not proved dead may be behind a network partition, and remain.
         let stays = |m: &ring::members::Member| match m.info.state {
             MemberState::Alive => true,
             MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
@@ -85,7 +88,7 @@ impl Leaving {
         if !replicas.is_empty() && ctx.members.iter().any(stays) {
             self.done = None;
             if ctx.now.since(self.since) >= ctx.config.operation_deadline {
-                // It goes on trying; who asked decides whether to wait.
+                // The handover continues. The caller decides whether to keep waiting.
                 for id in core::mem::take(&mut self.requests) {
                     ctx.reply(id, Reply::Left { is_clean: false });
                 }
@@ -120,8 +123,8 @@ impl Leaving {
     }
 }
 
-/// Gives this node's ring up for another one with data, at an operator's command. Without a ring it is only told what that would
-/// mean.
+/// Handles the command to dissolve this node's ring in favour of another ring with data. Without a `named`
+/// ring it is a dry run. Returns whether the ring was dissolved.
 pub(crate) fn dissolve(
     ctx: &mut Context,
     id: RequestId,
@@ -147,7 +150,7 @@ pub(crate) fn dissolve(
     gives_up
 }
 
-/// Ends this node's life in its ring, and tells everybody it knows.
+/// Stops this node as a member of `ring`, and tells all known members to do the same.
 pub(crate) fn give_up(ctx: &mut Context, ring: RingId, other: RingId, at: SocketAddr) {
     let me = ctx.me.id;
     let infos = ctx.members.live_infos().chain(ctx.members.lost());

@@ -1,7 +1,7 @@
-//! One node as one state machine without IO: messages, requests and time in, effects out.
+//! The core of a node as a sans-IO state machine: messages, requests and time go in, and effects come out.
 //!
-//! [`DhtNode`] holds machines that each own their state, and carries answers between them. The crates `ring`, `paxos` and `store`
-//! are its parts; `docs/protocol.md` says how they work together.
+//! [`DhtNode`] consists of components that each own their state, and routes results between them. It builds
+//! on the crates `ring`, `paxos` and `store`; `docs/protocol.md` describes how they work together.
 
 pub mod config;
 mod context;

@@ -1,11 +1,11 @@
-//! What a node refuses at its gateway, before anything is asked of others.
+//! Request validation at the gateway, before any message is sent.
 
 use crate::api::Failure;
 use crate::config::Config;
 use store::collection::{Op, Txn};
 use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
 
-/// Why a change of this collection is refused at once.
+/// The reason to reject a request on this collection, if there is one.
 pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>) -> Option<Failure> {
     let txn = if let Some(Edit::Txn(txn)) = edit { Some(txn) } else { None };
     let is_sound = txn.is_none_or(Txn::is_sound);
@@ -33,7 +33,7 @@ fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
     (size_bytes > limit_bytes).then_some(Failure::ValueTooLong { size_bytes, limit_bytes })
 }
 
-/// Why a client's operation on this key is refused at once.
+/// The reason to reject a client's operation on this key, if there is one.
 pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Option<Failure> {
     if key.is_reserved() {
         return Some(Failure::KeyReserved);

@@ -1,8 +1,9 @@
-//! Which collections there are: each member lists those in the partitions that it leads, or that have no live leader.
+//! Lists the collections of a ring. Each member reports those in the partitions that it leads, and in its
+//! partitions that have no live leader.
 //!
-//! Keeps:
-//! 1. A listing is answered within its time, with what was heard so far, and says whether that is all.
-//! 2. Members told of a bounded number of collections, of names of a bounded length, and a bounded number of members is asked.
+//! Invariants:
+//! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.
+//! 2. The number of members asked is bounded, as are the collections and name bytes in each reply.
 
 use crate::api::{Listed, Reply, RequestId};
 use crate::collections::Summary;
@@ -14,13 +15,13 @@ use core::time::Duration;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long members may take to tell.
+/// How long members may take to reply.
 const WAIT: Duration = Duration::from_millis(700);
-/// Listings under way; more are answered with what is known without asking.
+/// The most concurrent listings. Further ones report only this node's collections.
 const OPEN_MAX: usize = 16;
-/// Members that are asked.
+/// The most members that are asked.
 const MEMBERS_MAX: usize = 256;
-/// Collections and bytes of names that one member tells of.
+/// The limits on collections, and on the bytes of their names, in one member's reply.
 const COLLECTIONS_MAX: usize = 50_000;
 const NAME_BYTES_MAX: usize = 2 << 20;
 
@@ -32,7 +33,7 @@ struct Listing {
     listed: Listed,
 }
 
-/// The listings under way.
+/// The listings in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Listings {
     open: BTreeMap<u64, Listing>,
@@ -42,7 +43,8 @@ pub(crate) struct Listings {
 pub(crate) fn own(ctx: &Context, replicas: &Replicas) -> Listed {
     let mut listed = Listed { collections: Vec::new(), is_whole: true };
     let mut name_bytes = 0;
-    // During an election nobody leads, and a listing that claimed to be complete would miss the partition's collections.
+    // During an election nobody leads, and a listing that claimed to be complete would miss the partition's
+    // collections.
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.is_live(leader.id));
     let here =
         replicas.iter().filter(|p| p.log.is_leader() || p.log.is_member(&ctx.process) && is_leaderless(p));
@@ -88,7 +90,7 @@ impl Listings {
         self.open.insert(listing, Listing { id, until: ctx.now + WAIT, silent, listed });
     }
 
-    /// A member told what it leads.
+    /// Handles a member's reply.
     pub(crate) fn on_listed(&mut self, ctx: &mut Context, from: NodeId, listing: u64, told: Listed) {
         let Some(l) = self.open.get_mut(&listing) else { return };
         if !l.silent.remove(&from) {
@@ -104,7 +106,7 @@ impl Listings {
     fn finish(&mut self, ctx: &mut Context, listing: u64) {
         let Some(Listing { id, silent, mut listed, .. }) = self.open.remove(&listing) else { return };
         listed.is_whole &= silent.is_empty();
-        // While the leader changes two members may tell of the same one.
+        // During a change of leader, two members may report the same collection.
         listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(b.revision.cmp(&a.revision)));
         listed.collections.dedup_by(|a, b| a.name == b.name);
         ctx.reply(id, Reply::Listed(Box::new(listed)));

@@ -1,12 +1,13 @@
-//! Moving: the leader of a partition brings its members towards those that the ring wants.
+//! Rebalancing: the leader of a partition reconfigures its membership towards the target placement.
 //!
-//! Chord proposes, Paxos decides: a wrong view of the ring costs a needless move, never data. Joining, leaving, moving,
-//! replacing a dead node and taking back a false suspicion are this one mechanism.
+//! The ring only proposes a placement, and Paxos decides it. A wrong view of the ring therefore costs a
+//! needless move, but never data. This one mechanism handles joins, leaves, moves, the replacement of dead
+//! nodes and the reversal of false suspicions.
 //!
-//! Keeps:
-//! 1. Whoever is proved dead leaves at once, before anybody is filled.
-//! 2. Members change in steps that leave a quorum of the next ones with everything (checked by the log).
-//! 3. Leadership goes to the wanted leader while that one has everything, answers and is not slower than the others by far.
+//! Invariants:
+//! 1. A member that is proved dead is removed at once, without waiting for a snapshot transfer.
+//! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
+//! 3. Leadership moves to the preferred leader if that node is caught up, responsive and not degraded.
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/protocol.md`, "Members change by an entry".
 
@@ -19,38 +20,39 @@ use core::time::Duration;
 use ring::{NodeId, NodeRef, PartitionId, Time, wanted_leader};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// After a leadership was offered, nothing more is done with the partition for so long.
+/// How long to wait for a leadership transfer before trying it again.
 const OFFER_WAIT: Duration = Duration::from_millis(500);
 
-/// How often nodes that should become members hear who leads: the message may be lost, and so may a leader.
+/// How often leader hints are repeated, since a hint can be lost and the leader can change.
 const TELL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Partitions led here that are to be looked at.
+/// Tracks the partitions led by this node that may need rebalancing.
 #[derive(Debug, Default)]
 pub(crate) struct Moving {
     open: BTreeSet<PartitionId>,
     next_look: Option<Time>,
-    /// The last change of the circle that was heard of.
+    /// The latest placement version for which a check was scheduled.
     told: u64,
-    /// The circle for which all partitions were looked at.
+    /// The latest placement version for which all partitions were queued.
     seen: u64,
     offered: BTreeMap<PartitionId, Time>,
     next_tell: Time,
-    /// When this node asks about replicas that it should not have.
+    /// When to check strays, which are local replicas of partitions whose target placement excludes this
+    /// node.
     next_stray: Option<Time>,
 }
 
-/// What a look at a partition came to.
+/// The result of one rebalancing step for a partition.
 #[derive(Debug, PartialEq, Eq)]
 enum Look {
-    /// All is as it should be, or not this node's to change.
+    /// The partition is at its target placement, or this node cannot change it.
     Done,
-    /// To be looked at again.
+    /// The partition has to be checked again.
     Open,
 }
 
 impl Moving {
-    /// A partition is led here since now, or has other members.
+    /// Queues a check of a partition whose leader or membership has changed.
     pub(crate) fn look_at(&mut self, ctx: &Context, id: PartitionId) {
         self.open.insert(id);
         self.schedule(ctx.now);
@@ -60,12 +62,12 @@ impl Moving {
         self.next_look = Some(self.next_look.map_or(at, |n| n.min(at)));
     }
 
-    /// Replicas may be here that should not.
+    /// Schedules a check for stray replicas.
     pub(crate) fn expect_strays(&mut self, ctx: &Context) {
         self.next_stray.get_or_insert(ctx.now + ctx.config.filling_timeout);
     }
 
-    /// Looks at all partitions once the ring has changed and is quiet.
+    /// Schedules a check of all partitions for when the placement has stopped changing.
     pub(crate) fn on_circle(&mut self, ctx: &Context) {
         if self.told != ctx.circle_changes {
             self.told = ctx.circle_changes;
@@ -74,7 +76,7 @@ impl Moving {
         }
     }
 
-    /// Partitions whose members are not yet the wanted ones, as far as was looked.
+    /// The number of partitions that are not known to be at their target placement.
     pub(crate) fn open(&self) -> usize {
         self.open.len()
     }
@@ -112,7 +114,7 @@ impl Moving {
         }
     }
 
-    /// Tells the wanted nodes that are no members yet who leads: others ask them.
+    /// Tells target members that are not members yet who leads, because gateways will send attempts to them.
     fn tell(&mut self, ctx: &mut Context, replicas: &Replicas) {
         if self.next_tell > ctx.now {
             return;
@@ -155,7 +157,7 @@ impl Moving {
         for n in filled.iter().filter(|n| !is_in(&wanted, n)) {
             p.log.dismiss(n.id);
         }
-        // Who is to be the only member names itself: that shows that it lives.
+        // A node that is to be the only member proposes that change itself, which proves that it is alive.
         let is_handed = wanted.len() == present.len() || wanted.len() == 1 && !is_in(&wanted, &ctx.me);
         if !has_dead && is_handed && wanted.iter().all(|n| is_in(&present, n)) {
             return self.hand_over(ctx, replicas, id, &wanted);
@@ -167,7 +169,7 @@ impl Moving {
             }
         }
         let Some(p) = replicas.get_mut(id) else { return Look::Done };
-        // Who is being filled is no member yet.
+        // A node that is still receiving its snapshot cannot become a member.
         let answers = |n: NodeId| ctx.answers(n) && !fillings.is_given(id, n);
         if p.log.move_towards(&ctx.process, &wanted, answers).is_some() {
             ctx.rounds.began(RoundKind::Change);
@@ -187,7 +189,7 @@ impl Moving {
         let in_turn = wanted.iter().cycle().skip_while(|n| n.id != usual.id).take(wanted.len());
         let leader = in_turn.copied().find(|n| ctx.keeps_up(n.id)).unwrap_or(usual);
         if leader.id == ctx.me.id {
-            // That a suspected one answers again changes no circle.
+            // Keep polling a suspected preferred leader: its return does not change the placement version.
             return if ctx.answers(usual.id) { Look::Done } else { Look::Open };
         }
         if self.offered.get(&id).is_some_and(|t| ctx.now.since(*t) < OFFER_WAIT) || !ctx.answers(leader.id) {

@@ -1,8 +1,10 @@
-//! The node: inputs go to the machines of this crate, and what one of them has to tell another is carried here.
+//! The node: routes each input to the component that handles it, and passes results between components.
 //!
-//! Keeps:
-//! 1. Nothing here waits: every input is handled to its end, what is sent to this node itself included.
-//! 2. What was proposed and asked in a batch of inputs goes out together, at the first [`DhtNode::poll_effect`].
+//! Invariants:
+//! 1. Nothing here blocks. Each input is handled to completion, including messages from this node to itself;
+//!    work beyond a fixed budget continues at an immediate timeout.
+//! 2. The proposals and leadership checks of a batch of inputs are sent together, at the first
+//!    [`DhtNode::poll_effect`].
 
 mod carrying;
 
@@ -36,7 +38,7 @@ use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::net::SocketAddr;
 use store::Action;
 
-/// One node without IO.
+/// The sans-IO core of one node.
 #[derive(Debug)]
 pub struct DhtNode {
     pub(crate) ctx: Context,
@@ -57,16 +59,16 @@ pub struct DhtNode {
     pace: Pace,
     stalls: Stalls,
     next_load: Time,
-    /// Members that were gone when it looked last.
+    /// The number of members that were gone at the last periodic check.
     gone: usize,
-    /// Whether memory was full when that was told to the others last.
+    /// Whether memory was full at the last periodic check.
     was_full: bool,
     needs_flush: bool,
 }
 
 impl DhtNode {
-    /// A node that is in no ring yet. `seed` is all the randomness it will ever use; `client_addr` is what it
-    /// tells others of where it answers clients.
+    /// Creates a node that is not in a ring yet. `seed` is its only source of randomness, and `client_addr`
+    /// is the client address that it advertises to other nodes.
     pub fn new(
         config: Config,
         me: NodeRef,
@@ -96,14 +98,14 @@ impl DhtNode {
             packet_bytes: 0,
         };
         let members = Members::new(detector, info, rng.next_u64());
-        // What is not allowed is refused where settings are read; here it becomes the default.
+        // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.
         let partitions = Space::new(config.replication_factor)
             .or_else(|| Space::new(3))
             .and_then(|s| {
                 Partitions::new(s, config.partitions)
                     .or_else(|| Partitions::new(s, Partitions::COUNT_DEFAULT))
             })
-            .expect("the defaults are allowed");
+            .expect("the default replication factor and partition count are valid");
         DhtNode {
             ctx: Context::new(me, config, partitions, members, rng, now),
             replicas: Replicas::default(),
@@ -129,12 +131,12 @@ impl DhtNode {
         }
     }
 
-    /// The next input, and only that, is part of this trace.
+    /// Sets the trace context of the next input only.
     pub fn set_trace(&mut self, trace: Option<Trace>) {
         self.ctx.trace = trace;
     }
 
-    /// The bytes of its data, and of what is on its way to become data.
+    /// Bytes of records, retained log, pending writes and incoming snapshots.
     pub fn data_bytes(&self) -> usize {
         self.replicas.bytes() + self.replicas.log_bytes() + self.waiting_bytes()
     }
@@ -143,12 +145,12 @@ impl DhtNode {
         self.gateway.bytes() + self.fillings.bytes_taken()
     }
 
-    /// The process uses so much of the memory for data for something else: there is as much less for writes.
+    /// Sets how much of the memory limit the process uses outside the core, which is unavailable for writes.
     pub fn set_bytes_elsewhere(&mut self, bytes: usize) {
         self.ctx.bytes_elsewhere = bytes;
     }
 
-    /// Whether it takes this message of a member of `ring`. Who says that it is in none has nothing to tell members.
+    /// Whether to accept this message from a sender in `ring`. From outside, only cross-ring messages pass.
     pub fn hears(&self, ring: Option<RingId>, message: &Message) -> bool {
         message.is_between_rings() || ring.is_some() && ring == self.ctx.ring
     }
@@ -159,7 +161,7 @@ impl DhtNode {
         self.needs_flush = true;
     }
 
-    /// Time has passed. Where it should have been called before, it was not running, or its clock has jumped.
+    /// Advances the clock. A call long after the due timeout means a stall or a clock jump.
     fn pass_to(&mut self, now: Time) {
         let passed = now.since(self.ctx.now);
         let is_late = passed > LATE_AFTER && self.next_timeout().is_some_and(|at| now.since(at) > LATE_AFTER);
@@ -169,16 +171,16 @@ impl DhtNode {
         self.ctx.now = now.max(self.ctx.now);
     }
 
-    /// A sign of life of a node, though no message of it: one is on its way, and long.
+    /// Records contact with a peer without a complete message, such as while a large one is arriving.
     pub fn handle_sign_of_life(&mut self, now: Time, from: NodeRef) {
         self.pass_to(now);
         self.ctx.members.heard(self.ctx.now, from.id);
     }
 
-    /// A message from another node. Messages to another node id than this one's must not be given.
+    /// Handles a message from another node. The caller must drop messages addressed to another node id.
     pub fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
         self.enter(now);
-        // What members of other rings say as well is no sign that somebody is in this one.
+        // A cross-ring message does not show that its sender is still in this ring.
         if self.ctx.ring.is_some() && !message.is_between_rings() {
             self.ctx.members.heard(self.ctx.now, from.id);
             self.deaths.heard(from.id);
@@ -187,7 +189,7 @@ impl DhtNode {
         self.settle();
     }
 
-    /// A request of a client or of the process.
+    /// Handles a request from a client or from the server process.
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.enter(now);
         let ctx = &mut self.ctx;
@@ -265,19 +267,19 @@ impl DhtNode {
         self.settle();
     }
 
-    /// A hint of the transport: the connection to `peer` broke or could not be made.
+    /// Handles the transport's hint that the connection to `peer` broke or could not be established.
     pub fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
         self.enter(now);
         self.ctx.members.connection_lost(self.ctx.now, peer.id);
         self.settle();
     }
 
-    /// A connection to `peer` was made, over which only packets up to this size pass, or all.
+    /// Records the packet size limit of a new connection to `peer`. `None` means that all sizes get through.
     pub fn handle_packet_size(&mut self, peer: NodeRef, packet_bytes: Option<u16>) {
         self.pace.set_narrow(peer.id, packet_bytes);
     }
 
-    /// The moment of [`DhtNode::next_timeout`] has come.
+    /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
         if let Some(due) = self.next_timeout() {
             self.pace.note(now, due);
@@ -309,26 +311,26 @@ impl DhtNode {
             self.leaving.handle_timeout(ctx, &self.replicas, is_idle);
         }
         if ctx.phase == Phase::Left && !self.replicas.is_empty() {
-            // The others go on as if it were dead: it must not vote any more.
+            // The other members treat this node as dead, so it must not vote any more.
             self.replicas.clear(ctx);
         }
         self.look_after_ring();
         self.settle();
     }
 
-    /// The next thing to do outside. Ask until there is none after every batch of inputs: what waits for other
-    /// inputs of the same batch is put together at the first call.
+    /// Returns the next effect. Call it until it returns `None` after every batch of inputs: the first call
+    /// flushes the proposals and leadership checks that the batch has accumulated.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         if self.needs_flush {
             self.needs_flush = false;
             self.replicas.flush(&mut self.ctx);
             self.settle();
-            // What this node told itself may have been proposed just now.
+            // Messages from this node to itself may have caused new proposals.
             self.replicas.flush(&mut self.ctx);
             self.settle();
         }
         if self.ctx.effects.is_empty() {
-            // They begin at the start of their memory again, which is in the processor's cache.
+            // Clearing resets the ring buffer to the start of its allocation, which is in the CPU cache.
             self.ctx.effects.clear();
         }
         self.ctx.effects.pop_front()
@@ -345,7 +347,7 @@ impl DhtNode {
             return Some(ctx.now);
         }
         if ctx.phase == Phase::Left {
-            // What clients began before is brought to its end.
+            // Operations that clients have already started still run to completion.
             return self.gateway.next_timeout().into_iter().chain(self.tx.next_timeout()).min();
         }
         if ctx.phase == Phase::Idle {
@@ -354,31 +356,31 @@ impl DhtNode {
         self.timers().into_iter().filter_map(|(_, at)| at).min()
     }
 
-    /// When each machine wants to be called.
+    /// The next timeout of each component.
     pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 16] {
         let ctx = &self.ctx;
         [
             ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
             ("joining", self.joining.next_timeout()),
-            ("deaths", self.deaths.next_timeout()),
+            ("death_proofs", self.deaths.next_timeout()),
             ("routing", self.routing.next_timeout()),
             ("replicas", self.replicas.next_timeout(ctx)),
             ("reclaim", self.reclaim.next_timeout(ctx, &self.replicas)),
             ("gateway", self.gateway.next_timeout()),
-            ("fillings", self.fillings.next_timeout()),
-            ("moving", self.moving.next_timeout()),
+            ("snapshots", self.fillings.next_timeout()),
+            ("rebalancer", self.moving.next_timeout()),
             ("transactions", self.tx.next_timeout()),
-            ("watches", self.watches.next_timeout()),
+            ("tx_recovery", self.watches.next_timeout()),
             ("inspections", self.inspections.next_timeout()),
             ("listings", self.listings.next_timeout()),
-            ("salvages", self.salvages.next_timeout()),
+            ("forced_recovery", self.salvages.next_timeout()),
             ("leaving", self.leaving.next_timeout(ctx)),
             ("stalls", self.stalls.next_timeout()),
         ]
     }
 
-    /// Takes a member for dead that is alive, for the sake of tests: that may cost an election, and nothing else. `dice` says
-    /// which one.
+    /// For tests: falsely suspects the member that `random` selects. This may cause elections, but must have
+    /// no other effect.
     pub fn suspect_for_tests(&mut self, now: Time, dice: u64) {
         self.enter(now);
         let others: Vec<NodeId> = self.ctx.members.iter().map(|m| m.info.node.id).collect();
@@ -389,23 +391,23 @@ impl DhtNode {
         self.settle();
     }
 
-    /// The phase of this node's life.
+    /// The stage of this node's lifecycle.
     pub fn phase(&self) -> Phase {
         self.ctx.phase
     }
 
-    /// Whether this node's transactions have left nothing to do.
+    /// Whether this node is neither coordinating nor recovering a transaction.
     pub fn has_no_transactions(&self) -> bool {
         self.tx.is_idle() && self.watches.is_idle()
     }
 
-    /// What a transaction of a client went through, once it has its reply; there is something to read only where
-    /// [`Config::tells_transactions`] says so.
+    /// Returns the next report on a finished transaction. There are none unless
+    /// [`Config::reports_transactions`] is set.
     pub fn poll_report(&mut self) -> Option<TxReport> {
         self.tx.poll_report()
     }
 
-    /// Why clients' operations are not begun here, if so.
+    /// The failure for client operations while this node is not serving.
     fn not_ready(&self) -> Option<Failure> {
         let phase = if self.leaving.is_done(&self.ctx) { Phase::Left } else { self.ctx.phase };
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
@@ -423,7 +425,7 @@ impl DhtNode {
         self.ctx.reply(id, reply);
     }
 
-    /// Begins a client's operation, unless there is a reason to refuse it at once.
+    /// Starts a client's operation, unless it has to be rejected immediately.
     fn operate(&mut self, id: RequestId, refused: Option<Failure>, at: PartitionId, ask: Ask) {
         let not_ready = self.not_ready();
         let ctx = &mut self.ctx;

@@ -1,40 +1,41 @@
-//! Pace: whether this process keeps up with the others, so that it may lead.
+//! Leader eligibility: measures whether this process is healthy enough to lead partitions.
 //!
-//! A container that is throttled stands still between two turns, and one whose network drops large packets between two answers.
-//! Whatever it leads waits with it, and with that the whole ring. So each node tells the others how late it is called and which
-//! packets pass, and who is worse off than the others does not lead ([`ring::members::weak`]).
+//! A CPU-throttled container stalls between loop iterations, and a network that drops large packets stalls
+//! replies. Every partition that such a node leads is delayed, and with them the whole ring. So each node
+//! gossips its scheduling delay and its packet size limit, and a node that is much worse off than the others
+//! counts as degraded and does not lead ([`ring::members::find_degraded`]).
 //!
-//! Keeps:
-//! 1. It is a hint: nothing but the choice of leaders depends on it.
+//! Invariants:
+//! 1. The measurements are hints. Only the choice of leaders depends on them.
 
 use crate::context::Context;
 use core::time::Duration;
 use ring::{NodeId, Time};
 use std::collections::BTreeMap;
 
-/// It looks once in this time at most.
+/// The minimum time between two samples.
 const BEAT: Duration = Duration::from_millis(300);
-/// One long pause says little: it counts as this much.
+/// Samples are capped at this value, because one long pause says little.
 const LATE_MAX: Duration = Duration::from_millis(200);
-/// Less than this is usual.
+/// A delay below this is normal, and is reported as 0.
 const USUAL_MS: u16 = 16;
-/// Who leads nothing has less to do, and is on time again for that reason alone: it stays late for so long.
+/// How long a reported delay is held. A node that leads nothing has less work, and would seem healthy again.
 const HELD_FOR: Duration = Duration::from_secs(30);
 
-/// How late this process is called.
+/// The scheduling delay and packet size limits of this process.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     looked: Time,
-    /// Smoothed over some ten looks.
+    /// A moving average over about ten samples.
     late: Duration,
     told_ms: u16,
     told_until: Time,
-    /// To whom only packets up to a size pass.
+    /// The packet size limit of each peer whose connection has one.
     narrow: BTreeMap<NodeId, u16>,
 }
 
 impl Pace {
-    /// This process is called for what was due then.
+    /// Samples the delay of a timer that was set for `due`.
     pub(crate) fn note(&mut self, now: Time, due: Time) {
         if now.since(self.looked) >= BEAT {
             self.looked = now;
@@ -42,7 +43,7 @@ impl Pace {
         }
     }
 
-    /// In milliseconds, and in coarse steps, since every other value is news for the whole ring.
+    /// The delay to gossip. It is rounded to a power of two, because every change is sent to the whole ring.
     pub(crate) fn late_ms(&mut self, now: Time) -> u16 {
         let late = u16::try_from(self.late.as_millis()).unwrap_or(u16::MAX);
         let late = if late < USUAL_MS { 0 } else { late.next_power_of_two() / 2 };
@@ -52,7 +53,7 @@ impl Pace {
         self.told_ms
     }
 
-    /// A connection was made, over which packets up to this size pass, or all.
+    /// Records the packet size limit of a new connection. `None` means that all sizes get through.
     pub(crate) fn set_narrow(&mut self, peer: NodeId, packet_bytes: Option<u16>) {
         match packet_bytes {
             Some(size) => self.narrow.insert(peer, size),
@@ -60,7 +61,7 @@ impl Pace {
         };
     }
 
-    /// The largest packets that pass between this node and most others; 0 where all do.
+    /// The smallest packet size limit, if the connections to most peers have one; otherwise 0.
     pub(crate) fn packet_bytes(&mut self, ctx: &Context) -> u16 {
         self.narrow.retain(|id, _| ctx.is_live(*id));
         let others = ctx.members.live_infos().count() - 1;

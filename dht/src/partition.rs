@@ -1,9 +1,10 @@
-//! One partition at this node: its replica of the log, the records that follow from it, and, where this node leads, those
-//! who wait.
+//! This node's replica of one partition: the log, the records that result from applying it and, at the
+//! leader, the pending requests.
 //!
-//! Keeps:
-//! 1. Records change only by decided entries, in order; an answer is what the entry did when it was applied.
-//! 2. Who asked is answered from here, or hears what came of it from its own replica.
+//! Invariants:
+//! 1. Records change only by applying decided entries in order. A write's result is that of applying its
+//!    entry.
+//! 2. A caller either gets a reply from here, or learns the result from its own replica.
 //!
 //! Source: `docs/protocol.md`, "A partition's log".
 
@@ -25,17 +26,17 @@ use std::collections::{BTreeMap, VecDeque};
 use store::terms::{Mortal, Terms};
 use store::{Action, Answer, Command, Key, Records, TxId};
 
-/// Who is to be answered.
+/// The sender of an attempt, to whom the reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) node: NodeRef,
     pub(crate) operation: u64,
     pub(crate) attempt: u32,
-    /// Whether it waits behind the locks of transactions; otherwise it is refused there, or reads what was before.
+    /// Whether it waits for transaction locks. If not, a write is rejected and a read may get the old value.
     pub(crate) waits: bool,
-    /// How often its process had left this one when it asked.
+    /// The caller's promise count for this node when it sent the attempt.
     pub(crate) number: u64,
-    /// Whether somebody watches what becomes of it: then it is answered in any case.
+    /// Whether the attempt is traced. A traced attempt always gets a reply.
     pub(crate) is_traced: bool,
 }
 
@@ -46,10 +47,10 @@ impl Caller {
     }
 }
 
-/// Entries that are longer count each for itself.
+/// Larger entries are accounted for individually instead of by the average size.
 const LONG_BYTES: usize = 64 << 10;
 
-/// What an applied command is known by to whoever waits for it.
+/// Matches an applied command with the callers that wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
     Number(Index, u64),
@@ -73,7 +74,7 @@ impl Name {
     }
 }
 
-/// Those who wait at a leader.
+/// The requests that are pending at a leader.
 #[derive(Debug, Default)]
 struct Desk {
     reads: Vec<Read>,
@@ -82,42 +83,42 @@ struct Desk {
     followers: Vec<Follower>,
 }
 
-/// A partition at this node.
+/// This node's replica of a partition.
 #[derive(Debug)]
 pub struct Partition {
-    /// Which.
+    /// The partition's id.
     pub id: PartitionId,
-    /// The replica of its log.
+    /// The Multi-Paxos log.
     pub log: Replica<Command>,
-    /// The records that follow from it.
+    /// The state that results from applying the log.
     pub records: Records,
     desk: Desk,
-    /// What ends here, where this node leads.
+    /// The expiry timers, which only the leader has.
     terms: Option<Box<Terms>>,
-    /// Something was proposed and not sent yet.
+    /// Whether entries were proposed and not sent yet.
     pub(crate) is_busy: bool,
-    /// Of what was proposed: the first operation that is traced.
+    /// The trace context of the first traced operation among the unsent entries.
     pub(crate) trace: Option<Trace>,
-    /// Something was sent since the leader last looked for members that lack something.
+    /// Whether entries were sent since the leader last checked for lagging members.
     pub(crate) was_busy: bool,
-    /// Its share in the node's sum.
+    /// This partition's contribution to the node's total usage.
     pub(crate) counted: Usage,
-    /// What was proposed here and is not in the records yet, about.
+    /// The approximate size of the entries that were proposed here and not applied yet.
     coming_bytes: usize,
-    /// What a short entry takes, about: smoothed over the latest ones.
+    /// A moving average of the size of small entries.
     entry_bytes: usize,
-    /// The long entries that the log keeps.
+    /// The index and size of each large entry that the log retains.
     long_entries: VecDeque<(Index, usize)>,
 }
 
-/// What came of an attempt at once.
+/// What handling an attempt has left for the next flush.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// Something is to be sent at the end of the turn.
+    /// An entry has to be replicated.
     Proposed,
-    /// A read is to be confirmed.
+    /// A read needs a leadership check.
     Reading,
-    /// It waits, or was answered.
+    /// Nothing: the attempt was answered or is waiting.
     Nothing,
 }
 
@@ -139,19 +140,19 @@ impl Partition {
         }
     }
 
-    /// Who waits here: reads, proposed, behind locks.
+    /// The numbers of pending reads, proposals and blocked requests, for debugging.
     pub(crate) fn describe_waiting(&self) -> String {
         let d = &self.desk;
         format!("{}/{}/{} {:?}", d.reads.len(), d.calls.len(), d.blocked.len(), d.calls.keys().next())
     }
 
-    /// Whether something of a client is here, decided or not.
+    /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
         let is_asked = |c: &paxos::Command<Command>| matches!(c, paxos::Command::Apply(Command::Do { .. }));
         !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_asked(&e.command))
     }
 
-    /// What it holds now.
+    /// The replica's current keys and memory usage.
     pub(crate) fn usage(&mut self) -> Usage {
         Usage {
             keys: self.records.len(),
@@ -161,7 +162,7 @@ impl Partition {
         }
     }
 
-    /// Bytes of the entries that its log keeps, about.
+    /// The approximate size of the retained log entries.
     fn log_bytes(&mut self) -> usize {
         let kept = self.log.kept();
         let cut = self.log.last() - kept;
@@ -172,7 +173,8 @@ impl Partition {
         self.long_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
-    /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report the full TTL.
+    /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report
+    /// the full TTL.
     pub(crate) fn ttl(&self, ctx: &Context, key: &Key) -> Option<Duration> {
         let (version, ttl_ms) = self.records.mortal().get(key)?;
         let mortal = Mortal::Key(key.clone(), *version);
@@ -182,12 +184,12 @@ impl Partition {
         })
     }
 
-    /// Operations that wait here.
+    /// The number of pending operations, excluding parked watches.
     pub(crate) fn waiting(&self) -> usize {
         self.desk.reads.len() + self.desk.calls.len() + self.desk.blocked.len()
     }
 
-    /// Takes an attempt where this node leads.
+    /// Handles an attempt at the leader.
     pub(crate) fn take(&mut self, ctx: &mut Context, caller: Caller, work: Work) -> Taken {
         if self.waiting() >= ctx.config.waiting_per_partition_max {
             caller.answer(ctx, Outcome::Denied(Denial::Busy));
@@ -226,21 +228,21 @@ impl Partition {
         self.trace = self.trace.or(ctx.trace);
         if let Some(name) = name {
             let callers = self.desk.calls.entry(name).or_default();
-            // A later attempt of the same operation takes the place of the one before.
+            // A later attempt of the same operation replaces the earlier one.
             callers.retain(|c| c.node.id != caller.node.id || c.operation != caller.operation);
             callers.push(caller);
         }
         Taken::Proposed
     }
 
-    /// Proposes something for which nobody waits.
+    /// Proposes a command that has no caller. Returns whether the log accepted the proposal.
     pub(crate) fn propose_own(&mut self, command: Command) -> bool {
         let is_taken = self.log.propose(command).is_some();
         self.is_busy |= is_taken;
         is_taken
     }
 
-    /// Applies what is decided, and answers whoever waits for it.
+    /// Applies the decided entries and replies to their callers.
     pub(crate) fn settle(&mut self, ctx: &mut Context) {
         while let Some((index, entry)) = self.log.next_decided() {
             let paxos::Command::Apply(command) = &entry.command else { continue };
@@ -281,7 +283,7 @@ impl Partition {
         self.tell_followers(ctx);
     }
 
-    /// This node leads no more. What was not proposed is refused; for the rest the callers are to ask the next leader.
+    /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
     pub(crate) fn dismiss_callers(&mut self, ctx: &mut Context) {
         (self.terms, self.coming_bytes) = (None, 0);
         let desk = core::mem::take(&mut self.desk);
@@ -296,7 +298,7 @@ impl Partition {
         }
     }
 
-    /// Sends what the log wants sent, and tells what became of it.
+    /// Sends the log's outgoing messages and returns its events.
     pub(crate) fn carry_out(id: PartitionId, ctx: &mut Context, out: &mut Outbox<Command>) -> Vec<Event> {
         for (to, message) in out.messages.drain(..) {
             ctx.send(to, Message::Log { partition: id, message });
@@ -305,14 +307,14 @@ impl Partition {
     }
 }
 
-/// Whether a gateway that has a replica takes this answer from there. Whoever met a lock, or comes too late, is told by the leader, and
-/// so is a coordinator.
+/// Whether a gateway with a replica takes this result from its own replica. The leader always replies if the
+/// write met a lock or a closed session, and to the steps of a two-phase commit.
 fn is_heard(action: &Action, answer: &Answer) -> bool {
     matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. })
         && !matches!(answer, Answer::Locked(_) | Answer::Closed)
 }
 
-/// Whether the caller hears what came of its first attempt from its own replica.
+/// Whether the caller learns the result of a first attempt from its own replica, and so needs no reply.
 fn is_first_heard(
     log: &Replica<Command>,
     caller: Caller,

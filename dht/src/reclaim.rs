@@ -1,11 +1,12 @@
 //! Frees retained log and the history of collections when memory is short.
 //!
-//! Each node looks after its own limit, as leader or follower. It trims its logs by itself. History is replicated state, so the node
-//! asks the collection's leader for a compaction, as a client would.
+//! Each node looks after its own limit, as leader or follower. It trims its logs by itself. History is
+//! replicated state, so the node asks the collection's leader for a compaction, as a client would.
 //!
 //! Invariants:
 //! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`].
-//! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost a quiet one its history.
+//! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
+//!    a quiet one its history.
 //!
 //! Source: `docs/protocol.md`, "Memory".
 
@@ -50,10 +51,12 @@ impl Reclaim {
         // Going a quarter below the limit makes passes rare.
         let target = replicas.reclaimable_bytes_max(ctx) / 4 * 3;
         replicas.deferred_bytes = 0;
-        // A lost log costs a lagging member a snapshot, while lost history costs clients an error. So the log gets the smaller share.
+        // A lost log costs a lagging member a snapshot, while lost history costs clients an error. So the log
+        // gets the smaller share.
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes();
         replicas.trim_logs(target.saturating_sub(history_bytes).max(target / 4));
-        // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up for them.
+        // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up
+        // for them.
         let history_max = target - replicas.log_bytes().min(target / 4);
         for (id, name, excess) in self.oversized(ctx, replicas, history_max) {
             let point =
@@ -69,7 +72,8 @@ impl Reclaim {
         }
     }
 
-    /// The collections to compact now so that all histories fit into `bytes_max`, and the bytes to free in each.
+    /// The collections to compact now so that all histories fit into `bytes_max`, and the bytes to free in
+    /// each.
     fn oversized(
         &self,
         ctx: &Context,

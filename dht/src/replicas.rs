@@ -1,12 +1,12 @@
-//! The partitions of which this node has a replica: messages of their logs, elections, confirmations, and what is sent at the
-//! end of a turn.
+//! All replicas on this node: routes Paxos messages to them, and runs their elections, leadership checks and
+//! batched replication.
 //!
-//! Timers belong to the node: a partition at rest costs nothing. What is to be looked at again is in one of three lists:
-//! partitions without a leader, partitions in which a member lacks something, and partitions whose reads wait.
+//! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one
+//! of three sets: those without a leader, those with a lagging member, and those with pending reads.
 //!
-//! Keeps:
-//! 1. A replica that was forgotten never comes back with less than what was over for it ([`Replicas::install`]).
-//! 2. A partition of which this node is a member and knows no leader is in the list of those to elect.
+//! Invariants:
+//! 1. A removed replica never returns with a state older than its removal ([`Replicas::install`]).
+//! 2. If this node is a member of a partition and knows no leader, an election is scheduled for it.
 //!
 //! Source: `docs/protocol.md`, "A partition's log".
 
@@ -27,21 +27,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
 use turn::Due;
 
-/// A log is not shortened below so many entries: filling a member that lacks a few costs more.
+/// A log this short is not truncated for size, since a snapshot would cost more than a few entries.
 const LOG_KEPT_MIN: u64 = 16;
-/// The same in bytes.
+/// The same threshold in bytes. A log that exceeds either one may be truncated.
 const LOG_KEPT_BYTES: usize = 1 << 20;
-/// While something can expire, the node wakes at least this often. That bounds the clock jump that can go unnoticed.
+/// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
+/// unnoticed.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
-/// What the machines around the replicas have to know.
+/// A notification from the replicas to the node's other components.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum News {
-    /// A replica lacks entries that this node has cut off.
+    /// The local replica needs entries that the given node has truncated.
     Lacks(PartitionId, NodeRef),
-    /// A partition has other members, or another leader.
+    /// The partition's membership or leader has changed.
     Changed(PartitionId),
-    /// A partition led here has something of transactions.
+    /// A partition that this node leads holds transaction state.
     Transactions(PartitionId),
 }
 
@@ -49,19 +50,19 @@ pub(crate) enum News {
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
     all: PartitionMap<Partition>,
-    /// Up to this index the log was over for this node: it takes no replica that ends below.
+    /// The index at which each former replica was removed. Older snapshots are rejected.
     over: BTreeMap<PartitionId, Index>,
-    /// Who leads partitions of which this node should have a replica, and has none yet.
+    /// The leaders of partitions of which this node is a target member without a replica yet.
     led_elsewhere: BTreeMap<PartitionId, NodeRef>,
-    /// When this node tries to lead partitions that nobody leads.
+    /// When this node will campaign in each partition without a leader.
     elections: BTreeMap<PartitionId, Time>,
     next_election: Option<Time>,
-    /// How often this node has tried since somebody led.
+    /// How often this node has campaigned since the partition last had a leader.
     tries: BTreeMap<PartitionId, u32>,
-    /// Partitions led here in which a member may lack something.
+    /// Partitions led by this node in which a member may be lagging.
     tended: BTreeSet<PartitionId>,
     next_tend: Option<Time>,
-    /// When something ends in partitions that this node leads.
+    /// The next expiry in each partition that this node leads.
     ends: BTreeMap<PartitionId, Time>,
     next_end: Option<Time>,
     due: Due,
@@ -94,7 +95,7 @@ impl Replicas {
         self.usage.bytes
     }
 
-    /// Bytes of what the logs keep.
+    /// Bytes of all retained log entries.
     pub(crate) fn log_bytes(&self) -> usize {
         self.usage.log_bytes
     }
@@ -114,7 +115,7 @@ impl Replicas {
         self.iter().any(Partition::may_have_data)
     }
 
-    /// Makes the first replicas of a new ring, as far as this founder is to have them.
+    /// Creates this founder's share of the initial replicas of a new ring.
     pub(crate) fn found(&mut self, ctx: &mut Context, founders: &Circle) {
         for id in ctx.partitions.all() {
             let nodes = ring::wanted::wanted(&ctx.partitions, id, founders);
@@ -131,7 +132,7 @@ impl Replicas {
         }
     }
 
-    /// Forgets everything.
+    /// Drops all replicas and fails their pending requests.
     pub(crate) fn clear(&mut self, ctx: &mut Context) {
         for mut p in core::mem::take(&mut self.all).into_values() {
             p.dismiss_callers(ctx);
@@ -139,7 +140,7 @@ impl Replicas {
         *self = Replicas::default();
     }
 
-    /// Takes a replica that is whole, in place of what was there. What that had promised and accepted stays.
+    /// Installs a complete snapshot. An existing replica keeps its promises and accepted entries.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Context,
@@ -167,7 +168,8 @@ impl Replicas {
         true
     }
 
-    /// Goes on alone with what this node has of a partition, at a new index. Tells how many keys that are.
+    /// Restarts a partition from the local replica, with this node as only member. Returns its number of
+    /// keys.
     pub(crate) fn begin_lineage(&mut self, ctx: &mut Context, id: PartitionId, begin: Index) -> usize {
         let mut records = Records::default();
         if let Some(p) = self.take_out(ctx, id) {
@@ -193,7 +195,7 @@ impl Replicas {
         Some(p)
     }
 
-    /// How a transaction stands was found out.
+    /// Passes the result of a transaction status check to a partition.
     pub(crate) fn learn_standing(
         &mut self,
         ctx: &mut Context,
@@ -207,7 +209,7 @@ impl Replicas {
         self.due.note(p);
     }
 
-    /// Closes the tables of gateways that are gone, in a partition led here.
+    /// Closes the client sessions of gateways that are gone, if this node leads the partition.
     pub(crate) fn close_tables(&mut self, ctx: &Context, id: PartitionId) {
         let Some(p) = self.all.get(id).filter(|p| p.log.is_leader()) else { return };
         let gone = p.records.tables().iter().filter(|(_, t)| ctx.is_gone(t.gateway));
@@ -216,7 +218,7 @@ impl Replicas {
         }
     }
 
-    /// Closes them in all partitions led here.
+    /// Closes the client sessions of gateways that are gone, in all partitions that this node leads.
     pub(crate) fn close_tables_everywhere(&mut self, ctx: &Context) {
         let led: Vec<PartitionId> = self.iter().filter(|p| p.log.is_leader()).map(|p| p.id).collect();
         for id in led {
@@ -224,7 +226,7 @@ impl Replicas {
         }
     }
 
-    /// An attempt of a gateway.
+    /// Handles an attempt from a gateway.
     pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, work: Work) {
         let denial = if let Work::Do(_, action) = &work { self.admit(ctx, id, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
@@ -233,7 +235,8 @@ impl Replicas {
             return caller.answer(ctx, Outcome::Denied(Denial::NotLeader(hint)));
         };
         if !p.log.is_leader() {
-            // Another member knows no more: who is sent from one to the other asks without a pause while nobody leads.
+            // Name only a live leader. Redirects between members would loop without backoff while there is
+            // none.
             let leader = p.log.leader().filter(|l| ctx.is_live(l.id));
             return caller.answer(ctx, Outcome::Denied(Denial::NotLeader(leader)));
         }
@@ -246,7 +249,7 @@ impl Replicas {
         match p.take(ctx, caller, work) {
             Taken::Proposed => {
                 self.due.proposed.push(id);
-                // Others are refused by it before it is applied.
+                // Count the write now, so that admission control sees it before it is applied.
                 self.usage.recount(p);
             }
             Taken::Reading => {
@@ -260,14 +263,14 @@ impl Replicas {
         self.expect_end(ctx, id);
     }
 
-    /// Somebody leads partitions that this node should have.
+    /// Records the leader of partitions of which this node is a target member.
     pub(crate) fn learn_leader(&mut self, ctx: &Context, from: NodeRef, partitions: Vec<PartitionId>) {
         let news =
             partitions.into_iter().filter(|id| ctx.partitions.contains(*id) && !self.all.contains(*id));
         self.led_elsewhere.extend(news.map(|id| (id, from)));
     }
 
-    /// Proposes something for which nobody waits, where this node leads.
+    /// Proposes a command that has no caller. Returns false unless this node leads the partition.
     pub(crate) fn propose(&mut self, id: PartitionId, command: Command) -> bool {
         let is_taken = self.all.get_mut(id).is_some_and(|p| p.propose_own(command));
         if is_taken {
@@ -276,7 +279,7 @@ impl Replicas {
         is_taken
     }
 
-    /// Something was proposed to a log directly.
+    /// Queues a partition for the next flush after an entry was proposed directly to its log.
     pub(crate) fn touch(&mut self, id: PartitionId) {
         if let Some(p) = self.all.get_mut(id) {
             p.is_busy = true;
@@ -284,14 +287,14 @@ impl Replicas {
         }
     }
 
-    /// Lets another member lead.
+    /// Starts a leadership transfer. Returns whether the request was sent.
     pub(crate) fn hand_over(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) -> bool {
         let mut is_sent = false;
         self.with(ctx, id, |p, _, out| is_sent = p.log.hand_over(to, out));
         is_sent
     }
 
-    /// Gives a partition's log an input, and does what follows.
+    /// Applies an input to a partition and processes its outputs.
     fn with(
         &mut self,
         ctx: &mut Context,
@@ -305,13 +308,13 @@ impl Replicas {
         self.carry_out(ctx, id, out);
     }
 
-    /// A member of a partition may lack something: it is looked after in a while.
+    /// Schedules a check for lagging members of a partition.
     fn tend_later(&mut self, ctx: &Context, id: PartitionId) {
         self.tended.insert(id);
         self.next_tend.get_or_insert(ctx.now + ctx.config.tend_interval);
     }
 
-    /// A message of another replica.
+    /// Handles a Paxos message from another replica.
     pub(crate) fn on_log(
         &mut self,
         ctx: &mut Context,
@@ -323,7 +326,7 @@ impl Replicas {
         match self.all.get_mut(id) {
             Some(p) => p.log.handle(&mut ctx.process, from, message, &mut out),
             None => {
-                // Named as a member by somebody who does not know that this node has nothing.
+                // The sender counts this node as a member, and does not know that it has no replica.
                 if message.wants_replica(self.over.get(&id).copied().unwrap_or(0)) {
                     self.news.push(News::Lacks(id, from));
                 }
@@ -332,16 +335,16 @@ impl Replicas {
         self.carry_out(ctx, id, out);
     }
 
-    /// Lets the records follow the log, sends, and acts on what became of the replica.
+    /// Sends the log's messages, applies its decided entries and handles its events.
     fn carry_out(&mut self, ctx: &mut Context, id: PartitionId, mut out: Outbox<Command>) {
         let events = Partition::carry_out(id, ctx, &mut out);
         self.out = out;
         let Some(p) = self.all.get_mut(id) else { return };
         p.settle(ctx);
-        // Votes confirm as answers do.
+        // Votes confirm leadership just as replies to a leadership check do.
         p.answer_reads(ctx);
         if p.log.is_leader() && !p.log.serves() {
-            // What it proposed first may be lost.
+            // The new leader's first entry may be lost and need retransmission.
             self.tended.insert(id);
             self.next_tend.get_or_insert(ctx.now + ctx.config.tend_interval);
         }
@@ -350,7 +353,7 @@ impl Replicas {
         }
         let is_long = p.log.kept() > LOG_KEPT_MIN || p.counted.log_bytes > LOG_KEPT_BYTES;
         if self.usage.log_bytes > ctx.config.log_bytes_max && is_long {
-            // Somebody lacks them, and is filled instead.
+            // The lagging member for which these entries were retained gets a snapshot instead.
             p.log.shorten(p.log.kept() / 2);
         }
         self.usage.recount(p);
@@ -397,7 +400,7 @@ impl Replicas {
         self.tries.remove(&id);
     }
 
-    /// The next members have decided something without this node.
+    /// Drops the replica once the next membership, which excludes this node, has decided an entry.
     fn forget(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
         if let Some(p) = self.take_out(ctx, id) {
             let over = self.over.entry(id).or_default();
@@ -408,7 +411,7 @@ impl Replicas {
         }
     }
 
-    /// Elects, and looks after members that lack something.
+    /// Runs the elections, leader ticks and expiries that are due.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let now = ctx.now;
         if self.next_election.is_some_and(|t| t <= now) {
@@ -445,7 +448,7 @@ impl Replicas {
 
     fn tend(&mut self, ctx: &mut Context, id: PartitionId) {
         let mut out = core::mem::take(&mut self.out);
-        // While votes come and go whoever lacks something says so itself.
+        // While entries are being replicated, a lagging member reports its gap by itself.
         let tend = |p: &mut Partition| core::mem::take(&mut p.was_busy) || p.log.tend(&ctx.process, &mut out);
         if self.all.get_mut(id).is_some_and(tend) {
             self.tended.insert(id);
@@ -454,17 +457,17 @@ impl Replicas {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        // Only who was to wake meanwhile notices that its clock has jumped.
+        // A clock jump is only detected if a timer was due during it.
         let next_end =
             self.next_end.map(|at| at.min(ctx.now + CLOCK_CHECK.min(ctx.config.ping_interval * 2)));
         self.next_election.into_iter().chain(self.next_tend).chain(next_end).min()
     }
 
-    /// What is under way, for the reader of a failed run.
+    /// A summary of the pending work, for debugging a failed simulator run.
     pub(crate) fn describe(&self) -> String {
         let (e, t, r) = (self.elections.len(), self.tended.len(), self.due.reading.len());
         format!(
-            "{} replicas, {e} to elect, {t} tended, {r} reading, {} over",
+            "{} replicas, {e} electing, {t} ticking, {r} reading, {} removed",
             self.all.len(),
             self.over.len()
         )

@@ -1,10 +1,11 @@
-//! Routing: Chord, and what it finds where the table of all members ends.
+//! Drives Chord, which provides the target placement in rings that are too large for the member table.
 //!
-//! In a ring of usual size a node knows all members, and needs nobody to say where something should be. In a larger one it looks
-//! the places of partitions up: now and then for those that are here or should be, and on demand for those that clients ask for.
+//! In a ring of ordinary size a node knows all members and computes the placement locally. In a larger ring
+//! it looks up the positions of partitions: periodically for those that it has or should have, and on demand
+//! for those that its clients use.
 //!
-//! Keeps:
-//! 1. Whatever is found is a proposal: who holds a partition is written in its log.
+//! Invariants:
+//! 1. A lookup result is only a proposal. A partition's actual membership is recorded in its log.
 //!
 //! Source: Stoica et al. 2001, Chord; `ring::chord`.
 
@@ -20,31 +21,31 @@ use ring::members::{Member, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId, Slot, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often the places of the partitions here are looked up.
+/// How often the placement of the local partitions is looked up.
 const RENEWAL: Duration = Duration::from_secs(2);
-/// How often Chord is told of a member, who may be in a part of the ring that it lost sight of.
+/// How often Chord is introduced to a random member, which repairs a ring that has split.
 const MEETING: Duration = Duration::from_secs(20);
-/// A newcomer that no host has answered for so long begins as a ring of its own, which others then meet.
+/// A joining node that gets no response for this long starts its own Chord ring, which merges later.
 const JOINING_MAX: Duration = Duration::from_secs(5);
-/// Questions to a neighbour before its silence counts.
+/// The number of unanswered queries after which Chord gives up on a neighbour.
 const TRIES_MAX: u32 = 12;
-/// Hosts through which a newcomer joins.
+/// The most members through which a node tries to join.
 const HOSTS_MAX: usize = 8;
 
-/// This node's part in Chord.
+/// This node's Chord state.
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
     chord: Option<Chord>,
-    /// The ring and the place for which it was begun, and when.
+    /// The ring and position for which `chord` was started.
     of: Option<(RingId, Position)>,
     began: Time,
-    /// What each lookup is for.
+    /// The partition and slot of each pending lookup.
     lookups: BTreeMap<u64, (PartitionId, Slot)>,
     next_renewal: Time,
 }
 
 impl Routing {
-    /// Enters the ring that this node is in now, and looks up what is sought.
+    /// Restarts Chord if this node's ring or position has changed, and starts the requested lookups.
     pub(crate) fn follow(&mut self, ctx: &mut Context) {
         let of = ctx.ring.filter(|_| ctx.phase != Phase::Left).map(|r| (r, ctx.members.me().end));
         if self.of != of {
@@ -63,14 +64,14 @@ impl Routing {
         }
     }
 
-    /// Begins through those who are there; alone if nobody is, or nobody answered.
+    /// Starts Chord by joining through known members, or alone if there are none or none has responded.
     fn begin(&mut self, ctx: &mut Context, position: Position, joins: bool) {
-        // Who is dead is told by the failure detector. Where many messages are lost Chord alone would take the living for dead.
+        // The failure detector reports deaths. Under heavy packet loss Chord alone would drop live nodes.
         let (successors, tries_max) = (ctx.config.successors, TRIES_MAX);
         let config = ChordConfig { successors, tries_max, ..ChordConfig::default() };
         let me = Peer { node: ctx.me, position };
         let mut chord = Chord::new(config, me, ctx.rng.next_u64(), ctx.now);
-        // Who was let in just now may not have heard so yet.
+        // A node that was just admitted may not know it yet.
         let is_there = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
         let there = ctx.members.iter().filter(is_there).take(HOSTS_MAX);
         if joins {
@@ -86,7 +87,7 @@ impl Routing {
         self.chord = Some(chord);
     }
 
-    /// Gives Chord an input, and does what follows.
+    /// Applies an input to Chord and processes its outputs.
     fn with(&mut self, ctx: &mut Context, input: impl FnOnce(&mut Chord, Time)) {
         if let Some(mut chord) = self.chord.take() {
             input(&mut chord, ctx.now);
@@ -116,12 +117,12 @@ impl Routing {
         self.with(ctx, |chord, now| chord.handle_message(now, from, message));
     }
 
-    /// A member is dead, or has left.
+    /// Tells Chord that a member is dead or has left.
     pub(crate) fn lose(&mut self, ctx: &mut Context, node: NodeId) {
         self.with(ctx, |chord, now| chord.peer_lost(now, node));
     }
 
-    /// A member is back: it may have been on the other side of a ring that was cut in two.
+    /// Introduces a member to Chord, since it may have been on the other side of a network partition.
     pub(crate) fn meet(&mut self, ctx: &mut Context, info: &MemberInfo) {
         let peer = peer(info);
         self.with(ctx, |chord, now| chord.introduce(now, peer));
@@ -148,7 +149,7 @@ impl Routing {
         }
     }
 
-    /// The partitions with a place between this node's predecessor and itself.
+    /// The partitions that have a position between this node's predecessor and this node.
     fn places_here<'a>(&self, ctx: &'a Context) -> impl Iterator<Item = PartitionId> + use<'a> {
         let chord = self.chord.as_ref();
         let (me, before) = (chord.map_or(0, |c| c.me().position), chord.and_then(Chord::predecessor));
@@ -163,7 +164,7 @@ impl Routing {
             for slot in ctx.partitions.space().slots() {
                 let place = ctx.partitions.position(id, slot);
                 let Some(mut chord) = self.chord.take() else { return };
-                // What is known here is found at once.
+                // A lookup that can be answered locally completes at once.
                 let lookup = chord.lookup(ctx.now, place);
                 self.lookups.insert(lookup, (id, slot));
                 self.carry_out(ctx, &mut chord);
@@ -172,7 +173,7 @@ impl Routing {
         }
     }
 
-    /// The neighbours, for the reader of a failed run.
+    /// The Chord neighbours, for debugging a failed simulator run.
     pub(crate) fn describe(&self) -> String {
         let Some(chord) = &self.chord else { return "none".to_owned() };
         let name = |p: &Peer| p.node.addr.to_string();
@@ -191,7 +192,7 @@ fn peer(info: &MemberInfo) -> Peer {
     Peer { node: info.node, position: info.end }
 }
 
-/// These nodes come from a partition's place on.
+/// Caches the successors of a partition's position in one slot.
 fn learn(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
     if ctx.finds.learn(ctx.now, id, slot, successors.iter().map(|p| p.node).collect()) {
         ctx.circle_changed = ctx.now;

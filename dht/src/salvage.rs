@@ -1,14 +1,15 @@
-//! Salvage: the operator's way on where a partition has lost its quorum.
+//! Forced recovery (`kvnode salvage`) of partitions that have lost their quorum.
 //!
-//! All members of the ring tell what they have. Where the newest membership that anybody knows has no quorum left, whoever has the
-//! most goes on alone, and the ring fills others from there. Acknowledged writes may be lost, and it is said how often that was done.
+//! All members of the ring report their replicas. If the latest known membership of a partition has no quorum
+//! left, the most up-to-date replica continues as the only member, and rebalancing then replicates it.
+//! Acknowledged writes may be lost, so the recovery epoch records how often this was done.
 //!
-//! Keeps:
-//! 1. Nothing is touched that has a quorum.
-//! 2. The log goes on at an index whose upper bits are the next lineage and some drawn ones, so that no index, version or
-//!    membership from before comes again; of two salvages the higher one stays.
+//! Invariants:
+//! 1. A partition that has a quorum is never touched.
+//! 2. The log continues at an index whose upper bits are the next recovery epoch and some random bits, so no
+//!    earlier index, version or membership recurs. Of two concurrent recoveries, the higher index wins.
 //!
-//! Source: `docs/protocol.md`, "Salvage".
+//! Source: `docs/protocol.md`, on forced recovery.
 
 use crate::api::{Event, Phase, Reply, RequestId, SalvageReport};
 use crate::context::Context;
@@ -21,11 +22,11 @@ use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long members may take to tell what they have.
+/// How long members may take to reply to a survey.
 const WAIT: Duration = Duration::from_secs(2);
-/// Partitions told of in one message.
+/// The most replica summaries in one message.
 const HOLDINGS_PER_MESSAGE: usize = 512;
-/// The drawn bits lie below the lineage.
+/// The position of the random bits in an index, directly below the recovery epoch.
 const DRAWN_SHIFT: u32 = 44;
 
 #[derive(Debug)]
@@ -38,13 +39,13 @@ struct Survey {
     held: BTreeMap<PartitionId, Vec<(NodeRef, Holding)>>,
 }
 
-/// A salvage under way.
+/// The forced recovery that this node coordinates, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Salvages {
     survey: Option<Survey>,
 }
 
-/// What this node has of each partition, in messages of bounded length.
+/// Replies to a survey with a summary of each local replica, in messages of bounded size.
 pub(crate) fn answer(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey: u64) {
     let holding = |p: &crate::partition::Partition| Holding {
         partition: p.id,
@@ -64,7 +65,7 @@ pub(crate) fn answer(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey
 }
 
 impl Salvages {
-    /// The operator's command.
+    /// Handles the operator's command by surveying all live members.
     pub(crate) fn begin(&mut self, ctx: &mut Context, request: RequestId, is_dry: bool) {
         if ctx.phase != Phase::Member || self.survey.is_some() {
             let report = SalvageReport { is_refused: true, ..SalvageReport::default() };
@@ -81,7 +82,7 @@ impl Salvages {
         self.survey = Some(Survey { number, request, is_dry, until, silent, held: BTreeMap::new() });
     }
 
-    /// A member told what it has.
+    /// Handles a member's reply to the survey.
     pub(crate) fn on_surveyed(
         &mut self,
         ctx: &mut Context,
@@ -116,7 +117,7 @@ impl Salvages {
     fn finish(&mut self, ctx: &mut Context) {
         let Some(s) = self.survey.take() else { return };
         let mut report = SalvageReport { silent: s.silent.len(), ..SalvageReport::default() };
-        // One number for all: of two salvages at once either all partitions differ, or none.
+        // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
         let drawn = ctx.rng.next_u64() >> (64 - (LINEAGE_SHIFT - DRAWN_SHIFT));
         for id in ctx.partitions.all() {
             let held = s.held.get(&id).map_or(&[][..], Vec::as_slice);
@@ -127,7 +128,7 @@ impl Salvages {
                 continue;
             }
             report.partitions += 1;
-            // Whoever asks finds the same one.
+            // The id breaks ties, so that every coordinator picks the same replica.
             let best = held.iter().max_by_key(|(n, h)| (h.members.index, h.newest, n.id));
             report.keys += best.map_or(0, |(_, h)| usize::try_from(h.keys).unwrap_or(0));
             report.lost_whole += usize::from(best.is_none());
@@ -150,14 +151,14 @@ impl Salvages {
     }
 }
 
-/// Whether a quorum of these members is there and has its replica.
+/// Whether a quorum of these members has reported a replica in this membership.
 fn has_quorum(members: &Membership, held: &[(NodeRef, Holding)]) -> bool {
     let is_there =
         |n: &&NodeRef| held.iter().any(|(of, h)| of.id == n.id && h.members.index == members.index);
     members.nodes.iter().filter(is_there).count() >= members.quorum()
 }
 
-/// This node goes on alone with what it has of a partition.
+/// Restarts a partition with this node as its only member, unless the command is stale.
 pub(crate) fn go_on_alone(
     ctx: &mut Context,
     replicas: &mut Replicas,

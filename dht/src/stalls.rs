@@ -1,12 +1,12 @@
 //! Decides how much of the time between two inputs counts towards TTLs and leases.
 //!
-//! A node that is called long after its timer was due has either been stalled, or its clock has jumped. It cannot tell which, and after
-//! a jump no real time need have passed.
+//! A node that is called long after its timer was due has either been stalled, or its clock has jumped. It
+//! cannot tell which, and after a jump no real time need have passed.
 //!
 //! Invariants:
 //! 1. An interval that ends with a late call counts for nothing, so a jump never shortens a TTL.
-//! 2. The exception is a node that misses even a 1 ms timer several times in a row. That is overload, not a jump, and a fraction of
-//!    each interval counts, because otherwise nothing would ever expire there.
+//! 2. The exception is a node that misses even a 1 ms timer several times in a row. That is overload, not a
+//!    jump, and a fraction of each interval counts, because otherwise nothing would ever expire there.
 
 use core::time::Duration;
 use ring::Time;

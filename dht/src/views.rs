@@ -1,4 +1,4 @@
-//! What a node tells of itself: its status, the ring as it sees it, where a key is, and what its memory holds.
+//! Builds a node's reports: status, statistics, its view of the ring, key locations and local scans.
 
 use crate::api::{Held, Insight, Location, MemberView, PartitionView, ReplicaCounts, Status};
 use crate::context::Context;
@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use store::{Key, Record};
 
-/// Lineages are counted in the upper bits of indices, see `salvage`.
+/// The recovery epoch is stored in the upper bits of a log index, see `forced_recovery`.
 pub(crate) const LINEAGE_SHIFT: u32 = 52;
 
-/// What the partitions can bear, as one node sees them.
+/// The fault tolerance of a set of partitions, as one node sees it.
 #[derive(Clone, Copy, Debug)]
 struct Strength {
     /// Nodes that may fail at once without any partition losing its quorum.
@@ -44,8 +44,8 @@ fn strength(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) ->
 }
 
 impl DhtNode {
-    /// The members of every partition: the true ones where this node has a replica, else those that should be. Of partitions that are
-    /// elsewhere, and should be at nodes that all answer, one stands for all.
+    /// The members of each partition: the actual ones if this node has a replica, or else the target
+    /// placement. If all nodes are live, a single remote partition represents all remote ones.
     fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
         let answers = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
         let all_answer = !self.ctx.circle.is_empty() && self.ctx.circle.iter().all(|(_, n)| answers(n));
@@ -55,7 +55,7 @@ impl DhtNode {
         here.chain(elsewhere.map(|id| Cow::from(self.ctx.shown(id))))
     }
 
-    /// How many partitions the ring wants to be here, of which this node is no member yet.
+    /// The number of partitions whose target placement includes this node, but of which it is not a member.
     fn awaited(&self) -> usize {
         let ctx = &self.ctx;
         let is_here = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
@@ -73,7 +73,7 @@ impl DhtNode {
     pub(crate) fn status(&self) -> Status {
         let ctx = &self.ctx;
         let alive: Vec<SocketAddr> = ctx.members.live_infos().map(|m| m.node.addr).collect();
-        // A newer process at the same address has taken its place.
+        // Do not count a dead member that a newer process at the same address has replaced.
         let lost = ctx.members.lost().filter(|m| !alive.contains(&m.node.addr)).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
         let s = strength(ctx, self.all_members());
@@ -131,7 +131,7 @@ impl DhtNode {
     }
 
     pub(crate) fn member_views(&self) -> Vec<MemberView> {
-        // Of itself a node knows more than what it told the others last.
+        // This node's own figures are more current than its last gossip.
         let mut info = self.ctx.members.me().clone();
         info.keys = u64::try_from(self.replicas.keys()).unwrap_or(0);
         info.bytes = u64::try_from(self.replicas.bytes()).unwrap_or(0);
@@ -147,7 +147,8 @@ impl DhtNode {
         all
     }
 
-    /// Who holds a partition in each slot: its members as the ring wants them; where there are too few, each for several.
+    /// A partition's members, arranged by the slots of the target placement and repeated if there are too
+    /// few.
     fn in_slots(&self, id: PartitionId) -> Vec<NodeRef> {
         let wanted = self.ctx.shown(id);
         let members = match self.replicas.get(id) {
@@ -184,7 +185,7 @@ impl DhtNode {
         Location { partition, home: self.ctx.partitions.preferred(partition), replicas }
     }
 
-    /// The keys in this node's memory between two positions, in the order of position and key, after `after`.
+    /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
     pub(crate) fn scan(
         &self,
         from: Position,
@@ -228,12 +229,12 @@ impl DhtNode {
         (held.into_iter().filter_map(view).collect(), is_more)
     }
 
-    /// The partitions of which this node has a replica, for checkers.
+    /// This node's replicas, for the simulator's checkers.
     pub fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {
         self.replicas.iter()
     }
 
-    /// What this node holds and does, in a few lines, for a reader of a failed run.
+    /// A summary of this node's state, for debugging a failed simulator run.
     pub fn describe(&self) -> String {
         use core::fmt::Write;
         let ctx = &self.ctx;
@@ -265,12 +266,12 @@ impl DhtNode {
     }
 }
 
-/// Keys of one answer to a scan.
+/// The most keys in one page of a scan.
 const SCAN_MAX: usize = 1000;
-/// Partitions that a description names.
+/// The most partitions that `describe` lists.
 const DESCRIBED_MAX: usize = 64;
 
-/// How often a partition was salvaged, by the index of a membership.
+/// The recovery epoch of a log index: how many forced recoveries preceded it.
 pub(crate) fn lineage(index: Index) -> u64 {
     index >> LINEAGE_SHIFT
 }

@@ -1,7 +1,8 @@
 //! Acknowledges large responses, so that replicas do not keep them in this gateway's client session.
 //!
-//! A session caches each response until the gateway's next write to that partition acknowledges it, which may be never. A response can
-//! hold megabytes of values that have since been deleted. After a large one the gateway therefore sends an empty commit.
+//! A session caches each response until the gateway's next write to that partition acknowledges it, which may
+//! be never. A response can hold megabytes of values that have since been deleted. After a large one the
+//! gateway therefore sends an empty commit.
 
 use super::{Ask, Asker, Gateway, LaneId};
 use crate::context::Context;

@@ -1,4 +1,4 @@
-//! What a gateway is asked, by whom, and how that can end.
+//! The operations that a gateway executes, their waiters and their results.
 
 use super::LaneId;
 use crate::collections::Query;
@@ -7,18 +7,18 @@ use core::time::Duration;
 use ring::PartitionId;
 use store::{Action, Key, Ticket, TxId};
 
-/// Who gets the answer.
+/// The recipient of an operation's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Asker {
-    /// A client's request for one key.
+    /// A client's request.
     Client(crate::api::RequestId),
-    /// A part of a job of this node's transactions.
+    /// A transaction coordinator on this node: the id of its job, and the index of the operation in it.
     Job(u64, usize),
-    /// This gateway, for a table.
+    /// This gateway, to open a client session.
     Lane(LaneId),
-    /// A partition here in which a transaction's lock was met.
+    /// Transaction recovery, for a lock in a partition that this node leads.
     Watch(PartitionId, TxId),
-    /// A committed transaction without a coordinator, which is ended in this partition.
+    /// Transaction recovery, to finish a committed transaction without a coordinator in this partition.
     Orphan(TxId, PartitionId),
     /// This node, which is short of memory, for a compaction in this partition.
     Compaction(PartitionId),
@@ -26,29 +26,29 @@ pub(crate) enum Asker {
     Ack,
 }
 
-/// What is asked of a partition.
+/// An operation on one partition.
 #[derive(Clone, Debug)]
 pub(crate) enum Ask {
     Read(Key),
-    /// Read what a transaction leaves that holds the key.
+    /// Like `Read`, but waits for the decision of a transaction that has locked the key.
     Await(Key),
     Stand(TxId),
-    /// Show something of a collection.
+    /// Query a collection at its leader.
     Look(Key, Query),
-    /// The same, out of this node's own replica.
+    /// Get a read index from the leader, then serve the query from the local replica.
     Near(Key, Query),
     End(TxId, bool),
     Open(u64),
-    /// Once.
+    /// Apply an action at most once.
     Do(Action),
-    /// Once, and not behind the lock of a transaction.
+    /// Like `Execute`, but fails instead of waiting for a transaction's lock.
     Try(Action),
-    /// Once, under a name that was drawn before.
+    /// Like `Execute`, with a sequence number that was reserved earlier.
     DoAs(Ticket, Action),
 }
 
 impl Ask {
-    /// Bytes of keys and values that it carries.
+    /// Bytes of keys and values that the operation writes.
     pub(super) fn size_bytes(&self) -> usize {
         match self {
             Ask::Do(action) | Ask::Try(action) | Ask::DoAs(_, action) => action.size_bytes(),
@@ -66,12 +66,12 @@ impl Ask {
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum End {
-    /// It was answered.
+    /// The partition returned a result.
     Outcome(Outcome),
-    /// It was not done: no leader took it for so long.
+    /// Not applied: no leader accepted the operation within this time.
     Unavailable(Duration),
-    /// It was not done, for this reason.
+    /// Not applied, for this reason.
     Denied(Denial),
-    /// Nobody knows.
+    /// The outcome is still unknown after this time.
     Unknown(Duration),
 }

@@ -1,31 +1,32 @@
-//! What a gateway keeps of each partition: its table there, the numbers under way, and who leads.
+//! A gateway's state for each partition: its client sessions and the cached leader.
 
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::VecDeque;
 use store::Ticket;
 
-/// A table of this gateway: one for operations, and one for decisions, which are confirmed much later.
+/// Identifies a session of this gateway. Each partition has one for ordinary writes and one for transaction
+/// decisions, which are acknowledged much later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LaneId {
     pub(crate) partition: PartitionId,
     pub(crate) decides: bool,
 }
 
-/// A table and its numbers.
+/// The gateway's side of one client session.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
     table: Option<Index>,
     last: u64,
-    /// Numbers without a final answer, in their order, and the operations that have them.
+    /// Sequence numbers without a final result, in ascending order, each with the id of its operation.
     open: VecDeque<(u64, u64)>,
     is_opening: bool,
-    /// Operations that wait for the table.
+    /// Operations that wait for the session to open.
     waiting: Vec<u64>,
 }
 
 impl Lane {
-    /// The next number, if the table is open.
+    /// Assigns the next sequence number, if the session is open.
     pub(super) fn draw(&mut self, operation: u64) -> Option<Ticket> {
         let table = self.table?;
         self.last += 1;
@@ -33,7 +34,7 @@ impl Lane {
         Some(Ticket { table, number: self.last, low: 0 })
     }
 
-    /// All answers up to here have come.
+    /// The sequence number up to which all operations have ended.
     pub(super) fn low(&self, table: Index) -> u64 {
         if self.table != Some(table) {
             return 0;
@@ -41,7 +42,7 @@ impl Lane {
         self.open.front().map_or(self.last, |(n, _)| n - 1)
     }
 
-    /// A number needs no more answers.
+    /// Marks a sequence number as ended.
     pub(super) fn answered(&mut self, table: Index, number: u64) {
         if self.table == Some(table)
             && let Ok(at) = self.open.binary_search_by_key(&number, |(n, _)| *n)
@@ -50,18 +51,18 @@ impl Lane {
         }
     }
 
-    /// The operation that has this number, if it is still open.
+    /// The operation with this sequence number, if it is still in flight.
     pub(super) fn operation(&self, ticket: Ticket) -> Option<u64> {
         let at = self.open.binary_search_by_key(&ticket.number, |(n, _)| *n).ok()?;
         self.open.get(at).filter(|_| self.table == Some(ticket.table)).map(|(_, operation)| *operation)
     }
 
-    /// Whether an earlier operation of the same session is still open.
+    /// Whether an operation up to this sequence number is still in flight in the same session.
     pub(super) fn is_open_before(&self, ticket: Ticket) -> bool {
         self.table == Some(ticket.table) && self.low(ticket.table) < ticket.number
     }
 
-    /// The table was closed: a new one is needed.
+    /// The partition has closed the session, so the next write needs a new one.
     pub(super) fn closed(&mut self, table: Index) {
         if self.table == Some(table) {
             (self.table, self.last) = (None, 0);
@@ -75,12 +76,12 @@ impl Lane {
         }
     }
 
-    /// Whether an opening is to be begun.
+    /// Marks the session as opening. Returns false if it is already open or opening.
     pub(super) fn begin_opening(&mut self) -> bool {
         self.table.is_none() && !core::mem::replace(&mut self.is_opening, true)
     }
 
-    /// The table is open, or could not be opened; those who wait for it.
+    /// Records the opened session, or `None` on failure. Returns the operations that were waiting for it.
     pub(super) fn opened(&mut self, table: Option<Index>) -> Vec<u64> {
         self.is_opening = false;
         self.table = table;
@@ -88,7 +89,7 @@ impl Lane {
     }
 }
 
-/// All tables of this gateway, and the leaders that it knows.
+/// All sessions of this gateway, and its leader cache.
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     lanes: Vec<Option<Box<Lane>>>,
@@ -101,7 +102,7 @@ impl Lanes {
         if at >= self.lanes.len() {
             self.lanes.resize_with(at + 1, || None);
         }
-        self.lanes.get_mut(at).expect("the list was made long enough").get_or_insert_default()
+        self.lanes.get_mut(at).expect("the vector was just resized").get_or_insert_default()
     }
 
     pub(super) fn leader(&self, partition: PartitionId) -> Option<NodeRef> {
@@ -118,7 +119,7 @@ impl Lanes {
         }
     }
 
-    /// Nobody is asked there any more.
+    /// Removes a node from the leader cache.
     pub(super) fn lose(&mut self, node: NodeId) {
         for leader in &mut self.leaders {
             leader.take_if(|l| l.id == node);

@@ -1,9 +1,9 @@
-//! Knocking: how rings call their lost members home, and which of two rings goes.
+//! Rejoin probes: how a ring reclaims lost members, and which of two rings gives way.
 //!
-//! A member of a ring that lost somebody asks at that address, and at the known hosts, who lives there. Whoever has a ring without
-//! anything gives it up for one with data, and of two without anything the one with the higher id goes.
+//! A member probes the addresses of lost members, and the join addresses that have no member. A node whose
+//! ring has no data abandons it for a ring with data. Of two rings without data, the higher id gives way.
 //!
-//! Source: `docs/protocol.md`, "Joining".
+//! Source: `docs/protocol.md`, on bootstrap and rejoin.
 
 use super::{ForeignRing, HEARD_WITHIN, Joining, may_dissolve, probation};
 use crate::api::{Event, Phase};
@@ -17,22 +17,22 @@ use ring::{NodeId, NodeRef, RingId};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// Addresses at which a member knocks at once. Whoever restarts at one of them founds a ring of its own if nobody knocks
-/// while it is on probation, so up to here each member knocks at all, and beyond they share them, each taken by several.
+/// A node that restarts bootstraps its own ring unless a probe reaches it during probation. So each member
+/// probes up to this many addresses per round. Beyond that, the members share them, several per address.
 const KNOCKS_MAX: usize = 16;
 const KNOCKS_EACH: usize = 4;
-/// Larger rings share all of them: a node that is only late would not come to anything else, if all others knocked.
+/// Larger rings always share the addresses, so that probes do not overwhelm a member that is only slow.
 const KNOCKERS_MAX: usize = 16;
 
-/// Whether this node leaves a ring for another one: nobody here knows of anything acknowledged, and of two such rings one goes.
-/// Whatever is acknowledged without this node is with a quorum of others, which stay.
+/// Whether this node leaves its ring for `to`: it knows of no acknowledged write, and `to` has data or the
+/// lower id. A write that was acknowledged without this node is on a quorum of other nodes, which stay.
 fn gives_way(ctx: &Context, replicas: &Replicas, to: &RingInfo) -> bool {
     let is_later = ctx.ring.is_some_and(|own| own > to.ring);
     ctx.phase == Phase::Member && (to.has_data || is_later) && has_nothing(ctx, replicas)
 }
 
 impl Joining {
-    /// A ring that lost somebody asks who lives here.
+    /// Handles a rejoin probe.
     pub(crate) fn on_knock(
         &mut self,
         ctx: &mut Context,
@@ -51,7 +51,7 @@ impl Joining {
                     self.dissolve(ctx, replicas);
                     return self.ask_to_join(ctx, from.addr);
                 }
-                // Of two rings of one without data the one with the higher id goes.
+                // Of two single-node rings without data, the one with the higher id gives way.
                 let is_younger = info.has_data || own > info.ring;
                 if gives_way(ctx, replicas, info) && (members > 1 || info.has_data) {
                     self.ask_to_change(ctx, from.addr);
@@ -59,19 +59,21 @@ impl Joining {
                     if let Some(own) = self.founding.info(ctx) {
                         ctx.send(from, Message::KnockDenied(own));
                     }
-                    // An empty ring of one comes here by itself, and nobody is to give this one up for it.
+                    // An empty single-node ring joins this one by itself. No operator should dissolve ours
+                    // for it.
                     if members > 1 {
                         self.tell_foreign(ctx, from, info.ring);
                     }
                 } else if ctx.phase == Phase::Probation && members > 1 {
-                    // Even if that ring does not answer any more: there is one, and this is no time for a second.
+                    // Abandon at once: a ring exists, so even if it stops responding there must be no second
+                    // one.
                     self.dissolve(ctx, replicas);
                     self.ask_to_change(ctx, from.addr);
                 } else if ctx.phase == Phase::Probation || members > 1 || is_younger {
                     self.waits_until = ctx.now + probation(ctx);
                     self.ask_to_change(ctx, from.addr);
                 } else {
-                    // It goes, and may not know this address.
+                    // The other ring has to give way, and may not know this node's address.
                     self.call(ctx, from, 1);
                 }
             }
@@ -79,7 +81,8 @@ impl Joining {
         }
     }
 
-    /// A member of this ring that nobody here knows: both sides of a long cut have forgotten each other.
+    /// Handles a probe from this same ring. After a long network partition both sides may have forgotten the
+    /// other.
     fn hear_of_the_same_ring(&mut self, ctx: &mut Context, from: NodeRef) {
         ctx.members.heard(ctx.now, from.id);
         if ctx.phase == Phase::Member && ctx.members.get(from.id).is_none() {
@@ -89,7 +92,7 @@ impl Joining {
         }
     }
 
-    /// Another ring, which stays, lives at an address of ours.
+    /// Handles the reply of another ring that stays at a probed address.
     pub(crate) fn on_knock_denied(
         &mut self,
         ctx: &mut Context,
@@ -107,7 +110,7 @@ impl Joining {
         }
     }
 
-    /// Asks to be let into a ring for which this node's own may be given up; asked again at each knock.
+    /// Asks to join a ring for which this node may abandon its own. Every probe from it repeats the request.
     fn ask_to_change(&mut self, ctx: &mut Context, addr: SocketAddr) {
         self.remember_seed(ctx, addr);
         self.asked_until = ctx.now + ctx.config.knock_interval;
@@ -121,13 +124,14 @@ impl Joining {
         }
     }
 
-    /// The other ring with data, if it was heard lately.
+    /// The other ring with data, if it was in contact recently.
     pub(crate) fn foreign_ring(&self, ctx: &Context) -> Option<ForeignRing> {
         let is_fresh = |f: &ForeignRing| ctx.now.since(f.heard) <= HEARD_WITHIN;
         self.foreign.filter(is_fresh).filter(|f| Some(f.ring) != ctx.ring)
     }
 
-    /// Knocks at the addresses at which members were lost, and at known hosts without a member. Tells whether there are any.
+    /// Probes the addresses of lost members and join addresses without a member. Returns whether there are
+    /// any.
     pub(super) fn knock(&mut self, ctx: &mut Context, replicas: &Replicas) -> bool {
         let Some(info) = self.founding.info(ctx) else { return false };
         let is_silent = |id: NodeId| ctx.members.get(id).is_some_and(|m| m.is_suspected || m.is_silent());
@@ -137,7 +141,7 @@ impl Joining {
             .map(|m| m.node.addr)
             .collect();
         let mut at: Vec<SocketAddr> = ctx.members.lost().map(|m| m.node.addr).collect();
-        // One that only does not answer may have been restarted, and be about to found a ring of its own.
+        // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
         at.extend(infos().filter(|m| is_silent(m.node.id)).map(|m| m.node.addr));
         at.extend(self.seeds.iter().copied());
         // The first node's settings tell it to bootstrap a ring, also after a graceful stop.
@@ -155,16 +159,16 @@ impl Joining {
         let count = if others <= KNOCKERS_MAX {
             KNOCKS_MAX.max(KNOCKS_EACH * at.len().div_ceil(others)).min(at.len())
         } else {
-            // The chance makes whole numbers of parts.
+            // Round the fractional share up or down at random.
             let chance = usize::try_from(ctx.rng.next_u64() >> 33).unwrap_or(0) % others;
             (KNOCKS_EACH * at.len() + chance) / others
         };
         let first = self.knock_turn % at.len();
         self.knock_turn = first + count;
-        // A ring of one that has data stays, as one of several does.
+        // A single-node ring with data reports two members, because it stays as a larger ring would.
         let least = if may_dissolve(ctx, replicas) { 1 } else { 2 };
         let members = u32::try_from(live.len().max(least)).unwrap_or(u32::MAX);
-        // Of a suspicion only few know, so there is nobody to share it with.
+        // Few members know of a suspicion, so the probing of suspects cannot be shared.
         let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
         let mut chosen: BTreeSet<SocketAddr> =
             suspects.filter(|a| at.contains(a)).take(KNOCKS_EACH).collect();

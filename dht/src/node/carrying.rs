@@ -1,4 +1,4 @@
-//! What goes between the machines of a node: messages to the one that they are for, and what one has to tell another.
+//! Dispatches peer messages to the node's components, and drains the queues between those components.
 
 use super::DhtNode;
 use crate::api::{Event, Failure, Phase, Reply};
@@ -17,16 +17,17 @@ use ring::members::{MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
 use store::Answer;
 
-/// Messages to itself that a node takes in one go: a lone node does whole transactions that way, and its other clients
-/// wait. The rest is for the next turn.
+/// The most queued items handled in one call. A single node runs whole transactions through these queues,
+/// which would starve its other clients. The remainder waits for the next loop iteration.
 const LOCAL_PER_TURN: usize = 8192;
-/// How often a node tells the others how much it has.
+/// How often a node updates the load figures that it gossips.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DhtNode {
     pub(super) fn dispatch(&mut self, from: NodeRef, message: Message) {
         let ctx = &mut self.ctx;
-        // A member of this ring would not name a partition that the ring does not have, nor any to who is in none.
+        // No valid peer names a partition that the ring does not have, or any partition to a node without a
+        // ring.
         if message.partition().is_some_and(|p| ctx.ring.is_none() || !ctx.partitions.contains(p)) {
             return;
         }
@@ -120,20 +121,20 @@ impl DhtNode {
         }
     }
 
-    /// This node is in another ring than before.
+    /// Drops the state that belongs to this node's previous ring.
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
         self.fillings = Fillings::default();
     }
 
-    /// This node's ring was given up: everybody who waits here is answered.
+    /// Replies to all pending requests after this node's ring was dissolved.
     pub(super) fn end_ring(&mut self) {
         self.replicas.clear(&mut self.ctx);
         self.leaving.give_up(&mut self.ctx);
         self.gateway.forget_ring(&mut self.ctx);
     }
 
-    /// Carries what machines have to tell each other, until nobody has anything.
+    /// Passes queued items between components until the queues are empty or the budget is used up.
     pub(super) fn settle(&mut self) {
         for _ in 0..LOCAL_PER_TURN {
             self.ctx.trace = None;
@@ -214,7 +215,8 @@ impl DhtNode {
         }
     }
 
-    /// All that the member table has to say, from this on. One message may tell of hundreds of nodes: the circle is taken once.
+    /// Handles `first` and all further outputs of the member table. One message can report hundreds of nodes,
+    /// so the placement is refreshed only once, at the end.
     fn on_members(&mut self, first: MembersOutput) {
         let (mut next, mut has_news) = (Some(first), false);
         while let Some(output) = next {
@@ -246,13 +248,13 @@ impl DhtNode {
             ctx.announce(tell(node));
         }
         if let (MemberEvent::Up(_), Some(node)) = (event, node) {
-            // Who lived at its address may be gone. Where that is only believed so far, it can be proved now.
+            // Earlier members at the same address may be dead, and a probe can now prove it.
             let at_address = ctx.members.iter().map(|m| m.info.node).filter(|n| n.addr == node.addr);
             let before: Vec<NodeRef> =
                 at_address.filter(|n| n.id != id && !ctx.process.is_dead(n.id)).collect();
             for n in before {
                 self.deaths.miss(ctx, n);
-                // Until it is heard again nobody counts on it.
+                // Do not rely on the earlier member until it responds again.
                 ctx.members.connection_lost(ctx.now, n.id);
             }
         }
@@ -275,7 +277,7 @@ impl DhtNode {
             MemberEvent::Up(_) | MemberEvent::Updated(_) | MemberEvent::Suspected(_) => {}
         }
         if matches!(event, MemberEvent::Left(_)) {
-            // Its own word that it votes no more is as good as a proof of death.
+            // A member's own statement that it no longer votes is as good as a proof of death.
             if ctx.process.prove_dead(id) {
                 self.replicas.recount(ctx, id);
             }
@@ -283,7 +285,7 @@ impl DhtNode {
         }
     }
 
-    /// Tells the others how much this node has; and founds the ring anew where all that was in it is lost.
+    /// Gossips this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
     pub(super) fn look_after_ring(&mut self) {
         let ctx = &mut self.ctx;
         if ctx.now < self.next_load || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
@@ -298,7 +300,7 @@ impl DhtNode {
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let (keys, bytes) = (count(self.replicas.keys()), count(self.replicas.bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
-        // For a moment it may be by what comes and goes.
+        // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
         let (late_ms, packet_bytes) = (self.pace.late_ms(ctx.now), self.pace.packet_bytes(ctx));
@@ -313,17 +315,18 @@ impl DhtNode {
     }
 }
 
-/// Whether a client is told that its write was applied. A gateway without a replica learns only from this that its ring has data.
+/// Whether a client is told that its write was applied. A gateway without a replica learns only from this
+/// that its ring has data.
 fn is_acknowledged_write(end: &End) -> bool {
     let End::Outcome(Outcome::Applied(answer)) = end else { return false };
     matches!(answer, Answer::Done { .. }) || matches!(answer, Answer::Edited(edited) if edited.is_ok())
 }
 
-/// What a client hears.
+/// Converts the result of an operation into the client's reply.
 fn reply(end: End) -> Reply {
     match end {
         End::Outcome(Outcome::Read { version, value }) => {
-            // What is not there has no version.
+            // A missing key has no version for clients.
             Reply::Value { version: if value.is_some() { version } else { 0 }, value }
         }
         End::Outcome(Outcome::Applied(Answer::Done { version, value })) => Reply::Changed { version, value },

@@ -1,7 +1,7 @@
-//! Those who wait behind the locks of transactions.
+//! Requests that are blocked by transaction locks.
 //!
-//! Keeps: whoever meets a transaction's lock waits until that is decided; a read gets the old value only if nothing was decided after it
-//! came.
+//! Invariant: a request that meets a lock waits for the transaction's decision. A read returns the old value
+//! only if the transaction aborted, or was still undecided after the read arrived.
 
 use super::reading::{Wanted, seen};
 use super::{Caller, Partition};
@@ -11,7 +11,7 @@ use ring::Time;
 use std::collections::BTreeMap;
 use store::{Action, Command, Key, Standing, Ticket, TxId};
 
-/// Somebody behind a transaction's lock.
+/// A request that waits for a transaction's lock.
 #[derive(Debug)]
 pub(super) struct Blocked {
     pub(super) caller: Caller,
@@ -27,7 +27,7 @@ pub(super) enum Behind {
 }
 
 impl Partition {
-    /// The lock that keeps an action from being done now.
+    /// The transaction whose lock blocks this action, if any.
     pub(super) fn lock_before(&self, action: &Action) -> Option<TxId> {
         if self.records.has_no_locks() {
             return None;
@@ -43,7 +43,7 @@ impl Partition {
         }
     }
 
-    /// What a read of a locked key shows, the transaction standing so.
+    /// The result of reading a locked key, given the status of the transaction that holds the lock.
     pub(super) fn behind_lock(&self, key: &Key, standing: Standing) -> Outcome {
         let look = self.records.look(key);
         match (look.lock, standing) {
@@ -58,7 +58,7 @@ impl Partition {
         }
     }
 
-    /// The transactions behind whose locks somebody waits, each with who came first and who came last.
+    /// The transactions that block requests, each with the arrival times of its first and last such request.
     pub(crate) fn obstacles(&self) -> BTreeMap<TxId, (Time, Time)> {
         let mut all: BTreeMap<TxId, (Time, Time)> = BTreeMap::new();
         for b in &self.desk.blocked {
@@ -68,7 +68,7 @@ impl Partition {
         all
     }
 
-    /// A transaction was found to stand so, when asked at `asked`. Reads that came before are answered.
+    /// Handles the result of a transaction status check, and answers the reads that arrived before the check.
     pub(crate) fn learn_standing(&mut self, ctx: &mut Context, tx: TxId, standing: Standing, asked: Time) {
         let is_read = |b: &mut Blocked| {
             let is_told = standing != Standing::Pending || !b.caller.waits;
@@ -77,7 +77,7 @@ impl Partition {
         let reads: Vec<Blocked> = self.desk.blocked.extract_if(.., is_read).collect();
         for b in reads {
             if let Behind::Read(key) = b.what {
-                // The lock may have gone meanwhile, and another one come.
+                // The lock may have been released meanwhile, or replaced by another.
                 let is_same = self.records.look(&key).lock.is_some_and(|l| l.tx == tx);
                 if is_same {
                     let outcome = self.behind_lock(&key, standing);
@@ -92,7 +92,7 @@ impl Partition {
         }
     }
 
-    /// A transaction has ended here: whoever waited for it goes on.
+    /// Resumes the requests that were blocked by a transaction which has released its locks here.
     pub(super) fn unblock(&mut self, ctx: &mut Context, tx: TxId) {
         let free: Vec<Blocked> = self.desk.blocked.extract_if(.., |b| b.tx == tx).collect();
         for b in free {
@@ -113,7 +113,7 @@ impl Partition {
         }
     }
 
-    /// Refuses those who have waited behind locks since before that time. Nothing was done for them.
+    /// Rejects the requests that were blocked earlier than `before`. None of them was applied.
     pub(crate) fn refuse_blocked(&mut self, ctx: &mut Context, before: Time) {
         let late: Vec<Blocked> = self.desk.blocked.extract_if(.., |b| b.since < before).collect();
         for b in late {

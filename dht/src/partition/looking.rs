@@ -1,4 +1,4 @@
-//! Collections at their leader: who reads them, who waits for changes, and what ends there.
+//! Collection queries, parked watches and expiry in one partition.
 
 use super::{Caller, Partition, Taken, Wanted};
 use crate::collections::{LeaseView, Looked, Query, View};
@@ -12,27 +12,27 @@ use store::collection::{HistoryMax, Until};
 use store::terms::{Mortal, Terms};
 use store::{Action, Change, Command, Edit, Fault, Key, LeaseId};
 
-/// Bytes of changes that are told at once, about.
+/// The approximate size limit of one batch of changes.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
 /// A larger revision is sent without previous values. The receiver reads them in pages if it needs them.
 const WITH_PREVIOUS_BYTES_MAX: usize = 32 << 20;
 /// A revision that is still larger does not fit into a peer message of 64 MiB.
 const REVISION_BYTES_MAX: usize = 60 << 20;
 
-/// Somebody who waits for a collection to change.
+/// A watch query that waits for its collection to change.
 #[derive(Debug)]
 pub(super) struct Follower {
     pub(super) caller: Caller,
     collection: Key,
     after: Index,
     shows_before: bool,
-    /// What others may have known when it came: it is told no less.
+    /// The last index sent when the query arrived. Followers may know it as decided, so the reply covers it.
     sent: Index,
     until: Time,
 }
 
 impl Partition {
-    /// Takes a question about a collection.
+    /// Handles a query of a collection. A watch query without changes to report is parked.
     pub(super) fn look(&mut self, ctx: &mut Context, caller: Caller, collection: Key, query: Query) -> Taken {
         if let Query::Changes { after, shows_before } = query
             && self.records.collections().get(&collection).revision() <= after
@@ -46,7 +46,7 @@ impl Partition {
         self.take_read(ctx, caller, Wanted::Look(collection, Box::new(query)))
     }
 
-    /// Answers a question that is confirmed. One about a lease that is ending waits for that.
+    /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry.
     pub(super) fn answer_look(&mut self, ctx: &mut Context, caller: Caller, name: Key, query: Query) {
         let collection = self.records.collections().get(&name);
         let revision = collection.revision();
@@ -95,14 +95,14 @@ impl Partition {
         caller.answer(ctx, Outcome::Looked(Box::new(view.map(|view| Looked { revision, view }))));
     }
 
-    /// Whether a range is better read here than shown by the leader: several keys take their time on the way. Only where two votes are
-    /// a quorum does this replica know as soon as others what is decided.
+    /// Whether to serve a query by a follower read, which saves transferring a range of keys from the leader.
+    /// That requires a quorum of two at most, since only then does a follower learn decisions without delay.
     pub(crate) fn is_near(&self, query: &Query) -> bool {
         let is_long = matches!(query, Query::Page(range, _) if range.span.until != Until::Itself);
         is_long && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
     }
 
-    /// A range of a collection as this replica has it.
+    /// Reads a range of a collection from this replica's state.
     pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<Looked, Fault>> {
         let Query::Page(range, budget) = query else { return None };
         let collection = self.records.collections().get(name);
@@ -110,7 +110,8 @@ impl Partition {
         Some(page.map(|view| Looked { revision: collection.revision(), view }))
     }
 
-    /// Answers a query from this replica's state, which may be stale. Only ranges and the list of leases need no leader.
+    /// Answers a query from this replica's state, which may be stale. Only ranges and the list of leases need
+    /// no leader.
     pub(crate) fn look_local(
         &self,
         ctx: &Context,
@@ -128,7 +129,7 @@ impl Partition {
         Some(Ok(Looked { revision: collection.revision(), view }))
     }
 
-    /// Tells those who wait for changes what has come.
+    /// Answers the parked watches whose collection has changed.
     pub(super) fn tell_followers(&mut self, ctx: &mut Context) {
         let (collections, chosen) = (self.records.collections(), self.log.chosen());
         let has_news =
@@ -143,13 +144,13 @@ impl Partition {
         }
     }
 
-    /// This node leads: it counts the time of everything that ends.
+    /// Starts the expiry timers of all keys and leases when this node becomes the leader.
     pub(crate) fn begin_terms(&mut self, ctx: &Context) {
         let terms = Terms::begin(ctx.lived, &self.records);
         self.terms = (!terms.is_empty()).then(|| Box::new(terms));
     }
 
-    /// An applied command may have made something that ends, or a history that is too long.
+    /// Starts the timers that an applied command requires, and compacts a history that has grown too large.
     pub(super) fn follow_terms(&mut self, ctx: &Context, index: Index, command: &Command) {
         let collection = match command {
             Command::Do {
@@ -195,7 +196,7 @@ impl Partition {
         let max =
             HistoryMax { revisions: ctx.config.history_revisions_max, bytes: ctx.config.history_bytes_max };
         if now.has_leftovers() {
-            // They count as history until they are forgotten.
+            // Compacted versions count as history until they have been freed.
             let first = now.compacted();
             self.terms.get_or_insert_default().note_leftovers(ctx.lived, collection, first);
         } else if let Some(first) = now.excess(max) {
@@ -203,14 +204,15 @@ impl Partition {
         }
     }
 
-    /// When something ends here, or somebody has waited long enough.
+    /// The time of the next expiry or timeout of a parked watch.
     pub(crate) fn next_end(&self, ctx: &Context) -> Option<Time> {
         let follower = self.desk.followers.iter().map(|f| f.until).min();
         let lived = self.terms.as_ref().and_then(|t| t.next(ctx.config.history_time));
         lived.map(|at| ctx.now + at.since(ctx.lived)).into_iter().chain(follower).min()
     }
 
-    /// Ends what is over, and answers those who have waited long enough: that nothing has changed is confirmed as a read is.
+    /// Proposes the expiries that are due, and answers parked watches that have timed out. A reply without
+    /// changes needs a leadership check like any other read.
     pub(crate) fn end_due(&mut self, ctx: &Context) {
         if !self.log.serves() {
             self.terms = None;
@@ -230,8 +232,8 @@ impl Partition {
     }
 }
 
-/// Whether a watcher that has seen revision `after` may have seen writes that a forced recovery has since lost. It cannot be
-/// told which, so the history counts as compacted for it.
+/// Whether a watcher that has seen revision `after` may have seen writes that a forced recovery has since
+/// lost. It cannot be told which, so the history counts as compacted for it.
 fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
     let has_seen_writes = after > 1;
     has_seen_writes

@@ -1,7 +1,7 @@
-//! Reads at their leader: what confirms each, and when it may be answered.
+//! Linearizable reads at the leader.
 //!
-//! Keeps: a read is answered from the records once a quorum has confirmed, after the read came, that this node leads, and once the
-//! records have all that others may have known then.
+//! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
+//! once the records include every entry that another member may have known as decided at that time.
 
 use super::blocked::{Behind, Blocked};
 use super::{Caller, Partition, Taken};
@@ -12,24 +12,24 @@ use paxos::Index;
 use smallvec::SmallVec;
 use store::{Key, TxId};
 
-/// A read that waits to be confirmed.
+/// A read that waits for a leadership check, or for entries to be applied.
 #[derive(Debug)]
 pub(super) struct Read {
     pub(super) caller: Caller,
     pub(super) proof: Proof,
-    /// What others may know to be decided already: it is answered when this node knows, too.
+    /// Followers may already know entries up to this index as decided, so the read waits for them.
     pub(super) after: Index,
     pub(super) what: Wanted,
 }
 
-/// What shows that this node led when a read came.
+/// How a read proves that this node was the leader when the read arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// A question that will be asked at the end of the turn.
+    /// By the leadership check that the next flush sends.
     Due,
-    /// The answers to this question.
+    /// By the replies to the leadership check with this id.
     Asked(u64),
-    /// The caller follows this node, which makes a quorum.
+    /// By the attempt itself: the caller follows this node, and the two are a quorum.
     Caller,
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Wanted {
 }
 
 impl Partition {
-    /// A read that has just come.
+    /// Handles a new read, without a leadership check if the caller's own vote completes a quorum.
     pub(super) fn take_read(&mut self, ctx: &mut Context, caller: Caller, what: Wanted) -> Taken {
         if !self.log.is_confirmed_by(&ctx.process, caller.node.id, caller.number) {
             return self.read(caller, what);
@@ -56,25 +56,25 @@ impl Partition {
         Taken::Nothing
     }
 
-    /// A read that is to be confirmed.
+    /// Queues a read for the next leadership check.
     pub(super) fn read(&mut self, caller: Caller, what: Wanted) -> Taken {
         let after = self.log.sent();
         self.desk.reads.push(Read { caller, proof: Proof::Due, after, what });
         Taken::Reading
     }
 
-    /// Gives the reads of this turn the question that will confirm them.
+    /// Assigns a leadership check to the reads that have none yet.
     pub(crate) fn ask(&mut self, question: u64) {
         let due = self.desk.reads.iter_mut().filter(|r| r.proof == Proof::Due);
         due.for_each(|r| r.proof = Proof::Asked(question));
     }
 
-    /// Whether reads came for which no question was asked.
+    /// Whether any read has no leadership check assigned yet.
     pub(crate) fn has_new_reads(&self) -> bool {
         self.desk.reads.iter().any(|r| r.proof == Proof::Due)
     }
 
-    /// Whether reads wait to be confirmed.
+    /// Whether any read waits for a leadership check.
     pub(crate) fn is_reading(&self) -> bool {
         self.desk.reads.iter().any(|r| r.proof != Proof::Caller)
     }
@@ -92,11 +92,12 @@ impl Partition {
             }
             let question = match r.proof {
                 Proof::Due => return false,
-                // What it had to wait for may be the end of its membership, of which the caller need not be any more.
+                // The awaited entries may have ended the membership, and the caller may not be in the next
+                // one.
                 Proof::Caller => return log.is_leader(),
                 Proof::Asked(question) => question,
             };
-            // They are in the order of their questions mostly, and the later one confirms the earlier.
+            // Reads are mostly in the order of their checks, and a later check also confirms earlier reads.
             if confirmed.is_none_or(|c| question > c) && log.is_confirmed(process, question) {
                 confirmed = Some(question);
             }

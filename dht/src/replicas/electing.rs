@@ -1,4 +1,4 @@
-//! Elections: when this node tries to lead a partition, and what a replica asks that knows no leader.
+//! Schedules elections, and asks peers for catch-up when a replica knows no leader.
 
 use super::Replicas;
 use crate::context::Context;
@@ -10,11 +10,11 @@ use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeSet;
 use store::Command;
 
-/// The wait before a try to lead is doubled so often, while nobody wins.
+/// The most doublings of the election delay while no candidate wins.
 const LONGER_WAITS_MAX: u32 = 3;
 
 impl Replicas {
-    /// Nobody leads: the first live member in order tries at once, the others after a random wait.
+    /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
     pub(super) fn plan_election(&mut self, ctx: &mut Context, id: PartitionId, wait: Wait) {
         let Some(p) = self.all.get(id) else { return };
         let is_first = || {
@@ -24,7 +24,7 @@ impl Replicas {
             first.is_some_and(|n| n.id == ctx.me.id)
         };
         let at = if !p.log.is_member(&ctx.process) {
-            // It waits to be named, or to hear that it is over.
+            // A non-member waits to be added, or to learn that it has been removed.
             ctx.now + ctx.config.filling_timeout
         } else if wait == Wait::None || wait == Wait::UnlessFirst && is_first() {
             ctx.now
@@ -36,12 +36,13 @@ impl Replicas {
         self.next_election = Some(self.next_election.map_or(at, |n| n.min(at)));
     }
 
-    /// The longest wait before a try: whoever tries must have time to win before others try again, however slow the nodes
-    /// and their network are at present.
+    /// The upper bound of the random election delay. It grows with round-trip time and failed attempts, so
+    /// that one candidate can win before the next starts, however slow the nodes and the network are.
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
         let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
         let trip = members.filter_map(|n| ctx.members.get(n.id)?.round_trip).max().unwrap_or_default();
-        // An answer that was held up by a pause says nothing of the network; who always needs so long is suspected.
+        // Cap the round trip: an outlier caused by a stall says nothing about the network, and a member that
+        // is always this slow gets suspected.
         let trip = trip.min(ctx.config.suspect_after);
         let tries = self.tries.get(&id).copied().unwrap_or(0).min(LONGER_WAITS_MAX);
         ctx.config.election_wait_max.max(trip * 3) * (1 << tries)
@@ -52,7 +53,7 @@ impl Replicas {
         self.with(ctx, id, |p, ctx, out| {
             let is_member = p.log.is_member(&ctx.process);
             if !is_member || p.log.is_candidate() {
-                // Nobody may be left who remembers this membership.
+                // The other members may have moved on to a later membership and dropped this one.
                 ask_around(ctx, p, out);
             }
             if is_member {
@@ -62,8 +63,8 @@ impl Replicas {
         });
     }
 
-    /// Asks what became of the partitions of which this node should have no replica: it may be out of them without having
-    /// heard it. Tells whether there are any.
+    /// Asks about the local replicas whose target placement excludes this node, since it may have been
+    /// removed without being notified. Returns whether there are any.
     pub(crate) fn ask_for_strays(&mut self, ctx: &mut Context) -> bool {
         let is_stray = |p: &&Partition| {
             let wanted = ctx.wanted(p.id);
@@ -71,13 +72,13 @@ impl Replicas {
         };
         let strays: Vec<PartitionId> = self.iter().filter(is_stray).map(|p| p.id).collect();
         for id in &strays {
-            // A leader, too: the others may have moved on without it, and be gone.
+            // A leader asks too: the other members may have reconfigured without it, and be gone.
             self.with(ctx, *id, |p, ctx, out| ask_around(ctx, p, out));
         }
         !strays.is_empty()
     }
 
-    /// A node is suspected, or gone: the partitions that it led elect.
+    /// Triggers elections in the partitions whose leader is now suspected or gone.
     pub(crate) fn lose(&mut self, ctx: &mut Context, node: NodeId) {
         let led: Vec<PartitionId> =
             self.iter().filter(|p| p.log.leader().is_some_and(|l| l.id == node)).map(|p| p.id).collect();
@@ -86,7 +87,7 @@ impl Replicas {
         }
     }
 
-    /// Somebody was proved dead: fewer votes may be enough.
+    /// Rechecks the partitions of a member that was proved dead, because fewer votes may now suffice.
     pub(crate) fn recount(&mut self, ctx: &mut Context, node: NodeId) {
         let of = |p: &&Partition| p.log.members().contains(node);
         let ids: Vec<PartitionId> = self.iter().filter(of).map(|p| p.id).collect();
@@ -102,7 +103,7 @@ impl Replicas {
     }
 }
 
-/// Asks the members that a replica knows, and those that the ring wants, what is decided above it, or whether it is over.
+/// Asks the known members and the target members for newer decided entries, or for a removal notice.
 fn ask_around(ctx: &Context, p: &Partition, out: &mut Outbox<Command>) {
     let known = p.log.members().nodes.iter().copied();
     let asked: BTreeSet<NodeRef> = known.chain(ctx.wanted(p.id)).filter(|n| n.id != ctx.me.id).collect();

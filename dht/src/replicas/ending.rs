@@ -1,11 +1,11 @@
-//! What ends by itself in the partitions that this node leads: one timer for all of them.
+//! One timer for the expiries and watch timeouts of all partitions that this node leads.
 
 use super::Replicas;
 use crate::context::Context;
 use ring::PartitionId;
 
 impl Replicas {
-    /// A partition may have something that ends, or no longer.
+    /// Updates the timer with a partition's next expiry, if it has one.
     pub(super) fn expect_end(&mut self, ctx: &Context, id: PartitionId) {
         let at = self.all.get(id).and_then(|p| p.next_end(ctx));
         match at {
@@ -20,7 +20,7 @@ impl Replicas {
         }
     }
 
-    /// Ends what is over.
+    /// Processes the partitions in which an expiry is due.
     pub(super) fn end_due(&mut self, ctx: &mut Context) {
         if self.next_end.is_none_or(|t| t > ctx.now) {
             return;

@@ -1,4 +1,5 @@
-//! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log may stay.
+//! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log
+//! may stay.
 //!
 //! Source: `docs/protocol.md`, "Memory".
 
@@ -13,7 +14,7 @@ use store::{Action, Command, Edit, Key};
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
 
-/// What replicas hold: of one partition, or summed over a node.
+/// The keys and memory usage of one replica, or of all replicas on a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) keys: usize,
@@ -25,7 +26,7 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// Replaces a partition's share in a node's sum.
+    /// Replaces a partition's contribution to a node's total.
     pub(super) fn replace(&mut self, before: Usage, now: Usage) {
         self.keys = self.keys + now.keys - before.keys;
         self.bytes = self.bytes + now.bytes - before.bytes;
@@ -33,7 +34,7 @@ impl Usage {
         self.log_bytes = self.log_bytes + now.log_bytes - before.log_bytes;
     }
 
-    /// Brings a node's sum up to date with one of its partitions.
+    /// Updates a node's total with the current usage of one partition.
     pub(super) fn recount(&mut self, p: &mut Partition) {
         let now = p.usage();
         self.replace(core::mem::replace(&mut p.counted, now), now);
@@ -46,7 +47,7 @@ impl Replicas {
         self.usage.history_bytes + self.usage.log_bytes
     }
 
-    /// What the limit leaves beside live data, requests and responses.
+    /// The headroom: the memory limit minus live data, requests and responses.
     fn room_bytes(&self, ctx: &Context) -> usize {
         let live = self.usage.bytes.saturating_sub(self.usage.history_bytes);
         ctx.config
@@ -55,8 +56,8 @@ impl Replicas {
             .saturating_sub(ctx.bytes_elsewhere)
     }
 
-    /// How much history and retained log may stay: all of the room but a quarter of the limit, and at least half of the room. The
-    /// rest takes the writes that arrive while a compaction is under way.
+    /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
+    /// of the headroom. The rest absorbs the writes that arrive during a compaction.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
         let room = self.room_bytes(ctx).saturating_sub(self.deferred_bytes);
         (room / 2).max(room.saturating_sub(ctx.config.memory_bytes_max / 4))
@@ -67,7 +68,7 @@ impl Replicas {
         self.room_bytes(ctx) == 0
     }
 
-    /// Why a write to a partition that this node leads is not proposed now. On [`Denial::Busy`] its gateway retries it.
+    /// Admission control at the leader: why a write is not proposed now. Gateways retry [`Rejection::Busy`].
     pub(super) fn admit(&mut self, ctx: &Context, id: PartitionId, action: &Action) -> Option<Denial> {
         let p = self.all.get(id).filter(|p| p.log.is_leader())?;
         let (size, room) = (action.size_bytes(), self.room_bytes(ctx));
@@ -84,7 +85,8 @@ impl Replicas {
         }
     }
 
-    /// Drops decided log entries, the largest logs first, until about `bytes_max` are left. A member that lacks them gets a snapshot.
+    /// Drops decided log entries, the largest logs first, until about `bytes_max` are left. A member that
+    /// lacks them gets a snapshot.
     pub(crate) fn trim_logs(&mut self, bytes_max: usize) {
         if self.usage.log_bytes <= bytes_max {
             return;
@@ -113,8 +115,8 @@ impl Replicas {
     }
 }
 
-/// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be compacted. Without this
-/// exception, deleting many small keys at once would leave a full node full.
+/// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be
+/// compacted. Without this exception, deleting many small keys at once would leave a full node full.
 fn unpins_tombstones(p: &Partition, action: &Action) -> bool {
     let Action::Edit { collection, edit: Edit::Txn(_) } = action else { return false };
     p.log.last() == p.log.chosen()

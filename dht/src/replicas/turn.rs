@@ -1,4 +1,5 @@
-//! The end of a turn: everything that was proposed goes out, and one question for all reads that came.
+//! The flush at the end of a loop iteration: replicates all proposals, and sends one leadership check for all
+//! new reads.
 
 use super::Replicas;
 use crate::context::Context;
@@ -8,19 +9,19 @@ use crate::partition::Partition;
 use ring::{NodeId, NodeRef, PartitionId};
 use smallvec::SmallVec;
 
-/// What is to go out at the end of the turn.
+/// The work that the next flush has to do.
 #[derive(Debug, Default)]
 pub(super) struct Due {
-    /// Partitions with something that was proposed.
+    /// Partitions with unsent proposals.
     pub(super) proposed: Vec<PartitionId>,
-    /// Partitions whose reads wait.
+    /// Partitions with pending reads.
     pub(super) reading: Vec<PartitionId>,
-    /// Whether a question is to be asked for some of them.
+    /// Whether some of those reads need a new leadership check.
     pub(super) is_asking: bool,
 }
 
 impl Due {
-    /// Notes what a partition has to send.
+    /// Queues a partition if it has unsent proposals or new reads.
     pub(super) fn note(&mut self, p: &Partition) {
         if p.is_busy {
             self.proposed.push(p.id);
@@ -33,13 +34,13 @@ impl Due {
 }
 
 impl Replicas {
-    /// Somebody answered a question: reads may be confirmed.
+    /// Handles the reply to a leadership check, which may confirm pending reads.
     pub(crate) fn on_confirmed(&mut self, ctx: &mut Context, from: NodeId, question: u64, number: u64) {
         ctx.process.answered(from, question, number);
         self.answer_reads(ctx);
     }
 
-    /// Answers what is confirmed, and forgets where nobody waits any more.
+    /// Answers the confirmed reads, and dequeues the partitions that have no unconfirmed ones left.
     pub(super) fn answer_reads(&mut self, ctx: &mut Context) {
         self.due.reading.retain(|id| {
             let Some(p) = self.all.get_mut(*id) else { return false };
@@ -49,7 +50,7 @@ impl Replicas {
         self.due.reading.dedup();
     }
 
-    /// The end of a turn: what was proposed goes out, and one question for all reads that came.
+    /// Replicates all proposals, and sends one leadership check for all new reads.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         while let Some(id) = self.due.proposed.pop() {
             let Some(p) = self.all.get_mut(id) else { continue };
@@ -100,10 +101,10 @@ impl Replicas {
         for id in stale {
             self.with(ctx, id, |p, ctx, out| p.log.ask_for_votes(&ctx.process, out));
         }
-        // Where this node's own vote is enough nobody is asked.
+        // Reads for which this node's own vote is a quorum can be answered now.
         self.answer_reads(ctx);
         if !self.due.reading.is_empty() {
-            // Questions and answers may be lost.
+            // The check or its replies may be lost.
             self.next_tend.get_or_insert(ctx.now + ctx.config.tend_interval);
         }
     }

@@ -1,11 +1,13 @@
-//! The coordinator of one transaction: reads, then commits by one entry, or locks, decides and ends.
+//! The coordinator of one transaction. It reads, then commits with one log entry if all keys are in one
+//! partition, or else by two-phase commit: lock, decide, unlock.
 //!
-//! It is told what came of each thing that it wanted, and says what it wants next. It knows nothing of nodes or time.
+//! It takes operation results as inputs and returns the next operations. It knows nothing of nodes or time.
 //!
-//! Keeps:
-//! 1. *Committed* is said only once the decision stands; *not committed* only where it never can.
-//! 2. Whoever waits for locks asks for them in ascending order of partitions, one after the other, so that no circle forms.
-//! 3. A transaction's name is given back only when no lock of it can be anywhere.
+//! Invariants:
+//! 1. *Committed* is reported only once the decision is in the log, and *not committed* only if it never can
+//!    be.
+//! 2. A transaction that waits for locks takes them in ascending partition order, so there is no deadlock.
+//! 3. A transaction's id is released only when none of its locks can exist.
 //!
 //! Source: `docs/transactions.md`.
 
@@ -21,56 +23,56 @@ use ring::{PartitionId, Partitions};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Action, Answer, Intent, Key, Seen, TxId};
 
-/// After so many looks at the keys of a reader that never agree, it locks them.
+/// A read-only transaction locks its keys after this many validation rounds have failed.
 const LOOKS_MAX: u32 = 4;
 
-/// What a coordinator wants next.
+/// What a coordinator asks its driver to do next.
 #[derive(Debug)]
 pub(super) enum Act {
-    /// Ask these, and tell what came of each under its number.
+    /// Submit these operations, and report each result with the given index.
     Ask(Vec<(usize, PartitionId, Ask)>),
-    /// Draw a name for the transaction in this partition.
+    /// Allocate a transaction id in this partition, which will hold the decision.
     Name(PartitionId),
-    /// Answer the client.
+    /// Reply to the client.
     Reply(Reply),
-    /// Others were in the way at these keys: answer so, or begin anew.
+    /// There was a conflict on these keys: retry the transaction or report the conflict.
     Conflict(Vec<Key>),
-    /// No lock of the transaction can be anywhere: its name may be forgotten.
+    /// None of the transaction's locks can exist any more, so its id and decision can be released.
     Forget(TxId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Reading,
-    /// The same keys are read again.
+    /// Reading the same keys again, to validate the previous reads.
     Looking,
     Naming,
     Locking,
-    /// What is locked is read.
+    /// Reading the keys while holding their locks.
     Holding,
-    /// The locks are told what will be written.
+    /// Adding the write intents to locks that were taken before reading.
     Arming,
     Installing,
     Deciding,
-    /// A commit that was asked for before: was it done?
+    /// Finding out whether an earlier attempt of this commit succeeded.
     Resolving,
-    /// Locks are given back, or installed.
+    /// Releasing the locks, which applies their write intents after a commit.
     Ending,
     Over,
 }
 
-/// What is locked in one partition.
+/// The transaction's keys in one partition.
 #[derive(Debug)]
 struct Part {
     id: PartitionId,
     keys: Vec<(Key, Seen, Intent)>,
     /// The version that its writes get.
     version: u64,
-    /// Whether a lock may be there.
+    /// Whether the partition may hold locks of this transaction.
     is_open: bool,
 }
 
-/// One transaction of a client, in one call.
+/// The state of one call of a client's transaction.
 #[derive(Debug)]
 pub(super) struct Coordinator {
     partitions: Partitions,
@@ -78,23 +80,23 @@ pub(super) struct Coordinator {
     log: TxLog,
     results: Vec<Reply>,
     stage: Stage,
-    /// Answers that are still to come.
+    /// The number of outstanding operations.
     waiting: usize,
     keys: Vec<Key>,
     looks: u32,
-    /// Keys that were in the way.
+    /// The keys on which there was a conflict.
     met: Vec<Key>,
     is_in_conflict: bool,
     failure: Option<Failure>,
     parts: Vec<Part>,
     tx: Option<TxId>,
     order: Order,
-    /// Partitions whose locks were asked for.
+    /// The number of participants from which locks have been requested.
     wished: usize,
-    /// Whether it locks only to read.
+    /// Whether the locks only serve to read a consistent snapshot.
     holds: bool,
     is_committed: bool,
-    /// What became of a lock or of the decision is not known: the name is kept.
+    /// The outcome of a lock request or of the decision is unknown, so the id must not be released.
     is_lost: bool,
     value_bytes_max: usize,
 }
@@ -124,13 +126,13 @@ impl Coordinator {
         }
     }
 
-    /// What was asked, if the whole transaction is in this call: it can be begun anew here.
+    /// The request for a retry, if this call contains the whole transaction so that the server can retry it.
     pub(super) fn anew(&self) -> Option<Transact> {
         let is_whole = self.asked.log.entries.is_empty() && self.asked.op.is_none();
         is_whole.then(|| Transact { conflicts: self.asked.conflicts + 1, ..self.asked.clone() })
     }
 
-    /// The log as it stands.
+    /// The transaction's current log.
     pub(super) fn log(&self) -> &TxLog {
         &self.log
     }
@@ -140,7 +142,7 @@ impl Coordinator {
         self.stage == Stage::Over
     }
 
-    /// What it does for its client; nothing any more once locks are given back.
+    /// The phase to report. `None` from the release of the locks on.
     pub(super) fn phase(&self) -> Option<TxPhase> {
         Some(match self.stage {
             Stage::Reading => TxPhase::Read,
@@ -164,7 +166,7 @@ impl Coordinator {
     }
 
     fn read(&mut self, stage: Stage) -> Vec<Act> {
-        // What is about to change is of no use to who was in conflict before.
+        // After a conflict, wait for pending writers: a value that is about to change would conflict again.
         let is_patient = stage == Stage::Reading && self.asked.conflicts > 0;
         let ask = |k: &Key| if is_patient { Ask::Await(k.clone()) } else { Ask::Read(k.clone()) };
         let read = |(i, k): (usize, &Key)| (i, self.partition(k), ask(k));
@@ -172,7 +174,7 @@ impl Coordinator {
         self.ask(stage, reads)
     }
 
-    /// Begins.
+    /// Starts the call.
     pub(super) fn begin(&mut self) -> Vec<Act> {
         self.keys = self.log.missing(&self.asked.steps);
         if self.locks_before_reading() {
@@ -184,7 +186,7 @@ impl Coordinator {
         if self.keys.is_empty() { self.execute() } else { self.read(Stage::Reading) }
     }
 
-    /// What came of one of the things that it asked for.
+    /// Handles the result of the submitted operation with index `at`.
     pub(super) fn on_end(&mut self, at: usize, end: End) -> Vec<Act> {
         self.waiting = self.waiting.saturating_sub(1);
         match self.stage {
@@ -239,7 +241,7 @@ impl Coordinator {
         if self.is_in_conflict {
             return self.conflict();
         }
-        // Who only reads, and begins here, sees one moment: the keys are read until nothing changed between two looks.
+        // A new read-only transaction gets a consistent snapshot by reading until two rounds agree.
         let is_reader = self.asked.only_reads || self.asked.steps.iter().all(|s| s.change.is_none());
         if is_reader && self.asked.log.entries.is_empty() && (self.asked.commit || self.asked.only_reads) {
             if self.keys.len() > 1 {
@@ -254,7 +256,7 @@ impl Coordinator {
         if let Some(f) = self.failure.take() {
             return self.finish(Reply::Failed(f));
         }
-        // What the client was told before must still hold; what was read in this call only may be read again.
+        // Reads that the client has seen must still be valid. Reads made only in this call can be repeated.
         let is_fresh = self.asked.log.entries.is_empty() && self.results.is_empty();
         if !core::mem::take(&mut self.is_in_conflict) {
             self.log.is_of_one_moment = true;
@@ -268,14 +270,14 @@ impl Coordinator {
         if self.looks < LOOKS_MAX {
             return self.read(Stage::Looking);
         }
-        // Others write all the time: they have to wait for a moment.
+        // The keys keep changing, so lock them briefly.
         self.holds = true;
         self.order = Order::BeforeReading;
         let held = self.log.reads().map(|(k, _)| (k.clone(), Seen::Any, Intent::Keep)).collect();
         self.begin_locking(held)
     }
 
-    /// All keys are here.
+    /// Executes the steps, once all their keys have been read.
     fn execute(&mut self) -> Vec<Act> {
         match self.log.execute(&self.asked.steps, self.value_bytes_max) {
             Ok(results) => self.results = results,
@@ -326,10 +328,10 @@ impl Coordinator {
                 let versions = self.parts.iter().flat_map(of).collect();
                 self.committed(versions)
             }
-            // This very commit was done before, under another name.
+            // An earlier attempt of this commit succeeded, under another transaction id.
             End::Outcome(Outcome::Applied(Answer::Committed)) => self.committed(Vec::new()),
             End::Outcome(Outcome::Applied(_)) => {
-                // Somebody had waited too long for it.
+                // The transaction was aborted, because it held its locks for too long.
                 self.met.clear();
                 self.conflict()
             }
@@ -338,7 +340,7 @@ impl Coordinator {
                 self.failed()
             }
             End::Unknown(_) | End::Outcome(_) => {
-                // Whoever meets a lock finds out.
+                // Transaction recovery resolves the remaining locks.
                 self.is_lost = true;
                 return self.finish(Reply::Failed(failure(&end)));
             }
@@ -385,7 +387,7 @@ impl Coordinator {
         }
     }
 
-    /// Others were in the way. A commit that was asked for before may have been done then.
+    /// Handles a conflict. For a retried commit, the cause may be that the earlier attempt succeeded.
     fn conflict(&mut self) -> Vec<Act> {
         let written = self.log.writes().next().map(|(k, _, _)| self.partition(k));
         if self.asked.is_repeated
@@ -412,7 +414,7 @@ impl Coordinator {
         acts
     }
 
-    /// Each write is told its version.
+    /// Fills in the version of each write, and replies that the transaction has committed.
     fn committed(&mut self, versions: Vec<(Key, u64)>) -> Vec<Act> {
         let of: BTreeMap<&Key, u64> = versions.iter().map(|(k, v)| (k, *v)).collect();
         for (step, result) in self.asked.steps.iter().zip(&mut self.results) {

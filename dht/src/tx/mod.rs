@@ -1,8 +1,9 @@
-//! Transactions: the jobs of this node's clients, and what others' transactions leave at its partitions.
+//! Transactions: runs a coordinator for each transaction of this node's clients. The submodule `recovery`
+//! cleans up after slow or failed coordinators.
 //!
-//! Keeps:
-//! 1. A client's transaction gets one reply.
-//! 2. A job ends only when no lock of it can be anywhere, or when its locks are left to whoever meets them.
+//! Invariants:
+//! 1. Each call of a transaction gets exactly one reply.
+//! 2. A job ends only when none of its locks can exist, or when its locks are left to transaction recovery.
 
 mod coordinator;
 pub(crate) mod watch;
@@ -20,30 +21,30 @@ use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use store::Key;
 
-/// The first pause after a conflict; it grows with their number.
+/// The backoff after the first conflict. It grows with the number of conflicts.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(2);
-/// Reports that wait to be read; what comes after is not told.
+/// The most unread reports. Further ones are dropped.
 const REPORTS_MAX: usize = 1024;
-/// A transaction that waits for a name looks again after this.
+/// How often a transaction retries to allocate its id while the session is opening.
 const NAME_WAIT: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 struct Job {
     coordinator: Coordinator,
-    /// Whom to reply to; none once it is done.
+    /// The request to reply to. `None` once it has been answered or passed on to a retry.
     request: Option<RequestId>,
     began: Time,
     conflicts: u32,
     trail: Option<Box<Trail>>,
-    /// What it asks for is part of this.
+    /// The trace context of the job's operations.
     trace: Option<Trace>,
 }
 
 #[derive(Debug)]
 enum Wake {
-    /// Begins anew.
+    /// Retries a transaction after a conflict.
     Again(Box<Transact>, RequestId, Time, Option<Box<Trail>>),
-    /// Tries to draw a name.
+    /// Retries to allocate a transaction id.
     Name(u64, PartitionId),
 }
 
@@ -58,17 +59,17 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    /// Whether nothing is under way.
+    /// Whether no transaction is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         self.jobs.is_empty() && self.wakes.is_empty()
     }
 
-    /// What a transaction went through, once it has its reply.
+    /// Returns the next report on a finished transaction.
     pub(crate) fn poll_report(&mut self) -> Option<TxReport> {
         self.reports.pop_front()
     }
 
-    /// A client's call of a transaction.
+    /// Starts one call of a client's transaction.
     pub(crate) fn begin(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: RequestId, asked: Transact) {
         if let Some(f) = check(ctx, &asked) {
             return ctx.reply(id, Reply::Failed(f));
@@ -98,7 +99,7 @@ impl Transactions {
         self.carry_out(ctx, gateway, self.last_job, acts);
     }
 
-    /// Something that a job asked for has ended.
+    /// Handles the result of an operation that a job submitted.
     pub(crate) fn on_end(
         &mut self,
         ctx: &mut Context,
@@ -159,7 +160,7 @@ impl Transactions {
         ctx.reply(request, reply);
     }
 
-    /// Others were in the way: a whole transaction begins anew, for as long as its client has patience.
+    /// Retries a self-contained transaction until the retry timeout. Otherwise reports the conflict.
     fn on_conflict(&mut self, ctx: &mut Context, job: u64, keys: Vec<Key>) {
         let Some(j) = self.jobs.get_mut(&job) else { return };
         if let Some(t) = &mut j.trail {
@@ -206,7 +207,7 @@ impl Transactions {
         self.wakes.first_key_value().map(|((t, _), _)| *t)
     }
 
-    /// What is under way, for the reader of a failed run.
+    /// A summary of the transactions in progress, for debugging a failed simulator run.
     pub(crate) fn describe(&self) -> String {
         let jobs: BTreeSet<String> =
             self.jobs.values().map(|j| format!("{:?}", j.coordinator.phase())).collect();
@@ -221,7 +222,7 @@ fn check(ctx: &Context, asked: &Transact) -> Option<Failure> {
             return Some(f);
         }
     }
-    // A log may have been made up.
+    // The log comes from the client and cannot be trusted.
     for (key, entry) in &asked.log.entries {
         if key.is_reserved() {
             return Some(Failure::KeyReserved);

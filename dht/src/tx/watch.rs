@@ -1,10 +1,11 @@
-//! What transactions leave at the partitions that this node leads: locks whose coordinator is slow or gone, committed
-//! transactions without a coordinator, and the ids of commits that may be asked for again.
+//! Transaction recovery in the partitions that this node leads. It resolves locks whose coordinator is slow
+//! or gone, finishes committed transactions without a coordinator (orphans), and expires old commit ids.
 //!
-//! Keeps:
-//! 1. A lock is installed or dropped only as its decision says.
-//! 2. A transaction that somebody waits for and that is undecided for too long is aborted, where its decision stands.
-//! 3. A commit without coordinator is brought to every partition before it is forgotten.
+//! Invariants:
+//! 1. A lock's write intent is applied or dropped only as the transaction's decision says.
+//! 2. A transaction that blocks a request and stays undecided for too long is aborted in its decision
+//!    partition.
+//! 3. An orphan is finished in every participant before its decision is dropped.
 //!
 //! Source: `docs/transactions.md`.
 
@@ -18,33 +19,33 @@ use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Action, Answer, Command, Decision, Standing, TxId};
 
-/// Most transactions end by themselves before anybody asks.
+/// The delay before the first status check. Most transactions finish within it.
 const ASK_AFTER: Duration = Duration::from_millis(3);
-/// The longest time between two questions about one transaction.
+/// The longest time between two status checks of one transaction.
 const ASK_AGAIN_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Met {
     since: Time,
-    /// When the question that is under way was asked.
+    /// When the pending status check was sent, if there is one.
     asked: Option<Time>,
     pause: Duration,
     next: Time,
 }
 
-/// The transactions met at this node's partitions.
+/// The transactions that hold state in the partitions that this node leads.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     open: BTreeSet<PartitionId>,
     met: BTreeMap<(PartitionId, TxId), Met>,
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
-    /// By partition: the last commit that is to be forgotten, and when, by the time lived through.
+    /// For each partition, the index up to which commit ids expire next, and when (in running time).
     remembered: BTreeMap<PartitionId, (Index, Time)>,
     next_look: Option<Time>,
 }
 
 impl Watches {
-    /// A partition led here has something of transactions.
+    /// Queues a check of a partition that holds transaction state.
     pub(crate) fn look_at(&mut self, ctx: &Context, id: PartitionId) {
         if self.open.insert(id) {
             self.schedule(ctx.now + ASK_AFTER);
@@ -55,7 +56,7 @@ impl Watches {
         self.next_look = Some(self.next_look.map_or(at, |n| n.min(at)));
     }
 
-    /// Whether no lock is watched and no transaction is ended for others.
+    /// Whether no lock is tracked and no orphan is being finished.
     pub(crate) fn is_idle(&self) -> bool {
         self.met.is_empty() && self.orphans.is_empty()
     }
@@ -90,7 +91,7 @@ impl Watches {
         }
     }
 
-    /// Looks at a partition; tells whether it is to be looked at again.
+    /// Checks a partition's transactions. Returns whether it needs another check.
     fn look(
         &mut self,
         ctx: &mut Context,
@@ -118,7 +119,7 @@ impl Watches {
             let now = ctx.now;
             let fresh = || Met { since: now, asked: None, pause: ASK_AFTER, next: now + ASK_AFTER };
             let m = self.met.entry((id, *tx)).or_insert_with(fresh);
-            // A large transaction takes its time, and harms nobody before somebody waits.
+            // A large transaction takes time, and does no harm until it blocks a request.
             let waited = obstacles.get(tx).map(|(first, _)| now.since(*first));
             let is_old = match waited {
                 Some(waited) => waited >= ctx.config.lock_age_max,
@@ -135,7 +136,7 @@ impl Watches {
         !locks.is_empty()
     }
 
-    /// Committed transactions whose coordinator is gone are ended by who leads their decision's partition.
+    /// The leader of the decision partition finishes committed transactions whose coordinator is gone.
     fn adopt_orphans(
         &mut self,
         ctx: &mut Context,
@@ -160,7 +161,7 @@ impl Watches {
         }
     }
 
-    /// The question where a transaction stands was answered.
+    /// Handles the result of a status check or of an abort.
     pub(crate) fn on_stands(
         &mut self,
         ctx: &mut Context,
@@ -184,7 +185,7 @@ impl Watches {
         replicas.learn_standing(ctx, id, tx, standing, asked);
     }
 
-    /// A transaction without coordinator was ended in one of its partitions.
+    /// Handles the result of finishing an orphan in one of its participants.
     pub(crate) fn on_orphan(
         &mut self,
         ctx: &mut Context,

@@ -1,7 +1,8 @@
-//! How a transaction gets its locks, and gives them back.
+//! How a transaction acquires and releases its locks.
 //!
-//! At first it reads, and compares what it saw when it locks. Whoever finds others in its way, and knows all that it will do, locks
-//! before it reads the next time: it waits for its turn once, and what it reads then holds.
+//! The first attempt is optimistic: it reads, and validates those reads when it locks. After a conflict, a
+//! transaction whose operations are all known retries pessimistically: it waits for its locks once and then
+//! reads, so that its reads cannot become stale.
 
 use super::{Coordinator, Part, Stage, failure};
 use crate::api::{Failure, Reply, TxOutcome};
@@ -12,19 +13,19 @@ use ring::PartitionId;
 use std::collections::BTreeMap;
 use store::{Action, Answer, Intent, Key, Seen, Ticket, TxId};
 
-/// How locks are asked for.
+/// The order in which locks are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// In all partitions at once: conflicts are rare. Nobody waits for what it would find changed.
+    /// In all partitions at once, since conflicts are rare. It does not wait: the key would have changed.
     AtOnce,
-    /// The first one alone, then all others: of many that want the same keys one gets through.
+    /// The first partition, then all others, so that one of many contending transactions succeeds.
     FirstAlone,
-    /// One after the other, waiting, before anything is read: what is read then holds.
+    /// One partition at a time, waiting for other locks, and before any read, so that the reads stay valid.
     BeforeReading,
 }
 
 impl Coordinator {
-    /// Whether others were in the way before, and all of it is known: keys of several partitions, some of which it writes.
+    /// Whether this retries, after a conflict, a self-contained transaction that writes and spans partitions.
     pub(super) fn locks_before_reading(&self) -> bool {
         let steps = &self.asked.steps;
         let mut partitions = steps.iter().map(|s| self.partition(&s.key));
@@ -53,19 +54,19 @@ impl Coordinator {
         vec![Act::Name(decider)]
     }
 
-    /// Whether it waits for a name.
+    /// Whether the coordinator is waiting for a transaction id.
     pub(in crate::tx) fn is_naming(&self) -> bool {
         self.stage == Stage::Naming
     }
 
-    /// The transaction has a name; or none was to be had in time.
+    /// Handles the allocated transaction id, or `None` if the allocation timed out.
     pub(in crate::tx) fn on_named(&mut self, partition: PartitionId, ticket: Option<Ticket>) -> Vec<Act> {
         let Some(t) = ticket else { return self.finish(Reply::Failed(Failure::Busy)) };
         self.tx = Some(TxId { partition, table: t.table, number: t.number });
         self.wish_more()
     }
 
-    /// Asks for the next locks.
+    /// Requests the next locks according to the lock order.
     fn wish_more(&mut self) -> Vec<Act> {
         let is_one = match self.order {
             Order::AtOnce => false,
@@ -86,7 +87,7 @@ impl Coordinator {
         Some((at, part.id, if waits { Ask::Do(action) } else { Ask::Try(action) }))
     }
 
-    /// Everything is locked and read: the locks are told what becomes of their keys.
+    /// Executes the steps once all keys are locked and read, and adds the write intents to the locks.
     pub(super) fn arm(&mut self) -> Vec<Act> {
         if self.failure.is_none() {
             match self.log.execute(&self.asked.steps, self.value_bytes_max) {
@@ -135,7 +136,7 @@ impl Coordinator {
             other @ (End::Outcome(_) | End::Unavailable(_) | End::Denied(_) | End::Unknown(_)) => {
                 self.is_lost |= matches!(other, End::Unknown(_));
                 part.is_open = self.is_lost;
-                // Nothing is committed: whatever became of the lock, the transaction is not done.
+                // No decision was proposed, so the transaction is not applied whatever happened to the lock.
                 let failure = failure(&other);
                 let waited = if let Failure::Unknown { waited } = failure { Some(waited) } else { None };
                 self.failure = Some(waited.map_or(failure, |waited| Failure::Unavailable { waited }));
@@ -183,7 +184,7 @@ impl Coordinator {
     pub(super) fn on_ended(&mut self, at: usize, end: &End) -> Vec<Act> {
         let Some(part) = self.parts.get_mut(at) else { return Vec::new() };
         if !matches!(end, End::Outcome(Outcome::Applied(_))) {
-            // The partition has no leader at present: the lock is there until it has.
+            // The partition has no leader at present. Retry, since the lock remains until it has one.
             self.waiting += 1;
             let (Some(tx), id) = (self.tx, part.id) else { return Vec::new() };
             return vec![Act::Ask(vec![(at, id, Ask::End(tx, self.is_committed))])];
