@@ -1,4 +1,4 @@
-//! What a client may do to one key, as a function from the present value to the next.
+//! Single-key write operations, each a function from the key's current value to its next value.
 //!
 //! Source: Scalaris' single-key operations.
 
@@ -8,24 +8,24 @@ use num_bigint::{BigInt, Sign};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
-/// Bytes of a number that comes of adding. Each answer is kept until its gateway has it.
+/// Size limit of a sum. The client session caches each sum until its gateway acknowledges it.
 pub const NUMBER_BYTES_MAX: usize = 1 << 16;
-/// Items that one operation may remove from a list: the home does nothing else while it looks for them.
+/// Items that one operation may remove from a list. The search for them blocks the event loop.
 pub const REMOVED_ITEMS_MAX: usize = 1 << 18;
-/// What it costs to look for one item, in bytes of a list that is only gone through.
+/// The cost of searching for one item, as the equivalent number of list bytes scanned.
 const REMOVED_ITEM_BYTES: usize = 64;
-/// No integer of more bits is a finite double.
+/// An integer with more bits is too large for a finite double.
 const DOUBLE_BITS_MAX: u64 = 1024;
 
-/// On which state of the key a change depends.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// On none.
+    /// No precondition.
     #[default]
     Always,
-    /// The key is not there.
+    /// The key must not exist.
     Absent,
-    /// The key is there with this version.
+    /// The key must exist with this version.
     Version(u64),
 }
 
@@ -36,21 +36,21 @@ pub enum Change {
     Put {
         /// The new value.
         value: Value,
-        /// When.
+        /// The precondition.
         condition: Condition,
     },
-    /// Writes `value`, which goes after a time unless something else is written. A transaction writes it to stay.
+    /// Writes `value` with a TTL: the key expires unless it is overwritten. Transactions ignore the TTL.
     PutFor {
         /// The new value.
         value: Value,
-        /// When.
+        /// The precondition.
         condition: Condition,
-        /// How long it stays, at least.
+        /// The minimum time until the key expires.
         ttl_ms: u64,
     },
     /// Removes the key.
     Delete {
-        /// When.
+        /// The precondition.
         condition: Condition,
     },
     /// Writes `new` if the value is `old`.
@@ -65,31 +65,31 @@ pub enum Change {
         /// An integer or a double.
         by: Value,
     },
-    /// Puts the elements of `add` before the list, then removes the first occurrence of each of `remove`; a
-    /// missing key counts as the empty list.
+    /// Prepends the elements of `add` to the list, then removes the first occurrence of each element of
+    /// `remove`. A missing key counts as the empty list.
     AddDelOnList {
-        /// A list.
+        /// The list of elements to prepend.
         add: Value,
-        /// A list.
+        /// The list of elements to remove.
         remove: Value,
     },
 }
 
-/// The name of a type of values.
+/// The name of a value type.
 pub type TypeName = &'static str;
 
-/// Why a change did nothing. All of them are answers about the key's present state.
+/// Why a change was not applied. Every variant describes the key's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The key is not there.
+    /// The key does not exist.
     NotFound,
-    /// The key is there though it was to be absent.
+    /// The key exists, but the condition requires it to be absent.
     Exists,
-    /// The version is another.
+    /// The key's version is not the expected one.
     VersionDiffers,
-    /// The value is another.
+    /// The key's value is not the expected one.
     ValueDiffers,
-    /// The value has a type with which this change does nothing.
+    /// The operation does not support the value's type.
     WrongType {
         /// The type found.
         #[serde(with = "type_name")]
@@ -105,11 +105,11 @@ pub enum Refusal {
         /// The limit.
         limit_bytes: usize,
     },
-    /// A transaction holds the key.
+    /// A transaction has locked the key.
     Locked,
 }
 
-/// Names of types as they travel: by their numbers.
+/// Serializes a type name as its index in a fixed list.
 mod type_name {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -134,24 +134,24 @@ mod type_name {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
         let at = usize::from(u8::deserialize(from)?);
-        NAMES.get(at).copied().ok_or_else(|| D::Error::custom("no type has this number"))
+        NAMES.get(at).copied().ok_or_else(|| D::Error::custom("unknown value type number"))
     }
 }
 
-/// What a change makes of a record.
+/// The effect of a change on a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The new value, or none for a deletion.
     Write(Option<Value>),
-    /// It holds already: nothing is written, the operation succeeded.
+    /// The operation succeeded without a write, because it would not change the value.
     Nothing,
-    /// It does not apply.
+    /// The change does not apply to the key's current state.
     Refused(Refusal),
 }
 
 impl Change {
-    /// What this change makes of `record`, with values of at most `value_max_bytes`, and sums of at most
-    /// [`NUMBER_BYTES_MAX`].
+    /// Computes the effect of this change on `record`. Values are limited to `value_max_bytes`, and sums also
+    /// to [`NUMBER_BYTES_MAX`].
     pub fn apply(&self, record: &Record, value_max_bytes: usize) -> Outcome {
         let out = self.next(record);
         let value_max_bytes =
@@ -179,13 +179,13 @@ impl Change {
         }
     }
 
-    /// How many items it removes from a list, if they are there.
+    /// The number of items that it asks to remove from a list.
     pub fn removed_items(&self) -> usize {
         let Change::AddDelOnList { remove, .. } = self else { return 0 };
         remove.items().map_or(0, Iterator::count)
     }
 
-    /// The work of editing a list, in bytes that are gone through; none for other changes.
+    /// The cost of a list edit, in bytes scanned. Zero for other changes.
     pub fn edited_bytes(&self, current: Option<&Value>) -> usize {
         let Change::AddDelOnList { add, remove } = self else { return 0 };
         let bytes = |v: &Value| v.as_bytes().len();
@@ -193,7 +193,7 @@ impl Change {
         all + self.removed_items() * REMOVED_ITEM_BYTES
     }
 
-    /// Whether the new value is part of the answer (and so of the operation's id entry).
+    /// Whether the result includes the new value, which the client session then caches.
     pub fn answers_value(&self) -> bool {
         matches!(self, Change::AddOnNumber { .. })
     }
@@ -243,7 +243,7 @@ fn add_number(current: Option<&Value>, by: &Value) -> Outcome {
     let wrong = |v: &Value| {
         Outcome::Refused(Refusal::WrongType { found: v.type_name(), needed: "integer or double" })
     };
-    // A list of millions of items is not decoded only to learn that it is no number.
+    // Check the types first, to avoid decoding a huge list only to reject it.
     let is_number = |v: &&Value| matches!(v.type_name(), "integer" | "double");
     if let Some(other) = current.into_iter().chain([by]).find(|v| !is_number(v)) {
         return wrong(other);
@@ -271,7 +271,7 @@ fn add_number(current: Option<&Value>, by: &Value) -> Outcome {
     Outcome::Write(Some(Value::encode(&sum)))
 }
 
-/// Works on the encoding: the home does nothing else meanwhile, and a list may have millions of items.
+/// Edits the encoding directly, because a list may have millions of items and this blocks the event loop.
 fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> Outcome {
     let wrong = |v: &Value| Outcome::Refused(Refusal::WrongType { found: v.type_name(), needed: "list" });
     let (new, del) = match (add.items(), remove.items()) {

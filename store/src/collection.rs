@@ -1,14 +1,14 @@
-//! A named collection: keys in their order, all in one partition, with one revision that rises with each change.
+//! A collection: a named, ordered MVCC key space that lives in one partition.
 //!
-//! The revision is the index of the entry that made the change. What a collection was at earlier revisions stays known until it
-//! is compacted, and so does what each revision changed: that is what watchers are told.
+//! The collection's revision is the index of the log entry that last changed it. Earlier revisions stay
+//! readable until they are compacted, and so do their events, from which watches are served.
 //!
-//! Keeps:
-//! 1. Each change has one revision, which is higher than all before it; a key changes at most once in a revision.
-//! 2. Nothing that was compacted is shown; nothing later is lacking.
-//! 3. A key has at most one lease, and goes with it.
+//! Invariants:
+//! 1. Each change has one revision, higher than all earlier ones. A key changes at most once per revision.
+//! 2. Compacted revisions are never returned, and all later revisions are complete.
+//! 3. A key has at most one lease, and is deleted when that lease ends.
 //!
-//! Source: etcd's data model; CORE's log of a partition.
+//! Source: etcd's data model.
 
 mod history;
 mod item;
@@ -32,73 +32,73 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use txn::Changing;
 
-/// Bytes that a key takes beside itself and its versions, about.
+/// Approximate memory overhead of a key, excluding its own bytes and its versions.
 const KEY_BYTES: usize = 100;
-/// Bytes of a key in the list of changes, about.
+/// Approximate memory of one key in the change log.
 const CHANGE_BYTES: usize = 48;
-/// Changes that one entry forgets, and the rest of their revision: all else waits for it.
+/// Key changes that one log entry purges, rounded up to a whole revision. Purging blocks the event loop.
 const FORGOTTEN_MAX: usize = 2000;
 
-/// The bytes by which values are compared and ordered: those of texts and bytes as they are.
+/// The bytes by which values are compared and sorted. Strings and bytes are compared without their type tag.
 fn plain(value: &Value) -> &[u8] {
     let is_plain = matches!(value.type_name(), "string" | "bytes");
     value.as_bytes().get(usize::from(is_plain)..).unwrap_or_default()
 }
 
-/// Why a collection does not do something, or show it.
+/// Why a read or an edit of a collection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Fault {
-    /// It was forgotten.
-    #[error("everything before revision {0} was compacted")]
+    /// The requested revision was compacted. Holds the compaction revision.
+    #[error("revisions before {0} have been compacted")]
     Compacted(Index),
-    /// It has not come yet.
+    /// The requested revision is in the future. Holds the current revision.
     #[error("the collection is at revision {0}")]
     Future(Index),
-    /// There is no such lease.
-    #[error("there is no such lease")]
+    /// The lease does not exist.
+    #[error("lease not found")]
     NoLease,
-    /// There is one of that name.
-    #[error("there is a lease of that name already")]
+    /// A lease with this ID already exists.
+    #[error("lease already exists")]
     LeaseExists,
-    /// The key whose value or lease was to be kept is not there.
-    #[error("the key is not there")]
+    /// A put was to keep the value or lease of a key that does not exist.
+    #[error("key not found")]
     NoKey,
-    /// It goes through too many keys at once, or shows too much.
-    #[error("that is more than {KEYS_MAX} keys or {SHOWN_BYTES_MAX} bytes at once")]
+    /// The transaction scans too many keys or returns too many bytes.
+    #[error("the request scans more than {KEYS_MAX} keys or returns more than {SHOWN_BYTES_MAX} bytes")]
     TooMuch,
 }
 
 /// A change of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Edit {
-    /// Changes keys.
+    /// Runs a transaction.
     Txn(Txn),
-    /// Makes a lease.
+    /// Grants a lease.
     Grant {
-        /// Its name.
+        /// The ID of the new lease.
         lease: LeaseId,
-        /// How long it lasts without being renewed.
+        /// The lease's TTL.
         ttl_s: u64,
     },
-    /// Ends a lease, and its keys.
+    /// Revokes a lease and deletes its keys.
     Revoke {
-        /// Its name.
+        /// The lease to revoke.
         lease: LeaseId,
     },
-    /// Forgets what was before a revision.
+    /// Compacts the history before a revision.
     Compact {
-        /// The first one that stays.
+        /// The oldest revision that stays readable.
         revision: Index,
     },
 }
 
 impl Edit {
-    /// Bytes that it carries, about.
+    /// Approximate size of the payload.
     pub fn size_bytes(&self) -> usize {
         if let Edit::Txn(t) = self { t.size_bytes() } else { 16 }
     }
 
-    /// Whether it is done when memory is full.
+    /// Whether a node accepts this edit even when its memory is full.
     pub fn shrinks(&self) -> bool {
         match self {
             Edit::Txn(t) => t.shrinks(),
@@ -108,17 +108,17 @@ impl Edit {
     }
 }
 
-/// A change that was done.
+/// The result of a successful edit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edited {
-    /// The collection's revision after it: that of the change, if anything changed.
+    /// The collection's revision after the edit. It is new only if a key changed.
     pub revision: Index,
-    /// To [`Edit::Txn`].
+    /// The transaction's result, for [`Edit::Txn`].
     pub txn: Option<TxnDone>,
 }
 
 impl Edited {
-    /// Bytes of what it shows, about.
+    /// Approximate size of the returned keys and values.
     pub fn size_bytes(&self) -> usize {
         self.txn.as_ref().map_or(0, TxnDone::size_bytes)
     }
@@ -127,75 +127,75 @@ impl Edited {
 /// A lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The entry that made it.
+    /// The index of the log entry that granted the lease.
     pub granted: Index,
-    /// How long it lasts without being renewed.
+    /// The lease expires if it is not renewed for this long.
     pub ttl_s: u64,
-    /// The keys that end with it.
+    /// The keys attached to the lease.
     pub keys: BTreeSet<Key>,
 }
 
-/// How much a collection may remember.
+/// Limits on the history that a collection retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryMax {
-    /// Revisions.
+    /// The maximum number of revisions.
     pub revisions: usize,
-    /// Bytes of what is not the present state.
+    /// The maximum bytes of history, excluding the current state.
     pub bytes: usize,
 }
 
-/// The keys of one name, and what they were.
+/// The keys of one collection with their history, and its leases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collection {
     histories: BTreeMap<Key, History>,
-    /// The keys that each revision changed, in their order.
+    /// The change log: the keys that each revision changed, in order.
     changes: VecDeque<(Index, Box<[Key]>)>,
     leases: BTreeMap<LeaseId, Lease>,
     revision: Index,
-    /// Earlier revisions are not shown.
+    /// The compaction revision. Earlier revisions are not readable.
     compacted: Index,
     live: usize,
     /// Bytes of the live keys and their current versions.
     live_bytes: usize,
     bytes: usize,
-    /// The revision at which this replica last had no more history to free. Local: it is no part of a snapshot.
+    /// The revision at which this replica last had no more history to free. Local, so not in snapshots.
     released: Index,
 }
 
 impl Collection {
-    /// A collection in which nothing has changed since that revision.
+    /// An empty collection whose last change was at `revision`.
     pub fn new(revision: Index) -> Collection {
-        // What the last change was is not known.
+        // The events of that revision are lost, so it counts as compacted.
         let compacted = if revision == 0 { 0 } else { revision + 1 };
         Collection { revision, compacted, ..Collection::default() }
     }
 
-    /// The revision of the last change. Nothing was changed at 1.
+    /// The revision of the last change. As in etcd, it starts at 1, and revision 1 has no events.
     pub fn revision(&self) -> Index {
         self.revision.max(1)
     }
 
-    /// The first revision that is known, if others were forgotten.
+    /// The compaction revision, which is the oldest one retained. Zero if nothing was compacted.
     pub fn compacted(&self) -> Index {
         self.compacted
     }
 
-    /// Keys that are there now.
+    /// The number of live keys.
     pub fn len(&self) -> usize {
         self.live
     }
 
-    /// Whether no key is there.
+    /// Whether there is no live key.
     pub fn is_empty(&self) -> bool {
         self.live == 0
     }
 
-    /// Bytes that it takes, about.
+    /// Approximate memory use, including history.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// A lease.
+    /// Looks up a lease.
     pub fn lease(&self, lease: LeaseId) -> Option<&Lease> {
         self.leases.get(&lease)
     }
@@ -210,12 +210,12 @@ impl Collection {
         self.leases.len()
     }
 
-    /// Whether there is nothing left to be told of it.
+    /// Whether it has no keys, leases or events left, so that it can be dropped.
     pub fn is_over(&self) -> bool {
         self.live == 0 && self.leases.is_empty() && self.changes.is_empty()
     }
 
-    /// Does what the entry at `index` says.
+    /// Applies the edit of the log entry at `index`.
     pub(crate) fn edit(&mut self, index: Index, edit: &Edit) -> Result<Edited, Fault> {
         let mut txn = None;
         match edit {
@@ -244,7 +244,7 @@ impl Collection {
         Ok(Edited { revision: self.revision(), txn })
     }
 
-    /// Ends a lease that was made by that entry; another one of the same name stays.
+    /// Expires the lease that the entry at `granted` created. A later lease with the same ID is unaffected.
     pub(crate) fn expire(&mut self, index: Index, lease: LeaseId, granted: Index) {
         if self.leases.get(&lease).is_some_and(|l| l.granted == granted) {
             self.end_lease(index, lease);
@@ -262,14 +262,15 @@ impl Collection {
         true
     }
 
-    /// Forgets what was before a revision; what was before the next one where nothing is there any more.
+    /// Compacts the history before `first`. The latest revision can be compacted only if the collection has
+    /// no keys or leases.
     pub(crate) fn compact(&mut self, first: Index) {
         let is_left = self.live > 0 || !self.leases.is_empty();
         let last = if is_left { self.revision } else { self.revision + 1 };
         self.compacted = self.compacted.max(first.min(last));
     }
 
-    /// Notes what a revision has changed, if it has changed anything.
+    /// Appends the revision to the change log, if it changed any key.
     fn finish(&mut self, changing: Changing) {
         if !changing.keys.is_empty() {
             self.revision = changing.index;
@@ -323,7 +324,7 @@ impl Collection {
         Some(before)
     }
 
-    /// What has changed after a revision, of about so many bytes; a revision is never in two parts.
+    /// The events after revision `after`, up to about `bytes_max`. A revision is never split.
     pub fn changes(
         &self,
         after: Index,
@@ -353,7 +354,7 @@ impl Collection {
         Ok(all)
     }
 
-    /// The revision that should become the first one, if more is remembered than that.
+    /// The revision to compact at, if the history exceeds `max`.
     pub fn excess(&self, max: HistoryMax) -> Option<Index> {
         let len = self.changes.len();
         let over = if len > max.revisions {
@@ -368,12 +369,12 @@ impl Collection {
         self.changes.get(over).or(self.changes.back()).map(|c| c.0).filter(|r| *r > self.compacted)
     }
 
-    /// Whether something that was compacted still takes memory.
+    /// Whether compacted history still occupies memory.
     pub fn has_leftovers(&self) -> bool {
         self.changes.front().is_some_and(|(r, _)| *r < self.compacted)
     }
 
-    /// Frees the memory of what was compacted, or some of it. Gives the keys of which nothing is left.
+    /// Frees one batch of compacted history. Returns the keys that have no versions left.
     pub(crate) fn forget(&mut self) -> Vec<Key> {
         let mut gone = Vec::new();
         let mut left = FORGOTTEN_MAX;
@@ -395,7 +396,7 @@ impl Collection {
         gone
     }
 
-    /// The keys that the last change has changed.
+    /// The keys that the latest revision changed.
     pub(crate) fn last_changed(&self) -> &[Key] {
         self.changes.back().map_or(&[], |(_, keys)| keys)
     }

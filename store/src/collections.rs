@@ -1,6 +1,7 @@
 //! All collections of one partition.
 //!
-//! Keeps: a collection that was dropped, since nothing was left of it, never shows a lower revision when it comes again.
+//! Invariants:
+//! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
 
 use crate::collection::{Collection, Edit, Edited, Fault, LeaseId, Version};
 use crate::key::Key;
@@ -9,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// What of a key in a collection travels to a newcomer.
+/// The history of one key of a collection, as sent in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patch {
     pub(crate) collection: Key,
     pub(crate) key: Key,
-    /// The versions take the place of those that are at least so new.
+    /// `versions` replaces the receiver's versions at or after this revision.
     pub(crate) since: Index,
-    /// None at all, and nothing before them: the key is forgotten.
+    /// If this is empty and the receiver has no version before `since`, it removes the key.
     pub(crate) versions: Vec<Version>,
 }
 
@@ -27,13 +28,13 @@ impl Patch {
     }
 }
 
-/// What a collection has beside its keys.
+/// The state of a collection other than its keys, as sent in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
     pub(crate) name: Key,
     pub(crate) revision: Index,
     pub(crate) compacted: Index,
-    /// Each with the entry that made it, and how long it lasts.
+    /// For each lease: its ID, the index of the entry that granted it, and its TTL in seconds.
     pub(crate) leases: Vec<(LeaseId, Index, u64)>,
 }
 
@@ -66,28 +67,28 @@ impl Totals {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collections {
     pub(crate) all: BTreeMap<Key, Collection>,
-    /// The highest revision of any that was dropped.
+    /// The highest revision of any dropped collection.
     pub(crate) dropped: Index,
     totals: Totals,
 }
 
 impl Collections {
-    /// A collection; an empty one where there is none.
+    /// The collection with this name, or an empty one if it does not exist.
     pub fn get(&self, name: &Key) -> Cow<'_, Collection> {
         self.all.get(name).map_or_else(|| Cow::Owned(Collection::new(self.dropped)), Cow::Borrowed)
     }
 
-    /// All that there are.
+    /// All collections, by name.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Collection)> {
         self.all.iter()
     }
 
-    /// Whether there is none.
+    /// Whether there is no collection.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// Bytes that they take, about.
+    /// Approximate memory use of all collections.
     pub fn bytes(&self) -> usize {
         self.totals.bytes
     }
@@ -116,7 +117,7 @@ impl Collections {
         self.totals.leases
     }
 
-    /// Changes a collection. `note` hears of each key that is another one now.
+    /// Applies an edit to a collection, and calls `on_changed` for each key whose history changed.
     pub(crate) fn edit(
         &mut self,
         index: Index,
@@ -127,7 +128,7 @@ impl Collections {
         self.change(index, name, note, |c| c.edit(index, edit))
     }
 
-    /// Ends a lease whose time is over.
+    /// Expires a lease.
     pub(crate) fn expire(
         &mut self,
         index: Index,
@@ -138,7 +139,7 @@ impl Collections {
         self.change(index, name, note, |c| c.expire(index, lease.0, lease.1));
     }
 
-    /// Forgets what was before a revision, and the whole collection if nothing is left.
+    /// Compacts the history before revision `first`, and drops the collection if nothing is left.
     pub(crate) fn tidy(&mut self, index: Index, name: &Key, first: Index, note: impl FnMut(&Key)) {
         self.change(index, name, note, |c| c.compact(first));
     }
@@ -169,13 +170,13 @@ impl Collections {
         done
     }
 
-    /// Takes a key as it travelled.
+    /// Installs one key's history from a snapshot.
     pub(crate) fn patch(&mut self, patch: Patch) {
         let Patch { collection, key, since, versions } = patch;
         self.all.entry(collection).or_default().patch(key, since, versions);
     }
 
-    /// Takes the last of what travelled.
+    /// Installs the metadata from the last chunk of a snapshot.
     pub(crate) fn complete(&mut self, frames: Vec<Frame>, dropped: Index) {
         let mut before = core::mem::take(&mut self.all);
         self.totals = Totals::default();

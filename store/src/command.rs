@@ -1,7 +1,7 @@
-//! What an entry tells the records to do, and what came of it.
+//! The commands in a partition's log, and their results.
 //!
-//! A command carries all that could differ between replicas, and what it means never changes: a new meaning is a new
-//! command.
+//! A command carries every input that could differ between replicas, so applying it is deterministic. The
+//! meaning of a command never changes: new behaviour needs a new command.
 
 use crate::change::{Change, Refusal};
 use crate::collection::{Edit, Edited, Fault, LeaseId};
@@ -12,161 +12,162 @@ use crate::value::Value;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
-/// The name of an operation: a number in its gateway's table. The same number is done once.
+/// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ticket {
-    /// The index of the entry that opened the table.
+    /// The session's ID: the index of the entry that opened it.
     pub table: Index,
-    /// The operation's number there, from 1.
+    /// The operation's sequence number in the session, from 1.
     pub number: u64,
-    /// The gateway has all answers up to here: nothing at or below it is done any more.
+    /// The gateway has all results up to this sequence number. No operation at or below it is applied again.
     pub low: u64,
 }
 
-/// A command to the records.
+/// A command to a partition's state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Opens a table for a gateway, named by the index of this entry.
+    /// Opens a client session for a gateway. The index of this entry becomes the session's ID.
     Open {
         /// The gateway's node.
         gateway: NodeId,
-        /// Chosen by the gateway: one opening asked for twice opens one table.
+        /// Chosen by the gateway, so that a retry does not open a second session.
         nonce: u64,
     },
-    /// Closes a table for good: its gateway is gone, or does not need it.
+    /// Closes a client session permanently, because its gateway is gone or no longer needs it.
     Close {
-        /// The table.
+        /// The session's ID.
         table: Index,
     },
-    /// One operation, once.
+    /// Applies an operation at most once.
     Do {
-        /// Its name.
+        /// The operation's session and sequence number.
         ticket: Ticket,
-        /// What to do.
+        /// The operation.
         action: Action,
     },
-    /// Ends a transaction here: its locks go, and what it writes is installed if it was committed.
+    /// Releases a transaction's locks in this partition, and installs its writes if it committed.
     End {
         /// The transaction.
         tx: TxId,
         /// Whether it was committed.
         commits: bool,
     },
-    /// A decision has reached every partition that had a part in it.
+    /// Drops a commit decision that every participant has applied.
     Settled {
         /// The transaction.
         tx: TxId,
     },
-    /// The ids of commits up to this entry are old enough to be forgotten.
+    /// Drops the commit IDs whose retention time has passed.
     ForgetCommits {
-        /// The last of them.
+        /// IDs recorded at or before this log index are dropped.
         up_to: Index,
     },
-    /// The time of keys is over: they go, unless they are others by now.
+    /// Deletes keys whose TTL has expired, unless they have been overwritten since.
     Expire {
-        /// Each with the version that was to last so long.
+        /// Each key with the version that expired.
         keys: Vec<(Key, Index)>,
     },
-    /// The time of a lease is over.
+    /// Ends a lease whose TTL has expired, and deletes its keys.
     EndLease {
         /// The collection.
         collection: Key,
         /// The lease.
         lease: LeaseId,
-        /// The entry that made it: another one of the same name stays.
+        /// The index of the entry that granted the lease. A later lease with the same ID is unaffected.
         granted: Index,
     },
-    /// Forgets what a collection was before a revision.
+    /// Compacts a collection's history before a revision.
     Tidy {
         /// The collection.
         collection: Key,
-        /// The first revision that stays.
+        /// The oldest revision that stays readable.
         first: Index,
     },
 }
 
-/// What an operation does.
+/// An operation that runs in a client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// Changes one key.
     Change {
         /// The key.
         key: Key,
-        /// How.
+        /// The change to apply.
         change: Change,
-        /// A longer result is refused.
+        /// The change is refused if the new value would be larger than this.
         value_bytes_max: u64,
     },
     /// Changes a collection.
     Edit {
-        /// Its name.
+        /// The collection's name.
         collection: Key,
-        /// How.
+        /// The edit to apply.
         edit: Edit,
     },
-    /// A whole transaction of this partition's keys.
+    /// Commits, in one step, a transaction whose keys are all in this partition.
     Commit {
-        /// Its keys: the state seen, and what becomes of each.
+        /// Each key with the state that the transaction observed and its write intent.
         keys: Vec<(Key, Seen, Intent)>,
-        /// The commit's id, if it may be asked for again.
+        /// The commit ID, if the client may retry the commit.
         op: Option<OpId>,
     },
-    /// Takes all of a transaction's keys in this partition, or none. It may do so again, once it knows what it will write.
+    /// Locks all of a transaction's keys in this partition, or none. A transaction may repeat this to add
+    /// its write intents once it knows them.
     Lock {
-        /// The transaction; it says where the decision will stand.
+        /// The transaction. Its ID says where the decision will be recorded.
         tx: TxId,
-        /// Its keys: the state seen, and what will become of each.
+        /// Each key with the state that the transaction observed and its write intent.
         keys: Vec<(Key, Seen, Intent)>,
     },
-    /// Decides that a transaction is committed. The operation's ticket is the transaction's name.
+    /// Records the decision to commit. This operation's session and sequence number are the transaction's ID.
     Decide {
-        /// The partitions that have locks of it.
+        /// The partitions in which the transaction holds locks.
         parts: Vec<PartitionId>,
-        /// The commit's id, if it may be asked for again.
+        /// The commit ID, if the client may retry the commit.
         op: Option<OpId>,
     },
-    /// Decides that a transaction is aborted, if nothing is decided yet. Whoever waited too long for it may do that.
+    /// Records the decision to abort, unless already decided. Anyone blocked for too long may send this.
     Abort {
         /// The transaction.
         tx: TxId,
     },
-    /// A commit with this id was asked for again and cannot go on: it was committed before, or never will be.
+    /// Resolves a retried commit that cannot proceed: either it committed earlier, or it never will.
     Resolve {
-        /// The id.
+        /// The commit ID.
         op: OpId,
     },
 }
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It was done; the index of the entry that did it, or what the key's version was if there was nothing to do.
+    /// The command succeeded.
     Done {
-        /// The version.
+        /// The index of the entry that applied it, or the key's current version if nothing had to be written.
         version: Index,
         /// The new value, where the change computes one.
         value: Option<Value>,
     },
-    /// It does not apply to the key's state.
+    /// The change does not apply to the key's current state.
     Refused {
-        /// Why.
+        /// The reason.
         refusal: Refusal,
         /// The key's version.
         version: Index,
         /// The key's value.
         value: Option<Value>,
     },
-    /// To [`Action::Edit`].
+    /// The result of [`Action::Edit`].
     Edited(Box<Result<Edited, Fault>>),
-    /// These keys are not as the transaction saw them.
+    /// These keys changed after the transaction read them.
     Conflict(Vec<Key>),
-    /// A transaction holds a key. Nothing was done, and the same number may be tried again.
+    /// This transaction has locked a key. Nothing was applied, so the same sequence number may be retried.
     Locked(TxId),
-    /// The transaction was aborted; or the commit with this id never was, and never will be, done.
+    /// The transaction was aborted, or the commit with this ID was not applied and never will be.
     Aborted,
-    /// The transaction, or the commit with this id, was committed.
+    /// The transaction, or the commit with this ID, was committed.
     Committed,
-    /// The table is closed, or the gateway has the answer to this number already: nothing is done.
+    /// The session is closed, or the gateway has acknowledged this sequence number. Nothing was applied.
     Closed,
 }
 
@@ -185,7 +186,7 @@ impl Answer {
 }
 
 impl Command {
-    /// Bytes that it takes in a log and on its way, about.
+    /// Approximate size in the log and on the wire.
     pub fn size_bytes(&self) -> usize {
         match self {
             Command::Do { action, .. } => 48 + action.size_bytes(),
@@ -216,7 +217,7 @@ impl Action {
         }
     }
 
-    /// Whether it makes no more of memory than there was, so that it is served when memory is full.
+    /// Whether a node accepts it even when its memory is full, because it adds no live data.
     pub fn shrinks(&self) -> bool {
         match self {
             Action::Change { change, .. } => matches!(change, Change::Delete { .. }),

@@ -1,12 +1,12 @@
-//! Giving all records of a partition to a newcomer, part by part, while they change.
+//! Snapshots of a partition, sent in chunks while writes continue.
 //!
-//! The source goes through the keys in their order. Whatever changes in what it has given already it gives again, in the same
-//! stream; the last part brings the rest and names the moment at which all of it is the state. No copy is frozen, and no
-//! write waits.
+//! The sender iterates over the keys in order. If a key changes after it was sent, the sender sends it again
+//! in the same stream. The last chunk carries the metadata, and the snapshot equals the sender's state at the
+//! moment when that chunk was built. The sender keeps no frozen copy, and no write waits.
 //!
-//! Keeps:
-//! 1. After the last part the newcomer has exactly the source's state at that moment.
-//! 2. A part is taken once, in order: a late copy of one brings nothing old back.
+//! Invariants:
+//! 1. After the last chunk, the receiver has exactly the sender's state at that moment.
+//! 2. Chunks are applied once and in order, so a late duplicate cannot restore old data.
 
 use crate::collections::{Frame, Patch};
 use crate::key::Key;
@@ -18,28 +18,28 @@ use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A filling that this replica gives.
+/// A snapshot that this replica is sending.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     id: u64,
-    /// Everything up to here was given.
+    /// Everything up to this position has been sent.
     given: Option<Place>,
-    /// What has changed there, and since when.
+    /// Keys that changed after they were sent, each with the index of its first such change.
     changed: BTreeMap<Place, Index>,
     next: u32,
 }
 
-/// Where something stands that is given, in this order.
+/// A position in a snapshot. Plain keys are sent before the keys of collections.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
-    /// A key.
+    /// A plain key.
     Key(Key),
-    /// A key of a collection.
+    /// A collection's name and one of its keys.
     In(Key, Key),
 }
 
 impl Outgoing {
-    /// Something changes with the entry at `index`.
+    /// Records that the entry at `index` changed a key, which must be sent again if it was sent already.
     pub(crate) fn note(&mut self, place: Place, index: Index) {
         if self.given.as_ref().is_some_and(|g| place <= *g) {
             self.changed.entry(place).or_insert(index);
@@ -47,7 +47,7 @@ impl Outgoing {
     }
 }
 
-/// Bytes that still fit into a part, about.
+/// Approximate bytes that still fit into a chunk.
 struct Room(usize);
 
 impl Room {
@@ -64,21 +64,21 @@ fn size(key: &Key, record: Option<&Record>) -> usize {
     40 + key.as_bytes().len() + record.and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len())
 }
 
-/// One part of a filling.
+/// One chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its number, from 0.
+    /// The chunk's sequence number, from 0.
     pub number: u32,
-    /// Keys with their records; none if the key went away.
+    /// Plain keys with their records. `None` means that the key was deleted.
     pub records: Vec<(Key, Option<Record>)>,
-    /// Keys of collections.
+    /// Histories of keys in collections.
     pub patches: Vec<Patch>,
-    /// In the last part: everything beside the records.
+    /// The rest of the partition's state. Only the last chunk has it.
     pub rest: Option<Box<Rest>>,
 }
 
 impl Part {
-    /// Bytes of its keys and values, about.
+    /// Approximate bytes of its keys and values.
     pub fn size_bytes(&self) -> usize {
         let value = |r: &Record| r.value.as_ref().map_or(0, |v| v.as_bytes().len());
         let records = self.records.iter().map(|(k, r)| 24 + k.as_bytes().len() + r.as_ref().map_or(0, value));
@@ -86,7 +86,7 @@ impl Part {
     }
 }
 
-/// What a partition has beside its records.
+/// The state of a partition other than its keys and values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Rest {
     tables: Vec<(Index, Table)>,
@@ -100,18 +100,18 @@ pub struct Rest {
 }
 
 impl Records {
-    /// Begins to give everything to somebody, under a name of the giver's choice.
+    /// Starts sending a snapshot. The caller chooses `id`.
     pub fn begin_filling(&mut self, id: u64) {
         self.end_filling(id);
         self.outgoing.push(Outgoing { id, given: None, changed: BTreeMap::new(), next: 0 });
     }
 
-    /// Gives no more.
+    /// Cancels an outgoing snapshot.
     pub fn end_filling(&mut self, id: u64) {
         self.outgoing.retain(|o| o.id != id);
     }
 
-    /// The next part, of about so many bytes. The last one has the rest, and is the state as it is now.
+    /// Builds the next chunk, of about `bytes_max`. The last one completes the snapshot at the current state.
     pub fn next_part(&mut self, id: u64, bytes_max: usize) -> Option<Part> {
         let at = self.outgoing.iter().position(|o| o.id == id)?;
         let mut out = self.outgoing.swap_remove(at);
@@ -129,7 +129,7 @@ impl Records {
         Some(part)
     }
 
-    /// Gives again what has changed since it was given. Tells whether that was all, as the two below do.
+    /// Adds the keys that changed after they were sent. Like the next two, returns whether all of them fit.
     fn give_changed(&self, out: &mut Outgoing, part: &mut Part, room: &mut Room) -> bool {
         while room.is_left()
             && let Some((place, since)) = out.changed.pop_first()
@@ -202,7 +202,7 @@ impl Records {
     }
 }
 
-/// A filling that is received. What the node had before stays beside it until it is whole.
+/// A snapshot that is being received. The replica keeps its old state until the snapshot is complete.
 #[derive(Debug, Default)]
 pub struct Filling {
     records: Records,
@@ -210,12 +210,12 @@ pub struct Filling {
 }
 
 impl Filling {
-    /// How many parts have come.
+    /// The number of chunks received.
     pub fn parts(&self) -> u32 {
         self.next
     }
 
-    /// Takes a part; all records at the last one. Another than the next part changes nothing.
+    /// Applies a chunk, and returns the complete state after the last one. Ignores chunks out of sequence.
     pub fn take(&mut self, part: Part) -> Option<Records> {
         if part.number != self.next {
             return None;

@@ -7,14 +7,14 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::Arc;
 
-/// The first byte of keys that clients cannot name: no text contains it.
+/// The first byte of internal keys. It never occurs in UTF-8, so clients cannot address them.
 pub const RESERVED: u8 = 0xff;
 
-/// Keys up to this length are kept in place.
+/// Keys up to this length are stored inline.
 const INLINE_MAX: usize = 22;
 
-/// A client's key. Short ones are kept in place, which saves every map an allocation a key; cloning a longer one
-/// shares the bytes.
+/// A client's key. Short keys are stored inline, which saves an allocation per map entry. Clones of a longer
+/// key share its bytes.
 #[derive(Clone)]
 pub struct Key(Bytes);
 
@@ -37,12 +37,12 @@ impl Key {
         }
     }
 
-    /// Whether it is one of those that clients cannot name.
+    /// Whether this is an internal key, which clients cannot address.
     pub fn is_reserved(&self) -> bool {
         self.as_bytes().first() == Some(&RESERVED)
     }
 
-    /// Its bytes.
+    /// The key's bytes.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
@@ -70,7 +70,7 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
         if let (Bytes::Inline { bytes: a, .. }, Bytes::Inline { bytes: b, .. }) = (&self.0, &other.0) {
-            // Zeros follow the key, so where the beginnings differ they decide, without a call.
+            // Inline keys are zero-padded, so a difference in the first 16 bytes decides without `memcmp`.
             let [a, b] = [a, b].map(|bytes| bytes.first_chunk().copied().map(u128::from_be_bytes));
             if a != b {
                 return a.cmp(&b);

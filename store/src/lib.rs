@@ -1,7 +1,7 @@
-//! Values and records, and what the log of a partition makes of them.
+//! The replicated state machine of a partition, and the values that it stores.
 //!
-//! [`Records`] is the state machine behind a partition's log: it applies commands in the order of their entries, and the
-//! same commands give the same state and the same answers at every replica. Nothing here does IO or knows who votes.
+//! [`Records`] applies commands in log order. It is deterministic: the same commands give the same state and
+//! the same results at every replica. This crate does no IO and knows nothing about consensus.
 
 pub mod change;
 pub mod collection;

@@ -1,14 +1,14 @@
-//! The state machine behind one partition's log: its records, and what operations and transactions leave beside them.
+//! The state machine of one partition: its keys, collections, client sessions and transaction state.
 //!
-//! Keeps:
-//! 1. The same commands in the same order give the same state and the same answers, at every replica.
-//! 2. A record's version is the index of the entry that wrote it, or of the one that locked the key for it.
-//! 3. A number under a table is done once; see [`crate::tables`].
-//! 4. Every command respects the locks of transactions, also one that takes none.
+//! Invariants:
+//! 1. The same commands in the same order give the same state and the same results at every replica.
+//! 2. A record's version is the index of the entry that wrote it, or that locked the key for the write.
+//! 3. Each sequence number of a client session is applied at most once; see [`crate::sessions`].
+//! 4. Every command respects transaction locks, even if it takes none itself.
 //!
-//! Relies on: entries applied once, in order.
+//! Assumes: entries are applied once, in order.
 //!
-//! Source: `docs/protocol.md`, "Once, and only once" and "Transactions".
+//! Source: `docs/protocol.md`, on client sessions and transactions.
 
 use crate::change::{Change, Outcome};
 use crate::collections::Collections;
@@ -22,7 +22,7 @@ use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Bytes that a record takes beside key and value, about: its place in the tree, two counters and what the allocator adds.
+/// Approximate memory overhead of a record: its tree slot, two reference counts and allocator overhead.
 const RECORD_BYTES: usize = 100;
 
 /// The state of one partition.
@@ -31,50 +31,50 @@ pub struct Records {
     pub(crate) records: BTreeMap<Key, Record>,
     pub(crate) tables: Tables,
     pub(crate) locks: BTreeMap<Key, Lock>,
-    /// The decisions that stand here, by table and number.
+    /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
-    /// Commits that may be asked for again: the entry, and whether it was done.
+    /// Commit IDs that a client may retry, with the index that recorded each and whether it committed.
     pub(crate) commits: BTreeMap<OpId, (Index, bool)>,
     /// The last entry that removed a key.
     pub(crate) removed: Index,
-    /// Keys that go after a time: the version that does, and how long it stays.
+    /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
     pub(crate) mortal: BTreeMap<Key, (Index, u64)>,
     pub(crate) collections: Collections,
     bytes: usize,
     pub(crate) outgoing: Vec<Outgoing>,
 }
 
-/// What a read shows of a key.
+/// The result of looking up a plain key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Look<'a> {
-    /// The key's state; none if it is not there.
+    /// The key's record, if it exists.
     pub record: Option<&'a Record>,
-    /// A transaction's hold on it: if that is committed, the record is not the key's state any more.
+    /// A transaction's lock on the key. If that transaction has committed, `record` is stale.
     pub lock: Option<&'a Lock>,
     /// The index of the last removal in this partition.
     pub removed: Index,
 }
 
-/// How a transaction stands.
+/// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
     /// It is committed.
     Committed,
-    /// It is aborted, and nothing can commit it any more.
+    /// It is aborted and can never commit.
     Aborted,
-    /// Nothing is decided.
+    /// It is not decided yet.
     Pending,
 }
 
 impl Records {
     /// Reads a key.
     pub fn look(&self, key: &Key) -> Look<'_> {
-        // Transactions are rare beside reads: most partitions have no lock at any time.
+        // Transactions are rare compared to reads, so most partitions have no locks.
         let lock = if self.locks.is_empty() { None } else { self.locks.get(key) };
         Look { record: self.records.get(key), lock, removed: self.removed }
     }
 
-    /// How a transaction stands whose decision belongs here.
+    /// The status of a transaction whose decision is recorded in this partition.
     pub fn standing(&self, tx: &TxId) -> Standing {
         match self.decisions.get(&(tx.table, tx.number)) {
             Some(Decision::Committed(_)) => Standing::Committed,
@@ -97,12 +97,12 @@ impl Records {
         self.records.is_empty() && self.collections.is_empty() && self.locks.is_empty()
     }
 
-    /// Keys that go after a time: the version that does, and how many milliseconds it stays.
+    /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
     pub fn mortal(&self) -> &BTreeMap<Key, (Index, u64)> {
         &self.mortal
     }
 
-    /// The collections that live here.
+    /// The collections of this partition.
     pub fn collections(&self) -> &Collections {
         &self.collections
     }
@@ -118,7 +118,7 @@ impl Records {
         self.locks.is_empty() && self.decisions.is_empty()
     }
 
-    /// Whether no lock, no decision and no remembered commit is left.
+    /// Whether no lock, no decision and no commit ID is left.
     pub fn is_without_transactions(&self) -> bool {
         self.has_no_transactions() && self.commits.is_empty()
     }
@@ -128,7 +128,7 @@ impl Records {
         self.locks.is_empty()
     }
 
-    /// Bytes that the records take, about.
+    /// Approximate memory use of keys, locks and collections.
     pub fn bytes(&self) -> usize {
         self.bytes + self.collections.bytes()
     }
@@ -138,7 +138,7 @@ impl Records {
         self.records.iter()
     }
 
-    /// The tables of gateways.
+    /// The gateways' client sessions.
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
@@ -148,13 +148,13 @@ impl Records {
         self.locks.iter()
     }
 
-    /// The decisions that stand here and whose coordinator's table is closed: nobody else brings them to the partitions.
+    /// The decisions whose coordinator's session is closed. Transaction recovery must deliver them.
     pub fn orphans(&self) -> impl Iterator<Item = (Index, u64, &Decision)> {
         let is_orphan = |t: Index| self.tables.get(t).is_none();
         self.decisions.iter().filter(move |((t, _), _)| is_orphan(*t)).map(|((t, n), d)| (*t, *n, d))
     }
 
-    /// The last entry with a commit that may be asked for again.
+    /// The index of the latest entry that recorded a commit ID which is still retained.
     pub fn commits_up_to(&self) -> Option<Index> {
         self.commits.values().map(|c| c.0).max()
     }
@@ -184,7 +184,7 @@ impl Records {
             Command::Expire { keys } => {
                 for (key, version) in keys {
                     let is_over = self.mortal.get(key).is_some_and(|(v, _)| v == version);
-                    // A transaction that holds it has seen it.
+                    // A locked key does not expire, because the transaction has already validated it.
                     if is_over && !self.locks.contains_key(key) {
                         self.write(index, key, None);
                     }
@@ -211,7 +211,7 @@ impl Records {
             Known::New => {}
         }
         if !self.decisions.is_empty() {
-            // Their coordinator has brought them everywhere.
+            // A coordinator acknowledges a decision only after every participant has applied it.
             let low = self.tables.get(ticket.table).map_or(0, |t| t.low);
             self.decisions.retain(|(t, n), _| *t != ticket.table || *n > low);
         }
@@ -318,7 +318,7 @@ impl Records {
         Answer::Done { version: index, value: None }
     }
 
-    /// Another one's lock on one of the keys, or those that are not as they were seen.
+    /// Finds another transaction's lock on one of the keys, or else the keys that changed after being read.
     fn in_the_way(&self, keys: &[(Key, Seen, Intent)], own: Option<TxId>) -> Option<Answer> {
         let of_another = |k: &Key| self.locks.get(k).filter(|l| Some(l.tx) != own);
         if let Some(lock) = keys.iter().find_map(|(k, _, _)| of_another(k)) {
@@ -373,13 +373,13 @@ impl Records {
         }
     }
 
-    /// Counts the bytes of what was put here without being applied.
+    /// Recomputes the byte count after a snapshot was installed.
     pub(crate) fn weigh(&mut self) {
         self.bytes = self.records.iter().map(|(k, r)| record_bytes(k, r)).sum::<usize>()
             + self.locks.iter().map(|(k, l)| lock_bytes(k, l)).sum::<usize>();
     }
 
-    /// The partitions that have a part in a committed transaction whose decision stands here.
+    /// The participants of a committed transaction whose decision is recorded here.
     pub fn parts(&self, tx: &TxId) -> &[PartitionId] {
         match self.decisions.get(&(tx.table, tx.number)) {
             Some(Decision::Committed(parts)) => parts,
@@ -388,7 +388,7 @@ impl Records {
     }
 }
 
-/// Tells whoever is being filled of keys of a collection that change.
+/// Returns a callback that marks a collection's key as changed in all outgoing snapshots.
 fn note_in<'a>(outgoing: &'a mut [Outgoing], collection: &'a Key, index: Index) -> impl FnMut(&Key) + 'a {
     move |key| {
         for o in &mut *outgoing {

@@ -1,9 +1,9 @@
-//! The gateways' tables: every operation once, however often it is sent.
+//! Client sessions, which make retried operations idempotent. Each gateway has its own in each partition.
 //!
-//! Keeps:
-//! 1. A number is done once, and answered the same ever after, until its gateway has confirmed the answer.
-//! 2. At or below what a gateway has confirmed nothing is done any more.
-//! 3. A closed table never opens again: its name is the index of the entry that opened it.
+//! Invariants:
+//! 1. A sequence number is applied once. Retries get the cached result until the gateway acknowledges it.
+//! 2. No operation at or below the acknowledged sequence number is applied.
+//! 3. A closed session never reopens, because its ID is the index of the entry that opened it.
 //!
 //! Source: Lee et al. 2015, Implementing linearizability at large scale and low latency (RIFL).
 
@@ -13,16 +13,16 @@ use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One gateway's table.
+/// One gateway's client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// Whose it is.
+    /// The gateway that owns the session.
     pub gateway: NodeId,
-    /// The gateway's name for its opening.
+    /// The nonce of the request that opened the session.
     pub nonce: u64,
-    /// The gateway has all answers up to here.
+    /// The gateway has acknowledged all results up to this sequence number.
     pub low: u64,
-    /// Answers above that, by number.
+    /// The cached results above that, sorted by sequence number.
     answers: Vec<(u64, Answer)>,
 }
 
@@ -33,25 +33,25 @@ impl Table {
     }
 }
 
-/// What a table says of a number.
+/// What a session knows about a sequence number.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// It is to be done.
+    /// It has not been applied yet.
     New,
-    /// It was done, with this answer.
+    /// It was applied, with this result.
     Done(Answer),
-    /// It is never done: the table is closed, or the gateway has its answer.
+    /// It must not be applied: the session is closed, or the gateway has acknowledged it.
     Over,
 }
 
-/// The tables of a partition.
+/// The client sessions of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
     open: BTreeMap<Index, Table>,
 }
 
 impl Tables {
-    /// Opens a table named `index`; or tells the one that this very opening made before.
+    /// Opens a session with the ID `index`. A retry with the same nonce returns the existing session's ID.
     pub(crate) fn open(&mut self, index: Index, gateway: NodeId, nonce: u64) -> Index {
         let known = self.open.iter().find(|(_, t)| t.gateway == gateway && t.nonce == nonce).map(|(i, _)| *i);
         known.unwrap_or_else(|| {
@@ -60,27 +60,27 @@ impl Tables {
         })
     }
 
-    /// Closes a table.
+    /// Closes a session.
     pub(crate) fn close(&mut self, table: Index) {
         self.open.remove(&table);
     }
 
-    /// Whether it is open.
+    /// The session with this ID, if it is open.
     pub fn get(&self, table: Index) -> Option<&Table> {
         self.open.get(&table)
     }
 
-    /// All open tables.
+    /// All open sessions.
     pub fn iter(&self) -> impl Iterator<Item = (Index, &Table)> {
         self.open.iter().map(|(i, t)| (*i, t))
     }
 
-    /// Takes tables as they travelled.
+    /// Restores the sessions from a snapshot.
     pub(crate) fn from_parts(parts: Vec<(Index, Table)>) -> Tables {
         Tables { open: parts.into_iter().collect() }
     }
 
-    /// Looks a number up, and takes the gateway's confirmation.
+    /// Drops the results that the gateway acknowledges, then looks up the sequence number.
     pub(crate) fn look(&mut self, ticket: &Ticket) -> Known {
         let Some(table) = self.open.get_mut(&ticket.table) else { return Known::Over };
         if ticket.low > table.low {
@@ -97,7 +97,7 @@ impl Tables {
         }
     }
 
-    /// Keeps the answer to a number that was done.
+    /// Caches the result of an applied operation.
     pub(crate) fn note(&mut self, ticket: &Ticket, answer: &Answer) {
         let Some(table) = self.open.get_mut(&ticket.table) else { return };
         if let Err(at) = table.answers.binary_search_by_key(&ticket.number, |(n, _)| *n) {

@@ -1,29 +1,30 @@
-//! What ends in a partition by itself: leases, keys with a time to live, and the history of collections.
+//! Expiry timers of a partition: for leases, keys with a TTL, and the history of collections.
 //!
-//! Times are the leader's, and never leave it: it proposes the end when it has lived through them. The next leader begins all of
-//! them anew, so nothing ends early, whoever leads and however long it stood still. Only a jump of its clock that is too short to be
-//! noticed, under a second, counts as lived.
+//! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts
+//! every timer, so nothing expires early after a failover or a stall. The exception is a forward jump of the
+//! leader's clock that is too short to detect (under a second), which counts as running time.
 //!
-//! Keeps: nothing ends before its time has passed since it was made, or since its last renewal was answered.
+//! Invariants:
+//! 1. Nothing expires before its TTL has passed since it was created or its last renewal was acknowledged.
 
 use crate::{Command, Index, Key, LeaseId, Records};
 use core::time::Duration;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// An end that was proposed and did not come is proposed again after this.
+/// A proposed expiry that has not been applied is proposed again after this interval.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Between two entries that forget what is left of a history others have their turn.
+/// The pause between two entries that purge compacted history, which lets other work run.
 const FORGET_PAUSE: Duration = Duration::from_millis(1);
-/// A collection's revision is noted so often within the time for which it is remembered.
+/// How many times a collection's revision is sampled per history retention period.
 const AGES: u32 = 8;
 
-/// Something that ends. The index tells it from later ones of the same name.
+/// A key or lease that expires. The index distinguishes it from later ones with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mortal {
-    /// A key, by the version that ends.
+    /// A plain key and the version that expires.
     Key(Key, Index),
-    /// A lease of a collection, by the revision that granted it.
+    /// A collection's name, a lease, and the index of the entry that granted it.
     Lease(Key, LeaseId, Index),
 }
 
@@ -33,20 +34,20 @@ struct Term {
     is_ending: bool,
 }
 
-/// The times of one partition at its leader.
+/// The expiry timers of one partition at its leader.
 #[derive(Debug, Default)]
 pub struct Terms {
     all: BTreeMap<Mortal, Term>,
-    /// When to look at each; it may have been renewed since.
+    /// When to check each timer. A renewal does not update this queue, so the deadline may be later.
     looks: BTreeSet<(Time, Mortal)>,
-    /// Revisions that collections had, and when.
+    /// Samples of each collection's revision over time, for time-based compaction.
     ages: BTreeMap<Key, VecDeque<(Time, Index)>>,
-    /// Collections of which more is to be forgotten: when, and what was before which revision.
+    /// Collections with compacted history still to purge: when to continue, and the compaction revision.
     leftovers: BTreeMap<Key, (Time, Index)>,
 }
 
 impl Terms {
-    /// Everything that is there lasts as long as at first.
+    /// Starts a timer with the full TTL for everything in `records`.
     pub fn begin(now: Time, records: &Records) -> Terms {
         let mut terms = Terms::default();
         for (key, (version, ttl_ms)) in records.mortal() {
@@ -65,12 +66,12 @@ impl Terms {
         terms
     }
 
-    /// Whether nothing is to end.
+    /// Whether no timer is running.
     pub fn is_empty(&self) -> bool {
         self.looks.is_empty() && self.ages.is_empty() && self.leftovers.is_empty()
     }
 
-    /// Something lasts so long from now on.
+    /// Starts or renews a timer.
     pub fn expect(&mut self, now: Time, mortal: Mortal, ttl: Duration) {
         let at = now + ttl;
         let term = Term { at, is_ending: false };
@@ -79,12 +80,12 @@ impl Terms {
         }
     }
 
-    /// How long something still lasts; none if it is ending already.
+    /// The remaining TTL. `None` if there is no timer, or the expiry has been proposed.
     pub fn left(&self, now: Time, mortal: &Mortal) -> Option<Duration> {
         self.all.get(mortal).filter(|t| !t.is_ending).map(|t| t.at.since(now))
     }
 
-    /// A collection has this revision; it is noted once in a while.
+    /// Samples a collection's revision, unless the last sample is recent.
     pub fn note_age(&mut self, now: Time, name: &Key, revision: Index, history: Duration) {
         let ages = self.ages.entry(name.clone()).or_default();
         if ages.back().is_none_or(|(at, _)| now.since(*at) >= history / AGES) {
@@ -92,19 +93,19 @@ impl Terms {
         }
     }
 
-    /// Something before the revision `first` of a collection is still to be forgotten.
+    /// Schedules another purge of a collection's history before revision `first`.
     pub fn note_leftovers(&mut self, now: Time, name: &Key, first: Index) {
         self.leftovers.entry(name.clone()).or_insert((now + FORGET_PAUSE, first));
     }
 
-    /// When to look next.
+    /// When the next timer is due.
     pub fn next(&self, history: Duration) -> Option<Time> {
         let ages = self.ages.values().filter_map(|a| a.front()).map(|(at, _)| *at + history);
         let leftovers = self.leftovers.values().map(|(at, _)| *at);
         ages.chain(leftovers).chain(self.looks.first().map(|l| l.0)).min()
     }
 
-    /// What is to be proposed now.
+    /// The commands to propose now.
     pub fn due(&mut self, now: Time, records: &Records, history: Duration) -> Vec<Command> {
         let (mut keys, mut due) = (Vec::new(), Vec::new());
         while self.looks.first().is_some_and(|l| l.0 <= now)
@@ -139,7 +140,7 @@ impl Terms {
                 if ages.is_empty() && first < last {
                     ages.push_back((now, last));
                 }
-                // Of one in which nothing is left the last revision goes, too.
+                // Compacting past the latest revision lets an empty collection be dropped.
                 let first = if first == last { first + 1 } else { first };
                 due.push(Command::Tidy { collection: name.clone(), first });
             }

@@ -1,12 +1,13 @@
-//! What transactions leave in a partition: locks on keys, and decisions.
+//! The state that two-phase commit keeps in a partition: locks and decisions.
 //!
-//! A lock carries the new value and names where the decision will stand, so that whoever meets it can finish the transaction
-//! without its coordinator. The version that it will install is the index of the entry that set it: the key has no other
-//! writer until the lock is gone.
+//! A lock carries the write intent and names the partition that records the decision, so whoever runs into
+//! it can finish the transaction without its coordinator. The version that it installs is the index of the
+//! entry that took the lock, which is safe because the key has no other writer until the lock is released.
 //!
-//! Keeps:
-//! 1. A transaction is decided once; no lock is installed or dropped before.
-//! 2. A commit stays until every partition has applied it; *aborted* stays as long as a commit could still come.
+//! Invariants:
+//! 1. A transaction is decided once, and no lock is installed or dropped before that.
+//! 2. A commit decision is kept until every participant has applied it. An abort decision is kept as long as
+//!    a commit could still arrive.
 //!
 //! Source: Gray and Lamport 2006, Consensus on transaction commit; `docs/transactions.md`.
 
@@ -17,14 +18,14 @@ use core::fmt;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-/// A transaction's name: where its decision will stand.
+/// A transaction's ID, which also locates its decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TxId {
     /// The partition of the first key written.
     pub partition: PartitionId,
-    /// Its coordinator's table there.
+    /// The coordinator's client session in that partition.
     pub table: Index,
-    /// The number of the deciding operation in the table.
+    /// The sequence number of the deciding operation in that session.
     pub number: u64,
 }
 
@@ -34,37 +35,37 @@ impl fmt::Display for TxId {
     }
 }
 
-/// Whose operations.
+/// The first half of a commit ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u64);
 
-/// The id of a commit that may be asked for again, perhaps of another node.
+/// The ID of a commit, which lets a client retry it at any node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OpId {
-    /// Whose commit.
+    /// The session that the commit belongs to.
     pub session: SessionId,
-    /// Its number in the session.
+    /// The commit's number in the session.
     pub seq: u64,
 }
 
-/// The state in which a transaction saw a key.
+/// The state of a key that a transaction observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seen {
-    /// It was not there. The last removal of any key in its partition was at this index.
+    /// The key did not exist. Holds the index of the last deletion of any key in its partition.
     Absent(u64),
-    /// It was there with this version.
+    /// The key existed with this version.
     Version(u64),
-    /// It does not matter: who only reads locks first and reads then.
+    /// Any state matches. A read-only transaction uses this to lock first and read afterwards.
     Any,
 }
 
 impl Seen {
-    /// The state that a read shows; for an absent key `version` is the index of the partition's last removal.
+    /// The state that a read returned. For an absent key, `version` is the partition's last deletion.
     pub fn of(version: u64, is_present: bool) -> Seen {
         if is_present { Seen::Version(version) } else { Seen::Absent(version) }
     }
 
-    /// The number above which every later version of the key lies.
+    /// Every later version of the key is greater than this number.
     pub fn number(self) -> u64 {
         match self {
             Seen::Absent(n) | Seen::Version(n) => n,
@@ -72,9 +73,9 @@ impl Seen {
         }
     }
 
-    /// Whether a read that shows `now` proves that the key was in this state all the time between.
+    /// Whether a later read that returns `now` proves that the key did not change in between.
     ///
-    /// An absent key that shows a higher number may have been there meanwhile.
+    /// If an absent key has a higher deletion index, it may have existed in the meantime.
     pub fn still_holds(self, now: Seen) -> bool {
         match (self, now) {
             (Seen::Version(a), Seen::Version(b)) => a == b,
@@ -83,7 +84,7 @@ impl Seen {
         }
     }
 
-    /// Whether the key is in this state now. Whoever locks it needs no more.
+    /// Whether the key is in this state now. That is sufficient for a transaction that also locks it.
     pub fn matches(self, record: Option<&Record>) -> bool {
         match (self, record) {
             (Seen::Version(v), Some(r)) => v == r.version,
@@ -93,14 +94,14 @@ impl Seen {
     }
 }
 
-/// What becomes of a key when its transaction commits.
+/// What happens to a key when its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intent {
-    /// Nothing: the key was only read, and nobody else may change it until the decision.
+    /// Nothing. The key was only read, and must not change until the decision.
     Keep,
-    /// It is deleted.
+    /// The key is deleted.
     Delete,
-    /// It gets this value.
+    /// The key gets this value.
     Put(Value),
 }
 
@@ -117,22 +118,22 @@ impl Intent {
 /// How a transaction was decided.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
-    /// It is committed; these partitions have locks of it, or had.
+    /// It is committed. These are its participants.
     Committed(Vec<PartitionId>),
     /// It is aborted.
     Aborted,
 }
 
-/// A transaction's hold on a key.
+/// A transaction's lock on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
-    /// Whose.
+    /// The transaction that holds the lock.
     pub tx: TxId,
-    /// The version that it will install: the index of the entry that set it.
+    /// The version that it will install: the index of the entry that took the lock.
     pub version: Index,
-    /// What becomes of the key.
+    /// What happens to the key on commit.
     pub intent: Intent,
 }
 
-/// A lock as it travels with its key.
+/// A key with its lock, as sent in a snapshot.
 pub type Locked = (Key, Lock);

@@ -1,12 +1,12 @@
-//! Typed values in one canonical encoding: equal values are equal bytes.
+//! Typed values with a canonical encoding: equal values have equal bytes.
 //!
-//! The store keeps a value as the bytes of its encoding, one allocation whatever its shape; only operations
-//! that look inside (adding to a number, editing a list) decode it. The first byte is the type.
+//! The store keeps a value encoded, in one allocation whatever its shape. Only operations that need the
+//! contents (adding to a number, editing a list) look inside. The first byte is the type tag.
 //!
-//! Keeps:
-//! 1. `decode(encode(d))` gives `d` back, and equal data encode to equal bytes (objects by sorted names,
-//!    integers in the fewest bytes, one not-a-number).
-//! 2. Decoding bytes from outside never panics and never nests deeper than [`DEPTH_MAX`].
+//! Invariants:
+//! 1. `decode(encode(d))` returns `d`, and equal data have equal encodings: object members are sorted,
+//!    integers use the fewest bytes, and there is a single NaN.
+//! 2. Decoding untrusted bytes never panics and never nests deeper than [`DEPTH_MAX`].
 
 mod view;
 
@@ -32,24 +32,24 @@ const BYTES: u8 = 6;
 const LIST: u8 = 7;
 const OBJECT: u8 = 8;
 
-/// A value taken apart.
+/// A decoded value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Data {
     /// JSON null.
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// An integer of any size.
     Int(BigInt),
-    /// A double; every not-a-number is stored as the same one.
+    /// A double. All NaNs are stored as the same one.
     Double(f64),
-    /// Text.
+    /// A UTF-8 string.
     String(String),
     /// Bytes.
     Bytes(Vec<u8>),
     /// A list.
     List(Vec<Data>),
-    /// Named members, sorted by name.
+    /// An object, with its members sorted by name.
     Object(BTreeMap<String, Data>),
 }
 
@@ -57,10 +57,10 @@ pub enum Data {
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Value(Arc<[u8]>);
 
-/// Why bytes are not a value.
+/// Why bytes are not a valid encoded value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// The encoding ends early, has bytes left over, or an unknown type.
+    /// The encoding is truncated, has trailing bytes or an unknown type, or is not canonical.
     #[error("not the encoding of a value")]
     Malformed,
     /// Lists and objects are nested too deeply.
@@ -76,7 +76,7 @@ impl Value {
         Value(out.into())
     }
 
-    /// A text value, without a detour through [`Data`].
+    /// A string value, built without going through [`Data`].
     pub fn string(text: &str) -> Value {
         Value::tagged(STRING, text.as_bytes())
     }
@@ -98,7 +98,7 @@ impl Value {
         Value::encode(&Data::Int(BigInt::from(i)))
     }
 
-    /// Takes bytes from outside after checking that they are an encoding.
+    /// Validates untrusted bytes and wraps them as a value.
     pub fn try_from_bytes(bytes: &[u8]) -> Result<Value, ValueError> {
         check(bytes, 0)?;
         Ok(Value(bytes.into()))
@@ -109,12 +109,12 @@ impl Value {
         &self.0
     }
 
-    /// The value taken apart.
+    /// Decodes the value.
     pub fn decode(&self) -> Data {
         decode(&self.0).unwrap_or(Data::Null)
     }
 
-    /// The text, if it is a text value.
+    /// The string, if it is a string value.
     pub fn as_str(&self) -> Option<&str> {
         match self.0.split_first() {
             Some((&STRING, rest)) => core::str::from_utf8(rest).ok(),
@@ -127,7 +127,7 @@ impl Value {
         self.0.strip_prefix(&[BYTES])
     }
 
-    /// The items of a list, each as it stands there: equal items are equal bytes.
+    /// The encoded items of a list. Equal items have equal bytes.
     pub(crate) fn items(&self) -> Option<Items<'_>> {
         match self.0.split_first() {
             Some((&LIST, rest)) => Some(Items(rest)),
@@ -135,7 +135,7 @@ impl Value {
         }
     }
 
-    /// A list of items as [`Value::items`] gives them.
+    /// Builds a list from encoded items as [`Value::items`] returns them.
     pub(crate) fn list<'a>(items: impl Iterator<Item = &'a [u8]>, size_hint: usize) -> Value {
         let mut out = Vec::with_capacity(size_hint + 1);
         out.push(LIST);
@@ -287,7 +287,7 @@ fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError> {
     Ok(head)
 }
 
-/// Fails as [`take`] does, without building anything: each member of a ring checks every value that it is sent.
+/// Validates as decoding does, but without allocating, because every replica checks every value it receives.
 fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
     if depth > DEPTH_MAX {
         return Err(ValueError::TooDeep);
@@ -296,7 +296,7 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
     let is_text = |b: &[u8]| core::str::from_utf8(b).is_ok();
     let is_sound = match kind {
         NULL | FALSE | TRUE => rest.is_empty(),
-        // No shorter one is the same number.
+        // Only the shortest encoding is canonical.
         INT => match *rest {
             [] => false,
             [0, next, ..] => next >= 0x80,

@@ -1,4 +1,4 @@
-//! Whole numbers in as few bytes as they need, seven bits each, the low ones first.
+//! Unsigned LEB128 integers: seven bits per byte, least significant first.
 
 /// Appends `x`.
 pub(crate) fn put(out: &mut Vec<u8>, mut x: u64) {
@@ -9,7 +9,7 @@ pub(crate) fn put(out: &mut Vec<u8>, mut x: u64) {
     out.push(u8::try_from(x).unwrap_or(0));
 }
 
-/// A length as a number.
+/// Converts a length to `u64`.
 pub(crate) fn of_len(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }

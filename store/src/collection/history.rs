@@ -1,6 +1,7 @@
-//! The versions of one key that can still be asked for.
+//! The MVCC history of one key.
 //!
-//! Keeps: they are in the order of their revisions, none has two of one revision, and there is at least one.
+//! Invariants:
+//! 1. A stored history has at least one version, and its versions have strictly ascending revisions.
 
 use super::item::{Item, LeaseId};
 use crate::key::Key;
@@ -8,19 +9,19 @@ use crate::record::Index;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 
-/// Bytes that a version takes beside its value.
+/// Memory overhead of a version, excluding its value.
 const VERSION_BYTES: usize = 48;
 
-/// A key as one revision left it.
+/// The state of a key as written by one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
     pub(super) changed: Index,
     pub(super) created: Index,
     pub(super) puts: u32,
-    /// Its place among the changes of that revision.
+    /// The position of this change within its revision.
     pub(super) turn: u32,
     pub(super) lease: LeaseId,
-    /// None: the key was deleted.
+    /// `None` is a tombstone.
     pub(super) value: Option<Value>,
 }
 
@@ -41,7 +42,7 @@ impl Version {
     }
 }
 
-/// What is known of a key. Most keys have one version that matters, which lies beside the key.
+/// The retained versions of a key. The latest is stored inline, because most keys have only one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
     last: Option<Version>,
@@ -53,17 +54,17 @@ impl History {
         self.last.as_ref()
     }
 
-    /// The key as it is now, if it is there.
+    /// The current version, unless it is a tombstone.
     pub(super) fn live(&self) -> Option<&Version> {
         self.last().filter(|v| v.value.is_some())
     }
 
-    /// The key at a revision, if it was there.
+    /// The version visible at `revision`, unless it is a tombstone.
     pub(super) fn live_at(&self, revision: Index) -> Option<&Version> {
         self.up_to(revision).filter(|v| v.value.is_some())
     }
 
-    /// The last version that is no newer.
+    /// The latest version at or before `revision`.
     fn up_to(&self, revision: Index) -> Option<&Version> {
         if self.last().is_some_and(|v| v.changed <= revision) {
             return self.last();
@@ -89,12 +90,12 @@ impl History {
         self.older.iter().chain(&self.last)
     }
 
-    /// Those that are at least so new.
+    /// The versions at or after `revision`.
     pub(super) fn since(&self, revision: Index) -> Vec<Version> {
         self.iter().filter(|v| v.changed >= revision).cloned().collect()
     }
 
-    /// Takes versions as they travelled, in the place of those that are at least so new.
+    /// Replaces the versions at or after `since` with those from a snapshot chunk.
     pub(super) fn replace(&mut self, since: Index, versions: Vec<Version>) {
         self.older.extend(self.last.take());
         self.older.truncate(self.older.partition_point(|v| v.changed < since));
@@ -103,8 +104,7 @@ impl History {
         self.trim();
     }
 
-    /// Forgets what does not show at `revision` or later. Gives the bytes that were freed, and of them those that were not the
-    /// present state.
+    /// Drops the versions that are not visible at `revision` or later. Returns the bytes freed.
     pub(super) fn forget(&mut self, revision: Index) -> usize {
         let shows = |v: &Version| v.value.is_some() || v.changed == revision;
         if self.last().is_some_and(|v| v.changed <= revision) {

@@ -1,38 +1,38 @@
-//! What a collection shows: keys at a revision, and how they changed.
+//! The data that collections return: keys at a revision, watch events and key ranges.
 
 use crate::key::Key;
 use crate::record::Index;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 
-/// The name of a lease, which clients may choose.
+/// The ID of a lease. Clients may choose it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseId(pub i64);
 
 impl LeaseId {
-    /// Keys without a lease have this one.
+    /// The ID that stands for "no lease".
     pub const NONE: LeaseId = LeaseId(0);
 }
 
-/// A key at some revision.
+/// A key at some revision, like etcd's `KeyValue`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
     /// The key.
     pub key: Key,
-    /// Its value; none if the key was deleted, or only keys were asked for.
+    /// The value. `None` if the key was deleted, or only keys were requested.
     pub value: Option<Value>,
-    /// The revision that made the key.
+    /// The revision that created the key.
     pub created: Index,
-    /// The revision that changed it last.
+    /// The revision that last modified the key.
     pub changed: Index,
-    /// How often it was written since it was made.
+    /// The number of writes since the key was created.
     pub puts: u32,
-    /// The lease with which it ends.
+    /// The lease that the key is attached to.
     pub lease: LeaseId,
 }
 
 impl Item {
-    /// Bytes that it takes on its way, about.
+    /// Approximate size on the wire.
     pub fn size_bytes(&self) -> usize {
         40 + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
     }
@@ -41,52 +41,52 @@ impl Item {
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The key after it; without a value if it was deleted.
+    /// The key after the change. It has no value if it was deleted.
     pub now: Item,
-    /// The key before it, if it was there, that is still remembered, and it was asked for.
+    /// The key before the change, if that was requested, and it existed and is not compacted.
     pub before: Option<Item>,
 }
 
 impl Event {
-    /// Bytes that it takes on its way, about.
+    /// Approximate size on the wire.
     pub fn size_bytes(&self) -> usize {
         self.now.size_bytes() + self.before.as_ref().map_or(0, Item::size_bytes)
     }
 }
 
-/// All changes of one revision, in their order.
+/// All events of one revision, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
     /// The revision.
     pub revision: Index,
-    /// Its changes; no key twice.
+    /// The events, at most one per key.
     pub events: Vec<Event>,
 }
 
 impl Revision {
-    /// Bytes that it takes on its way, about.
+    /// Approximate size on the wire.
     pub fn size_bytes(&self) -> usize {
         self.events.iter().map(Event::size_bytes).sum()
     }
 }
 
-/// Where a span of keys ends.
+/// The upper bound of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Until {
-    /// It is one key.
+    /// The range contains only its first key.
     Itself,
-    /// Before this key.
+    /// The range ends before this key.
     Before(Key),
-    /// Behind the last key.
+    /// The range has no upper bound.
     End,
 }
 
-/// Keys that follow each other, by their bytes.
+/// A contiguous range of keys in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
-    /// The first one.
+    /// The inclusive lower bound.
     pub from: Key,
-    /// The end.
+    /// The upper bound.
     pub until: Until,
 }
 
@@ -101,7 +101,7 @@ impl Span {
         Span { from: Key::new(&[]), until: Until::End }
     }
 
-    /// All keys that begin so.
+    /// All keys with this prefix.
     pub fn prefix(prefix: &[u8]) -> Span {
         let mut end = prefix.to_vec();
         while end.last() == Some(&0xff) {
@@ -117,7 +117,7 @@ impl Span {
         Span { from: Key::new(prefix), until }
     }
 
-    /// Whether the key is one of them.
+    /// Whether the range contains `key`.
     pub fn contains(&self, key: &Key) -> bool {
         match &self.until {
             Until::Itself => *key == self.from,
@@ -126,7 +126,7 @@ impl Span {
         }
     }
 
-    /// Whether no key can be one of them.
+    /// Whether the range cannot contain any key.
     pub fn is_empty(&self) -> bool {
         matches!(&self.until, Until::Before(end) if *end <= self.from)
     }

@@ -1,4 +1,4 @@
-//! Reading a collection: ranges of keys at one revision, in pages of bounded size.
+//! Range reads of a collection at one revision, in pages of bounded size.
 
 use super::item::{Item, Span, Until};
 use super::{Collection, Fault, plain};
@@ -7,7 +7,7 @@ use crate::record::Index;
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
-/// What a range shows of its keys.
+/// What a range read returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shows {
     /// Keys and values.
@@ -15,32 +15,32 @@ pub enum Shows {
     All,
     /// Keys without their values.
     Keys,
-    /// Only how many there are.
+    /// Only the number of keys.
     Count,
 }
 
-/// By what keys are ordered.
+/// The field by which a range is sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum By {
     /// The key.
     #[default]
     Key,
-    /// How often it was written.
+    /// The number of writes to the key.
     Puts,
-    /// The revision that made it.
+    /// The revision that created the key.
     Created,
-    /// The revision that changed it last.
+    /// The revision that last modified the key.
     Changed,
     /// The value, by its bytes.
     Value,
 }
 
-/// An order of keys.
+/// The sort order of a range read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// By what.
+    /// The field to sort by.
     pub by: By,
-    /// Whether the last one comes first.
+    /// Whether the order is descending.
     pub is_descending: bool,
 }
 
@@ -50,27 +50,27 @@ impl Order {
     }
 }
 
-/// A range of keys.
+/// A range read, like etcd's `RangeRequest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// Which keys.
+    /// The keys to read.
     pub span: Span,
-    /// At which revision; 0 is the present.
+    /// The revision to read at; 0 means the latest.
     pub revision: Index,
-    /// At most so many; 0 is all.
+    /// The maximum number of keys to return; 0 means no limit.
     pub limit: u64,
-    /// In which order.
+    /// The sort order.
     pub order: Order,
-    /// What is shown.
+    /// What to return for each key.
     pub shows: Shows,
-    /// Only keys made in these revisions, both included; an upper one of 0 is none.
+    /// Inclusive bounds on the create revision. An upper bound of 0 means none.
     pub created: (Index, Index),
-    /// Only keys changed last in these.
+    /// Inclusive bounds on the mod revision. An upper bound of 0 means none.
     pub changed: (Index, Index),
 }
 
 impl Range {
-    /// All of a span, as it is now.
+    /// Reads all keys and values of `span` at the latest revision.
     pub fn of(span: Span) -> Range {
         let (order, shows) = (Order::default(), Shows::default());
         Range { span, revision: 0, limit: 0, order, shows, created: (0, 0), changed: (0, 0) }
@@ -81,7 +81,7 @@ impl Range {
         is_in(self.created, created) && is_in(self.changed, changed)
     }
 
-    /// Sorts items into the order of this range. Items that compare equal keep their order, which is that of their keys.
+    /// Sorts items into the requested order. The sort is stable, so ties stay in key order.
     pub fn sort(&self, items: &mut [Item]) {
         let order = self.order;
         if order.is_that_of_keys() {
@@ -99,7 +99,7 @@ impl Range {
         });
     }
 
-    /// Puts what was found in order, and leaves out what is over the limit.
+    /// Sorts the collected items and applies the limit.
     pub fn arrange(&self, page: Page) -> Ranged {
         let Page { mut items, count, matches, revision, next: _ } = page;
         self.sort(&mut items);
@@ -114,36 +114,36 @@ impl Range {
     }
 }
 
-/// The keys of a range.
+/// The result of a range read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ranged {
     /// The keys.
     pub items: Vec<Item>,
-    /// How many keys the span has, whatever is left out of them.
+    /// The number of keys in the range, regardless of filters and limit.
     pub count: u64,
-    /// Whether the limit has cut some off.
+    /// Whether the limit excluded matching keys.
     pub is_more: bool,
     /// The collection's revision.
     pub revision: Index,
 }
 
-/// A part of a range, in the order of keys.
+/// One page of a range read, in key order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// Keys that match.
+    /// The keys that match the filters.
     pub items: Vec<Item>,
-    /// How many keys were gone through.
+    /// The number of live keys scanned.
     pub count: u64,
-    /// How many of them match.
+    /// How many of them match the filters.
     pub matches: u64,
-    /// Where to go on, at the same revision.
+    /// The key at which the next page starts. It must be read at the same revision.
     pub next: Option<Key>,
     /// The collection's revision.
     pub revision: Index,
 }
 
 impl Page {
-    /// Takes the page that follows.
+    /// Appends the following page.
     pub fn append(&mut self, next: Page) {
         self.items.extend(next.items);
         self.count += next.count;
@@ -152,17 +152,17 @@ impl Page {
     }
 }
 
-/// How much one page may cost.
+/// Limits on the work for one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Budget {
-    /// Keys that are gone through.
+    /// The maximum number of keys to scan, including deleted ones.
     pub keys_max: u64,
-    /// Bytes of what is shown, about.
+    /// The approximate maximum size of the returned items.
     pub bytes_max: u64,
 }
 
 impl Collection {
-    /// Whether the keys of that revision are known; 0 is the present.
+    /// Checks that `revision` is readable; 0 means the latest.
     pub(super) fn check_revision(&self, revision: Index) -> Result<(), Fault> {
         if revision > self.revision() {
             Err(Fault::Future(self.revision()))
@@ -173,7 +173,7 @@ impl Collection {
         }
     }
 
-    /// The keys of a range from its first one on, as far as the budget goes.
+    /// Reads from the start of the range until it ends or the budget is spent.
     pub fn page(&self, range: &Range, budget: Budget) -> Result<Page, Fault> {
         self.check_revision(range.revision)?;
         let at = if range.revision == 0 { Index::MAX } else { range.revision };
@@ -212,7 +212,7 @@ impl Collection {
             Until::Before(end) => Bound::Excluded(end),
             Until::End => Bound::Unbounded,
         };
-        // A tree panics where both bounds exclude the same key; none does here.
+        // `BTreeMap::range` panics if both bounds exclude the same key. The lower one here is inclusive.
         self.histories.range::<Key, _>((from, until))
     }
 }

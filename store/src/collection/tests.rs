@@ -78,7 +78,7 @@ fn however_much_a_revision_has_changed_little_is_forgotten_at_once() {
         left.push(c.changes.len());
     }
     assert_eq!(left, [16, 12, 8, 4, 1]);
-    assert_eq!(c.len(), 5 * FORGOTTEN_MAX, "what is there stays");
+    assert_eq!(c.len(), 5 * FORGOTTEN_MAX, "live keys survive compaction");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn versions_that_are_compacted_during_a_snapshot_transfer_do_not_stay_at_the_rec
     records.begin_filling(1);
     assert!(filling.take(records.next_part(1, 1).expect("the first key")).is_none());
     records.apply(6, &Command::Tidy { collection: key("c"), first: 5 });
-    let arrived = filling.take(records.next_part(1, usize::MAX).expect("the rest")).expect("it is whole");
+    let arrived = filling.take(records.next_part(1, usize::MAX).expect("the rest")).expect("complete");
     assert_eq!(arrived.collections(), records.collections());
 }
 
@@ -140,7 +140,7 @@ fn keys_go_with_their_last_lease_in_one_revision() {
         .expect("done");
     do_ops(&mut c, 5, vec![put_with("c", "2", two)]).expect("done");
     c.expire(6, one, 99);
-    assert_eq!(c.len(), 3, "another lease of that name was meant");
+    assert_eq!(c.len(), 3, "the expiry was for another lease with that ID");
     c.expire(7, one, 2);
     assert_eq!(shown(&c, 0), Ok(pairs(&[("c", "2")])));
     let last = c.changes(6, true, 1000).expect("known");
@@ -153,7 +153,7 @@ fn keys_go_with_their_last_lease_in_one_revision() {
 fn a_collection_of_which_nothing_is_left_does_not_hide_its_last_change() {
     let c = Collection::new(9);
     assert_eq!((c.revision(), shown(&c, 9), shown(&c, 0)), (9, Ok(Vec::new()), Ok(Vec::new())));
-    assert_eq!(c.changes(8, false, 1000), Err(Fault::Compacted(10)), "somebody deleted something then");
+    assert_eq!(c.changes(8, false, 1000), Err(Fault::Compacted(10)), "revision 9 had a deletion");
     assert_eq!(c.changes(9, false, 1000), Ok(Vec::new()));
 }
 
@@ -224,7 +224,7 @@ proptest! {
             if arrived.is_none() && let Some(part) = records.next_part(1, size) {
                 *arrived = filling.take(part);
                 if let Some(whole) = arrived {
-                    // From here on both hear the same entries.
+                    // From here on, both replicas apply the same entries.
                     assert_eq!(whole.collections().iter().count(), records.collections().iter().count());
                 }
             }
@@ -252,7 +252,7 @@ proptest! {
             let command = Command::Do { ticket: Ticket::default(), action: Action::Edit { collection: name, edit } };
             let open = Command::Open { gateway: ring::NodeId(1), nonce: index };
             for records in core::iter::once(&mut records).chain(&mut arrived) {
-                let Answer::Done { version: table, .. } = records.apply(index, &open) else { panic!("a table opens") };
+                let Answer::Done { version: table, .. } = records.apply(index, &open) else { panic!("a session opens") };
                 let Command::Do { action, .. } = &command else { panic!("as made above") };
                 let ticket = Ticket { table, number: 1, low: 0 };
                 records.apply(index, &Command::Do { ticket, action: action.clone() });
@@ -261,7 +261,7 @@ proptest! {
         while arrived.is_none() {
             give(&mut records, &mut arrived);
         }
-        let there = arrived.expect("just filled");
+        let there = arrived.expect("the transfer is complete");
         for name in &names {
             let (from, to) = (records.collections().get(name), there.collections().get(name));
             prop_assert_eq!(from.revision(), to.revision());

@@ -1,4 +1,4 @@
-//! A collection on its way to a newcomer: the versions of its keys, and what all else follows from.
+//! Snapshot transfer of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
 use super::{CHANGE_BYTES, Collection, History, KEY_BYTES, Lease, Version};
 use crate::collections::{Frame, Patch};
@@ -8,7 +8,7 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Collection {
-    /// Keys after that one, or all, as they travel.
+    /// The full histories of the keys after `after`, or of all keys.
     pub(crate) fn patches<'a>(
         &'a self,
         name: &'a Key,
@@ -24,7 +24,7 @@ impl Collection {
         self.histories.range((from, Bound::Unbounded)).map(patch)
     }
 
-    /// A key that has changed since that revision.
+    /// The versions of a key at or after revision `since`.
     pub(crate) fn changed_key(&self, name: &Key, key: Key, since: Index) -> Patch {
         let history = self.histories.get(&key);
         let versions = history.map_or_else(Vec::new, |h| h.since(since));
@@ -44,7 +44,7 @@ impl Collection {
         Frame { name: name.clone(), revision: self.revision, compacted: self.compacted, leases }
     }
 
-    /// All keys have come: the rest follows from them.
+    /// Rebuilds the change log, the leases' key sets and the counters once all histories have arrived.
     pub(crate) fn complete(&mut self, frame: &Frame) {
         (self.revision, self.compacted) = (frame.revision, frame.compacted);
         let lease = |granted, ttl_s| Lease { granted, ttl_s, keys: BTreeSet::new() };
@@ -52,12 +52,12 @@ impl Collection {
         (self.live, self.live_bytes, self.bytes) = (0, 0, KEY_BYTES * self.leases.len());
         let mut changes: BTreeMap<Index, BTreeMap<u32, Key>> = BTreeMap::new();
         for (key, history) in &mut self.histories {
-            // They were compacted during the transfer, and no later compaction would come across them.
+            // These versions were compacted during the transfer, and no later compaction would visit them.
             history.drop_replaced_before(self.compacted);
             self.bytes += KEY_BYTES + key.as_bytes().len();
             for version in history.iter() {
                 self.bytes += version.size_bytes();
-                // The present state may be older than what is remembered.
+                // A key's current version may be older than the compaction revision.
                 if version.changed >= self.compacted {
                     self.bytes += CHANGE_BYTES;
                     changes.entry(version.changed).or_default().insert(version.turn, key.clone());

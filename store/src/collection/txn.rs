@@ -1,8 +1,9 @@
-//! Many keys at once: compares, and then one list of operations or the other.
+//! Transactions on a collection: evaluate the comparisons, then run the success or the failure branch.
 //!
-//! Keeps:
-//! 1. All compares see what was there before, also those of nested transactions; operations see those before them.
-//! 2. A transaction that cannot be done whole does nothing.
+//! Invariants:
+//! 1. All comparisons, including nested ones, see the state before the transaction. Each operation sees the
+//!    effects of the operations before it.
+//! 2. A transaction is atomic: if any operation would fail, it changes nothing.
 //!
 //! Source: etcd's `Txn`.
 
@@ -16,37 +17,37 @@ use core::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Keys that one change may go through, deleted ones too: nothing else is done meanwhile.
+/// Keys that one transaction may scan, including deleted ones. The scan blocks the event loop.
 pub const KEYS_MAX: u64 = 200_000;
-/// Bytes that one change may show.
+/// Bytes that one transaction may return.
 pub const SHOWN_BYTES_MAX: u64 = 16 << 20;
 
-/// What is compared with a key's state.
+/// The field of a key that is compared, and the value that it is compared with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
-    /// How often it was written; 0 if it is not there.
+    /// The number of writes to the key; 0 if it does not exist.
     Puts(i64),
-    /// The revision that made it; 0 if it is not there.
+    /// The revision that created the key; 0 if it does not exist.
     Created(i64),
-    /// The revision that changed it last; 0 if it is not there.
+    /// The revision that last modified the key; 0 if it does not exist.
     Changed(i64),
-    /// Its lease; 0 if it has none.
+    /// The key's lease; 0 if it has none.
     Lease(i64),
-    /// Its value, by its bytes; nothing holds of a key that is not there.
+    /// The key's value, compared bytewise. The comparison is always false for a missing key.
     Value(Value),
 }
 
-/// How the key's state, on the left, has to stand to the other side.
+/// A comparison operator. The key's field is the left operand.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// The same.
+    /// `==`
     #[default]
     Equal,
-    /// Another one.
+    /// `!=`
     NotEqual,
-    /// Greater.
+    /// `>`
     Greater,
-    /// Less.
+    /// `<`
     Less,
 }
 
@@ -61,14 +62,14 @@ impl Relation {
     }
 }
 
-/// A condition, which has to hold for each key of the span.
+/// A comparison that must hold for every key of a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
-    /// The keys. If none is there, it has to hold for a key that is not there.
+    /// The keys to compare. If the range has no live key, the comparison is evaluated for a missing key.
     pub span: Span,
-    /// How.
+    /// The operator.
     pub relation: Relation,
-    /// With what.
+    /// The field and the right operand.
     pub target: Target,
 }
 
@@ -77,55 +78,55 @@ pub struct Compare {
 pub struct Put {
     /// The key.
     pub key: Key,
-    /// The value; without one the key keeps its own, and has to be there.
+    /// The new value. `None` keeps the current one, and the key must exist.
     pub value: Option<Value>,
-    /// The lease; without one the key keeps its own, and has to be there.
+    /// The new lease. `None` keeps the current one, and the key must exist.
     pub lease: Option<LeaseId>,
-    /// Whether the key before it is shown.
+    /// Whether to return the previous version.
     pub shows_before: bool,
 }
 
-/// An operation.
+/// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Reads.
+    /// Reads a range.
     Range(Range),
-    /// Writes.
+    /// Writes a key.
     Put(Put),
-    /// Deletes.
+    /// Deletes a range.
     Delete {
-        /// Which keys.
+        /// The keys to delete.
         span: Span,
-        /// Whether they are shown.
+        /// Whether to return the deleted keys and values.
         shows_before: bool,
     },
-    /// A transaction in the transaction.
+    /// A nested transaction.
     Txn(Box<Txn>),
 }
 
-/// A transaction.
+/// A transaction on one collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
-    /// The conditions.
+    /// The comparisons.
     pub compares: Vec<Compare>,
-    /// What is done if all of them hold.
+    /// The operations to run if all comparisons hold.
     pub success: Vec<Op>,
-    /// What is done otherwise.
+    /// The operations to run otherwise.
     pub failure: Vec<Op>,
 }
 
 impl Txn {
-    /// One operation, whatever is there.
+    /// A transaction with one operation and no comparisons.
     pub fn just(op: Op) -> Txn {
         Txn { success: vec![op], ..Txn::default() }
     }
 
-    /// Whether no key is written twice, or written and deleted: there is one change of a key in a revision.
+    /// Whether no key is put twice, or both put and deleted. A key may change only once per revision.
     pub fn is_sound(&self) -> bool {
         [&self.success, &self.failure].into_iter().all(|ops| written(ops).is_some())
     }
 
-    /// Whether it can only read.
+    /// Whether both branches only read.
     pub fn only_reads(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) => true,
@@ -134,7 +135,7 @@ impl Txn {
         })
     }
 
-    /// Whether it can make no more of memory than there was, but for what is remembered of what it deletes.
+    /// Whether it only reads and deletes, so that it adds nothing to memory but tombstones.
     pub fn shrinks(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) | Op::Delete { .. } => true,
@@ -160,8 +161,8 @@ impl Txn {
     }
 }
 
-/// The keys that a list of operations may write and the spans that it may delete; none if they are in each other's way. Of two
-/// nested lists that exclude each other both may write a key.
+/// The keys that `ops` may put and the ranges that it may delete, or `None` if a put overlaps another write.
+/// The two branches of a nested transaction exclude each other, so both may write the same key.
 fn written(ops: &[Op]) -> Option<(BTreeSet<Key>, Vec<Span>)> {
     let (mut keys, mut spans): (BTreeSet<Key>, Vec<Span>) = (BTreeSet::new(), Vec::new());
     for op in ops {
@@ -194,38 +195,38 @@ fn written(ops: &[Op]) -> Option<(BTreeSet<Key>, Vec<Span>)> {
     Some((keys, spans))
 }
 
-/// What came of an operation.
+/// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// To [`Op::Range`].
+    /// The result of [`Op::Range`].
     Range(Ranged),
-    /// To [`Op::Put`].
+    /// The result of [`Op::Put`].
     Put {
-        /// The key before it, if it was there and was asked for.
+        /// The previous version, if it existed and was requested.
         before: Option<Item>,
     },
-    /// To [`Op::Delete`].
+    /// The result of [`Op::Delete`].
     Deleted {
-        /// How many keys.
+        /// The number of keys deleted.
         count: u64,
-        /// They, if they were asked for.
+        /// The deleted keys, if they were requested.
         before: Vec<Item>,
     },
-    /// To [`Op::Txn`].
+    /// The result of [`Op::Txn`].
     Txn(TxnDone),
 }
 
-/// What came of a transaction.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnDone {
-    /// Whether all conditions held.
+    /// Whether all comparisons held.
     pub succeeded: bool,
-    /// What came of each operation that was done.
+    /// One result for each operation of the branch that ran.
     pub results: Vec<Done>,
 }
 
 impl TxnDone {
-    /// Bytes of what it shows, about.
+    /// Approximate size of the returned keys and values.
     pub fn size_bytes(&self) -> usize {
         let of = |done: &Done| match done {
             Done::Range(r) => r.items.iter().map(Item::size_bytes).sum(),
@@ -237,13 +238,13 @@ impl TxnDone {
     }
 }
 
-/// The operations that are to be done, once all conditions are looked at.
+/// The operations to run, after all comparisons have been evaluated.
 struct Plan<'a> {
     succeeded: bool,
     steps: Vec<(&'a Op, Option<Plan<'a>>)>,
 }
 
-/// The change of one revision while it is made.
+/// A revision under construction, with the keys changed so far.
 pub(super) struct Changing {
     pub(super) index: Index,
     pub(super) keys: Vec<Key>,
@@ -286,7 +287,7 @@ impl Collection {
         if live.peek().is_none() { holds(None) } else { live.all(|v| holds(Some(v))) }
     }
 
-    /// Whether all of it can be done, and is not too much.
+    /// Checks, before anything is written, that every operation will succeed within the limits.
     fn check(&self, plan: &Plan<'_>, keys: &mut u64, bytes: &mut u64) -> Result<(), Fault> {
         for (op, nested) in &plan.steps {
             match op {
