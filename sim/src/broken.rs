@@ -1,9 +1,9 @@
-//! Rules of the core, each broken on purpose, to see whether the simulator notices.
+//! Mutation testing: deliberately violates one protocol rule, to check that the simulator detects it.
 //!
-//! Nothing is changed inside a node: it hears, says or is told something that the rule forbids.
+//! The core is unchanged. A wrapper alters, drops or injects the messages that a node sends and receives.
 //!
-//! Keeps:
-//! 1. Every node of a run breaks the same rule, and only that one.
+//! Invariants:
+//! 1. Every node in a run violates the same rule, and no other.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a rule concerns few of the messages")]
 
@@ -24,10 +24,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use store::{Action, Answer, Change, Condition, Intent, Key, Seen, Standing};
 
-/// How long after it came an attempt comes again.
+/// Delay before an attempt is delivered a second time.
 const AGAIN_AFTER: core::time::Duration = core::time::Duration::from_secs(3);
 
-/// The end of what a leader proposed last, and its question.
+/// The last index that a leader proposed, with its ballot and leadership check id.
 #[derive(Clone, Copy, Debug)]
 struct Proposed {
     ballot: Ballot,
@@ -35,16 +35,16 @@ struct Proposed {
     question: u64,
 }
 
-/// A node that breaks a rule.
+/// A node wrapped so that it violates one rule.
 #[derive(Debug)]
 pub struct Broken {
     node: DhtNode,
     me: NodeRef,
     rule: Rule,
     now: Time,
-    /// What it is told besides.
+    /// Forged messages to deliver to the node.
     told: VecDeque<(NodeRef, Message)>,
-    /// What it says besides.
+    /// Forged messages to send on the node's behalf.
     said: VecDeque<Effect>,
     proposed: BTreeMap<(PartitionId, NodeId), Proposed>,
     question: u64,
@@ -68,7 +68,7 @@ impl Broken {
         self.node.partitions().find(|p| p.id == id)
     }
 
-    /// What it hears instead of a message.
+    /// Returns the message that the node receives in place of `message`.
     fn hear(&mut self, from: NodeRef, mut message: Message) -> Message {
         self.shown.hear(from, &message);
         match &mut message {
@@ -168,7 +168,7 @@ impl Broken {
         }
     }
 
-    /// Tells it that its partition is over as soon as an entry names others.
+    /// Removes the replica as soon as it receives a reconfiguration that excludes it.
     fn forget(
         &mut self,
         from: NodeRef,
@@ -190,7 +190,7 @@ impl Broken {
         }
     }
 
-    /// What it says instead of a message, if anything.
+    /// Returns the message to send in place of `message`, or `None` to drop it.
     fn tell(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
         self.shown.tell(self.rule, to, &mut message);
         match &mut message {
@@ -245,7 +245,7 @@ impl Broken {
         }
     }
 
-    /// What it asks of a partition.
+    /// Mutates an operation that the gateway sends to a partition.
     fn ask(&self, partition: PartitionId, attempt: u32, work: &mut Work) {
         match work {
             Work::Do(ticket, action) => match (self.rule, action) {
@@ -265,7 +265,7 @@ impl Broken {
         }
     }
 
-    /// Tells it what it is to hear besides.
+    /// Delivers the forged inbound messages. Returns whether there were any.
     fn hear_more(&mut self) -> bool {
         let more = mem::take(&mut self.told);
         let has_more = !more.is_empty();

@@ -1,11 +1,11 @@
-//! The cluster: processes at addresses, one queue of events, one network.
+//! The simulated cluster: processes bound to addresses, one event queue and one network.
 //!
-//! Keeps:
-//! 1. Events happen in the order of (time, number); nothing else decides an order.
-//! 2. After everything that a node handled its effects are drained and its invariants looked at.
-//! 3. A message to another process than the one that lives at the address vanishes, and so does one between
-//!    members of different rings.
-//! 4. Every request is answered once, or its process died.
+//! Invariants:
+//! 1. Events run in (time, sequence number) order; nothing else affects the order.
+//! 2. After each input, the node's effects are drained and its invariants are checked.
+//! 3. A message is dropped if its addressee is not the process now at that address, or if the node does not
+//!    accept it from the sender's ring.
+//! 4. Every request gets exactly one reply, unless its process dies.
 
 mod mishaps;
 mod residue;
@@ -29,7 +29,7 @@ use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
-/// What the driver of the run asked to be reminded of.
+/// A timer that the driver of the run has scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Note {
     /// A client's next operation.
@@ -38,13 +38,13 @@ pub enum Note {
     Nemesis,
     /// The end of fault number n.
     FaultEnds(u64),
-    /// A node could not leave: it is asked again.
+    /// Retry a graceful leave that failed.
     LeaveAgain(NodeId),
-    /// Look how things are.
+    /// Evaluate the condition that the driver is waiting for.
     Look,
 }
 
-/// What a slow process has waiting; more does not arrive, as from a connection that nobody reads.
+/// Input queue limit of a slow process. Further messages are dropped, as on a connection that is not read.
 const WAITING_MAX: usize = 2000;
 
 const LEAVE_AGAIN: Duration = Duration::from_secs(2);
@@ -55,12 +55,12 @@ enum Queued {
         to: NodeRef,
         input: Input,
     },
-    /// A slow process handles the next of what waits.
+    /// A slow process handles its next queued input.
     Turn(NodeId),
     Note(Note),
 }
 
-/// A reply to a request, or the news that its process is gone.
+/// The end of a request: a reply, or the death of the process.
 #[derive(Debug)]
 pub struct Completion {
     /// The request.
@@ -69,7 +69,7 @@ pub struct Completion {
     pub reply: Option<Reply>,
 }
 
-/// The cluster.
+/// The simulated cluster.
 #[derive(Debug)]
 pub struct Cluster<M> {
     settings: Settings,
@@ -88,19 +88,19 @@ pub struct Cluster<M> {
     request_next: u64,
     lived: Duration,
     arrivals: Vec<Time>,
-    /// A process, and after how many more messages and replies it crashes.
+    /// A crash that triggers after a number of further effects.
     fuse: Option<Fuse>,
-    /// Processes whose ring was given up, and a member of the ring that they join.
+    /// Processes that must restart because their ring was dissolved, each with the address to join.
     given_up: Vec<(NodeRef, SocketAddr)>,
 }
 
-/// A process that dies in the middle of what it sends.
+/// A crash scheduled to happen partway through a process's output.
 #[derive(Debug)]
 struct Fuse {
     node: NodeId,
-    /// Messages and replies before that.
+    /// Messages and replies that it may still send.
     left: u64,
-    /// Whether it lives on if some partition would have no quorum without it.
+    /// Whether to skip the crash if a partition would lose its quorum.
     is_careful: bool,
 }
 
@@ -111,7 +111,7 @@ pub fn address(host: u16) -> SocketAddr {
 }
 
 impl<M: Machine> Cluster<M> {
-    /// No process yet.
+    /// Creates an empty cluster.
     pub fn new(settings: &Settings, is_printed: bool) -> Cluster<M> {
         let seed = settings.seed;
         Cluster {
@@ -136,12 +136,12 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
-    /// The time.
+    /// The current simulated time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// The moment of a client's act: its number in the sequence of all events, and the time.
+    /// Timestamps a client event: its global sequence number and the simulated time.
     pub fn moment(&mut self) -> (u64, Time) {
         self.order += 1;
         (self.order, self.now)
@@ -157,7 +157,7 @@ impl<M: Machine> Cluster<M> {
         &mut self.settings.config
     }
 
-    /// What was reached so far.
+    /// The coverage counters.
     pub fn coverage(&mut self) -> &mut Coverage {
         &mut self.coverage
     }
@@ -167,12 +167,12 @@ impl<M: Machine> Cluster<M> {
         &self.transcript
     }
 
-    /// Replies and deaths since it was last asked.
+    /// Returns the next completed request.
     pub fn poll_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 
-    /// Starts a process at `host`, knowing `seeds`.
+    /// Starts a process at `host` with the join addresses `seeds`, replacing any process there.
     pub fn start(&mut self, host: u16, seeds: &[u16], creates_at_once: bool) -> Result<NodeId, Violation> {
         let seeds = seeds.iter().map(|h| address(*h)).collect();
         self.start_at(address(host), seeds, creates_at_once)
@@ -223,7 +223,7 @@ impl<M: Machine> Cluster<M> {
         Ok(me.id)
     }
 
-    /// Gives a request to a process, at once.
+    /// Submits a request to a process, with no network delay.
     pub fn request(&mut self, node: NodeId, request: Request) -> Result<RequestId, Violation> {
         self.request_next += 1;
         let id = RequestId(self.request_next);
@@ -239,12 +239,12 @@ impl<M: Machine> Cluster<M> {
         Ok(id)
     }
 
-    /// Asks to be reminded.
+    /// Schedules a timer for the driver.
     pub fn remind(&mut self, after: Duration, note: Note) {
         self.queue_at(self.now + after, Queued::Note(note));
     }
 
-    /// Handles the next event; what it gives is a reminder that came due.
+    /// Runs the next event. Returns the timer if the event was one of the driver's.
     pub fn step(&mut self) -> Result<Option<Note>, Violation> {
         let Some((at, queued)) = self.queue.pop() else { return Ok(None) };
         self.now = self.now.max(at);
@@ -262,7 +262,7 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
-    /// Looks at all records of all processes.
+    /// Checks the replica state of every process.
     pub fn look_at_all(&mut self) -> Result<(), Violation> {
         for p in self.processes.values() {
             self.watch.look_at_records(p.me.id, p.ring, p.machine.partitions())?;
@@ -302,7 +302,7 @@ impl<M: Machine> Cluster<M> {
         let is_timeout = matches!(input, Input::Timeout);
         let is_due = is_timeout && p.wake.is_some_and(|w| w <= self.now);
         if let Some(each) = p.slowness.filter(|_| !p.is_paused) {
-            // A timeout that waits for its turn is still to come, so that no other is asked for.
+            // `wake` stays set while a timeout is queued, so that no second one is scheduled.
             let is_kept = match &input {
                 Input::Timeout => is_due,
                 Input::Request { .. } => true,
@@ -362,7 +362,7 @@ impl<M: Machine> Cluster<M> {
         self.settle(to.id)
     }
 
-    /// Drains a node's effects, looks at its invariants and notes its next timeout.
+    /// Drains a node's effects, checks its invariants and schedules its next timeout.
     fn settle(&mut self, node: NodeId) -> Result<(), Violation> {
         let mut has_left = false;
         while let Some(p) = self.processes.get_mut(&node) {
@@ -430,12 +430,12 @@ impl<M: Machine> Cluster<M> {
         Ok(())
     }
 
-    /// Takes a reply; true if it says that the node has left.
+    /// Records a reply. Returns whether it reports that the node has left.
     fn reply(&mut self, node: NodeId, id: RequestId, reply: Reply) -> Result<bool, Violation> {
         if self.requests.remove(&id).is_none_or(|r| r.0 != node) {
             return broken(
                 "replies",
-                format!("{node} replied twice, or to what it was not asked: {reply:?}"),
+                format!("{node} replied twice, or to a request that it never received: {reply:?}"),
             );
         }
         self.transcript.note(self.now, &variant(&reply), &[node.0, id.0]);

@@ -1,4 +1,4 @@
-//! Collections in a run: what clients do with them, and whether what they saw can be one history.
+//! The collections workload and its history checker.
 
 pub(crate) mod broken;
 mod checker;

@@ -1,7 +1,7 @@
-//! Which points of the protocol a run reached: counted from messages seen and events announced.
+//! Protocol coverage: counts the messages and events that a run produced.
 //!
-//! Keeps:
-//! 1. [`EXPECTED`] names what a thorough set of runs must have reached; what was never reached is printed.
+//! Invariants:
+//! 1. [`EXPECTED`] lists the points that a thorough campaign must reach; the report prints those it missed.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "few of the messages are counted one by one")]
 
@@ -11,45 +11,45 @@ use dht::Event;
 use dht::message::{Message, Outcome};
 use std::collections::BTreeMap;
 
-/// What a thorough set of runs reaches.
+/// The coverage points that a thorough campaign must reach.
 pub const EXPECTED: &[&str] = &[
     "an entry proposed again by another leader",
-    "answer AskAgain",
-    "answer of a closed table",
-    "attempt after the first",
-    "denied Busy",
-    "denied Locked",
-    "denied NotLeader",
-    "event Dissolved",
+    "result LeadershipLost",
+    "result of a closed session",
+    "retried attempt",
+    "rejected Busy",
+    "rejected Locked",
+    "rejected NotLeader",
+    "event EmptyRingAbandoned",
     "event Joined",
     "event MemberDead",
     "event MemberLeft",
     "event MemberSuspected",
     "event MemberUp",
     "event ProvedDead",
-    "filling in several parts",
+    "snapshot in several chunks",
     "message Accept",
-    "message Ahead",
-    "message Ask",
-    "message Confirm",
+    "message CatchUpHint",
+    "message CatchUpRequest",
+    "message LeadershipCheck",
     "message Decided",
-    "message FillMe",
+    "message SnapshotRequest",
     "message Gossip",
     "message Join",
     "message JoinDenied",
-    "message Knock",
-    "message Over",
-    "message Part",
+    "message RejoinProbe",
+    "message Removed",
+    "message SnapshotChunk",
     "message Prepare",
     "message Promise",
-    "message Refused",
-    "message TakeOver",
+    "message Nack",
+    "message TransferLeadership",
 ];
 
 /// How often each point was reached.
 #[derive(Clone, Debug)]
 pub struct Coverage {
-    /// By place in the list of names, since every message is counted.
+    /// Indexed like `MESSAGES`, because every message is counted.
     messages: [u64; MESSAGES.len()],
     others: BTreeMap<String, u64>,
 }
@@ -75,7 +75,7 @@ pub fn variant(value: &impl Debug) -> String {
         }
     }
     let mut head = Head(String::new());
-    // The error is how it stops after the name.
+    // The writer returns an error to stop formatting after the name.
     let _ = write!(head, "{value:?}");
     head.0
 }
@@ -91,7 +91,7 @@ impl Coverage {
         }
     }
 
-    /// Counts what a message shows.
+    /// Counts a message and the coverage points that it implies.
     pub fn message(&mut self, message: &Message) {
         if let Some(n) = self.messages.get_mut(names::message(message).0) {
             *n += 1;
@@ -104,20 +104,20 @@ impl Coverage {
                     self.count("an entry proposed again by another leader");
                 }
             }
-            Message::Attempt { attempt, .. } if *attempt > 1 => self.count("attempt after the first"),
+            Message::Attempt { attempt, .. } if *attempt > 1 => self.count("retried attempt"),
             Message::Answered { outcome: Outcome::Denied(d), .. } => {
-                self.count(&format!("denied {}", variant(d)));
+                self.count(&format!("rejected {}", variant(d)));
             }
-            Message::Answered { outcome: Outcome::AskAgain, .. } => self.count("answer AskAgain"),
+            Message::Answered { outcome: Outcome::AskAgain, .. } => self.count("result LeadershipLost"),
             Message::Answered { outcome: Outcome::Applied(store::Answer::Closed), .. } => {
-                self.count("answer of a closed table");
+                self.count("result of a closed session");
             }
-            Message::Part { part, .. } if part.number == 1 => self.count("filling in several parts"),
+            Message::Part { part, .. } if part.number == 1 => self.count("snapshot in several chunks"),
             _ => {}
         }
     }
 
-    /// Counts an announcement.
+    /// Counts an event.
     pub fn event(&mut self, event: &Event) {
         self.count(&format!("event {}", variant(event)));
     }
@@ -139,7 +139,7 @@ impl Coverage {
         listed.chain(others).filter(|(_, n)| *n > 0).collect()
     }
 
-    /// The expected points that were not.
+    /// The expected points that were not reached.
     pub fn never_reached(&self) -> Vec<&'static str> {
         let reached = self.reached();
         EXPECTED.iter().filter(|e| !reached.contains_key(**e)).copied().collect()
@@ -152,6 +152,6 @@ mod tests {
 
     #[test]
     fn a_variant_is_named_without_its_fields() {
-        assert_eq!(variant(&Message::ThisIs { nonce: 1 }), "ThisIs");
+        assert_eq!(variant(&Message::ThisIs { nonce: 1 }), "IdentityReply");
     }
 }

@@ -1,14 +1,14 @@
-//! Draws from one named generator, in integers only, so that every machine draws the same.
+//! Seeded random numbers, from a fixed algorithm and in integers only, so that all machines agree.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. No floating point: a run must not depend on the rounding of a library.
-//! 2. Every concern has its own stream, so that a change of one does not shift the draws of another.
+//! 2. Each component has its own stream, so that a change in one does not shift the numbers of another.
 
 use core::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-/// What a stream is drawn for.
+/// The component that a random stream belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     /// Sizes, times and limits of a run.
@@ -17,22 +17,22 @@ pub enum Stream {
     Network,
     /// Which fault comes when.
     Nemesis,
-    /// What clients do.
+    /// The single-key workload.
     Workload,
     /// Node ids and the seeds of nodes.
     Nodes,
-    /// What transactional clients do.
+    /// The transaction workload.
     Transactions,
-    /// What clients of collections do.
+    /// The collections workload.
     Collections,
 }
 
-/// A stream of draws.
+/// A seeded random number generator.
 #[derive(Clone, Debug)]
 pub struct Draw(ChaCha8Rng);
 
 impl Draw {
-    /// The stream of `seed` for one concern.
+    /// Creates the generator for one stream of `seed`.
     pub fn new(seed: u64, stream: Stream) -> Draw {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         rng.set_stream(match stream {
@@ -62,7 +62,7 @@ impl Draw {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
-    /// True in so many of a thousand cases.
+    /// Returns true with probability `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
@@ -88,7 +88,7 @@ impl Draw {
         Duration::from_micros(micros.max(1))
     }
 
-    /// A duration between two, in milliseconds.
+    /// A duration from `low` to `high` milliseconds, inclusive.
     pub fn millis(&mut self, low: u64, high: u64) -> Duration {
         Duration::from_millis(self.between(low, high))
     }

@@ -1,8 +1,8 @@
-//! What clients did and saw: operations with the moments of their invocation and completion.
+//! The client history: operations with their invocation and completion.
 //!
-//! Keeps:
-//! 1. Moments are numbers of the run's one sequence of events, so any two are ordered.
-//! 2. An outcome is done, definitely not done, or unknown; an operation without an answer is unknown.
+//! Invariants:
+//! 1. Timestamps are sequence numbers in the run's single event order, so they are totally ordered.
+//! 2. An operation is applied, not applied, or of unknown outcome. One without a reply is unknown.
 
 use core::fmt;
 use dht::{Failure, Reply};
@@ -10,49 +10,49 @@ use ring::Time;
 use std::collections::BTreeMap;
 use store::{Change, Key, Refusal, Value};
 
-/// What a client asked for.
+/// The operation that a client invoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A linearizable read.
     Get,
-    /// A change.
+    /// A write.
     Change(Change),
 }
 
-/// What came of it.
+/// The outcome of an operation, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The read answered this state.
     Value {
         /// The value, if the key was there.
         value: Option<Value>,
-        /// Its version; 0 if the key was not there and nothing is remembered.
+        /// Its version; 0 if the key was absent and has no tombstone.
         version: u64,
     },
-    /// The change was done.
+    /// The write was applied.
     Changed {
         /// The version after it.
         version: u64,
-        /// The value after it, where it was told.
+        /// The new value, if the reply included it.
         value: Option<Value>,
     },
-    /// The change was not done, for a reason in the key's state, which was this.
+    /// The key's state, given here, did not allow the write.
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         refusal: Refusal,
         /// The version.
         version: u64,
         /// The value.
         value: Option<Value>,
     },
-    /// Definitely not done.
+    /// Definitely not applied.
     Failed(String),
-    /// Done, not done, or done later.
+    /// May have been applied, or may still be applied later.
     Unknown,
 }
 
 impl Outcome {
-    /// The outcome that a node's reply tells; an answer that does not fit the request is unknown.
+    /// Converts a node's reply. A missing reply, or one of an unexpected type, is an unknown outcome.
     pub fn of(reply: Option<Reply>) -> Outcome {
         match reply {
             Some(Reply::Value { value, version }) => Outcome::Value { value, version },
@@ -81,12 +81,12 @@ impl Outcome {
         }
     }
 
-    /// Whether the client got what it asked for.
+    /// Whether the client got a result: a value, an acknowledgement or a refusal.
     pub fn is_answered(&self) -> bool {
         matches!(self, Outcome::Value { .. } | Outcome::Changed { .. } | Outcome::Refused { .. })
     }
 
-    /// The version it tells, if it tells one.
+    /// The version in the reply, if any.
     pub fn version(&self) -> Option<u64> {
         match self {
             Outcome::Value { version, .. }
@@ -96,7 +96,7 @@ impl Outcome {
         }
     }
 
-    /// The state of the key that it shows, value and version, if it shows one.
+    /// The value and version that the client observed, if any.
     pub fn sight(&self) -> Option<(&Option<Value>, u64)> {
         match self {
             Outcome::Value { value, version } | Outcome::Refused { value, version, .. } => {
@@ -110,22 +110,22 @@ impl Outcome {
 /// One operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Op {
-    /// Who.
+    /// The client that invoked it.
     pub client: usize,
-    /// What.
+    /// The operation.
     pub action: Action,
-    /// When it was asked, in the sequence of all events.
+    /// The sequence number of the invocation.
     pub invoked: u64,
-    /// When it was answered; none while it was not.
+    /// The sequence number of the completion; `None` while pending.
     pub completed: Option<u64>,
-    /// The same moments on the clock, for people.
+    /// The simulated times of invocation and completion.
     pub times: (Time, Option<Time>),
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
 impl Op {
-    /// When it can have taken effect at the latest: an unknown one at any time.
+    /// The latest point at which it can take effect; unbounded if the outcome is unknown.
     pub fn last_moment(&self) -> u64 {
         match (&self.outcome, self.completed) {
             (Outcome::Unknown, _) | (_, None) => u64::MAX,
@@ -133,7 +133,7 @@ impl Op {
         }
     }
 
-    /// Whether it can never have taken effect nor shown anything.
+    /// Whether it neither took effect nor observed anything.
     pub fn is_void(&self) -> bool {
         matches!(self.outcome, Outcome::Failed(_))
             || (self.outcome == Outcome::Unknown && self.action == Action::Get)
@@ -167,7 +167,7 @@ pub struct History {
 }
 
 impl History {
-    /// Notes an invocation and names it.
+    /// Records an invocation and returns its id.
     pub fn invoke(&mut self, client: usize, key: Key, action: Action, at: (u64, Time)) -> usize {
         let op = Op {
             client,
@@ -181,7 +181,7 @@ impl History {
         self.ops.len() - 1
     }
 
-    /// Notes what came of it.
+    /// Records a completion.
     pub fn complete(&mut self, id: usize, outcome: Outcome, at: (u64, Time)) {
         if let Some((_, op)) = self.ops.get_mut(id) {
             op.outcome = outcome;
@@ -195,12 +195,12 @@ impl History {
         self.ops.iter()
     }
 
-    /// How many there are.
+    /// The number of operations.
     pub fn len(&self) -> usize {
         self.ops.len()
     }
 
-    /// Whether there are none.
+    /// Whether the history is empty.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }

@@ -1,7 +1,7 @@
-//! Hosts whose nodes a script starts, asks, cuts off and kills: for tests that tell one story.
+//! A harness for scripted tests, which start, query, partition and kill hosts by number.
 //!
-//! Keeps:
-//! 1. A violation of an invariant ends the test; what a script asks for and does not get in time, too.
+//! Invariants:
+//! 1. An invariant violation fails the test, and so does a wait that times out.
 
 use crate::broken::{Broken, Entry};
 use crate::cluster::{Cluster, Note, address};
@@ -15,12 +15,12 @@ use ring::{NodeId, RingId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Key, Value};
 
-/// Whatever a script waits for comes within this.
+/// The timeout of every wait in a script.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Fewer than a real ring has: every one is looked at after every event.
+/// Fewer partitions than in production, because each is checked after every event.
 pub const PARTITIONS: u32 = 16;
 
-/// Hosts by their numbers.
+/// A cluster whose hosts are addressed by number.
 #[derive(Debug)]
 pub struct Hosts<M = DhtNode> {
     /// The cluster.
@@ -29,25 +29,25 @@ pub struct Hosts<M = DhtNode> {
 }
 
 impl Hosts {
-    /// No process yet; nodes have the times of real ones, and the network loses nothing. What happens is printed where the
-    /// variable `TRACE` is set.
+    /// Creates an empty cluster with production timeouts and a reliable network. Events are printed if the
+    /// environment variable `TRACE` is set.
     pub fn new(seed: u64) -> Hosts {
         Hosts::with(seed, Config { partitions: PARTITIONS, ..Config::default() })
     }
 
-    /// The same with other settings of the nodes.
+    /// Like `new`, with a custom node configuration.
     pub fn with(seed: u64, config: Config) -> Hosts {
         Hosts::of(seed, config, None)
     }
 
-    /// Hosts from 1 to `count` as one ring that is whole, all of which know the first one.
+    /// Creates a fully replicated ring of hosts 1 to `count`, all joined through host 1.
     pub fn ring(seed: u64, count: u16) -> Hosts {
         Hosts::new(seed).formed(count)
     }
 }
 
 impl Hosts<Broken> {
-    /// The same with nodes that break this rule.
+    /// Creates an empty cluster whose nodes run with this mutation.
     pub fn breaking(seed: u64, config: Config, rule: &'static Entry) -> Hosts<Broken> {
         Hosts::of(seed, config, Some(rule))
     }
@@ -61,7 +61,7 @@ impl<M: Machine> Hosts<M> {
         Hosts { cluster, done: BTreeMap::new() }
     }
 
-    /// Starts hosts from 1 to `count`, all of which know the first one, and waits until they are one ring that is whole.
+    /// Starts hosts 1 to `count`, joining through host 1, and waits until the ring is fully replicated.
     pub fn formed(mut self, count: u16) -> Hosts<M> {
         self.start(1, &[1], true);
         for host in 2..=count {
@@ -71,15 +71,15 @@ impl<M: Machine> Hosts<M> {
         self
     }
 
-    /// Starts a process, in place of one that runs there, if there is one.
+    /// Starts a process, replacing any that runs on the host.
     pub fn start(&mut self, host: u16, seeds: &[u16], creates_at_once: bool) -> NodeId {
-        self.cluster.start(host, seeds, creates_at_once).expect("nothing is violated")
+        self.cluster.start(host, seeds, creates_at_once).expect("no invariant is violated")
     }
 
     /// The process of a host.
     pub fn at(&self, host: u16) -> NodeId {
         let found = self.cluster.processes().find(|p| p.me.addr == address(host));
-        found.unwrap_or_else(|| panic!("nobody runs at host {host}")).me.id
+        found.unwrap_or_else(|| panic!("no process runs at host {host}")).me.id
     }
 
     /// Kills the process of a host.
@@ -87,25 +87,25 @@ impl<M: Machine> Hosts<M> {
         self.cluster.crash(self.at(host));
     }
 
-    /// Lets nothing through from some hosts to others.
+    /// Drops all messages from the hosts in `from` to those in `to`.
     pub fn cut(&mut self, from: &[u16], to: &[u16]) -> FaultId {
         let links = from.iter().flat_map(|f| to.iter().map(|t| (address(*f), address(*t)))).collect();
         self.cluster.network().cut(links)
     }
 
-    /// The next event.
+    /// Runs the next event, and panics on a violation.
     pub fn step(&mut self) {
-        self.try_step().expect("nothing is violated");
+        self.try_step().expect("no invariant is violated");
     }
 
-    /// The next event, where something may be violated.
+    /// Runs the next event, and returns any violation.
     pub fn try_step(&mut self) -> Result<(), Violation> {
         self.cluster.step()?;
         self.collect();
         Ok(())
     }
 
-    /// Lets time pass.
+    /// Advances simulated time.
     pub fn pass(&mut self, millis: u64) {
         let time = Duration::from_millis(millis);
         let end = self.cluster.now() + time;
@@ -115,7 +115,7 @@ impl<M: Machine> Hosts<M> {
         }
     }
 
-    /// Lets time pass until something is so; gives how long that took.
+    /// Runs until the condition holds, and returns the elapsed time.
     pub fn until(&mut self, what: &str, is_so: impl Fn(&Hosts<M>) -> bool) -> Duration {
         let began = self.cluster.now();
         while !is_so(self) {
@@ -130,21 +130,21 @@ impl<M: Machine> Hosts<M> {
         self.cluster.now().since(began)
     }
 
-    /// Whether so many nodes are one ring, each partition having all its members and a leader.
+    /// Whether `nodes` nodes form one ring in which every partition has all its members and a leader.
     pub fn is_whole(&self, nodes: usize) -> bool {
         self.cluster.serving().len() == nodes
             && self.rings().len() == 1
             && self.cluster.strength(&BTreeSet::new()).is_settled()
     }
 
-    /// The ring of each process, none where it is in none.
+    /// The set of rings that processes are in; `None` stands for a process in no ring.
     pub fn rings(&self) -> BTreeSet<Option<RingId>> {
         self.cluster.processes().map(|p| p.ring).collect()
     }
 
-    /// Asks a host for something.
+    /// Submits a request to a host.
     pub fn ask(&mut self, host: u16, request: Request) -> RequestId {
-        let id = self.cluster.request(self.at(host), request).expect("nothing is violated");
+        let id = self.cluster.request(self.at(host), request).expect("no invariant is violated");
         self.collect();
         id
     }
@@ -155,24 +155,24 @@ impl<M: Machine> Hosts<M> {
         }
     }
 
-    /// Takes the reply to a request, if there is one; none in it says that the process died.
+    /// Takes the reply to a request, if it has completed. `Some(None)` means that the process died.
     pub fn take(&mut self, id: RequestId) -> Option<Option<Reply>> {
         self.collect();
         self.done.remove(&id)
     }
 
-    /// Waits for the reply to a request; none says that its process died.
+    /// Waits for the reply to a request. `None` means that the process died.
     pub fn reply(&mut self, id: RequestId) -> Option<Reply> {
         self.until("an answer", |h| h.done.contains_key(&id));
         self.done.remove(&id).flatten()
     }
 
-    /// Writes a key once.
+    /// Submits one write, without waiting or retrying.
     pub fn put(&mut self, host: u16, key: &str) -> RequestId {
         self.ask(host, put(key))
     }
 
-    /// Writes a key, again and again until it is done.
+    /// Writes a key, retrying until the write is acknowledged.
     pub fn write(&mut self, host: u16, key: &str) {
         for _ in 0..100 {
             let id = self.put(host, key);
@@ -185,7 +185,7 @@ impl<M: Machine> Hosts<M> {
         panic!("{key} was never written");
     }
 
-    /// Whether a key is there, asked again and again until somebody knows.
+    /// Whether a key exists, retrying until a read succeeds.
     pub fn has(&mut self, host: u16, key: &str) -> bool {
         for _ in 0..100 {
             let id = self.ask(host, get(key));

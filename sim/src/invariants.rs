@@ -1,8 +1,8 @@
-//! The invariants that are looked at while a run goes, one function each.
+//! Safety invariants that are checked during a run.
 //!
-//! Keeps:
-//! 1. A node is looked at after everything it handled.
-//! 2. Only nodes that announced their ring count: a founder on probation has a ring that may never be.
+//! Invariants:
+//! 1. A node is checked after every input.
+//! 2. Only nodes that have announced their ring are checked: a founder on probation may discard its ring.
 //!
 //! Source: one file of invariants, each named by its source, as in openraft; `docs/protocol.md`.
 
@@ -13,12 +13,12 @@ use ring::{NodeId, NodeRef, PartitionId, RingId};
 use std::collections::BTreeMap;
 use store::collection::{Budget, Range, Span};
 
-/// What was found broken.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The invariant's name.
     pub invariant: &'static str,
-    /// What was seen.
+    /// The evidence.
     pub text: String,
 }
 
@@ -28,12 +28,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A violation as an error.
+/// Returns a violation as an error.
 pub fn broken<T>(invariant: &'static str, text: String) -> Result<T, Violation> {
     Err(Violation { invariant, text })
 }
 
-/// What a replica had when it was looked at last.
+/// A replica's progress at the last check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     chosen: Index,
@@ -49,24 +49,24 @@ impl Seen {
 
 type State = (RingId, PartitionId, Index);
 
-/// What is remembered of all nodes to compare with.
+/// The state that later checks compare against.
 #[derive(Debug, Default)]
 pub struct Watch {
     /// The replicas of each node by their partitions.
     seen: BTreeMap<NodeId, (RingId, Vec<(PartitionId, Seen)>)>,
     memberships: BTreeMap<State, Vec<NodeRef>>,
-    /// A number for the records of a partition after an entry, and who had it first.
+    /// The state hash of a partition at each log index, and the first node that reached it.
     states: BTreeMap<State, (u64, NodeId)>,
     spare: Vec<(PartitionId, Seen)>,
 }
 
 impl Watch {
-    /// A process is gone, with its memory.
+    /// Forgets a process that has died.
     pub fn forget(&mut self, node: NodeId) {
         self.seen.remove(&node);
     }
 
-    /// Looks at a node after it handled something.
+    /// Checks a node after an input: no replica regresses, and memberships agree.
     pub fn look<'a>(
         &mut self,
         node: NodeId,
@@ -100,7 +100,7 @@ impl Watch {
                     || seen.members < b.members
                     || seen.promised < b.promised && seen.members == b.members)
             {
-                return broken("never back", format!("{} at {node}: {b:?}, then {seen:?}", p.id));
+                return broken("monotonicity", format!("{} at {node}: {b:?}, then {seen:?}", p.id));
             }
             if last.is_none_or(|b| b.members != seen.members) {
                 one_next(&mut self.memberships, ring, p)?;
@@ -110,7 +110,7 @@ impl Watch {
         Ok(())
     }
 
-    /// After the same entry all replicas have the same records.
+    /// Checks that all replicas have the same state at the same log index.
     pub fn look_at_records<'a>(
         &mut self,
         node: NodeId,
@@ -138,7 +138,7 @@ impl Watch {
     }
 }
 
-/// All who know a membership know the same nodes in it.
+/// Checks that all replicas agree on the nodes of the membership at a given index.
 fn one_next(
     memberships: &mut BTreeMap<State, Vec<NodeRef>>,
     ring: RingId,
@@ -150,10 +150,10 @@ fn one_next(
         return Ok(());
     }
     let text = format!("{} after {}: {known:?} and {:?}", p.id, members.index, members.nodes);
-    broken("one next membership", text)
+    broken("membership agreement", text)
 }
 
-/// A number for the records of a partition (FNV-1a).
+/// A hash of a partition's state (FNV-1a).
 fn number(p: &Partition) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {

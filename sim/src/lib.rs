@@ -1,11 +1,11 @@
-//! Deterministic simulation of many nodes: one clock, one network, one seed.
+//! Deterministic simulation of a kvnode cluster.
 //!
-//! A run draws a cluster, its settings, its faults and its clients from one seed, watches the invariants of
-//! `docs/protocol.md` while it goes, then heals everything, demands progress, and checks the histories of
-//! what the clients saw. The same seed gives the same run on every machine.
+//! One seed determines a run's configuration, faults and workload. The run checks the invariants of
+//! `docs/protocol.md` as it goes, then heals all faults, requires progress, and checks the client histories.
+//! The same seed gives the same run on every machine.
 //!
-//! Source: the safety phase and liveness phase of TigerBeetle's simulator; the order of work of
-//! FoundationDB's (Zhou et al. 2021).
+//! Source: the safety and liveness phases of TigerBeetle's simulator; the method of FoundationDB's
+//! (Zhou et al. 2021).
 
 pub mod broken;
 pub mod cluster;

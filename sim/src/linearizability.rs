@@ -1,18 +1,16 @@
-//! Whether the operations of one key can have taken effect one at a time, each between its invocation and
-//! its completion: an exact search over all orders, with memory of what was tried.
+//! The linearizability checker for one key: an exact, memoized search over all orders.
 //!
-//! The search goes through invocations and completions in their order and keeps every pair of (state of the
-//! key, open operations that already took effect) that can be. A completion leaves only pairs in which its
-//! operation took effect. Where nothing is open all pairs agree but for unknown operations, so the search
-//! starts afresh there by itself. An operation of unknown outcome stays open for ever; one that definitely
-//! failed takes part in nothing.
+//! The search walks through invocations and completions in order, and keeps every reachable pair of (key
+//! state, pending operations already linearized). A completion keeps only the pairs in which its operation
+//! is linearized. When nothing is pending, all pairs agree except on unknown operations, so the search space
+//! collapses by itself. An operation of unknown outcome stays pending forever; a failed one is ignored.
 //!
-//! Two things keep the search small. Versions only grow, so what told a version waits for what told a lower one.
-//! And what changes nothing can as well go first.
+//! Two rules prune the search. Versions only grow, so operations are linearized in the order of their
+//! reported versions. An operation that leaves the state unchanged is linearized as early as possible.
 //!
-//! Keeps:
-//! 1. A rejected history has no legal order; an accepted one has one; above [`PAIRS_MAX`] it says neither.
-//! 2. Versions of a key only grow, across deletes too; an unknown write has a version nobody knows yet.
+//! Invariants:
+//! 1. The verdict is exact, except that the search is inconclusive beyond [`PAIRS_MAX`] pairs.
+//! 2. A key's versions only grow, also across deletes. An unknown write has an as yet unobserved version.
 //!
 //! Source: Wing and Gong 1993; Lowe 2017 (just-in-time linearization); per key by locality (Herlihy and Wing
 //! 1990).
@@ -22,21 +20,21 @@ use core::fmt::Write;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use store::{Change, Condition, Outcome as Effect, Record, Value};
 
-/// More pairs than this are not searched.
+/// The search gives up beyond this many pairs.
 pub const PAIRS_MAX: usize = 50_000;
 
-/// What the search found.
+/// The result of the search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// There is a legal order.
     Linearizable,
-    /// There is none; the operations that show it, readable.
+    /// There is no legal order. Holds a readable counterexample.
     Impossible(String),
-    /// There were too many possibilities.
+    /// The search limit was reached.
     Undecided,
 }
 
-/// The state of a key. With `is_exact` off its version is above `version`, nobody knows how far.
+/// The state of a key. If `is_exact` is false, the true version is some value above `version`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct State {
     value: Option<Value>,
@@ -44,10 +42,10 @@ struct State {
     is_exact: bool,
 }
 
-/// The state of a key, and the open operations that took effect, in their order.
+/// The state of a key, and the sorted indexes of the pending operations that are already linearized.
 type Pair = (State, Vec<usize>);
 
-/// Checks the operations of one key, which was absent at first.
+/// Checks the operations of one key that starts out absent.
 pub fn check(ops: &[Op]) -> Verdict {
     let ops = useful(ops);
     match search(&ops) {
@@ -63,9 +61,8 @@ enum Found {
     Stuck { at: usize, states: Vec<State> },
 }
 
-/// Leaves out what can be left out without changing the verdict: void operations, and blind writes of
-/// unknown outcome whose value nobody saw, unless a deletion, or a condition on a version that nobody was told,
-/// may have needed one.
+/// Drops operations that cannot affect the verdict: void ones, and puts of unknown outcome whose value was
+/// never observed. Those puts stay if a delete, or a condition on an unobserved version, may depend on them.
 fn useful(ops: &[Op]) -> Vec<Op> {
     let told: BTreeSet<u64> = ops.iter().filter_map(|o| o.outcome.version()).collect();
     let is_guess = |o: &Op| match &o.action {
@@ -117,7 +114,7 @@ fn search(ops: &[Op]) -> Found {
     Found::Legal
 }
 
-/// The pairs in which operation `i` has taken effect, that operation itself left out; none if too many.
+/// The pairs in which operation `i` is linearized, with `i` removed. `None` if the limit is reached.
 fn complete(ops: &[Op], pairs: &BTreeSet<Pair>, open: &BTreeSet<usize>, i: usize) -> Option<BTreeSet<Pair>> {
     let mut tried: HashSet<Pair> = HashSet::new();
     let mut work: Vec<Pair> = pairs.iter().cloned().collect();
@@ -141,7 +138,7 @@ fn complete(ops: &[Op], pairs: &BTreeSet<Pair>, open: &BTreeSet<usize>, i: usize
     Some(out)
 }
 
-/// Adds the pairs that one more operation can make of this one.
+/// Pushes the pairs that result from linearizing one more operation.
 fn follow(ops: &[Op], (state, taken): &Pair, open: &BTreeSet<usize>, work: &mut Vec<Pair>) {
     let with = |j: usize| {
         let mut all = taken.clone();
@@ -159,7 +156,7 @@ fn follow(ops: &[Op], (state, taken): &Pair, open: &BTreeSet<usize>, work: &mut 
     let mut unknown: Vec<&Action> = Vec::new();
     for (j, op) in next {
         if !is_told(op) {
-            // Of equal operations that stay open for ever the earliest goes first.
+            // Identical unknown operations are interchangeable, so only the earliest is tried.
             if unknown.contains(&&op.action) {
                 continue;
             }
@@ -194,7 +191,7 @@ fn without_dominated(ops: &[Op], pairs: BTreeSet<Pair>) -> BTreeSet<Pair> {
     all.iter().zip(keep).filter(|(_, k)| *k).map(|(p, _)| p.clone()).collect()
 }
 
-/// The state after an operation took effect with its outcome, if it can have.
+/// Applies an operation to the model. `None` if its outcome is impossible in this state.
 fn step(state: &State, op: &Op) -> Option<State> {
     match (&op.action, &op.outcome) {
         (Action::Get, Outcome::Value { value, version }) => observe(state, value, *version),
@@ -245,7 +242,7 @@ fn asked_version(change: &Change) -> Option<u64> {
     }
 }
 
-/// The record in which `change` is tried: a version nobody knows is the one that the change asks for.
+/// The record to apply `change` to. An unobserved version is assumed to be the one that it expects.
 fn record_for(state: &State, change: &Change) -> Record {
     let version = match asked_version(change) {
         Some(v) if !state.is_exact && v > state.version => v,
@@ -254,12 +251,12 @@ fn record_for(state: &State, change: &Change) -> Record {
     Record { version, value: state.value.clone() }
 }
 
-/// The state after a client saw the key with this value and version, if it can have.
+/// The state after a client observed this value and version. `None` if that is impossible.
 fn observe(state: &State, value: &Option<Value>, version: u64) -> Option<State> {
     if state.value != *value {
         return None;
     }
-    // A key that is not there may have been forgotten, and its version with it.
+    // The tombstone of an absent key may have been reclaimed, and its version with it.
     if value.is_none() && version == 0 {
         return Some(state.clone());
     }
@@ -267,8 +264,8 @@ fn observe(state: &State, value: &Option<Value>, version: u64) -> Option<State> 
     fits.then(|| State { version, is_exact: true, ..state.clone() })
 }
 
-/// The operations that show the impossibility: what began before the stuck completion, reads left out as
-/// long as it stays impossible.
+/// Formats a counterexample: the operations invoked before the failing completion, minus every read that is
+/// not needed for the failure.
 fn describe(ops: &[Op], at: usize, states: &[State]) -> String {
     let Some(stuck) = ops.get(at) else { return String::new() };
     let mut shown: Vec<Op> = ops.iter().filter(|o| o.invoked <= stuck.last_moment()).cloned().collect();
@@ -296,7 +293,7 @@ fn describe(ops: &[Op], at: usize, states: &[State]) -> String {
         let mark = if op == stuck { "=>" } else { "  " };
         let _ = writeln!(text, "{mark}{op}");
     }
-    let _ = write!(text, "  no order allows the marked one; the key could have been:");
+    let _ = write!(text, "  the marked operation cannot be linearized; possible states before it:");
     for s in states {
         let above = if s.is_exact { "" } else { "above " };
         let _ = write!(text, "\n    {:?} version {above}{}", s.value, s.version);

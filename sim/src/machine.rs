@@ -1,7 +1,6 @@
-//! What the simulator needs of a node: its verbs, and its memory to look into.
+//! The interface through which the simulator drives and inspects a node.
 //!
-//! The simulator is generic over this, so that it can itself be tested with machines that are known to be
-//! right or wrong.
+//! The simulator is generic over it, so that it can be tested with toy stores known to be correct or buggy.
 
 use crate::settings::Settings;
 use dht::partition::Partition;
@@ -10,12 +9,12 @@ use ring::{NodeRef, RingId, Time};
 
 /// One node without IO.
 pub trait Machine {
-    /// Whether partitions and strength mean anything for it; toys without replicas say no.
+    /// Whether replication checks apply. False for toy stores without replicas.
     const IS_REPLICATED: bool;
 
     /// A new process.
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> Self;
-    /// Whether it takes this message of a member of `ring`.
+    /// Whether the node accepts this message from a member of `ring`.
     fn hears(&self, _ring: Option<RingId>, _message: &Message) -> bool {
         true
     }
@@ -25,21 +24,21 @@ pub trait Machine {
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request);
     /// A hint that the connection to `peer` broke.
     fn handle_connection_lost(&mut self, now: Time, peer: NodeRef);
-    /// The moment of `next_timeout` has come.
+    /// Called when the time from `next_timeout` is reached.
     fn handle_timeout(&mut self, now: Time);
-    /// The next thing to do outside.
+    /// The next effect for the simulator to carry out.
     fn poll_effect(&mut self) -> Option<Effect>;
     /// When `handle_timeout` is to be called next.
     fn next_timeout(&self) -> Option<Time>;
     /// The partitions of which it has a replica.
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone;
-    /// Takes somebody for dead who lives.
+    /// Falsely suspects a live member.
     fn suspect_wrongly(&mut self, _now: Time, _dice: u64) {}
-    /// Whether its transactions have left nothing to do.
+    /// Whether the node has no unfinished transaction work.
     fn has_no_transactions(&self) -> bool {
         true
     }
-    /// What it holds and does, for the reader of a failed run.
+    /// A dump of the node's state, for the report of a failed run.
     fn describe(&self) -> String {
         String::new()
     }

@@ -1,4 +1,4 @@
-//! The simulator's command: runs seeds, prints totals, and how to replay what failed.
+//! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
 use sim::{Outcome, Profile, Scenario, Settings, broken, run_nodes, swarm};
@@ -12,22 +12,22 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "kvnode-sim: seeded simulation of many nodes, with faults, checked
+const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault injection and consistency checks
 
-  --seeds N          how many seeds (100)
+  --seeds N          number of seeds to run (100)
   --from S           the first seed (1)
-  --seed S           one seed only
-  --trace            prints what happens; with --seed
-  --digests          prints the number of every run's transcript: equal before and after what only makes it faster
+  --seed S           run a single seed
+  --trace            print every event; requires --seed
+  --digests          print a hash of each run's transcript, to check that a change preserves behaviour
   --profile NAME     steady, messages, churn, crash, swarm or all (all)
-  --nodes N          nodes at first, 1 to 20 (5; 9 to grow to; in a swarm drawn)
-  --ops N            operations of clients in a run (400)
+  --nodes N          initial nodes, 1 to 20 (5; grow-shrink grows to 9; random in a swarm)
+  --ops N            client operations per run (400)
   --scenario NAME    load, hot, grow-shrink, transactions, collections or salvage (load)
-  --break NAME       nodes break a rule, in runs that show it if no others are named; which rules there are says --break list
-  --harsh            faults come thick, and nodes are soon believed dead
-  --replicas N       a replication factor instead of the one drawn
-  --threads N        seeds run at once (2)
-  --failures N       stop after so many failed runs (5)";
+  --break NAME       mutation testing: violate a rule, by default in runs that detect it; see --break list
+  --harsh            more frequent faults and shorter failure detection timeouts
+  --replicas N       replication factor (random)
+  --threads N        seeds to run in parallel (2)
+  --failures N       stop after N failed runs (5)";
 
 struct Options {
     seeds: u64,
@@ -91,7 +91,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
             }
             "--break" => {
                 let rule =
-                    broken::find(&value).ok_or_else(|| format!("no rule {value}; there are\n{}", rules()))?;
+                    broken::find(&value).ok_or_else(|| format!("no rule {value}; the rules are:\n{}", rules()))?;
                 o.broken = Some(rule);
             }
             "--ops" => o.ops = size()?,
@@ -130,26 +130,26 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
     Ok(o)
 }
 
-/// The rules that can be broken, a line each.
+/// Lists the mutations, one per line.
 fn rules() -> String {
     broken::RULES.iter().map(|r| format!("  {:20} {}\n", r.name, r.how)).collect()
 }
 
 thread_local! {
-    /// The command that repeats the run under way.
+    /// The replay command of this thread's current run.
     static UNDER_WAY: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// A run that takes so long may never end: a node that goes on and on without time passing.
+/// A run that takes this long may be livelocked: a node loops without simulated time advancing.
 const LONG: Duration = Duration::from_secs(120);
 
-/// Runs under way, with when each began.
+/// The runs in progress, with their start times.
 #[derive(Default)]
 struct Running(Mutex<Vec<(String, Instant)>>);
 
 impl Running {
-    // This is the tool's own watch, no input of a run.
-    #[allow(clippy::disallowed_methods, reason = "how long runs take is told to people")]
+    // Wall-clock time is used only for reporting and never reaches a run.
+    #[allow(clippy::disallowed_methods, reason = "wall-clock time is only reported")]
     fn begins(&self, command: &str) {
         if let Ok(mut all) = self.0.lock() {
             all.push((command.to_owned(), Instant::now()));
@@ -162,7 +162,7 @@ impl Running {
         }
     }
 
-    /// Names each run that takes long, once, for as long as the process lives.
+    /// The watchdog: reports each slow run once. Runs until the process exits.
     fn watch(&self) {
         let mut told: Vec<String> = Vec::new();
         loop {
@@ -206,12 +206,12 @@ fn main() -> ExitCode {
         eprintln!("a run panicked\n  {}", UNDER_WAY.with_borrow(Clone::clone));
         default_hook(info);
     }));
-    // This is the tool's own watch, no input of a run.
-    #[allow(clippy::disallowed_methods, reason = "how long the runs took is printed for people")]
+    // Wall-clock time is used only for reporting and never reaches a run.
+    #[allow(clippy::disallowed_methods, reason = "wall-clock time is only reported")]
     let began = Instant::now();
     let running = Arc::new(Running::default());
     let watched = Arc::clone(&running);
-    #[allow(clippy::disallowed_methods, reason = "it looks at the tool's runs, not at a node")]
+    #[allow(clippy::disallowed_methods, reason = "the watchdog thread is outside the simulation")]
     std::thread::spawn(move || watched.watch());
     let totals = Mutex::new(Totals::default());
     let next = AtomicU64::new(options.from);
@@ -250,7 +250,7 @@ fn main() -> ExitCode {
     if totals.failed() > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Prints; whoever reads only the first lines may close the pipe.
+/// Prints a line, ignoring a closed pipe.
 fn say(text: std::fmt::Arguments<'_>) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }

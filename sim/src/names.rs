@@ -1,51 +1,51 @@
-//! The names of messages, without building them anew for every message.
+//! Static message names, so that counting a message needs no formatting.
 //!
-//! Keeps:
-//! 1. A name is the variant's own; the compiler sees to it that none is missing.
+//! Invariants:
+//! 1. Each name is that of the variant. The exhaustive match ensures that none is missing.
 
 use dht::Message;
 use paxos::Body;
 
-/// Messages; those of a partition's log by what they say.
+/// The names of all message kinds. Paxos messages are named after their body.
 pub const MESSAGES: &[&str] = &[
     "message Join",
     "message JoinAccepted",
     "message JoinDenied",
-    "message Knock",
-    "message KnockDenied",
+    "message RejoinProbe",
+    "message RejoinDenied",
     "message Dissolve",
     "message Gossip",
-    "message WhoIsThere",
-    "message ThisIs",
-    "message Confirm",
-    "message Confirmed",
+    "message IdentityProbe",
+    "message IdentityReply",
+    "message LeadershipCheck",
+    "message LeadershipCheckReply",
     "message Attempt",
-    "message Answered",
-    "message FillMe",
-    "message Part",
-    "message Took",
-    "message Leads",
+    "message AttemptReply",
+    "message SnapshotRequest",
+    "message SnapshotChunk",
+    "message SnapshotAck",
+    "message LeaderHint",
     "message Inspect",
-    "message Inspected",
-    "message List",
-    "message Listed",
-    "message Survey",
-    "message Surveyed",
-    "message Salvage",
+    "message InspectReply",
+    "message ListCollections",
+    "message ListCollectionsReply",
+    "message RecoverySurvey",
+    "message RecoverySurveyReply",
+    "message ForceRecovery",
     "message Chord",
     "message Prepare",
     "message Promise",
-    "message Refused",
+    "message Nack",
     "message Accept",
     "message Accepted",
-    "message Ask",
+    "message CatchUpRequest",
     "message Decided",
-    "message Ahead",
-    "message Over",
-    "message TakeOver",
+    "message CatchUpHint",
+    "message Removed",
+    "message TransferLeadership",
 ];
 
-/// The place of a message in the list, and its name.
+/// Returns a message's index in [`MESSAGES`] and its name.
 pub fn message(message: &Message) -> (usize, &'static str) {
     let place = match message {
         Message::Join { .. } => 0,
@@ -95,14 +95,14 @@ mod tests {
 
     #[test]
     fn the_places_of_names_are_those_of_the_list() {
-        assert_eq!(message(&Message::ThisIs { nonce: 1 }).1, "ThisIs");
-        assert_eq!(message(&Message::Survey { survey: 1 }).1, "Survey");
+        assert_eq!(message(&Message::ThisIs { nonce: 1 }).1, "IdentityReply");
+        assert_eq!(message(&Message::Survey { survey: 1 }).1, "RecoverySurvey");
         let log = |body| Message::Log {
             partition: ring::PartitionId(0),
             message: paxos::Message { membership: 1, body },
         };
-        assert_eq!(message(&log(Body::TakeOver)).1, "TakeOver");
-        assert_eq!(message(&log(Body::Ask { chosen: 1 })).1, "Ask");
+        assert_eq!(message(&log(Body::TakeOver)).1, "TransferLeadership");
+        assert_eq!(message(&log(Body::Ask { chosen: 1 })).1, "CatchUpRequest");
         assert_eq!(MESSAGES.len(), 35);
     }
 }

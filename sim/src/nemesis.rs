@@ -1,12 +1,12 @@
-//! Who makes the faults: which one comes when, and when it ends.
+//! The nemesis: decides which fault to inject, when, and for how long.
 //!
-//! Keeps:
-//! 1. After a crash every partition has a quorum of its members left. Careful runs moreover wait until it had all of them before;
-//!    bold runs crash nodes in the middle of moves.
+//! Invariants:
+//! 1. A crash leaves every partition a quorum. Cautious runs also wait for full replication before a crash;
+//!    bold runs crash nodes during reconfiguration.
 //! 2. The last node never leaves.
-//! 3. Times in which operations may fail are declared, and end some seconds after the fault.
-//!
-//! 4. A founder is restarted with only its own address while nothing else is disturbed: it must come home.
+//! 3. Outage windows, in which operations may fail, are recorded and end a few seconds after the fault.
+//! 4. A founder is restarted with only its own address only while no other fault is active. It must then
+//!    rejoin its ring.
 //!
 //! Source: the fault lists of Jepsen and FoundationDB; TigerBeetle's budget of faults.
 
@@ -24,39 +24,39 @@ use ring::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-/// After a fault has ended operations may still fail for so long.
+/// How long operations may still fail after a fault has ended.
 pub const RECOVERY: Duration = Duration::from_secs(6);
 const DISTURBANCES_MAX: usize = 2;
 const HOSTS_MAX: u16 = 30;
 
-/// A fault that comes now and then.
+/// A fault that the nemesis can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A node hears nobody and nobody hears it.
+    /// One node is partitioned from all others.
     Isolate,
-    /// Two halves do not hear each other.
+    /// The network is partitioned into halves.
     Halves,
-    /// Two parts of any size do not hear each other.
+    /// The network is partitioned into two groups of random size.
     Split,
-    /// A node hears and is not heard, or the other way round.
+    /// An asymmetric partition: one node can only send, or only receive.
     OneWay,
-    /// Two nodes do not hear each other, all others hear both.
+    /// A partial partition: only the link between two nodes is cut.
     Partial,
-    /// What goes to a node and comes from it is late.
+    /// All traffic to and from one node is delayed.
     Clog,
-    /// Whatever a node is given waits its turn, which takes a while each.
+    /// One node takes a fixed time per input, so its inputs queue up.
     Slow,
-    /// A node stands still.
+    /// A process is paused.
     Pause,
-    /// A clock jumps forward, or stands still while its node goes on.
+    /// A clock jumps forward, or freezes while its node keeps running.
     ClockJump,
-    /// A new node comes.
+    /// A new node joins.
     Join,
     /// A node is asked to leave.
     Leave,
-    /// Nodes die, and are restarted with nothing.
+    /// Nodes crash and restart with empty memory.
     Crash,
-    /// Nodes take one for dead that is alive.
+    /// Nodes falsely suspect a live member.
     WrongSuspicion,
 }
 
@@ -68,7 +68,7 @@ enum Under {
     Down(u16),
 }
 
-/// The faults of a run.
+/// Injects and heals the faults of one run.
 #[derive(Debug)]
 pub struct Nemesis {
     draw: Draw,
@@ -79,7 +79,7 @@ pub struct Nemesis {
     is_scripted: bool,
     is_lossless: bool,
     quiet_until: Time,
-    /// Until then some node's clock stands still, and it does nothing of itself.
+    /// Until this time some node's clock is frozen, so its timers do not fire.
     clocks_stand_until: Time,
     nodes: u8,
     replicas: u8,
@@ -93,13 +93,13 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// The faults that `settings` ask for.
+    /// Creates the nemesis for a run.
     pub fn new(settings: &Settings, mut draw: Draw) -> Nemesis {
         Nemesis {
             is_bold: draw.chance(500),
             is_harsh: settings.is_harsh,
             is_scripted: matches!(settings.scenario, Scenario::GrowShrink | Scenario::Salvage),
-            // Coming home is a matter of time: a founder whose clock runs away founds another ring.
+            // Rejoining depends on timing: a founder with a fast clock bootstraps a second ring.
             is_lossless: settings.weather.loss_per_mille == 0 && settings.clock_drift_per_mille <= 80,
             quiet_until: Time(0),
             clocks_stand_until: Time(0),
@@ -123,19 +123,19 @@ impl Nemesis {
         &self.tally
     }
 
-    /// Whether an operation between two moments met a time in which it may have failed.
+    /// Whether an operation in this interval overlaps an outage window, and so may have failed.
     pub fn is_excused(&self, from: Time, to: Time) -> bool {
         self.outages
             .iter()
             .any(|(begin, end, _)| *begin <= to && end.is_none_or(|e| e + self.recovery >= from))
     }
 
-    /// Whether a fault is in force, or was until a moment ago.
+    /// Whether a fault is active or within its recovery time.
     pub fn is_felt(&self, now: Time) -> bool {
         !self.under_way.is_empty() || self.last_fault.is_some_and(|t| t + self.recovery >= now)
     }
 
-    /// Draws the next fault and makes it, if it can be now.
+    /// Picks the next fault and injects it, if that is allowed now.
     pub fn act<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         if cluster.now() < self.quiet_until {
             return Ok(());
@@ -189,12 +189,12 @@ impl Nemesis {
             Some(Under::Down(host)) => {
                 cluster.put_out_fuse(address(host));
                 if cluster.processes().any(|p| p.me.addr == address(host)) {
-                    // It was to die in the middle of what it sends, and did not.
+                    // Its pending crash never triggered.
                     return Ok(());
                 }
                 let seeds = self.seeds(cluster, host);
                 if seeds.is_empty() {
-                    // Nobody to join now: later.
+                    // There is no node to join yet; retry later.
                     self.under_way.insert(fault, Under::Down(host));
                     cluster.remind(Duration::from_secs(1), Note::FaultEnds(fault));
                     return Ok(());
@@ -222,7 +222,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Ends all faults of the network and of running nodes, and makes none for so long.
+    /// Heals all faults except crashes, and injects none for `time`.
     pub fn rest<M: Machine>(&mut self, cluster: &mut Cluster<M>, time: Duration) -> Result<(), Violation> {
         self.quiet_until = cluster.now() + time;
         cluster.network().heal();
@@ -234,10 +234,10 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Ends all faults and brings enough nodes.
+    /// Heals all faults and starts enough nodes for full replication.
     pub fn heal<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         self.rest(cluster, Duration::ZERO)?;
-        // All that can be joined runs again now.
+        // Restart every crashed host that has a node to join.
         for under in core::mem::take(&mut self.under_way).into_values() {
             if let Under::Down(host) = under {
                 cluster.put_out_fuse(address(host));
@@ -262,7 +262,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Who waits to join nodes that have all left since is told of others, as its operator would do.
+    /// Restarts, with current addresses, each node whose join addresses have all left, as an operator would.
     fn show_the_way<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let serving: BTreeSet<SocketAddr> = cluster.serving().iter().map(|n| n.addr).collect();
         let is_lost = |h: &u16| {
@@ -300,7 +300,7 @@ impl Nemesis {
             .collect()
     }
 
-    /// How long a fault lasts that usually lasts so long.
+    /// A random fault duration in this range, scaled for a swarm run.
     fn lasting(&mut self, low_millis: u64, high_millis: u64) -> Duration {
         let usual = self.draw.millis(low_millis, high_millis);
         usual * self.swarm.as_ref().map_or(1000, |s| s.stretch_per_mille) / 1000

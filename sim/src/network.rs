@@ -1,10 +1,10 @@
-//! The network between nodes: how late, how often and whether a message arrives.
+//! The simulated network: decides whether, when and how often a message arrives.
 //!
-//! Keeps:
-//! 1. A message is delayed, lost, duplicated and reordered as the run's settings say, and some copies arrive
-//!    very late; an attempt at a client's operation never arrives twice.
-//! 2. What a cut blocks does not arrive, whether it was sent before or during the cut.
-//! 3. A node reaches itself always and at once.
+//! Invariants:
+//! 1. Messages are delayed, lost, duplicated, reordered and replayed as the run's settings specify, but an
+//!    attempt of a client operation is delivered at most once.
+//! 2. A cut link drops a message whether it was sent before or during the cut.
+//! 3. A node's messages to itself always arrive immediately.
 
 use crate::draw::Draw;
 use crate::names;
@@ -19,17 +19,17 @@ use std::net::SocketAddr;
 pub struct Weather {
     /// The mean delay of a message.
     pub delay: Duration,
-    /// Lost messages of a thousand.
+    /// The loss rate.
     pub loss_per_mille: u64,
-    /// Duplicated messages of a thousand.
+    /// The duplication rate.
     pub duplicate_per_mille: u64,
-    /// Messages of a thousand of which a copy arrives very late.
+    /// The rate of replays: copies that arrive very late.
     pub replay_per_mille: u64,
-    /// How late such a copy is at most.
+    /// The maximum delay of a replay.
     pub replay_delay_max: Duration,
-    /// Whether messages of a pair of nodes keep their order, replays apart.
+    /// Whether each link is FIFO, apart from replays.
     pub is_ordered: bool,
-    /// Hints of a lost connection, of a thousand messages to a dead process.
+    /// The probability that a message to a dead process reports a lost connection to its sender.
     pub hint_per_mille: u64,
 }
 
@@ -47,7 +47,7 @@ impl Weather {
         }
     }
 
-    /// Whether messages are lost, doubled, very late or out of order.
+    /// Whether messages are lost, duplicated, replayed or reordered.
     pub fn is_faulty(&self) -> bool {
         self.loss_per_mille + self.duplicate_per_mille + self.replay_per_mille > 0 || !self.is_ordered
     }
@@ -68,11 +68,11 @@ pub struct Tally {
     pub replayed: u64,
 }
 
-/// Names a cut or clog until it ends.
+/// Identifies an active cut or clog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FaultId(pub u64);
 
-/// Links that let nothing through, or all but one kind of message, by its place in the list of names.
+/// Links that drop every message, or only the kind with index `only` in the list of message names.
 #[derive(Debug)]
 struct Cut {
     links: BTreeSet<(SocketAddr, SocketAddr)>,
@@ -92,7 +92,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network with this weather.
+    /// Creates a network with these conditions.
     pub fn new(weather: Weather, draw: Draw) -> Network {
         Network {
             weather,
@@ -110,12 +110,12 @@ impl Network {
         self.tally
     }
 
-    /// Changes the weather; cuts and clogs stay.
+    /// Changes the conditions; cuts and clogs remain.
     pub fn set_weather(&mut self, weather: Weather) {
         self.weather = weather;
     }
 
-    /// Ends every cut and clog, and all faults of the weather.
+    /// Removes every cut and clog, and makes the network reliable.
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.clogs.clear();
@@ -129,7 +129,7 @@ impl Network {
         id
     }
 
-    /// Blocks one kind of message on these directed links until [`Network::end`].
+    /// Blocks one random kind of message on these directed links until [`Network::end`].
     pub fn mute(&mut self, links: BTreeSet<(SocketAddr, SocketAddr)>) -> FaultId {
         let (id, only) = (self.fault_id(), Some(self.draw.index(names::MESSAGES.len())));
         self.cuts.insert(id, Cut { links, only });
@@ -158,7 +158,7 @@ impl Network {
         self.clogs.remove(&id);
     }
 
-    /// When the copies of a message arrive; none if it is lost.
+    /// Fills `out` with the arrival time of each copy of a message; empty if the message is lost.
     pub fn arrivals(
         &mut self,
         now: Time,
@@ -176,7 +176,7 @@ impl Network {
         let is_once = matches!(message, Message::Attempt { .. });
         let w = self.weather;
         if self.draw.chance(w.replay_per_mille) {
-            // The late copy of what must arrive at most once takes the place of the first.
+            // For an at-most-once message, the replay replaces the original.
             out.push(now + w.replay_delay_max.min(self.draw.tailed(w.replay_delay_max / 4)));
             self.tally.replayed += 1;
             if is_once {
@@ -213,7 +213,7 @@ impl Network {
         !is_cut
     }
 
-    /// Whether and when the sender hears that nobody was there.
+    /// When, if at all, a peer learns that its connection to a dead process broke.
     pub fn hint(&mut self, now: Time) -> Option<Time> {
         let w = self.weather;
         self.draw.chance(w.hint_per_mille).then(|| now + self.draw.tailed(w.delay))

@@ -1,10 +1,10 @@
-//! Cheap checks of one key's history that need no search, and the report of all checks.
+//! Per-key history checks that need no search, and the entry point that runs all per-key checks.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Versions never go back in real time, and a version has one value.
-//! 2. A counter counted every acknowledged addition once, and an unknown one at most once.
-//! 3. A list that is only added to holds each element at most once and every acknowledged one; this check is
-//!    exact, so such keys need no search.
+//! 2. A counter includes every acknowledged increment once, and an unknown one at most once.
+//! 3. An append-only list contains every acknowledged element, and no element twice. This check is exact, so
+//!    such keys need no search.
 
 use crate::history::{Action, History, Op, Outcome};
 use crate::invariants::{Violation, broken};
@@ -13,7 +13,7 @@ use num_bigint::BigInt;
 use std::collections::BTreeMap;
 use store::{Change, Data, Value};
 
-/// Checks every key of a history; gives the number of keys whose search was given up.
+/// Checks every key of a history. Returns the number of keys whose search was inconclusive.
 pub fn check(history: &History) -> Result<usize, Violation> {
     let mut undecided = 0;
     for (key, ops) in history.by_key() {
@@ -60,7 +60,7 @@ pub fn versions_never_go_back(ops: &[Op]) -> Result<(), String> {
     Ok(())
 }
 
-/// All who saw a version saw the same value.
+/// Checks that all observations of a version have the same value.
 pub fn a_version_has_one_value(ops: &[Op]) -> Result<(), String> {
     let mut known: BTreeMap<u64, (Option<Value>, &Op)> = BTreeMap::new();
     for op in ops {
@@ -81,7 +81,7 @@ pub fn a_version_has_one_value(ops: &[Op]) -> Result<(), String> {
     Ok(())
 }
 
-/// The last read of a counter lies between the acknowledged additions and those that may have been done.
+/// Checks that a counter's final value is between the acknowledged and the possible sum of increments.
 pub fn counter_counts_once(ops: &[Op]) -> Result<(), String> {
     let (mut done, mut maybe) = (BigInt::ZERO, BigInt::ZERO);
     for op in ops {
@@ -112,12 +112,12 @@ pub fn counter_counts_once(ops: &[Op]) -> Result<(), String> {
         Some(other) => return Err(format!("a counter became {other:?}")),
     };
     if total < done || total > &done + &maybe {
-        return Err(format!("{done} were counted and {maybe} may have been, but there is {total}:\n=>{op}"));
+        return Err(format!("{done} acknowledged and {maybe} unknown, but the counter is {total}:\n=>{op}"));
     }
     Ok(())
 }
 
-/// The one element that an operation adds, if it is a plain addition.
+/// The element that an operation appends, if it is a plain append.
 fn added(op: &Op) -> Option<Value> {
     let Action::Change(Change::AddDelOnList { add, remove }) = &op.action else { return None };
     match (add.decode(), remove.decode()) {
@@ -143,7 +143,7 @@ fn elements(op: &Op) -> Option<Result<Vec<Value>, String>> {
     })
 }
 
-/// A list that is only added to: the longest read tells the order of all additions.
+/// Checks an append-only list. The longest read gives the order of all appends.
 pub fn list_keeps_all(ops: &[Op]) -> Result<(), String> {
     let mut reads: Vec<(&Op, Vec<Value>)> = Vec::new();
     for op in ops {
@@ -158,13 +158,13 @@ pub fn list_keeps_all(ops: &[Op]) -> Result<(), String> {
             return Err(format!("element {e:?} is there twice"));
         }
     }
-    // Writes stand at their place, reads after the last one that they saw, what nobody saw at the end.
+    // Order each write by its position, each read after the last write that it saw, unobserved writes last.
     let mut line: Vec<((usize, bool), u64, &Op)> = Vec::new();
     let mut adders: BTreeMap<Value, &Op> = BTreeMap::new();
     for op in ops {
         let Some(e) = added(op) else { continue };
         match (place.get(&e), &op.outcome) {
-            (Some(_), Outcome::Failed(_)) => return Err(format!("a failed addition is there:\n=>{op}")),
+            (Some(_), Outcome::Failed(_)) => return Err(format!("a failed append is visible:\n=>{op}")),
             (Some(p), _) => line.push(((*p, false), 0, op)),
             (None, Outcome::Changed { version, .. }) => line.push(((usize::MAX, false), *version, op)),
             (None, _) => {}

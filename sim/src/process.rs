@@ -1,9 +1,9 @@
-//! A process of the cluster: a machine, its clock, and whether it runs.
+//! A simulated process: a node, its clock and its run state.
 //!
-//! Keeps:
-//! 1. Its clock starts anywhere, may run fast or slow and may jump forward or stand still; it never goes back.
-//! 2. While it is paused nothing is handled; what arrives waits and is handled in order when it goes on.
-//! 3. While it is slow one thing is handled at a time, in order, and each takes a while.
+//! Invariants:
+//! 1. Its clock has an arbitrary offset and may drift, jump forward or freeze, but it is monotonic.
+//! 2. A paused process handles nothing. Its inputs are queued and handled in order when it resumes.
+//! 3. A slow process handles one input at a time, in order, and each takes a fixed time.
 
 use core::time::Duration;
 use dht::{Message, Request, RequestId};
@@ -11,28 +11,28 @@ use ring::{NodeRef, RingId, Time};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// What a process is given.
+/// An input to a process.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A message.
     Message {
-        /// From whom.
+        /// The sender.
         from: NodeRef,
         /// The ring that the sender was in.
         ring: Option<RingId>,
-        /// What.
+        /// The payload.
         message: Box<Message>,
     },
     /// A request of a client or of the operator.
     Request {
-        /// Its name.
+        /// The request id.
         id: RequestId,
-        /// What.
+        /// The payload.
         request: Request,
     },
     /// A connection broke.
     Lost {
-        /// To whom.
+        /// The peer at the other end.
         peer: NodeRef,
     },
     /// Its timer fired.
@@ -42,29 +42,29 @@ pub enum Input {
 /// A clock that starts at `offset` and runs `rate_per_mille` thousandths as fast as the simulator's.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// What it shows at the beginning of the run.
+    /// The reading at the start of the run.
     pub offset: u64,
     /// Its speed.
     pub rate_per_mille: u64,
-    /// What it shows at least: it stands still until it has come there.
+    /// The minimum reading. The clock is frozen until it catches up with this value.
     pub reached: Time,
 }
 
 impl Clock {
-    /// What it shows at `now`.
+    /// The clock's reading at simulated time `now`.
     pub fn local(&self, now: Time) -> Time {
         let shown = self.offset.saturating_add(now.0.saturating_mul(self.rate_per_mille) / 1000);
         Time(shown).max(self.reached)
     }
 
-    /// Whether it stands still.
+    /// Whether the clock is frozen.
     pub fn is_standing(&self, now: Time) -> bool {
         let passed = now.0.saturating_mul(self.rate_per_mille) / 1000;
         self.offset.saturating_add(passed) < self.reached.0
     }
 
-    /// Lets it jump forward, or stand still for so long, from what it shows now. Times of standing still do not add up:
-    /// with many of them a clock would stand for minutes, and no deadline of its node would come.
+    /// Jumps forward by `by`, or freezes for that long, from the current reading. Freezes do not accumulate;
+    /// otherwise a clock could stop for minutes, and none of its node's deadlines would expire.
     pub fn jump(&mut self, now: Time, by: Duration, is_forward: bool) {
         self.reached = self.local(now);
         let passed = now.0.saturating_mul(self.rate_per_mille) / 1000;
@@ -73,7 +73,7 @@ impl Clock {
         self.offset = if is_forward { offset.saturating_add(by) } else { offset.saturating_sub(by) };
     }
 
-    /// The first moment at which it shows at least `local`.
+    /// The earliest simulated time at which the clock reads at least `local`.
     pub fn global(&self, local: Time) -> Time {
         let passed = local.0.saturating_sub(self.offset);
         Time(passed.saturating_mul(1000).div_ceil(self.rate_per_mille.max(1)))
@@ -83,29 +83,29 @@ impl Clock {
 /// A process.
 #[derive(Debug)]
 pub struct Process<M> {
-    /// Its name.
+    /// Its identity.
     pub me: NodeRef,
-    /// What it runs.
+    /// The node that it runs.
     pub machine: M,
     /// Its clock.
     pub clock: Clock,
     /// When it was started.
     pub started: Time,
-    /// Whom it was told to join.
+    /// Its join addresses.
     pub seeds: Vec<SocketAddr>,
     /// The ring it announced to be in.
     pub ring: Option<RingId>,
     /// Whether it was asked to leave.
     pub is_leaving: bool,
-    /// Whether it is stopped for a while.
+    /// Whether it is paused.
     pub is_paused: bool,
-    /// How long it takes for each thing, while it is slow.
+    /// The time per input, if it is slowed down.
     pub slowness: Option<Duration>,
-    /// What arrived while it was paused, or waits for its turn while it is slow.
+    /// Inputs queued while it is paused or slow.
     pub waiting: VecDeque<Input>,
-    /// For when its next timeout is in the queue.
+    /// The time of its next scheduled timeout.
     pub wake: Option<Time>,
-    /// How much was handled, to look at records now and then.
+    /// The number of inputs handled, which paces the state checks.
     pub handled: u64,
 }
 
@@ -115,7 +115,7 @@ impl<M> Process<M> {
         self.ring.is_some() && !self.is_leaving && !self.is_paused
     }
 
-    /// How long it has lived.
+    /// Its uptime.
     pub fn age(&self, now: Time) -> Duration {
         now.since(self.started)
     }

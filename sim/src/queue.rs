@@ -1,9 +1,9 @@
-//! The queue of events: what happens next, in the order of (time, number).
+//! The event queue, ordered by (time, sequence number).
 //!
-//! Keeps:
-//! 1. Of two events of one time the one that was put in first comes out first.
+//! Invariants:
+//! 1. Events with the same time are popped in insertion order.
 //!
-//! The events lie apart from the heap that orders them: they are many times as large as their places in it.
+//! Events are stored outside the heap because they are many times larger than its entries.
 
 use core::cmp::Reverse;
 use ring::Time;
@@ -24,7 +24,7 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Puts in an event that happens at `at`; `number` is above those of all events before.
+    /// Schedules an event at `at`. `number` must exceed that of every earlier push.
     pub fn push(&mut self, at: Time, number: u64, event: T) {
         let place = match self.free.pop() {
             Some(free) => free,
@@ -62,6 +62,6 @@ mod tests {
         q.push(Time(3), 5, 5);
         let rest: Vec<(Time, u64)> = core::iter::from_fn(|| q.pop()).collect();
         assert_eq!(rest, [(Time(3), 2), (Time(3), 5), (Time(5), 1), (Time(5), 3)]);
-        assert_eq!(q.events.len(), 4, "places are used again");
+        assert_eq!(q.events.len(), 4, "slots are reused");
     }
 }

@@ -84,7 +84,7 @@ impl fmt::Display for Totals {
         writeln!(f, "runs: {}, failed: {}", self.runs, self.failed)?;
         writeln!(
             f,
-            "operations: {all}; done {answered}, refused by state {refused}, not done {failed}, unknown {unknown}; \
+            "operations: {all}; ok {answered}, refused by state {refused}, not applied {failed}, unknown {unknown}; \
              {} answered, outside of outages {} of {}",
             percent(answered + refused, all),
             percent(self.undisturbed.1, self.undisturbed.0),
@@ -100,7 +100,7 @@ impl fmt::Display for Totals {
         }
         writeln!(
             f,
-            "simulated node-hours: {}, of these under faults {}; messages {}, events {}; keys too hard to search: {}",
+            "simulated node-hours: {}, of these under faults {}; messages {}, events {}; inconclusive keys: {}",
             hours(self.lived),
             hours(self.lived_in_faults),
             self.messages,

@@ -1,7 +1,7 @@
 //! One run: the ring forms, clients and faults do their work, everything heals, progress is demanded, and
 //! what clients saw is checked.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Nothing but the settings decides what happens.
 //! 2. After faults stop: one ring, every partition has its members and a leader, every request is answered, every key can be
 //!    read, changed and read (I6).
@@ -193,7 +193,7 @@ impl<M: Machine> Run<M> {
         for host in 2..=u16::from(nodes) {
             let pause = self.workload.draw().millis(0, 800);
             let until = self.cluster.now() + pause;
-            self.until(pause + LOOK_INTERVAL * 2, "time stood still", |r| r.cluster.now() >= until)?;
+            self.until(pause + LOOK_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= until)?;
             self.cluster.start(host, &[1], false)?;
         }
         self.until(self.settings.stretched(FORM_TIME), "the ring did not form", |r| r.unrest().is_none())
@@ -211,7 +211,7 @@ impl<M: Machine> Run<M> {
     /// Lets time pass.
     fn pass(&mut self, time: Duration) -> Result<(), Violation> {
         let end = self.cluster.now() + time;
-        self.until(time + LOOK_INTERVAL * 2, "time stood still", |r| r.cluster.now() >= end)
+        self.until(time + LOOK_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= end)
     }
 
     fn is_load_over(&mut self) -> bool {

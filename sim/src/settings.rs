@@ -1,6 +1,6 @@
 //! What a run is: everything that its seed draws before it begins.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. A seed, a profile, a scenario, a number of nodes and of operations name one run.
 
 use crate::broken;

@@ -1,6 +1,6 @@
 //! How strongly a ring holds its keys: per partition, who is a member and has everything that makes one.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Only who is named by the newest membership and has it itself counts as a member.
 //! 2. A membership that an undecided entry names may already be the one in force: it needs its quorum as well.
 //! 3. A member and a filled newcomer that are both gone are two losses: a leader that has noticed neither may name both.

@@ -4,7 +4,7 @@
 //! a ring that is always in trouble never does anything else. So a run has one kind of fault, or two, or a random half
 //! of them. Sizes, time-outs and bounds are drawn too, each far from its default now and then.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. The kinds of faults do not depend on the number of nodes, operations or replicas that were asked for.
 //! 2. A suspicion comes before a death, both after several pings.
 //!

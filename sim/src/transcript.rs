@@ -38,7 +38,7 @@ impl Transcript {
     /// Prints a line if lines are wanted.
     pub fn line(&self, now: Time, text: fmt::Arguments<'_>) {
         if self.is_printed {
-            // Whoever reads only the first lines closes the pipe; that is no reason to stop.
+            // A reader such as `head` may close the pipe; the run continues.
             let _ = writeln!(std::io::stdout(), "{now} {text}");
         }
     }

@@ -1,6 +1,6 @@
 //! What clients do: sequential clients on few hot keys and many cold ones.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Every value written is written by one operation only, so that a value tells its writer.
 //! 2. Counters are only added to, lists only prepended to; registers see every other change.
 

@@ -168,7 +168,7 @@ fn lists_lose_nothing_and_show_nothing_twice() {
         found(&[append(1, 1), append(3, 2), list(5, &[2])]),
         "a transaction took effect in part, or was lost"
     );
-    assert_eq!(found(&[append(1, 1), list(5, &[1, 1])]), "an addition is there twice");
+    assert_eq!(found(&[append(1, 1), list(5, &[1, 1])]), "duplicate append");
     assert_eq!(found(&[append(1, 1), append(1, 2), list(5, &[1, 2]), list(7, &[2, 1])]), "lists disagree");
 }
 

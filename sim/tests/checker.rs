@@ -1,6 +1,6 @@
 //! The checkers reject bad histories and accept good ones.
 
-#![allow(clippy::wildcard_enum_match_arm, reason = "toys and written histories know few of the cases")]
+#![allow(clippy::wildcard_enum_match_arm, reason = "toy stores and fixed histories use few variants")]
 
 use proptest::prelude::*;
 use ring::Time;

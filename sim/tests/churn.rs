@@ -1,6 +1,6 @@
 //! Nodes that come, leave and crash, with a machine whose memory outlives them.
 
-#![allow(clippy::wildcard_enum_match_arm, reason = "toys and written histories know few of the cases")]
+#![allow(clippy::wildcard_enum_match_arm, reason = "toy stores and fixed histories use few variants")]
 
 #[path = "toy/shared.rs"]
 mod shared;

@@ -1,6 +1,6 @@
 //! The simulator accepts a right machine and catches broken ones.
 
-#![allow(clippy::wildcard_enum_match_arm, reason = "toys and written histories know few of the cases")]
+#![allow(clippy::wildcard_enum_match_arm, reason = "toy stores and fixed histories use few variants")]
 
 mod toy;
 

@@ -1,10 +1,10 @@
-//! The rules, what is done against each, and the runs that show it.
+//! The catalogue of mutations: the rule that each violates, and the kind of run that detects it.
 
 use crate::settings::{Profile, Scenario};
 
-/// A rule.
+/// A protocol rule that a mutation violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the table says what each of them means")]
+#[allow(missing_docs, reason = "`RULES` describes each variant")]
 pub enum Rule {
     PromiseKept,
     NoGaps,
@@ -37,22 +37,22 @@ pub enum Rule {
     LeasesLast,
 }
 
-/// A broken rule and the runs that show it.
+/// A mutation, and the settings of the runs that detect it.
 #[derive(Debug)]
 pub struct Entry {
-    /// The rule.
+    /// The rule that it violates.
     pub rule: Rule,
     /// Its name on the command line.
     pub name: &'static str,
-    /// What is done against it.
+    /// The faulty behaviour, as printed by `--break list`.
     pub how: &'static str,
-    /// The profile that shows it.
+    /// The profile that detects it.
     pub profile: Profile,
-    /// The scenario that shows it.
+    /// The scenario that detects it.
     pub scenario: Scenario,
     /// The replication factor, where it matters.
     pub replicas: Option<u8>,
-    /// Whether faults have to come thick.
+    /// Whether detection needs `--harsh`.
     pub is_harsh: bool,
 }
 
@@ -60,7 +60,7 @@ const fn of(rule: Rule, name: &'static str, how: &'static str, profile: Profile)
     Entry { rule, name, how, profile, scenario: Scenario::Hot, replicas: None, is_harsh: false }
 }
 
-/// In runs whose faults come thick.
+/// Marks a mutation as needing `--harsh` and the given replication factor.
 const fn harshly(replicas: u8, entry: Entry) -> Entry {
     Entry { replicas: Some(replicas), is_harsh: true, ..entry }
 }
@@ -73,19 +73,19 @@ const fn of_collections(rule: Rule, name: &'static str, how: &'static str) -> En
     within(Scenario::Collections, of(rule, name, how, Profile::Steady))
 }
 
-/// All of them.
+/// All mutations.
 pub const RULES: [Entry; 29] = [
-    harshly(3, of(Rule::PromiseKept, "promise-kept", "a refused proposal is voted for", Profile::Crash)),
+    harshly(3, of(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash)),
     of(
         Rule::NoGaps,
         "no-gaps",
-        "entries are voted for though some before them are missing",
+        "entries after a gap in the log get a vote",
         Profile::Messages,
     ),
     of(
         Rule::PromiseTells,
         "promise-tells",
-        "a promise tells nothing of what was accepted",
+        "a promise omits the accepted entries",
         Profile::Messages,
     ),
     harshly(
@@ -94,54 +94,54 @@ pub const RULES: [Entry; 29] = [
     ),
     harshly(
         5,
-        of(Rule::DecidedByQuorum, "decided-by-quorum", "what is proposed counts as decided", Profile::Crash),
+        of(Rule::DecidedByQuorum, "decided-by-quorum", "proposed entries count as chosen", Profile::Crash),
     ),
-    of(Rule::AnswerDecided, "answer-decided", "a write is answered when it is proposed", Profile::Messages),
-    of(Rule::ReadsConfirmed, "reads-confirmed", "a leader confirms its reads itself", Profile::Messages),
+    of(Rule::AnswerDecided, "answer-decided", "a write is acknowledged when proposed", Profile::Messages),
+    of(Rule::ReadsConfirmed, "reads-confirmed", "reads skip the leadership check", Profile::Messages),
     of(
         Rule::QuestionsOnce,
         "questions-once",
-        "an old answer confirms the latest question",
+        "a stale reply satisfies the latest leadership check",
         Profile::Messages,
     ),
-    harshly(3, of(Rule::NumbersGrow, "numbers-grow", "who leaves a leader does not tell it", Profile::Crash)),
+    harshly(3, of(Rule::NumbersGrow, "numbers-grow", "promise counts are reported as 0", Profile::Crash)),
     of(
         Rule::MembershipNamed,
         "membership-named",
-        "what is said of one membership counts in all",
+        "messages of one membership are accepted in any other",
         Profile::Crash,
     ),
     of(
         Rule::CompleteVotes,
         "complete-votes",
-        "a next member votes before it has all entries",
+        "a new member votes before it has caught up",
         Profile::Crash,
     ),
-    of(Rule::FormerKeeps, "former-keeps", "who is out forgets at once", Profile::Crash),
-    of(Rule::FillingWhole, "filling-whole", "a record of each part of a filling is lost", Profile::Churn),
+    of(Rule::FormerKeeps, "former-keeps", "a removed member drops its replica too early", Profile::Crash),
+    of(Rule::FillingWhole, "filling-whole", "each snapshot chunk loses a record", Profile::Churn),
     of(
         Rule::FillingChanges,
         "filling-changes",
-        "what changes while a replica is filled is lost",
+        "writes during a snapshot transfer are lost",
         Profile::Churn,
     ),
     Entry {
         replicas: Some(4),
-        ..of(Rule::ProofOfDeath, "proof-of-death", "who does not answer is taken for dead", Profile::Messages)
+        ..of(Rule::ProofOfDeath, "proof-of-death", "a probed node counts as proved dead", Profile::Messages)
     },
     harshly(
         3,
-        of(Rule::AttemptOnce, "attempt-once", "an attempt comes again after its answer", Profile::Crash),
+        of(Rule::AttemptOnce, "attempt-once", "an attempt is replayed after its reply", Profile::Crash),
     ),
-    of(Rule::NumberStays, "number-stays", "each attempt has a number of its own", Profile::Messages),
-    of(Rule::RefusalOfOne, "refusal-of-one", "a refusal counts for earlier attempts, too", Profile::Crash),
-    harshly(3, of(Rule::UnknownStays, "unknown-stays", "what may be done is called refused", Profile::Crash)),
+    of(Rule::NumberStays, "number-stays", "each retry gets a new sequence number", Profile::Messages),
+    of(Rule::RefusalOfOne, "refusal-of-one", "a rejection also covers earlier attempts", Profile::Crash),
+    harshly(3, of(Rule::UnknownStays, "unknown-stays", "unknown is reported as rejected", Profile::Crash)),
     within(
         Scenario::Transactions,
         of(
             Rule::VersionsCompared,
             "versions-compared",
-            "locks are taken whatever the key shows",
+            "locks are granted without validating versions",
             Profile::Steady,
         ),
     ),
@@ -151,14 +151,14 @@ pub const RULES: [Entry; 29] = [
     ),
     within(
         Scenario::Transactions,
-        of(Rule::AbortWritten, "abort-written", "what is undecided is called aborted", Profile::Messages),
+        of(Rule::AbortWritten, "abort-written", "pending is reported as aborted", Profile::Messages),
     ),
     within(
         Scenario::Transactions,
         of(
             Rule::EndAsDecided,
             "end-as-decided",
-            "a commit is dropped in partitions that did not decide it",
+            "only the deciding partition applies a commit",
             Profile::Steady,
         ),
     ),
@@ -167,22 +167,22 @@ pub const RULES: [Entry; 29] = [
         of(
             Rule::LineageAbove,
             "lineage-above",
-            "a salvaged partition goes on at an index that was reached",
+            "forced recovery reuses log indexes",
             Profile::Steady,
         ),
     ),
-    of_collections(Rule::EventsAll, "events-all", "of several revisions the first is not told"),
-    of_collections(Rule::EventsOnce, "events-once", "a revision is told twice"),
-    of_collections(Rule::EventsOrdered, "events-ordered", "the last revision is told first"),
+    of_collections(Rule::EventsAll, "events-all", "a watch batch omits its first revision"),
+    of_collections(Rule::EventsOnce, "events-once", "a watch delivers a revision twice"),
+    of_collections(Rule::EventsOrdered, "events-ordered", "a watch batch is reversed"),
     of_collections(
         Rule::RangesOneMoment,
         "ranges-one-moment",
-        "half of a range is as it was when it was read last",
+        "half of a range read is stale",
     ),
-    of_collections(Rule::LeasesLast, "leases-last", "every lease ends after a second"),
+    of_collections(Rule::LeasesLast, "leases-last", "every lease expires after one second"),
 ];
 
-/// The rule of that name.
+/// Finds a mutation by its command-line name.
 pub fn find(name: &str) -> Option<&'static Entry> {
     RULES.iter().find(|r| r.name == name)
 }

@@ -1,4 +1,4 @@
-//! What happens to processes: they die, stand still, become slow, have a clock that jumps, or suspect wrongly.
+//! Process faults: crashes, pauses, slowdowns, clock jumps and false suspicions.
 
 use super::{Cluster, Fuse, Queued};
 use crate::invariants::Violation;
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 impl<M: Machine> Cluster<M> {
-    /// Kills a process, its memory gone. Others may get a hint.
+    /// Kills a process and discards its memory. Peers may see their connection break.
     pub fn crash(&mut self, node: NodeId) {
         let Some(me) = self.processes.get(&node).map(|p| p.me) else { return };
         self.transcript.note(self.now, "crash", &[node.0]);
@@ -28,24 +28,24 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
-    /// Kills a process when it has sent `effects` more messages and replies: before the one after them, which may be in
-    /// the middle of what one input made it do. Where `is_careful`, it lives if a partition had no quorum then.
+    /// Kills a process after it has sent `effects` more messages and replies, possibly partway through the
+    /// output of one input. With `keeps_quorum`, the crash is skipped if a partition would lose its quorum.
     pub fn crash_after(&mut self, node: NodeId, effects: u64, is_careful: bool) {
         self.fuse = Some(Fuse { node, left: effects, is_careful });
     }
 
-    /// Whether a process is to crash soon.
+    /// Whether a crash is pending.
     pub fn has_fuse(&self) -> bool {
         self.fuse.is_some()
     }
 
-    /// Ends the wait for a process at this address that was to crash, and has sent too little since.
+    /// Cancels the pending crash of the process at this address.
     pub fn put_out_fuse(&mut self, at: SocketAddr) {
         let is_there = |f: &Fuse| self.processes.get(&f.node).is_some_and(|p| p.me.addr != at);
         self.fuse = self.fuse.take().filter(is_there);
     }
 
-    /// Counts a message or reply; true if the process crashes before it.
+    /// Counts one outgoing message or reply. Returns true if the process crashed before sending it.
     pub(super) fn burn_fuse(&mut self, node: NodeId) -> bool {
         let Some(f) = self.fuse.as_mut().filter(|f| f.node == node) else { return false };
         if f.left > 0 {
@@ -64,7 +64,7 @@ impl<M: Machine> Cluster<M> {
         true
     }
 
-    /// Has a process take a member that is alive for dead.
+    /// Makes a process falsely suspect a live member.
     pub fn suspect_wrongly(&mut self, node: NodeId, dice: u64) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node).filter(|p| !p.is_paused) else { return Ok(()) };
         p.machine.suspect_wrongly(p.clock.local(self.now), dice);
@@ -72,7 +72,7 @@ impl<M: Machine> Cluster<M> {
         self.settle(node)
     }
 
-    /// Stops a process for a while; its memory stays.
+    /// Pauses a process, as `SIGSTOP` does.
     pub fn pause(&mut self, node: NodeId) {
         if let Some(p) = self.processes.get_mut(&node) {
             p.is_paused = true;
@@ -81,7 +81,7 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
-    /// Lets a paused process go on with what waits for it.
+    /// Resumes a paused process and delivers its queued inputs.
     pub fn resume(&mut self, node: NodeId) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         p.is_paused = false;
@@ -96,13 +96,13 @@ impl<M: Machine> Cluster<M> {
         Ok(())
     }
 
-    /// Has a process take so long for everything it is given, or makes it as fast as it was: then what waits is
-    /// handled at once.
+    /// Makes a process take `each` per input. `None` restores full speed and handles the queued inputs
+    /// immediately.
     pub fn slow_down(&mut self, node: NodeId, each: Option<Duration>) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         p.slowness = each;
         self.transcript.note(self.now, "slow", &[node.0, u64::from(each.is_some())]);
-        self.transcript.line(self.now, format_args!("{node} takes {each:?} for everything"));
+        self.transcript.line(self.now, format_args!("{node} takes {each:?} per input"));
         if each.is_some() || p.is_paused {
             return Ok(());
         }
@@ -113,11 +113,11 @@ impl<M: Machine> Cluster<M> {
         Ok(())
     }
 
-    /// Lets the clock of a process jump forward, or stand still for so long.
+    /// Moves a process's clock forward by `by`, or freezes it for that long.
     pub fn jump_clock(&mut self, node: NodeId, by: Duration, is_forward: bool) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         p.clock.jump(self.now, by, is_forward);
-        // Its timer is set anew.
+        // Force the timer to be rescheduled.
         p.wake = None;
         self.transcript.note(self.now, "clock", &[node.0, u64::from(is_forward)]);
         self.transcript
@@ -125,7 +125,7 @@ impl<M: Machine> Cluster<M> {
         if p.is_paused { Ok(()) } else { self.settle(node) }
     }
 
-    /// A slow process handles what waits longest.
+    /// Lets a slow process handle its oldest queued input.
     pub(super) fn take_turn(&mut self, node: NodeId) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node).filter(|p| !p.is_paused) else { return Ok(()) };
         let Some(each) = p.slowness else { return Ok(()) };

@@ -1,9 +1,9 @@
-//! What is left of a run when it is at rest.
+//! State that remains in an idle cluster at the end of a run.
 
 use super::Cluster;
 use crate::machine::Machine;
 
-/// What is left of a run when it is at rest.
+/// Replicas and log entries that remain at the end of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Residue {
     /// The most replicas at one node.
@@ -13,7 +13,7 @@ pub struct Residue {
 }
 
 impl<M: Machine> Cluster<M> {
-    /// What is left at rest.
+    /// Counts the remaining replicas and log entries.
     pub fn residue(&self) -> Residue {
         let mut out = Residue::default();
         for p in self.processes.values() {
@@ -23,7 +23,7 @@ impl<M: Machine> Cluster<M> {
         out
     }
 
-    /// What transactions left behind: a lock, or a job of some node.
+    /// Describes a leftover lock or unfinished transaction, if there is one.
     pub fn unfinished(&self) -> Option<String> {
         if let Some(p) = self.processes.values().find(|p| !p.machine.has_no_transactions()) {
             return Some(format!("transactions of {} are not over", p.me));

@@ -1,4 +1,4 @@
-//! How the cluster is, for whoever drives it.
+//! Read-only views of the cluster for the driver.
 
 use super::Cluster;
 use crate::machine::Machine;
@@ -20,12 +20,12 @@ impl<M: Machine> Cluster<M> {
         self.processes.values().filter(|p| p.is_serving()).map(|p| p.me).collect()
     }
 
-    /// The time that all processes lived together.
+    /// The summed uptime of all processes, past and present.
     pub fn lived(&self) -> Duration {
         self.processes.values().fold(self.lived, |sum, p| sum + p.age(self.now))
     }
 
-    /// The oldest request that a running process should have answered before `deadline`.
+    /// The oldest request to a running process that has been pending for longer than `deadline`.
     pub fn overdue(&self, deadline: Duration) -> Option<(RequestId, NodeId)> {
         let is_running = |n: &NodeId| self.processes.get(n).is_some_and(|p| !p.is_paused);
         self.requests
@@ -34,7 +34,7 @@ impl<M: Machine> Cluster<M> {
             .map(|(id, (node, _))| (*id, *node))
     }
 
-    /// The strength of the ring that most processes are in, some of them left out.
+    /// The replication health of the largest ring, as if the nodes in `without` were down.
     pub fn strength(&self, without: &BTreeSet<NodeId>) -> Strength {
         let ring = self.ring();
         let in_ring = self.processes.values().filter(|p| ring.is_some() && p.ring == ring);

@@ -1,4 +1,4 @@
-//! Rules of collections, each broken on purpose: in what a leader is asked, and in what it shows.
+//! Mutations of collection requests and query results.
 
 use crate::broken::Rule;
 use dht::Message;
@@ -9,23 +9,23 @@ use std::collections::BTreeMap;
 use store::collection::{Item, Page, Revision};
 use store::{Action, Edit, Key};
 
-/// What a node has shown of collections.
+/// Per-node state of the collection mutations.
 #[derive(Debug, Default)]
 pub(crate) struct Shown {
-    /// Of which collection the keys are asked for, by whom and in which operation.
+    /// The collection of each pending range read, by gateway and operation.
     asked: BTreeMap<(NodeId, u64), Key>,
     pages: BTreeMap<Key, Vec<Item>>,
 }
 
 impl Shown {
-    /// The node hears this.
+    /// Records an inbound range read.
     pub(crate) fn hear(&mut self, from: NodeRef, message: &Message) {
         if let Message::Attempt { operation, work: Work::Look(name, Query::Page(..)), .. } = message {
             self.asked.insert((from.id, *operation), name.clone());
         }
     }
 
-    /// Changes what the node says, where that breaks the rule.
+    /// Alters an outbound message so that it violates `rule`.
     pub(crate) fn tell(&mut self, rule: Rule, to: NodeRef, message: &mut Message) {
         if let Message::Attempt { work: Work::Do(_, Action::Edit { edit, .. }), .. } = message
             && let (Rule::LeasesLast, Edit::Grant { ttl_s, .. }) = (rule, edit)

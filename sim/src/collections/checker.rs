@@ -1,13 +1,13 @@
-//! Whether what clients saw of a collection can be one history.
+//! Checks that the clients' observations of a collection are consistent with a single history.
 //!
 //! Checks:
-//! 1. All who follow a collection are told the same revisions, each once, in order, and none is left out.
-//! 2. A write that was acknowledged is in its revision; one that was refused is nowhere; none is there twice.
-//! 3. What a range shows is what the changes up to its revision make.
-//! 4. Who asks later sees no earlier revision.
-//! 5. A lease does not end before its time has passed since it was renewed.
+//! 1. All watchers receive the same revisions, exactly once, in order and without gaps.
+//! 2. An acknowledged write appears at its revision, a rejected write never, and no write twice.
+//! 3. A range read equals the result of replaying the events up to its revision.
+//! 4. Revisions never decrease in real time.
+//! 5. A lease does not expire before its TTL has elapsed since the last renewal.
 //!
-//! Where the beginning was forgotten before anybody read it, it looks at what came later.
+//! If early revisions were compacted before any watcher read them, only the later ones are checked.
 
 use super::workload::number;
 use core::time::Duration;
@@ -21,22 +21,22 @@ use store::{Key, LeaseId};
 pub struct Write {
     /// Its revision.
     pub revision: u64,
-    /// The numbers that it wrote.
+    /// The unique ids of the values that it wrote.
     pub numbers: Vec<u64>,
 }
 
-/// An answer to who follows.
+/// One response to a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// What was known before.
+    /// The revision after which the watch started.
     pub after: u64,
-    /// Everything up to here was told.
+    /// The response is complete up to this revision.
     pub up_to: u64,
     /// The revisions.
     pub revisions: Vec<Revision>,
 }
 
-/// All keys at one revision.
+/// A read of all keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
     /// The revision.
@@ -45,48 +45,49 @@ pub struct Range {
     pub items: Vec<Item>,
 }
 
-/// A lease that was made or renewed, with answer.
+/// An acknowledged lease grant or renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// Which.
+    /// The lease.
     pub lease: LeaseId,
-    /// When that was asked for.
+    /// When the request was sent.
     pub asked: Time,
-    /// How long it lasts from then on, at least.
+    /// The minimum lifetime of the lease from then on.
     pub ttl: Duration,
 }
 
-/// What clients saw of one collection.
+/// The clients' observations of one collection.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// Writes that were done.
+    /// Acknowledged writes.
     pub writes: Vec<Write>,
-    /// Numbers that were not written.
+    /// Ids of values whose write was reported as not applied.
     pub undone: BTreeSet<u64>,
-    /// What followers were told.
+    /// Watch responses.
     pub told: Vec<Told>,
-    /// What readers saw.
+    /// Range reads.
     pub ranges: Vec<Range>,
-    /// What holders of leases were told.
+    /// Lease grants and renewals.
     pub renewals: Vec<Renewal>,
-    /// Revisions that were shown: when that was asked for and answered, in the order of everything, and the time of the answer.
+    /// (invocation sequence number, completion sequence number, revision, completion time) per response.
     shown: Vec<(u64, u64, u64, Time)>,
 }
 
 impl Seen {
-    /// Whether a key still hung on a lease when all keys were read last.
+    /// Whether the latest range read still had a key attached to a lease.
     pub fn has_lease(&self) -> bool {
         let last = self.ranges.iter().max_by_key(|r| r.revision);
         last.is_some_and(|r| r.items.iter().any(|i| i.lease != LeaseId::NONE))
     }
 
-    /// An answer showed that the collection has this revision.
+    /// Records that a response carried this revision.
     pub fn note_revision(&mut self, asked: u64, answered: u64, revision: u64, at: Time) {
         self.shown.push((asked, answered, revision, at));
     }
 }
 
-/// Tells what cannot be. Clocks of nodes are wrong by so many in a thousand, and may jump by `jump` without being noticed.
+/// Returns the first anomaly. The lease check allows for clock drift of `drift_per_mille` and for an
+/// undetected clock jump of up to `jump`.
 pub fn check(seen: &Seen, drift_per_mille: u64, jump: Duration) -> Result<(), String> {
     let mut history = one_history(seen)?;
     let known_after = known_after(seen);
@@ -113,7 +114,7 @@ fn one_history(seen: &Seen) -> Result<History, String> {
             last = revision.revision;
             let known = all.entry(last).or_insert_with(|| revision.clone());
             if known != revision {
-                return Err(format!("two tell revision {last} differently: {known:?} and {revision:?}"));
+                return Err(format!("watchers disagree on revision {last}: {known:?} and {revision:?}"));
             }
         }
     }
@@ -124,7 +125,7 @@ fn one_history(seen: &Seen) -> Result<History, String> {
         let got: Vec<u64> = told.revisions.iter().map(|r| r.revision).collect();
         if wanted != got {
             return Err(format!(
-                "after {} up to {} {got:?} was told, not {wanted:?}",
+                "after {} up to {} {got:?} was delivered, expected {wanted:?}",
                 told.after, told.up_to
             ));
         }
@@ -132,7 +133,7 @@ fn one_history(seen: &Seen) -> Result<History, String> {
     Ok(all)
 }
 
-/// Somebody was told every revision after this one.
+/// The revision after which the watch responses have no gaps.
 fn known_after(seen: &Seen) -> u64 {
     let mut told: Vec<(u64, u64)> = seen.told.iter().map(|t| (t.after, t.up_to)).collect();
     told.sort_unstable();
@@ -156,7 +157,7 @@ fn writes_are_there(seen: &Seen, history: &History, known_after: u64) -> Result<
         }
     }
     if let Some(n) = seen.undone.iter().find(|n| written.contains_key(n)) {
-        return Err(format!("{n} was refused, and is written"));
+        return Err(format!("{n} was rejected, but appears in the history"));
     }
     for write in seen.writes.iter().filter(|w| w.revision > known_after) {
         if let Some(n) = write.numbers.iter().find(|n| written.get(n) != Some(&write.revision)) {
@@ -182,7 +183,7 @@ fn ranges_are_moments(seen: &Seen, history: &History, known_after: u64) -> Resul
                 if event.now.value.is_some() {
                     let (created, puts) = before.map_or((revision.revision, 1), |b| (b.created, b.puts + 1));
                     if (event.now.created, event.now.puts) != (created, puts) {
-                        return Err(format!("{:?} should be of {created}, written {puts} times", event.now));
+                        return Err(format!("{:?}: expected created {created}, {puts} puts", event.now));
                     }
                     state.insert(event.now.key.clone(), event.now.clone());
                 }
@@ -206,14 +207,14 @@ fn revisions_rise(seen: &Seen) -> Result<(), String> {
             highest = highest.max(*before);
         }
         if revision < highest {
-            return Err(format!("revision {revision} was shown after {highest}"));
+            return Err(format!("revision {revision} was observed after {highest}"));
         }
     }
     Ok(())
 }
 
 fn leases_last(seen: &Seen, history: &History, drift_per_mille: u64, jump: Duration) -> Result<(), String> {
-    // The first moment at which somebody knew of each revision.
+    // The earliest time at which a client observed each revision.
     let mut known: BTreeMap<u64, Time> = BTreeMap::new();
     for (_, _, revision, at) in &seen.shown {
         let first = known.entry(*revision).or_insert(*at);

@@ -1,8 +1,8 @@
-//! What clients do with collections: some write, some read all, some follow the changes, some hold leases.
+//! The collections workload: writers, range readers, watchers and lease holders.
 //!
-//! Keeps:
-//! 1. Every write has a number that its value shows.
-//! 2. Keys with a lease are deleted by nobody but the lease.
+//! Invariants:
+//! 1. Every written value is a unique id.
+//! 2. A key with a lease is deleted only by the expiry of that lease.
 
 use super::checker::{Range as SeenRange, Renewal, Seen, Told, Write};
 use crate::draw::Draw;
@@ -19,10 +19,10 @@ const KEYS: u64 = 10;
 const TTLS_S: (u64, u64) = (2, 6);
 const WHOLE: Budget = Budget { keys_max: u64::MAX, bytes_max: u64::MAX };
 
-/// What a client waits for.
+/// The kind of a pending request.
 #[derive(Clone, Debug)]
 enum Ask {
-    /// A write of these numbers; of one key by its lease.
+    /// A write of these value ids, or of one key attached to a lease.
     Write {
         numbers: Vec<u64>,
         lease: Option<LeaseId>,
@@ -36,24 +36,24 @@ enum Ask {
     Renew(LeaseId),
 }
 
-/// A request under way.
+/// A request in flight.
 #[derive(Clone, Debug)]
 pub struct Open {
     client: usize,
     name: u64,
-    /// Its place in the order of everything, and when that was.
+    /// The sequence number and time of the invocation.
     asked: (u64, Time),
     ask: Ask,
 }
 
 impl Open {
-    /// Whose it is.
+    /// The client that sent the request.
     pub fn client(&self) -> usize {
         self.client
     }
 }
 
-/// A lease that its client renews, until it has enough of it.
+/// A lease that its client renews for a random time.
 #[derive(Clone, Copy, Debug)]
 struct Held {
     lease: LeaseId,
@@ -67,10 +67,10 @@ pub struct Clients {
     draw: Draw,
     last_write: u64,
     last_lease: i64,
-    /// Up to where each follower has heard, by client and collection.
+    /// The last revision that each watcher received, by client and collection.
     followed: BTreeMap<(usize, u64), u64>,
     held: BTreeMap<usize, Held>,
-    /// What they saw, by collection.
+    /// The clients' observations, by collection.
     pub seen: BTreeMap<u64, Seen>,
 }
 
@@ -78,7 +78,7 @@ fn name(n: u64) -> Key {
     Key::new(format!("collection-{n}").as_bytes())
 }
 
-/// The number that a value shows.
+/// The unique id stored in a value.
 pub(super) fn number(value: &Value) -> u64 {
     if let Data::Int(i) = value.decode() { u64::try_from(&i).unwrap_or(0) } else { 0 }
 }
@@ -94,7 +94,7 @@ fn put(key: String, number: u64, lease: LeaseId) -> Op {
 }
 
 impl Clients {
-    /// Nothing done yet.
+    /// Creates clients with an empty history.
     pub fn new(draw: Draw) -> Clients {
         let (followed, held) = (BTreeMap::new(), BTreeMap::new());
         Clients { draw, last_write: 0, last_lease: 0, followed, held, seen: BTreeMap::new() }
@@ -105,7 +105,7 @@ impl Clients {
         self.last_write
     }
 
-    /// What a client asks next.
+    /// Generates a client's next request.
     pub fn begin(&mut self, client: usize, asked: (u64, Time)) -> (Open, Request) {
         let of = self.draw.below(COLLECTIONS);
         match client % 4 {
@@ -133,7 +133,7 @@ impl Clients {
         let numbers: Vec<u64> = (0..count).map(|_| self.number()).collect();
         let keys = (0..count).map(|i| format!("k{}", (first + i) % KEYS));
         let success = keys.zip(&numbers).map(|(k, n)| put(k, *n, LeaseId::NONE)).collect();
-        // Half of them only where the first key is not there.
+        // Half of the writes are conditional on the first key being absent.
         let is_new = Compare {
             span: Span::one(Key::new(format!("k{first}").as_bytes())),
             relation: Relation::Equal,
@@ -155,7 +155,7 @@ impl Clients {
         (Open { client, name: of, asked, ask: Ask::Changes { after } }, look_of(of, query))
     }
 
-    /// Makes a lease, binds a key to it, renews it for a while, and leaves it to its end.
+    /// Grants a lease, attaches a key, renews the lease for a while, then lets it expire.
     fn hold(&mut self, client: usize, asked: (u64, Time)) -> (Open, Request) {
         let of = u64::try_from(client).unwrap_or(0) / 4 % COLLECTIONS;
         if self.draw.chance(60) {
@@ -178,21 +178,21 @@ impl Clients {
         (Open { client, name: of, asked, ask }, request)
     }
 
-    /// At the end: all changes from the first one on that is still known, and what is there, of each collection.
+    /// The final requests for each collection: all retained changes, and a read of all keys.
     pub fn look_at_all(&mut self, client: usize, asked: (u64, Time)) -> Vec<(Open, Request)> {
         (0..COLLECTIONS)
             .flat_map(|of| [self.follow(client, of, asked), self.read(client, of, asked)])
             .collect()
     }
 
-    /// Takes a reply. Tells whether it was an answer.
+    /// Records a reply. Returns whether the request got a result.
     pub fn on_reply(&mut self, open: &Open, reply: Option<Reply>, told: (u64, Time)) -> bool {
         let seen = self.seen.entry(open.name).or_default();
         let (asked, answered) = (open.asked.0, told.0);
         match (&open.ask, reply) {
             (Ask::Write { numbers, lease }, Some(Reply::Edited(edited))) => {
                 let Ok(edited) = *edited else {
-                    // The lease was over.
+                    // The lease had expired.
                     seen.undone.extend(numbers);
                     self.held.remove(&open.client);
                     return true;
@@ -266,7 +266,7 @@ impl Clients {
         }
     }
 
-    /// The longest that a lease still lasts when nobody renews it, and a moment.
+    /// How long to wait for every lease to expire: the longest TTL plus a margin.
     pub fn last_lease(&self) -> Duration {
         Duration::from_secs(TTLS_S.1 + 2)
     }

@@ -1,4 +1,4 @@
-//! Faults of nodes: they stand still, are slow, come, leave and die, and take each other for dead.
+//! Node faults: pauses, slowdowns, clock jumps, false suspicions, joins, leaves and crashes.
 
 use super::{HOSTS_MAX, Nemesis, Under};
 use crate::cluster::{Cluster, address};
@@ -26,7 +26,7 @@ impl Nemesis {
         }
     }
 
-    /// A node takes a while for everything it is given.
+    /// Makes one node take a fixed time per input.
     pub(super) fn slow_down<M: Machine>(&mut self, cluster: &mut Cluster<M>) {
         let nodes: Vec<NodeId> = cluster.processes().map(|p| p.me.id).collect();
         let Some(node) = self.draw.pick(&nodes).filter(|_| !self.is_disturbed_enough()) else { return };
@@ -38,7 +38,7 @@ impl Nemesis {
         }
     }
 
-    /// The clock of a node jumps, or those of all.
+    /// Jumps or freezes the clock of one node, or of all.
     pub(super) fn jump_clock<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let mut nodes: Vec<NodeId> = cluster.processes().map(|p| p.me.id).collect();
         if self.draw.chance(800) {
@@ -47,11 +47,11 @@ impl Nemesis {
         for node in nodes {
             let by = self.lasting(10, 10_000);
             let is_forward = self.draw.chance(500);
-            self.count(cluster, if is_forward { "clock jumped forward" } else { "clock stood still" });
+            self.count(cluster, if is_forward { "clock jumped forward" } else { "clock frozen" });
             self.fault_next += 1;
             self.outages.push((cluster.now(), Some(cluster.now() + by), self.fault_next));
             if !is_forward {
-                // It may stand already.
+                // The clock may be frozen already.
                 self.clocks_stand_until = self.clocks_stand_until.max(cluster.now()) + by;
             }
             cluster.jump_clock(node, by, is_forward)?;
@@ -59,7 +59,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// A node takes one for dead that is alive, or all do at once.
+    /// Makes one node, or all nodes, falsely suspect a live member.
     pub(super) fn suspect_wrongly<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let mut nodes = cluster.serving();
         let dice = self.draw.bits();
@@ -73,7 +73,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// A node at an address that nobody has.
+    /// Starts a node at an unused address.
     pub fn join<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let taken: BTreeSet<SocketAddr> = cluster.processes().map(|p| p.me.addr).collect();
         let down: Vec<u16> = self
@@ -82,7 +82,7 @@ impl Nemesis {
             .filter_map(|u| if let Under::Down(h) = u { Some(*h) } else { None })
             .collect();
         let host = (1..=HOSTS_MAX).find(|h| !taken.contains(&address(*h)) && !down.contains(h));
-        // A ring that once had R nodes needs as many to be whole again.
+        // A ring that once had R nodes needs R nodes to be fully replicated again.
         let most = usize::from(self.replicas.max(self.nodes + 4));
         let Some(host) = host.filter(|_| taken.len() < most) else { return Ok(()) };
         let seeds = self.seeds(cluster, host);
@@ -93,7 +93,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// A node leaves by request.
+    /// Asks a node to leave gracefully.
     pub fn leave<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         if cluster.has_fuse() {
             return Ok(());
@@ -139,7 +139,7 @@ impl Nemesis {
             let host = (1..=HOSTS_MAX)
                 .find(|h| cluster.processes().any(|p| p.me.id == node && p.me.addr == address(*h)));
             if is_one && self.draw.chance(500) {
-                self.count(cluster, "crash in the middle of what it sends");
+                self.count(cluster, "crash while sending");
                 let effects = self.draw.below(40);
                 cluster.crash_after(node, effects, true);
             } else {

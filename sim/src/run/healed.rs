@@ -93,7 +93,7 @@ impl<M: Machine> Run<M> {
                 let action = action(&mut self.workload, key);
                 let serving = self.cluster.serving();
                 let Some(node) = self.workload.draw().pick(&serving) else {
-                    return broken("I6", "nobody serves".to_owned());
+                    return broken("I6", "no node is serving".to_owned());
                 };
                 self.issue(self.settings.clients, key.clone(), action, node.id)?;
             }

@@ -87,7 +87,7 @@ impl<M: Machine> Run<M> {
         let failed = self.ask_once(&keys)?;
         let serving = self.cluster.serving();
         let Some(node) = self.workload.draw().pick(&serving) else {
-            return broken("I6", "nobody serves after the loss".to_owned());
+            return broken("I6", "no node is serving after the loss".to_owned());
         };
         let would = self.salvage(node.id, true)?;
         if failed == 0 && would.partitions == 0 {

@@ -4,7 +4,7 @@
 //! The versions that nodes answer give the order of the writes of each key, so the dependencies are known, not
 //! guessed: a history without a cycle has a serial order, which respects real time.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. A history that is rejected cannot have come from a strictly serializable store.
 //! 2. A transaction of unknown outcome counts as committed as soon as somebody saw a write of it, and not before.
 //!
@@ -110,7 +110,7 @@ impl Facts<'_> {
             for (r, list) in t.reads.iter().filter_map(|r| Some((r, r.list.as_ref()?))) {
                 let distinct: BTreeSet<u64> = list.iter().copied().collect();
                 if distinct.len() != list.len() {
-                    return anomaly("an addition is there twice", format!("=>{t}"));
+                    return anomaly("duplicate append", format!("=>{t}"));
                 }
                 match longest.get(&r.key) {
                     // Of reads that show as much the last one counts: it saw the most end.

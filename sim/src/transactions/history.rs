@@ -3,7 +3,7 @@
 //! Every write has a number of its own in the whole run, and a value that shows it. So a read tells whose write
 //! it saw, and the versions that nodes answer tell the order of the writes of a key.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Reads are external: of each key the first, before the transaction wrote it.
 //! 2. A single operation on one key is a transaction too.
 

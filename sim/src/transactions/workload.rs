@@ -4,7 +4,7 @@
 //! Single operations on the same keys go between. A commit of which the outcome was not told is asked for again
 //! with the same log at another node.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Every write has a number that its value shows.
 //! 2. Money is moved, never made: the accounts always have the same total.
 

@@ -31,7 +31,7 @@ fn look(h: &mut Hosts, host: u16, query: Query) -> (u64, View) {
     let id = h.ask(host, Request::Look { collection: name(), query });
     match h.reply(id) {
         Some(Reply::Looked(looked)) => looked.map(|l| (l.revision, l.view)).expect("it is known"),
-        other => panic!("{other:?} to a look"),
+        other => panic!("{other:?} to a query"),
     }
 }
 
@@ -46,7 +46,7 @@ fn changes(h: &mut Hosts, host: u16, after: u64) -> (Vec<Revision>, u64) {
     let (_, View::Changes { revisions, up_to }) =
         look(h, host, Query::Changes { after, shows_before: false })
     else {
-        panic!("changes are told")
+        panic!("expected a list of changes")
     };
     (revisions, up_to)
 }
@@ -108,12 +108,12 @@ fn whoever_waits_for_changes_is_told_all_of_them_once_though_the_leader_dies() {
         match h.reply(asked) {
             Some(Reply::Looked(looked)) => {
                 let View::Changes { revisions, up_to } = looked.expect("nothing was compacted").view else {
-                    panic!("changes are told")
+                    panic!("expected a list of changes")
                 };
                 after = up_to;
                 seen.extend(revisions);
             }
-            other => panic!("{other:?} to a look"),
+            other => panic!("{other:?} to a query"),
         }
     }
     seen.extend(changes(&mut h, stays, after - 1).0.into_iter().filter(|r| r.revision > after));
@@ -175,7 +175,7 @@ fn a_lease_of_a_lone_node_outlasts_jumps_of_its_clock() {
         edit(&mut h, 1, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
         edit(&mut h, 1, put("a", 7));
         for millis in jumps {
-            h.cluster.jump_clock(h.at(1), Duration::from_millis(*millis), true).expect("nothing is violated");
+            h.cluster.jump_clock(h.at(1), Duration::from_millis(*millis), true).expect("no invariant is violated");
             h.pass(10);
         }
         h.pass(2000);

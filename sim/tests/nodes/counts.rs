@@ -30,7 +30,7 @@ fn status_members_and_dissolve_count_collection_keys_and_leases() {
     }
     // A restarted node gets its counts from a snapshot.
     h.start(3, &[1], false);
-    h.until("the ring is whole", |h| h.is_whole(3));
+    h.until("the ring is fully replicated", |h| h.is_whole(3));
     h.pass(5000);
     for host in 1..=3 {
         let s = status(&mut h, host);

@@ -9,7 +9,7 @@ fn a_crowd_of_slow_nodes_forms_a_ring() {
     let mut h: Hosts = Hosts::new(1);
     for host in 1..=50 {
         let node = h.start(host, &[1], host == 1);
-        h.cluster.slow_down(node, Some(Duration::from_millis(3))).expect("nothing is violated");
+        h.cluster.slow_down(node, Some(Duration::from_millis(3))).expect("no invariant is violated");
     }
     let took = h.until("the ring formed", |h| h.is_whole(50));
     assert!(took < Duration::from_secs(20), "{took:?}");
@@ -21,7 +21,7 @@ fn who_stands_still_is_not_asked_by_everybody_all_the_time() {
     let asked = |h: &mut Hosts| {
         let reached = h.cluster.coverage().reached();
         let count = |kind: &str| reached.get(kind).copied().unwrap_or_default();
-        (count("message Knock"), count("message WhoIsThere"))
+        (count("message RejoinProbe"), count("message IdentityProbe"))
     };
     let before = asked(&mut h);
     let node = h.at(40);

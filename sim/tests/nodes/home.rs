@@ -29,7 +29,7 @@ fn salvage_what_has_no_quorum(h: &mut Hosts) {
     let id = h.ask(3, Request::Salvage { is_dry: false });
     let reply = h.reply(id);
     assert!(matches!(reply, Some(Reply::Salvaged(_))), "{reply:?}");
-    h.until("the ring is whole", |h| h.is_whole(3));
+    h.until("the ring is fully replicated", |h| h.is_whole(3));
 }
 
 /// Whoever restarts with itself to join is called home within its probation, however many others were lost.
@@ -98,7 +98,7 @@ fn all_others_restart_while_the_last_who_has_the_data_stands_still() {
         assert!(were_together || !is_denied, "seed {seed}: what is only not heard is said to be absent");
         let are_home = h.cluster.processes().all(|p| p.ring == Some(ring));
         assert!(were_together || are_home, "seed {seed}: a second ring, though somebody knew the first");
-        h.cluster.resume(last).expect("nothing is violated");
+        h.cluster.resume(last).expect("no invariant is violated");
         h.pass(5000);
         if h.rings() == BTreeSet::from([Some(ring)]) {
             salvage_what_has_no_quorum(&mut h);
@@ -182,7 +182,7 @@ fn nobody_founds_a_ring_beside_one_whose_founder_stands_still() {
         h.pass([1500, 8000, 20_000][usize::try_from(seed % 3).expect("small")]);
         h.put(2, "other");
         h.pass(500);
-        h.cluster.resume(founder).expect("nothing is violated");
+        h.cluster.resume(founder).expect("no invariant is violated");
         h.pass(5);
         h.write(1, "late");
         h.until("one ring", |h| h.is_whole(3));

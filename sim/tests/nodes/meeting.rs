@@ -182,7 +182,7 @@ fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
             }
             match trouble {
                 Some(Trouble::Stands(node, until)) if until <= h.cluster.now() => {
-                    h.cluster.resume(node).expect("nothing is violated");
+                    h.cluster.resume(node).expect("no invariant is violated");
                     trouble = None;
                 }
                 Some(Trouble::Down(host, until)) if until <= h.cluster.now() => {

@@ -140,7 +140,7 @@ fn a_follower_with_a_smaller_limit_has_its_leader_compact() {
     let mut h = Hosts::new(1).formed(2);
     h.cluster.config_mut().memory_bytes_max = LIMIT;
     h.start(3, &[1], false);
-    h.until("the ring is whole", |h| h.is_whole(3));
+    h.until("the ring is fully replicated", |h| h.is_whole(3));
     for i in 0..600 {
         write(&mut h, put_in(&format!("c{}", i % 8), "state", VALUE_BYTES)).expect("history gives way");
         h.pass(5);
@@ -159,7 +159,7 @@ fn the_log_kept_for_a_paused_follower_gives_way_and_the_follower_catches_up() {
     }
     let written = 20 + fill(&mut h, |i| put_plain(&format!("more{i}")));
     assert!((60..64).contains(&written), "{written}");
-    h.cluster.resume(paused).expect("nothing is violated");
+    h.cluster.resume(paused).expect("no invariant is violated");
     h.pass(10_000);
     assert_eq!(status(&mut h, 3).keys, u64::try_from(written).expect("small"));
 }

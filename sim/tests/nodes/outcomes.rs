@@ -149,7 +149,7 @@ fn a_node_that_leaves_learns_what_became_of_writes_whose_answers_were_lost() {
     let keys: Vec<String> = (0..40).map(|i| format!("key-{i}")).collect();
     keys.iter().for_each(|k| h.write(1, k));
     let links = (2..=HOSTS).map(|from| (address(from), address(1))).collect();
-    let mute = h.cluster.network().mute_kind(links, "message Answered");
+    let mute = h.cluster.network().mute_kind(links, "message AttemptReply");
     let asked: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
     let leave = h.ask(1, Request::Leave);
     h.pass(2000);
@@ -179,7 +179,7 @@ fn a_commit_is_remembered_though_clocks_jump() {
     commit(&mut h, false);
     h.pass(1000);
     for host in 1..=3 {
-        h.cluster.jump_clock(h.at(host), Duration::from_secs(100), true).expect("nothing is violated");
+        h.cluster.jump_clock(h.at(host), Duration::from_secs(100), true).expect("no invariant is violated");
     }
     h.pass(1000);
     commit(&mut h, true);

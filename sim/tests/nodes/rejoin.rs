@@ -43,7 +43,7 @@ fn a_stall_during_startup_does_not_use_up_the_wait_for_the_old_ring() {
         h.cluster.pause(node);
         h.pass(2000);
         h.cluster.network().end(cut);
-        h.cluster.resume(node).expect("nothing is violated");
+        h.cluster.resume(node).expect("no invariant is violated");
         expect_rejoin(&mut h, seed);
     }
 }
@@ -54,9 +54,9 @@ fn a_first_node_that_stopped_gracefully_rejoins_though_no_member_lists_its_addre
         let mut h = Hosts::ring(seed, 2);
         h.write(1, "key");
         h.start(3, &[2], false);
-        h.until("the ring is whole", |h| h.is_whole(3));
+        h.until("the ring is fully replicated", |h| h.is_whole(3));
         h.start(2, &[3], false);
-        h.until("the ring is whole", |h| h.is_whole(3));
+        h.until("the ring is fully replicated", |h| h.is_whole(3));
         leave(&mut h, 1);
         h.pass(seed % 3 * 2000);
         h.start(1, &[1], false);

@@ -70,7 +70,7 @@ fn a_late_message_of_a_dead_partner_does_not_keep_its_death_from_being_proved() 
     h.pass(300);
     h.crash(2);
     h.cluster.network().end(late);
-    let unanswered = h.cluster.network().mute_kind(link(2, 1), "message ThisIs");
+    let unanswered = h.cluster.network().mute_kind(link(2, 1), "message IdentityReply");
     h.pass(2000);
     h.start(2, &[1], false);
     h.pass(4000);

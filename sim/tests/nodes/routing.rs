@@ -110,7 +110,7 @@ fn measure(nodes: u16) -> Figures {
     let before = h.cluster.network().tally().sent;
     h.pass(10_000);
     let at_rest = f(h.cluster.network().tally().sent - before) / 10.0 / f64::from(nodes);
-    let kinds = ["Attempt", "Answered", "Accept", "Accepted", "Confirm", "Confirmed", "Chord"];
+    let kinds = ["Attempt", "AttemptReply", "Accept", "Accepted", "LeadershipCheck", "LeadershipCheckReply", "Chord"];
     let sent = |h: &mut Hosts| -> u64 {
         let counted = h.cluster.coverage().reached();
         kinds.iter().filter_map(|k| counted.get(format!("message {k}").as_str())).sum()
@@ -158,7 +158,7 @@ fn nobody_is_asked_for_votes_once_a_read_is_answered() {
         keys.iter().for_each(|key| h.write(1, key));
         assert!(keys.iter().all(|key| h.has(1, key)));
         h.start(4, &[1], false);
-        h.until("the ring is whole", |h| h.is_whole(4));
+        h.until("the ring is fully replicated", |h| h.is_whole(4));
         h.pass(3000);
         let accepts = |h: &mut Hosts| h.cluster.coverage().reached().get("message Accept").copied();
         for key in &keys {

@@ -243,7 +243,7 @@ fn a_read_of_one_that_is_out<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     for (links, kind) in to_leader.into_iter().zip(["message Accepted", "message Decided"]) {
         muted.push(s.hosts.cluster.network().mute_kind(links, kind));
     }
-    s.hosts.cluster.network().mute_kind(to_leaver, "message Over");
+    s.hosts.cluster.network().mute_kind(to_leaver, "message Removed");
     s.hosts.ask(leaves, dht::Request::Leave);
     let next = s.next_leader(leader)?;
     assert!([stays, standby].contains(&next));

@@ -20,7 +20,7 @@ fn writes(h: &mut Hosts, millis: u64, runs_millis: u64) -> usize {
         let phase = h.cluster.now().0 / 1000 % PERIOD_MILLIS;
         let is_paused = h.cluster.processes().any(|p| p.me.id == third && p.is_paused);
         if is_paused && phase < runs_millis {
-            h.cluster.resume(third).expect("nothing is violated");
+            h.cluster.resume(third).expect("no invariant is violated");
         } else if !is_paused && phase >= runs_millis {
             h.cluster.pause(third);
         }
@@ -41,7 +41,7 @@ fn writes(h: &mut Hosts, millis: u64, runs_millis: u64) -> usize {
             }
         }
     }
-    h.cluster.resume(third).expect("nothing is violated");
+    h.cluster.resume(third).expect("no invariant is violated");
     done
 }
 

@@ -94,7 +94,7 @@ fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
         h.crash(1);
         h.pass([0, 20, 300, 1500][usize::try_from(seed / 2 % 4).expect("small")]);
         h.start(1, known, false);
-        h.until("the ring is whole", |h| h.is_whole(3));
+        h.until("the ring is fully replicated", |h| h.is_whole(3));
         h.write(2, "key");
         assert!(h.has(1, "key"), "seed {seed}");
     }

@@ -45,7 +45,7 @@ impl Bank {
         let (nodes, open) = (Vec::new(), BTreeMap::new());
         let mut bank = Bank { cluster, nodes, draw, open, transfers: 0, totals: 0, refused: 0 };
         for host in 1..=5 {
-            let node = bank.cluster.start(host, &[1], host == 1).expect("nothing is violated");
+            let node = bank.cluster.start(host, &[1], host == 1).expect("no invariant is violated");
             bank.nodes.push(node);
             bank.pass(Duration::from_secs(1), false);
         }
@@ -66,7 +66,7 @@ impl Bank {
         let asked = Transact { steps, commit: true, ..Transact::default() };
         let node = self.nodes[who % self.nodes.len()];
         let id = self.cluster.request(node, Request::Transact(Box::new(asked)));
-        self.open.insert(id.expect("nothing is violated"), who);
+        self.open.insert(id.expect("no invariant is violated"), who);
     }
 
     fn complete(&mut self, who: usize, reply: Option<Reply>) {
@@ -94,7 +94,7 @@ impl Bank {
         let end = self.cluster.now() + time;
         self.cluster.remind(time, Note::Look);
         while self.cluster.now() < end {
-            self.cluster.step().expect("nothing is violated");
+            self.cluster.step().expect("no invariant is violated");
             while let Some(done) = self.cluster.poll_completion() {
                 let Some(who) = self.open.remove(&done.id) else { continue };
                 self.complete(who, done.reply);

@@ -53,11 +53,11 @@ fn what_cannot_be_is_found() {
 
     let mut seen = sound();
     seen.told.push(Told { after: 0, up_to: 5, revisions: vec![revision(3, item("a", 1, 3, 0))] });
-    rejects(&seen, "was told, not");
+    rejects(&seen, "was delivered, expected");
 
     let mut seen = sound();
     seen.undone.insert(2);
-    rejects(&seen, "refused, and is written");
+    rejects(&seen, "rejected, but appears in the history");
 
     let mut seen = sound();
     seen.writes.push(Write { revision: 4, numbers: vec![9] });
@@ -70,7 +70,7 @@ fn what_cannot_be_is_found() {
     let mut seen = sound();
     seen.note_revision(1, 2, 5, Time(10));
     seen.note_revision(3, 4, 3, Time(20));
-    rejects(&seen, "shown after");
+    rejects(&seen, "observed after");
 
     let mut seen = sound();
     seen.told.push(Told { after: 5, up_to: 9, revisions: vec![gone("b", 9)] });
