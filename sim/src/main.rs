@@ -137,7 +137,7 @@ fn rules() -> String {
 
 thread_local! {
     /// The replay command of this thread's current run.
-    static UNDER_WAY: RefCell<String> = const { RefCell::new(String::new()) };
+    static CURRENT_RUN: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 /// A run that takes this long may be livelocked: a node loops without simulated time advancing.
@@ -203,7 +203,7 @@ fn main() -> ExitCode {
     };
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        eprintln!("a run panicked\n  {}", UNDER_WAY.with_borrow(Clone::clone));
+        eprintln!("a run panicked\n  {}", CURRENT_RUN.with_borrow(Clone::clone));
         default_hook(info);
     }));
     // Wall-clock time is used only for reporting and never reaches a run.
@@ -224,7 +224,7 @@ fn main() -> ExitCode {
             }
             let settings = settings(seed);
             let command = settings.replay_command();
-            UNDER_WAY.set(command.clone());
+            CURRENT_RUN.set(command.clone());
             running.begins(&command);
             let outcome = run_nodes(&settings, options.is_traced && options.seeds == 1);
             running.ends(&command);

@@ -1,11 +1,11 @@
-//! One run: the ring forms, clients and faults do their work, everything heals, progress is demanded, and
-//! what clients saw is checked.
+//! One run: bootstrap, a safety phase with clients and faults, a liveness phase after healing, and the
+//! history checks.
 //!
 //! Invariants:
-//! 1. Nothing but the settings decides what happens.
-//! 2. After faults stop: one ring, every partition has its members and a leader, every request is answered, every key can be
-//!    read, changed and read (I6).
-//! 3. Outside of declared outages at least half of the operations are answered, without faults nine of ten.
+//! 1. The settings alone determine the run.
+//! 2. After faults stop there is one ring, every partition has its members and a leader, every request is
+//!    answered, and every key accepts a read, a write and another read (I6).
+//! 3. Outside outage windows at least half of the operations are answered; without faults, 90 %.
 
 mod clients;
 mod healed;
@@ -35,16 +35,16 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const FORM_TIME: Duration = Duration::from_secs(120);
 const LOAD_TIME: Duration = Duration::from_secs(900);
 const HEAL_TIME: Duration = Duration::from_secs(120);
-/// After faults ended every home has compared all replicas, and written what was missing, within this time.
+/// The time allowed for lagging replicas to catch up after faults have ended.
 const SWEEP_TIME: Duration = Duration::from_secs(60);
-/// Twenty nodes that ping each other every few milliseconds have many.
+/// High enough for twenty nodes that ping each other every few milliseconds.
 const EVENTS_MAX: u64 = 20_000_000;
 const TRIES_MAX: usize = 5;
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The run.
+    /// The run's settings.
     pub settings: Settings,
     /// The violation, if there was one.
     pub violation: Option<Violation>,
@@ -52,7 +52,7 @@ pub struct Outcome {
     pub ops: [u64; 4],
     /// Transactions by outcome: committed, aborted, unknown.
     pub transactions: [u64; 3],
-    /// Operations outside of declared outages: all, answered.
+    /// Operations outside outage windows: (total, answered).
     pub undisturbed: (u64, u64),
     /// Faults of the nemesis that took effect.
     pub faults: BTreeMap<&'static str, u64>,
@@ -60,31 +60,30 @@ pub struct Outcome {
     pub network: Tally,
     /// Protocol points reached.
     pub coverage: Coverage,
-    /// The transcript's number.
+    /// The hash of the transcript.
     pub digest: u64,
     /// How many events there were.
     pub events: u64,
-    /// The time that all nodes lived together.
+    /// The summed uptime of all nodes.
     pub lived: Duration,
-    /// The part of it in which a fault was in force, or operations still recovered from one, or messages were lost,
-    /// doubled, late or out of order.
+    /// The part of the uptime with an active fault, a recovery from one, or an unreliable network.
     pub lived_in_faults: Duration,
-    /// Keys whose search was given up.
+    /// Keys for which the linearizability search was inconclusive.
     pub undecided: usize,
-    /// What is left at the end.
+    /// Replicas and log entries that remain at the end.
     pub residue: Residue,
-    /// What clients did.
+    /// The client history.
     pub history: History,
 }
 
-/// Runs what `settings` name.
+/// Executes one run with machines of type `M`.
 pub fn run<M: Machine>(settings: &Settings, is_printed: bool) -> Outcome {
     let mut run = Run::<M>::new(settings, is_printed);
     let violation = run.all().err();
     run.outcome(violation)
 }
 
-/// Runs what `settings` name with nodes, or with nodes that break a rule.
+/// Executes one run with real nodes, mutated if the settings say so.
 pub fn run_nodes(settings: &Settings, is_printed: bool) -> Outcome {
     match settings.broken {
         None => run::<DhtNode>(settings, is_printed),
@@ -104,18 +103,18 @@ struct Run<M> {
     clients: Clients,
     /// The open requests of transactional clients.
     open_txns: BTreeMap<RequestId, Open>,
-    /// What they ask next.
+    /// Follow-up calls of transactions that are yet to be sent.
     next_calls: Vec<(Open, Request)>,
     collections: collections::Clients,
     /// The open requests of clients of collections.
     open_looks: BTreeMap<RequestId, collections::Open>,
     issued: usize,
     is_loading: bool,
-    /// Whether each question about collections was answered lately.
+    /// Whether every collection request in the current round got a result.
     are_seen: bool,
     undecided: usize,
     lived_in_faults: Duration,
-    /// What the last salvage told.
+    /// The report of the last forced recovery.
     salvaged: Option<SalvageReport>,
 }
 
@@ -157,7 +156,7 @@ impl<M: Machine> Run<M> {
                 let limit = self.settings.stretched(LOAD_TIME)
                     * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
                 if !self.is_in_time(limit, Run::is_load_over)? {
-                    // Where each answer takes half a minute: what is open ends without faults.
+                    // Faults can make each reply take half a minute. Let the pending requests finish without them.
                     self.is_loading = false;
                     self.nemesis.rest(&mut self.cluster, limit)?;
                     self.until(limit, "the clients did not finish", Run::is_answered_now)?;
@@ -176,14 +175,14 @@ impl<M: Machine> Run<M> {
         self.demand(&keys, |_, _| Action::Get)?;
         self.look_at_transactions()?;
         self.look_at_collections()?;
-        self.until(heal_time, "the ring did not come to rest", |r| r.unrest().is_none())?;
+        self.until(heal_time, "the ring did not converge", |r| r.unrest().is_none())?;
         self.cluster.look_at_all()?;
         self.transactions_are_serial()?;
         self.undecided = order::check(&self.history)?;
         self.half_succeeded()
     }
 
-    /// Starts `nodes` nodes one after the other and waits until they are one ring at full strength.
+    /// Starts `nodes` nodes one after another and waits until they form one fully replicated ring.
     fn form(&mut self, nodes: u8) -> Result<(), Violation> {
         if self.settings.is_rough_start {
             self.cluster.network().set_weather(self.settings.weather);
@@ -208,7 +207,7 @@ impl<M: Machine> Run<M> {
         self.cluster.remind(self.settings.fault_interval, Note::Nemesis);
     }
 
-    /// Lets time pass.
+    /// Advances simulated time.
     fn pass(&mut self, time: Duration) -> Result<(), Violation> {
         let end = self.cluster.now() + time;
         self.until(time + LOOK_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= end)
@@ -218,14 +217,14 @@ impl<M: Machine> Run<M> {
         self.issued >= self.settings.ops && self.is_answered()
     }
 
-    /// What keeps the ring from being whole and at rest.
+    /// Why the ring is not yet fully replicated and idle, or `None` if it is.
     fn unrest(&self) -> Option<String> {
         if let Some(p) = self.cluster.processes().find(|p| p.is_leaving || p.is_paused) {
-            return Some(format!("{} still leaves or is paused", p.me));
+            return Some(format!("{} is still leaving or paused", p.me));
         }
         let now = self.cluster.now();
         if let Some(p) = self.cluster.processes().find(|p| p.clock.is_standing(now)) {
-            return Some(format!("the clock of {} still stands, and none of its deadlines comes", p.me));
+            return Some(format!("the clock of {} is still frozen, so its timers cannot fire", p.me));
         }
         let ring = self.cluster.ring();
         if let Some(p) = self.cluster.processes().find(|p| p.ring.is_none() || p.ring != ring) {
@@ -247,7 +246,7 @@ impl<M: Machine> Run<M> {
         strength.gap.or(strength.mixed)
     }
 
-    /// Lets time pass until `is_done`; it is an error if that takes longer than `limit`.
+    /// Runs until `is_done`. Exceeding `limit` is a liveness violation.
     fn until(
         &mut self,
         limit: Duration,
@@ -262,7 +261,7 @@ impl<M: Machine> Run<M> {
         broken("I6", format!("{otherwise}: {why}\n{nodes}"))
     }
 
-    /// Lets time pass until `is_done`, or until `limit` is over: then it is false.
+    /// Runs until `is_done`. Returns false if `limit` elapses first.
     fn is_in_time(
         &mut self,
         limit: Duration,
@@ -279,12 +278,12 @@ impl<M: Machine> Run<M> {
             }
             if self.cluster.transcript().events() > events_max {
                 let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
-                return broken("I6", format!("there is no end of events\n{nodes}"));
+                return broken("I6", format!("the event limit was exceeded (livelock)\n{nodes}"));
             }
         }
     }
 
-    /// The next event; true if it is time to look how things are.
+    /// Runs the next event. Returns true if the wait condition should be evaluated now.
     fn advance(&mut self) -> Result<bool, Violation> {
         let note = self.cluster.step()?;
         self.complete();

@@ -1,7 +1,7 @@
-//! What a run is: everything that its seed draws before it begins.
+//! The settings of a run, generated from its seed before it starts.
 //!
 //! Invariants:
-//! 1. A seed, a profile, a scenario, a number of nodes and of operations name one run.
+//! 1. The seed, profile, scenario, node count and operation count identify a run.
 
 use crate::broken;
 use crate::draw::{Draw, Stream};
@@ -13,17 +13,17 @@ use dht::Config;
 /// Which faults a run has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// None.
+    /// No faults.
     Steady,
-    /// Of the network, and pauses.
+    /// Network faults and pauses.
     Messages,
     /// Nodes come and leave, with mild faults of the network.
     Churn,
-    /// Nodes crash and are restarted, with all the others.
+    /// Crashes and restarts, in addition to network faults, pauses and churn.
     Crash,
-    /// One kind of fault, or two, or many, and everything else drawn: see [`swarm`].
+    /// A random subset of the fault types, with random settings: see [`swarm`].
     Swarm,
-    /// One of the others but for the swarm, drawn.
+    /// A random choice among the other profiles, except `Swarm`.
     All,
 }
 
@@ -44,16 +44,16 @@ impl Profile {
     }
 }
 
-/// What the run does besides clients and faults.
+/// The workload and script of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
     /// A ring of a given size under load.
     Load,
-    /// The same, of few keys that are written and deleted often.
+    /// Like `Load`, on a few keys that are written and deleted often.
     Hot,
     /// A ring of one grows to `nodes` and shrinks to one again, under load.
     GrowShrink,
-    /// A ring that loses more nodes than it can bear, and is salvaged.
+    /// A ring that loses quorums and undergoes forced recovery.
     Salvage,
     /// A ring of a given size under transactions.
     Transactions,
@@ -61,51 +61,51 @@ pub enum Scenario {
     Collections,
 }
 
-/// Everything about a run.
+/// All parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The seed.
     pub seed: u64,
-    /// Whether faults were asked to come thick: see [`Settings::with_harshness`].
+    /// Whether `--harsh` was given: see [`Settings::with_harshness`].
     pub is_harsh: bool,
-    /// The replication factor that was asked for instead of the one drawn.
+    /// The requested replication factor, which overrides the random one.
     pub replicas_asked: Option<u8>,
     /// Which faults; never [`Profile::All`].
     pub profile: Profile,
     /// The profile that was asked for, for the replay command.
     pub profile_asked: Profile,
-    /// What else.
+    /// The workload and script.
     pub scenario: Scenario,
     /// How many nodes there are at first.
     pub nodes: u8,
-    /// How many operations clients begin.
+    /// How many operations the clients invoke.
     pub ops: usize,
     /// The settings of every node.
     pub config: Config,
-    /// The network while there are faults.
+    /// Network conditions during the safety phase.
     pub weather: Weather,
     /// Whether there are faults while the ring forms.
     pub is_rough_start: bool,
-    /// How far clocks are off in speed.
+    /// The maximum clock drift.
     pub clock_drift_per_mille: u64,
-    /// Records are looked at once per so many things that a node handled.
+    /// A node's replica state is checked once per this many inputs.
     pub records_look_every: u64,
     /// How many clients.
     pub clients: usize,
     /// How long a client waits between two operations, on average.
     pub think: Duration,
-    /// How long between two faults, on average.
+    /// The mean time between faults.
     pub fault_interval: Duration,
     /// How many keys are rarely used.
     pub cold_keys: u64,
-    /// What a swarm has besides.
+    /// The nemesis settings of a swarm run.
     pub swarm: Option<Swarm>,
-    /// The rule that its nodes break.
+    /// The mutation that all nodes run with, if any.
     pub broken: Option<&'static broken::Entry>,
 }
 
 impl Settings {
-    /// Draws a run.
+    /// Generates the settings for a seed.
     pub fn draw(seed: u64, asked: Profile, scenario: Scenario, nodes: u8, ops: usize) -> Settings {
         let mut d = Draw::new(seed, Stream::Settings);
         let profile = match asked {
@@ -150,25 +150,25 @@ impl Settings {
             swarm::apply(&mut s);
         }
         if scenario == Scenario::Collections && d.chance(500) {
-            // What collections were is forgotten while it is read and followed.
+            // Compact history while clients read and watch it.
             s.config.history_time = d.millis(500, 20_000);
             s.config.history_revisions_max = d.index(200) + 3;
         } else if scenario == Scenario::Collections && d.chance(500) {
-            // Memory is so short that history and retained log are freed all the time.
+            // Memory pressure forces constant compaction and log truncation.
             s.config.memory_bytes_max = d.index(9000) + 3000;
         }
         s
     }
 
-    /// The same with another replication factor.
+    /// Overrides the replication factor.
     pub fn with_replicas(mut self, replicas: Option<u8>) -> Settings {
         self.replicas_asked = replicas;
         self.config.replication_factor = replicas.unwrap_or(self.config.replication_factor);
         self
     }
 
-    /// The same with many lost and repeated messages, faults in quick succession, and nodes that are soon believed
-    /// dead and replaced.
+    /// Adds heavy message loss and duplication, frequent faults, and short failure detection timeouts, so that
+    /// nodes are soon declared dead and replaced.
     pub fn with_harshness(mut self, is_harsh: bool) -> Settings {
         self.is_harsh = is_harsh;
         if is_harsh {
@@ -194,7 +194,7 @@ impl Settings {
         Weather::calm(self.weather.delay)
     }
 
-    /// How much longer everything takes than usual, for limits of time.
+    /// Scales a time limit to the timeouts of a swarm run.
     pub fn stretched(&self, time: Duration) -> Duration {
         time * self.swarm.as_ref().map_or(1000, |s| s.stretch_per_mille) / 1000
     }
@@ -205,7 +205,7 @@ impl Settings {
         r - (r / 2 + 1)
     }
 
-    /// The command that runs it again with a transcript.
+    /// The command that replays this run with a trace.
     pub fn replay_command(&self) -> String {
         let scenario = match self.scenario {
             Scenario::Load => "",
@@ -234,7 +234,7 @@ fn config(d: &mut Draw) -> Config {
     let scaled = |t: Duration| t * scale / 1000;
     Config {
         replication_factor: d.pick(&[3, 3, 3, 3, 5, 5, 4, 1]).unwrap_or(3),
-        // Few partitions have more of everything in each.
+        // Fewer partitions mean more activity in each.
         partitions: d.pick(&[1, 2, 4, 4, 8, 16]).unwrap_or(4),
         attempt_timeout: scaled(base.attempt_timeout),
         lock_age_max: scaled(base.lock_age_max),
@@ -261,7 +261,7 @@ fn weather(d: &mut Draw, profile: Profile, delay: Duration) -> Weather {
         Profile::Churn => (50, 2),
         Profile::Crash | Profile::Swarm | Profile::All => (150, 1),
     };
-    // Each fault is left out in some runs, so that none hides what another would show.
+    // Each fault is disabled in some runs, so that it cannot mask a bug that another would expose.
     let mut some = |max: u64| if d.chance(400) { 0 } else { d.between(0, max / rough) };
     let (loss_per_mille, duplicate_per_mille, replay_per_mille) = (some(loss_max), some(200), some(20));
     Weather {

@@ -1,33 +1,34 @@
-//! How strongly a ring holds its keys: per partition, who is a member and has everything that makes one.
+//! Replication health: how many up-to-date members each partition has beyond its quorum.
 //!
 //! Invariants:
-//! 1. Only who is named by the newest membership and has it itself counts as a member.
-//! 2. A membership that an undecided entry names may already be the one in force: it needs its quorum as well.
-//! 3. A member and a filled newcomer that are both gone are two losses: a leader that has noticed neither may name both.
+//! 1. A node counts as a member only if the newest membership names it and it has that membership itself.
+//! 2. A proposed membership may already be chosen, so it needs a quorum too.
+//! 3. A lost member and a lost ready learner count as two losses: a leader that has detected neither may
+//!    propose a membership with both.
 
 use dht::partition::Partition;
 use paxos::{Command, Membership};
 use ring::{NodeId, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The strength of a ring.
+/// The replication health of a ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Strength {
     /// The fewest members that any partition has beyond its quorum; negative if one has none.
     pub spare_min: i64,
-    /// A partition that has not as many members as there should be, or no leader, if there is one.
+    /// Describes a partition that is under-replicated or leaderless, if there is one.
     pub gap: Option<String>,
-    /// A partition whose replicas do not all know the same members, if there is one.
+    /// Describes a partition whose replicas disagree on the membership, if there is one.
     pub mixed: Option<String>,
 }
 
 impl Strength {
-    /// Whether every partition has its members and a leader, and all of them know of each other.
+    /// Whether every partition is fully replicated, has a leader and agrees on its membership.
     pub fn is_settled(&self) -> bool {
         self.gap.is_none() && self.mixed.is_none()
     }
 
-    /// The strength of `nodes` without those in `without`, each partition of which should have `members`.
+    /// Computes the health of `count` partitions of `members` replicas each, treating `without` as down.
     pub fn of<'a>(
         nodes: &[(NodeId, Vec<&'a Partition>)],
         without: &BTreeSet<NodeId>,
@@ -46,7 +47,7 @@ impl Strength {
             let newest: Option<&Membership> =
                 all.iter().map(|(_, p)| p.log.members()).max_by_key(|m| m.index);
             let Some(newest) = newest else {
-                out.gap = Some(format!("nobody has {id}"));
+                out.gap = Some(format!("{id} has no replica"));
                 out.spare_min = -1;
                 continue;
             };
@@ -58,11 +59,11 @@ impl Strength {
             if there < members || newest.nodes.len() != there {
                 out.gap = Some(format!("{id} has {there} of {members} members, {newest:?}"));
             } else if leaders == 0 {
-                // One that was outbid and has not heard it may still think that it leads.
+                // More than one is fine: a deposed leader may not know yet that it was deposed.
                 out.gap = Some(format!("{id} has no leader"));
             }
             if all.iter().any(|(_, p)| p.log.members().index != newest.index) || there < newest.nodes.len() {
-                out.mixed = Some(format!("{id}: not all know of {newest:?}"));
+                out.mixed = Some(format!("{id}: not every replica has {newest:?}"));
             }
             let spare = i64::try_from(there).unwrap_or(0) - i64::try_from(newest.quorum()).unwrap_or(0);
             let is_gone = |n: &NodeId| !is_there(n) || nodes.iter().all(|(of, _)| of != n);
@@ -82,7 +83,7 @@ impl Strength {
     }
 }
 
-/// The memberships that a replica knows of and does not know to be decided.
+/// The memberships in a replica's log that it does not yet know to be chosen.
 fn proposed(p: &Partition) -> impl Iterator<Item = Membership> + '_ {
     p.log.undecided().filter_map(|(index, entry)| match &entry.command {
         Command::Members(nodes) => Some(Membership { index, nodes: nodes.clone() }),

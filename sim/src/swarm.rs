@@ -1,12 +1,12 @@
-//! Swarms: runs in which the seed draws everything, the kinds of faults among it.
+//! Swarm testing: the seed chooses the fault types as well as all other settings.
 //!
-//! Runs that have every fault all the time hide what one of them alone would show: two faults may undo each other, and
-//! a ring that is always in trouble never does anything else. So a run has one kind of fault, or two, or a random half
-//! of them. Sizes, time-outs and bounds are drawn too, each far from its default now and then.
+//! Enabling every fault in every run masks bugs: two faults may cancel out, and a ring that is always
+//! recovering never reaches other states. So a run has one fault type, two, or a random half of them. Sizes,
+//! timeouts and limits are random too, and sometimes far from their defaults.
 //!
 //! Invariants:
-//! 1. The kinds of faults do not depend on the number of nodes, operations or replicas that were asked for.
-//! 2. A suspicion comes before a death, both after several pings.
+//! 1. The fault types do not depend on the requested number of nodes, operations or replicas.
+//! 2. The suspicion timeout spans several pings and is shorter than the death timeout.
 //!
 //! Source: Groce, Zhang, Eide, Chen, Regehr 2012, Swarm Testing; TigerBeetle's simulator for the tunables.
 
@@ -25,7 +25,7 @@ enum Kind {
     Duplication,
     Replay,
     Reordering,
-    /// Of the network or of a node, now and then.
+    /// A network or node fault that the nemesis injects.
     Of(Fault),
     Churn,
     Drift,
@@ -51,14 +51,14 @@ const KINDS: [Kind; 17] = [
     Kind::Drift,
 ];
 
-/// What the nemesis of a swarm does.
+/// The nemesis settings of a swarm run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swarm {
-    /// Its faults, as often as each is to be drawn.
+    /// The enabled faults. Repeating one raises its probability.
     pub faults: Vec<Fault>,
-    /// Faults of the network and of nodes at once, crashes apart.
+    /// The maximum number of concurrent faults, not counting crashes.
     pub at_once_max: usize,
-    /// How much longer than usual faults last, and how much longer it takes to recover from them, in thousandths.
+    /// The scale factor for fault durations and recovery times.
     pub stretch_per_mille: u32,
 }
 
@@ -72,7 +72,7 @@ fn kinds(d: &mut Draw) -> Vec<Kind> {
     }
 }
 
-/// Draws the number of nodes of a swarm.
+/// Picks the node count of a swarm run.
 pub fn nodes(seed: u64) -> u8 {
     let mut d = draw(seed, 1);
     let n = match d.below(20) {
@@ -88,7 +88,7 @@ fn draw(seed: u64, concern: u64) -> Draw {
     Draw::new(seed ^ 0x7377_6172_6d00 ^ concern, Stream::Settings)
 }
 
-/// Makes a swarm's run of `s`.
+/// Turns `s` into the settings of a swarm run.
 pub fn apply(s: &mut Settings) {
     let mut d = draw(s.seed, 2);
     let kinds = kinds(&mut d);
@@ -107,7 +107,7 @@ pub fn apply(s: &mut Settings) {
     s.clients = d.index(8) + 2;
     let think = d.millis(20, 400) * stretch / 1000;
     if s.scenario == Scenario::Load {
-        // The others are about clients that meet, and have their own.
+        // The other scenarios keep their own think time, because they depend on contention.
         s.think = think;
     }
     s.fault_interval = d.millis(200, 3000) * stretch / 1000;
@@ -134,7 +134,7 @@ fn weather(d: &mut Draw, has: &impl Fn(Kind) -> bool) -> Weather {
     }
 }
 
-/// Every time is stretched alike, and then some of them each by its own.
+/// Scales all timeouts by `stretch`, and some by an additional random factor.
 fn config(d: &mut Draw, stretch: u32) -> Config {
     let base = Config::default();
     let all = |t: Duration| t * stretch / 1000;
@@ -150,7 +150,7 @@ fn config(d: &mut Draw, stretch: u32) -> Config {
     let (lock_age_max, filling_timeout) = (own(base.lock_age_max), own(base.filling_timeout));
     let (lock_patience, transaction_patience) = (own(base.lock_patience), own(base.transaction_patience));
     let replication_factor = d.pick(&[3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 5, 4, 4, 1, 7]).unwrap_or(3);
-    // In some rings nobody but Chord says where anything is.
+    // Some rings route by Chord alone.
     let has_table = d.chance(800);
     Config {
         replication_factor,

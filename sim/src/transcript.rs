@@ -1,4 +1,4 @@
-//! What happened in a run, as a number that two equal runs share, and as lines for people.
+//! The transcript of a run: a digest for comparing runs, and an optional readable trace.
 
 use core::fmt;
 use core::hash::Hasher;
@@ -20,12 +20,12 @@ impl Transcript {
         Transcript { hasher: DefaultHasher::new(), events: 0, is_printed }
     }
 
-    /// Whether lines are wanted at all.
+    /// Whether the trace is printed.
     pub fn is_printed(&self) -> bool {
         self.is_printed
     }
 
-    /// Adds an event to the number: its time, its kind and what else tells it from others.
+    /// Hashes an event into the digest: its time, its kind and its identifying numbers.
     pub fn note(&mut self, now: Time, kind: &str, numbers: &[u64]) {
         self.events += 1;
         self.hasher.write_u64(now.0);
@@ -35,7 +35,7 @@ impl Transcript {
         }
     }
 
-    /// Prints a line if lines are wanted.
+    /// Prints a line if tracing is on.
     pub fn line(&self, now: Time, text: fmt::Arguments<'_>) {
         if self.is_printed {
             // A reader such as `head` may close the pipe; the run continues.
@@ -43,7 +43,7 @@ impl Transcript {
         }
     }
 
-    /// The number of all events so far.
+    /// The hash of all events so far.
     pub fn digest(&self) -> u64 {
         self.hasher.finish()
     }

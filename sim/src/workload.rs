@@ -1,7 +1,7 @@
-//! What clients do: sequential clients on few hot keys and many cold ones.
+//! The single-key workload: sequential clients on a few hot keys and many cold ones.
 //!
 //! Invariants:
-//! 1. Every value written is written by one operation only, so that a value tells its writer.
+//! 1. Every written value is unique, so a value identifies its writer.
 //! 2. Counters are only added to, lists only prepended to; registers see every other change.
 
 use crate::draw::Draw;
@@ -9,8 +9,8 @@ use crate::history::{Action, Outcome};
 use std::collections::BTreeMap;
 use store::{Change, Condition, Data, Key, Value};
 
-/// After so many operations all keys are new ones. What becomes of the old ones is still seen at the end, and no key has
-/// so many operations that nobody can order them.
+/// All keys are replaced after this many operations, which keeps each key's history small enough for the
+/// linearizability checker. Retired keys are still read at the end.
 const OPS_PER_GENERATION: u64 = 600;
 const REGISTERS: u64 = 3;
 const COUNTERS: u64 = 2;
@@ -21,28 +21,28 @@ const LISTS: u64 = 2;
 pub struct Workload {
     draw: Draw,
     cold_keys: u64,
-    /// Every key is changed under conditions and deleted as registers are, and more often.
+    /// Whether cold keys also get conditional writes and deletes, and deletes are more frequent.
     is_hot: bool,
-    /// Whether the first keys are used to the end.
+    /// Whether keys are never replaced.
     keeps_keys: bool,
     written: u64,
     asked: u64,
-    /// What a client saw last of a key.
+    /// The value and version that each client last observed for each key.
     seen: BTreeMap<(usize, Key), (Option<Value>, u64)>,
 }
 
 impl Workload {
-    /// Clients over so many cold keys.
+    /// Creates a workload with `cold_keys` cold keys.
     pub fn new(draw: Draw, cold_keys: u64, is_hot: bool) -> Workload {
         Workload { draw, cold_keys, is_hot, keeps_keys: false, written: 0, asked: 0, seen: BTreeMap::new() }
     }
 
-    /// The same clients, who use their first keys to the end: what moves with a growing ring is then the same data.
+    /// Disables key replacement, so that a growing ring keeps moving the same data.
     pub fn keeping_keys(self, keeps_keys: bool) -> Workload {
         Workload { keeps_keys, ..self }
     }
 
-    /// The draws of this workload.
+    /// The workload's random number generator.
     pub fn draw(&mut self) -> &mut Draw {
         &mut self.draw
     }
@@ -83,7 +83,7 @@ impl Workload {
         }
     }
 
-    /// Notes what a client saw, for its conditions.
+    /// Records what a client observed, for use in its later conditional writes.
     pub fn saw(&mut self, client: usize, key: &Key, action: &Action, outcome: &Outcome) {
         let sight = match (outcome, action) {
             (Outcome::Value { value, version } | Outcome::Refused { value, version, .. }, _) => {

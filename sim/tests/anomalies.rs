@@ -1,4 +1,4 @@
-//! The checker of transactions, with histories that are known to be good or bad.
+//! Tests the serializability checker with histories that are known to be valid or invalid.
 
 use sim::transactions::{Fate, Read, Txn, Write, check};
 use store::Key;

@@ -9,7 +9,7 @@ use sim::linearizability::{self, Verdict};
 use sim::order;
 use store::{Change, Condition, Data, Key, Outcome as Effect, Record, Refusal, Value};
 
-/// One operation of a written history: from, to (0: never), what, outcome.
+/// One operation of a fixed history: invocation, completion (0 for never), action, outcome.
 type Line = (u64, u64, Action, Outcome);
 
 fn text(s: &str) -> Value {
@@ -203,7 +203,7 @@ fn real(choices: &[(u8, u8, u8, u8)], kind: u8) -> Vec<Line> {
     for (i, (what, before, after, fate)) in choices.iter().enumerate() {
         let n = u64::try_from(i).expect("small") + 1;
         let moment = n * 100;
-        // Odd numbers apart from each other keep all moments different.
+        // Distinct even and odd offsets keep all timestamps unique.
         let from = (moment - u64::from(*before).min(99 + moment - 100)).saturating_mul(1000) + n * 2;
         let to = (moment + u64::from(*after)) * 1000 + n * 2 + 1;
         let action = match (kind, what % 8) {

@@ -1,4 +1,4 @@
-//! Nodes that come, leave and crash, with a machine whose memory outlives them.
+//! Tests joins, leaves and crashes in the simulator, with a toy store whose state outlives its processes.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "toy stores and fixed histories use few variants")]
 

@@ -1,4 +1,4 @@
-//! The simulator accepts a right machine and catches broken ones.
+//! The simulator accepts a correct toy store and catches buggy ones.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "toy stores and fixed histories use few variants")]
 

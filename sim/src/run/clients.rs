@@ -1,4 +1,4 @@
-//! Clients: what they ask next, and what they hear.
+//! The client side of a run: issues requests and records their completions.
 
 use super::Run;
 use crate::cluster::Note;
@@ -22,7 +22,7 @@ impl<M: Machine> Run<M> {
             return Ok(());
         }
         let serving = self.cluster.serving();
-        // Most clients stay with one node as long as it serves, the others go anywhere.
+        // Two thirds of the clients stick to one node; the others pick a random node for each request.
         let node = if client.is_multiple_of(3) {
             self.workload.draw().pick(&serving)
         } else {
@@ -46,7 +46,7 @@ impl<M: Machine> Run<M> {
         }
         let (key, action) = self.workload.next(client);
         if self.workload.draw().chance(15) {
-            // Many at once on one key: they wait, and go together.
+            // A burst on one key exercises queueing and batching.
             for i in 1..=12 {
                 let more = if i % 3 == 0 { Action::Get } else { Action::Change(self.workload.plain(&key)) };
                 self.issue(self.settings.clients + i, key.clone(), more, node.id)?;
@@ -86,7 +86,7 @@ impl<M: Machine> Run<M> {
     ) -> Result<(), Violation> {
         let id = self.cluster.request(node, request)?;
         if self.is_loading && open.can_ask_again() && self.workload.draw().chance(30) {
-            // Its client loses the connection and asks another node, while this one goes on.
+            // Simulate a lost connection: the client retries elsewhere while this node continues the commit.
             self.complete_txn(open, None);
         } else {
             self.open_txns.insert(id, open);
@@ -94,10 +94,10 @@ impl<M: Machine> Run<M> {
         Ok(())
     }
 
-    /// The next calls of transactions, each at whatever node serves.
+    /// Sends the follow-up calls of transactions, each to a random serving node.
     pub(super) fn issue_next_calls(&mut self) -> Result<(), Violation> {
         for (open, request) in core::mem::take(&mut self.next_calls) {
-            // What was in doubt is sometimes asked again only when others have gone on.
+            // Delay the retry of an in-doubt commit, so that other transactions can run in between.
             if open.is_doubtful() && self.is_loading && self.workload.draw().chance(995) {
                 self.next_calls.push((open, request));
                 continue;

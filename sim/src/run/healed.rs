@@ -1,4 +1,4 @@
-//! What is demanded once faults have stopped, and what clients saw until then.
+//! The liveness phase and the final history checks.
 
 use super::{Run, TRIES_MAX};
 use crate::collections;
@@ -11,7 +11,7 @@ use core::time::Duration;
 use store::Key;
 
 impl<M: Machine> Run<M> {
-    /// When all is healed: one read of every key, and one of all accounts together.
+    /// After healing, reads every key on its own and all accounts in one transaction.
     pub(super) fn look_at_transactions(&mut self) -> Result<(), Violation> {
         if self.settings.scenario != Scenario::Transactions {
             return Ok(());
@@ -33,16 +33,16 @@ impl<M: Machine> Run<M> {
                 return Ok(());
             }
         }
-        broken("I6", "transactions do not succeed after everything healed".to_owned())
+        broken("I6", "transactions still fail after all faults were healed".to_owned())
     }
 
-    /// When all is healed and no lease is renewed: everything that happened in each collection, and what is left.
+    /// After healing, waits for all leases to expire, then reads and checks each collection's history.
     pub(super) fn look_at_collections(&mut self) -> Result<(), Violation> {
         if self.settings.scenario != Scenario::Collections {
             return Ok(());
         }
         for _ in 0..TRIES_MAX {
-            // Whoever leads next counts anew.
+            // Wait in every round, because a new leader restarts the lease timers.
             self.pass(self.collections.last_lease())?;
             self.are_seen = true;
             let at = self.cluster.moment();
@@ -53,17 +53,17 @@ impl<M: Machine> Run<M> {
                 self.open_looks.insert(id, open);
             }
             let limit = self.settings.config.operation_deadline * 6;
-            self.until(limit, "a question was never answered", Run::<M>::is_answered_now)?;
+            self.until(limit, "a query was never answered", Run::<M>::is_answered_now)?;
             if self.are_seen && !self.collections.seen.values().any(collections::Seen::has_lease) {
                 let drift = self.settings.clock_drift_per_mille;
-                // A node notices a jump only when it was to do something meanwhile.
+                // A node detects a clock jump only if the jump skips one of its timers.
                 let jump = self.settings.config.ping_interval * 2 + Duration::from_millis(300);
                 let check =
                     |seen| collections::check(seen, drift, jump).or_else(|text| broken("collections", text));
                 return self.collections.seen.values().try_for_each(check);
             }
         }
-        broken("I6", "collections do not answer after everything healed, or leases do not end".to_owned())
+        broken("I6", "after healing, collections are unavailable or leases do not expire".to_owned())
     }
 
     pub(super) fn transactions_are_serial(&self) -> Result<(), Violation> {
@@ -76,8 +76,9 @@ impl<M: Machine> Run<M> {
         }
     }
 
-    /// One operation on every key, by a client of its own, again until it is answered. A home that is `busy` says so at
-    /// once: what it waits for may have been lost before everything healed, and is sent again only after a time-out.
+    /// Runs one operation on every key from a dedicated client, retrying until it is answered. Retries last for
+    /// at least the operation deadline: a busy leader rejects immediately, while the messages that it is waiting
+    /// for may have been lost before healing and are retransmitted only after a timeout.
     pub(super) fn demand(
         &mut self,
         keys: &[Key],
@@ -115,7 +116,7 @@ impl<M: Machine> Run<M> {
         let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
         broken(
             "I6",
-            format!("{} keys do not answer after everything healed, one: {last}\n{nodes}", todo.len()),
+            format!("{} keys are unavailable after healing, for example: {last}\n{nodes}", todo.len()),
         )
     }
 

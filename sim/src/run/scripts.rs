@@ -1,4 +1,4 @@
-//! Runs that follow a script: a ring that grows and shrinks, and one that loses more than it can and is salvaged.
+//! Scripted scenarios: growing and shrinking a ring, and quorum loss followed by forced recovery.
 
 use super::{FORM_TIME, HEAL_TIME, LOAD_TIME, Run, SWEEP_TIME};
 use crate::history::Action;
@@ -30,15 +30,15 @@ impl<M: Machine> Run<M> {
             self.until_calm("a node did not leave", |r| r.cluster.processes().count() == usize::from(nodes))?;
         }
         self.until_calm("the shrunk ring did not settle", |r| r.unrest().is_none())?;
-        // What the last node holds must be all there is; the ring grows again only after this.
+        // Verify that the last node holds all data, before healing grows the ring again.
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
         self.is_loading = false;
         self.until(HEAL_TIME, "the clients did not finish", |r| r.open.is_empty())?;
         self.demand(&keys, |_, _| Action::Get)
     }
 
-    /// Lets time pass until `is_done`, under faults if that is enough. Of two nodes each fault hits both, so one may be kept from
-    /// settling or leaving for as long as there are any.
+    /// Runs until `is_done`, first under faults and then, if necessary, without them. In a ring of two every
+    /// fault affects both nodes, so faults can block convergence or a leave indefinitely.
     fn until_calm(
         &mut self,
         otherwise: &str,
@@ -54,8 +54,8 @@ impl<M: Machine> Run<M> {
         Ok(())
     }
 
-    /// Loses so many nodes at once that keys have no quorum, sees that they are unavailable, and salvages them. All
-    /// replicas are made equal before, so nothing may be lost.
+    /// Crashes enough nodes at once to lose quorums, probes the keys, and forces recovery. All replicas have
+    /// caught up beforehand, so no data may be lost.
     pub(super) fn lose_and_salvage(&mut self) -> Result<(), Violation> {
         let replicas = usize::from(self.settings.config.replication_factor);
         self.form(self.settings.nodes)?;
@@ -63,10 +63,10 @@ impl<M: Machine> Run<M> {
         self.until(LOAD_TIME, "the clients did not finish", Run::is_load_over)?;
         self.is_loading = false;
         if self.settings.profile == Profile::Steady {
-            // Accepts are sent to all replicas; the last ones arrive.
+            // Let the last accepts reach all replicas.
             self.pass(Duration::from_secs(3))?;
         } else {
-            // What a replica missed is found by the sweeps.
+            // Let lagging replicas catch up.
             self.nemesis.rest(&mut self.cluster, Duration::ZERO)?;
             self.until(HEAL_TIME, "the ring did not heal", |r| r.unrest().is_none())?;
             self.pass(SWEEP_TIME)?;
@@ -91,13 +91,13 @@ impl<M: Machine> Run<M> {
         };
         let would = self.salvage(node.id, true)?;
         if failed == 0 && would.partitions == 0 {
-            // The lost nodes had no two replicas of any key.
+            // No partition lost its quorum.
             return Ok(());
         }
         let report = self.salvage(node.id, false)?;
         let expected = SalvageReport { keys: report.keys, lineage: report.lineage, ..would };
         if report != expected || report.lineage != 1 || report.partitions == 0 || report.sources_lost > 0 {
-            return broken("salvage", format!("told {would:?} before and {report:?} after"));
+            return broken("salvage", format!("the dry run reported {would:?}, the real run {report:?}"));
         }
         let nodes = u16::from(self.settings.nodes);
         let hosts: Vec<u16> = (1..=nodes).collect();
@@ -105,10 +105,10 @@ impl<M: Machine> Run<M> {
             let host = nodes + 1 + u16::try_from(i).unwrap_or(0);
             self.cluster.start(host, &hosts, false)?;
         }
-        self.until(HEAL_TIME, "the salvaged ring did not become whole", |r| r.unrest().is_none())
+        self.until(HEAL_TIME, "the ring did not converge after forced recovery", |r| r.unrest().is_none())
     }
 
-    /// One read of every key; how many of them failed.
+    /// Reads every key once and returns the number of failed reads.
     fn ask_once(&mut self, keys: &[Key]) -> Result<usize, Violation> {
         let first = self.history.len();
         for key in keys {
@@ -125,7 +125,7 @@ impl<M: Machine> Run<M> {
     fn salvage(&mut self, node: ring::NodeId, is_dry: bool) -> Result<SalvageReport, Violation> {
         self.salvaged = None;
         self.cluster.request(node, Request::Salvage { is_dry })?;
-        self.until(HEAL_TIME, "a salvage did not end", |r| r.salvaged.is_some())?;
+        self.until(HEAL_TIME, "forced recovery did not finish", |r| r.salvaged.is_some())?;
         Ok(self.salvaged.take().unwrap_or_default())
     }
 }

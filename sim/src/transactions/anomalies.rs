@@ -1,15 +1,14 @@
-//! Whether transactions can have happened one at a time, each between its beginning and its end: by cycles of
-//! dependencies, naming what is wrong.
+//! The strict serializability checker: finds and names cycles in the dependency graph.
 //!
-//! The versions that nodes answer give the order of the writes of each key, so the dependencies are known, not
-//! guessed: a history without a cycle has a serial order, which respects real time.
+//! The versions in replies give the order of each key's writes, so dependencies are known rather than
+//! inferred. A history without a cycle has a serial order that respects real time.
 //!
 //! Invariants:
 //! 1. A history that is rejected cannot have come from a strictly serializable store.
-//! 2. A transaction of unknown outcome counts as committed as soon as somebody saw a write of it, and not before.
+//! 2. A transaction of unknown outcome counts as committed if and only if one of its writes was observed.
 //!
 //! Source: Adya 1999 for the names (G0, G1a, G1b, G1c, G-single, G2); Elle (Kingsbury, Alvaro 2020) for the method;
-//! real time by barriers, one for each end, so that its edges are few.
+//! real-time order uses one barrier node per completion, which keeps the number of edges linear.
 
 use super::graph::{Edge, Graph};
 use super::history::{Fate, Txn};
@@ -17,7 +16,7 @@ use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
 
-/// What is wrong with a history.
+/// An isolation anomaly found in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
     /// Its name.
@@ -36,7 +35,7 @@ fn anomaly<T>(name: &str, text: String) -> Result<T, Anomaly> {
     Err(Anomaly { name: name.to_owned(), text })
 }
 
-/// A write: whose, and what is known of it.
+/// A write's transaction and, if known, its version.
 #[derive(Clone, Debug)]
 struct Known {
     txn: usize,
@@ -102,8 +101,8 @@ impl Facts<'_> {
         Ok(())
     }
 
-    /// A list shows each addition once, and all reads agree on their order; of a transaction that took effect
-    /// the last read of a list shows every addition that ended before it.
+    /// Checks that lists contain no duplicates, that all reads agree on the order, and that the last read of a
+    /// list contains every committed append that completed before it.
     fn lists_keep_all(&mut self) -> Result<(), Anomaly> {
         let mut longest: BTreeMap<&Key, (&Vec<u64>, &Txn)> = BTreeMap::new();
         for t in self.txns {
@@ -113,7 +112,7 @@ impl Facts<'_> {
                     return anomaly("duplicate append", format!("=>{t}"));
                 }
                 match longest.get(&r.key) {
-                    // Of reads that show as much the last one counts: it saw the most end.
+                    // Among reads of equal length keep the latest, which follows the most completions.
                     Some((l, _)) if l.len() > list.len() && l.starts_with(list) => {}
                     Some((l, other)) if !list.starts_with(l) => {
                         let text = format!("  {l:?} {other}\n=>{list:?} {t}");
@@ -123,7 +122,7 @@ impl Facts<'_> {
                 }
             }
         }
-        // What was seen anywhere took effect everywhere.
+        // A transaction with one observed append must have taken effect entirely.
         for ((key, write), known) in &self.writes {
             if longest.get(key).is_some_and(|(l, _)| l.contains(write)) {
                 self.live.insert(known.txn);
@@ -184,7 +183,7 @@ impl Facts<'_> {
                 if let Some(w) = r.write.and_then(|w| self.writes.get(&(r.key.clone(), w))) {
                     graph.add(w.txn, i, Edge::WriteRead);
                 }
-                // A key that is not there shows no version to go by, but it was never deleted here.
+                // An absent key has no version. Deletable keys are not recorded as absent, so it was never written.
                 let seen = if r.write.is_some() { r.version } else { 0 };
                 let next = line.partition_point(|w| w.0 <= seen);
                 if let Some((_, writer)) = line.get(next) {
@@ -195,7 +194,7 @@ impl Facts<'_> {
         graph
     }
 
-    /// Adds a barrier for each end, in their order: what began after it comes after all that ended before.
+    /// Adds real-time edges through a chain of barriers, one per completion.
     fn with_real_time(&self, mut graph: Graph) -> Graph {
         let mut ends: Vec<(u64, usize)> =
             self.live.iter().filter_map(|i| Some((self.txns.get(*i)?.completed?, *i))).collect();

@@ -1,23 +1,23 @@
-//! What transactions did and saw.
+//! The history of transactions.
 //!
-//! Every write has a number of its own in the whole run, and a value that shows it. So a read tells whose write
-//! it saw, and the versions that nodes answer tell the order of the writes of a key.
+//! Every write has a unique id that is stored in its value, so a read identifies the write that it observed.
+//! The versions in replies give the order of each key's writes.
 //!
 //! Invariants:
-//! 1. Reads are external: of each key the first, before the transaction wrote it.
+//! 1. Only external reads are recorded: the first read of each key, before the transaction writes it.
 //! 2. A single operation on one key is a transaction too.
 
 use core::fmt;
 use store::Key;
 
-/// What became of a transaction.
+/// The outcome of a transaction, as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It was said to be committed.
+    /// Reported as committed.
     Committed,
-    /// It was said not to be done.
+    /// Reported as not applied.
     Aborted,
-    /// Nobody said.
+    /// No outcome was reported.
     Unknown,
 }
 
@@ -30,7 +30,7 @@ pub struct Read {
     pub write: Option<u64>,
     /// Its version.
     pub version: u64,
-    /// Of a list: the writes that it shows, oldest first.
+    /// For a list, the ids of its appends, oldest first.
     pub list: Option<Vec<u64>>,
 }
 
@@ -39,24 +39,24 @@ pub struct Read {
 pub struct Write {
     /// The key.
     pub key: Key,
-    /// The number of the write.
+    /// The unique id of the write.
     pub write: u64,
-    /// Its version, if the transaction was told.
+    /// Its version, if the reply included it.
     pub version: Option<u64>,
-    /// Whether it is added to a list.
+    /// Whether it appends to a list.
     pub is_append: bool,
-    /// Whether the same transaction wrote the key once more, so that nobody may see this.
+    /// Whether the same transaction overwrote it, so that it must never be visible.
     pub is_overwritten: bool,
 }
 
 /// One transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Txn {
-    /// Who.
+    /// The client that ran it.
     pub client: usize,
-    /// When it was begun, in the sequence of all events.
+    /// The sequence number of its invocation.
     pub invoked: u64,
-    /// When its outcome was told.
+    /// The sequence number of its completion; `None` if the outcome is unknown.
     pub completed: Option<u64>,
     /// The outcome.
     pub fate: Fate,

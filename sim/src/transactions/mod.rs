@@ -1,4 +1,4 @@
-//! Transactions in a run: what clients do, what they saw, and whether it can have happened one at a time.
+//! The transaction workload, its history and the strict serializability checker.
 
 pub mod anomalies;
 pub mod graph;

@@ -1,12 +1,12 @@
-//! What transactional clients do: lists that are added to, registers, and accounts between which money moves.
+//! The transaction workload: list appends, registers and bank transfers.
 //!
-//! Transactions are made to collide: few keys, reads of what others write, write skew, totals over all accounts.
-//! Single operations on the same keys go between. A commit of which the outcome was not told is asked for again
-//! with the same log at another node.
+//! It is designed for contention: few keys, overlapping reads and writes, write skew patterns, and totals
+//! over all accounts, interleaved with single-key operations. A commit of unknown outcome is retried with
+//! the same transaction log at a random node.
 //!
 //! Invariants:
-//! 1. Every write has a number that its value shows.
-//! 2. Money is moved, never made: the accounts always have the same total.
+//! 1. Every write has a unique id that is stored in its value.
+//! 2. Transfers preserve the total of all accounts.
 
 use super::history::{Fate, Read, Txn, Write};
 use crate::draw::Draw;
@@ -17,15 +17,15 @@ use num_bigint::BigInt;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Data, Key, OpId, SessionId, Value};
 
-/// After so many transactions the lists are new ones, since every read of a list tells all of it.
+/// Lists are replaced after this many transactions, because every read returns the whole list.
 const TXNS_PER_GENERATION: u64 = 300;
 const LISTS: u64 = 3;
 const REGISTERS: u64 = 4;
-/// Keys that come and go.
+/// Keys that are repeatedly created and deleted.
 const TOGGLES: u64 = 3;
-/// How many accounts there are, in most runs and in others.
+/// The number of accounts in most runs, and in the remaining ones.
 const ACCOUNTS: [u64; 2] = [6, 60];
-/// What an account has that nobody used yet.
+/// The initial balance of an account.
 const BALANCE: i64 = 100;
 const CONFLICTS_MAX: u32 = 4;
 const QUESTIONS_MAX: u32 = 3;
@@ -46,13 +46,13 @@ enum Plan {
     Blind,
     /// Deletes the keys that are there, and writes the others.
     Toggle,
-    /// One read that is no transaction.
+    /// A read outside any transaction.
     Get,
-    /// One write that is no transaction.
+    /// A write outside any transaction.
     Put,
 }
 
-/// A transaction under way.
+/// A transaction in flight.
 #[derive(Clone, Debug)]
 pub struct Open {
     txn: Txn,
@@ -64,26 +64,26 @@ pub struct Open {
     is_committing: bool,
     conflicts: u32,
     questions: u32,
-    /// Whether an answer to the commit was lost before.
+    /// Whether an earlier commit request had an unknown outcome.
     is_doubtful: bool,
-    /// Whether the commit may be asked for a second time.
+    /// Whether the commit has an id, so that a retry is idempotent.
     can_ask: bool,
     /// The contents of registers that its reads showed.
     seen: BTreeMap<Key, i64>,
 }
 
 impl Open {
-    /// Whose it is.
+    /// The client that runs it.
     pub fn client(&self) -> usize {
         self.txn.client
     }
 
-    /// Whether it asks for a commit again.
+    /// Whether it is retrying a commit of unknown outcome.
     pub fn is_doubtful(&self) -> bool {
         self.is_doubtful
     }
 
-    /// Whether it asks for a commit, and may do so once more.
+    /// Whether it is committing and the commit can be retried.
     pub fn can_ask_again(&self) -> bool {
         self.is_committing && self.can_ask
     }
@@ -99,7 +99,7 @@ pub struct Clients {
     txns: Vec<Txn>,
     /// By outcome: committed, aborted, unknown.
     pub fates: [u64; 3],
-    /// Totals that were added up, and the first that was wrong.
+    /// The number of bank totals checked, and the first wrong one.
     pub totals: (u64, Option<String>),
 }
 
@@ -115,7 +115,7 @@ fn tagged(content: i64, write: u64) -> Value {
     Value::encode(&Data::List(vec![Data::Int(BigInt::from(content)), int(write)]))
 }
 
-/// The writes that a value shows, newest first, and the content of a register.
+/// Decodes a value into its write ids, newest first, and the content of a register.
 fn shown(key: &Key, value: &Value) -> (Vec<u64>, i64) {
     let number = |d: &Data| if let Data::Int(i) = d { i64::try_from(i).unwrap_or(-1) } else { -1 };
     let Data::List(items) = value.decode() else { return (Vec::new(), 0) };
@@ -128,7 +128,7 @@ fn shown(key: &Key, value: &Value) -> (Vec<u64>, i64) {
     }
 }
 
-/// Whether a key is deleted now and then: that it is absent tells of no write.
+/// Whether the workload deletes this key, in which case its absence identifies no write.
 fn comes_and_goes(key: &Key) -> bool {
     key.as_bytes().get(1) == Some(&b'd')
 }
@@ -141,14 +141,14 @@ fn read_of(key: &Key, value: Option<&Value>, version: u64) -> Read {
 }
 
 impl Clients {
-    /// Nothing done yet.
+    /// Creates clients with an empty history.
     pub fn new(draw: Draw) -> Clients {
         let accounts = ACCOUNTS[usize::from(draw.clone().chance(250))];
         let txns = Vec::new();
         Clients { draw, accounts, last_write: 0, begun: 0, txns, fates: [0; 3], totals: (0, None) }
     }
 
-    /// All that ended.
+    /// All finished transactions.
     pub fn txns(&self) -> &[Txn] {
         &self.txns
     }
@@ -219,7 +219,7 @@ impl Clients {
         self.attempt(client, plan, keys, 0, at)
     }
 
-    /// One read of every key at once, or of one.
+    /// Starts a read of one key, or a read-only transaction over several.
     pub fn look_at(&mut self, client: usize, keys: Vec<Key>, at: u64) -> (Open, Request) {
         let plan = if keys.len() == 1 { Plan::Get } else { Plan::Total };
         self.attempt(client, plan, keys, 0, at)
@@ -312,7 +312,7 @@ impl Clients {
         }))
     }
 
-    /// A write with a new number.
+    /// A write with a new unique id.
     fn write(&mut self, open: &mut Open, key: Key, content: Option<i64>) -> Step {
         self.last_write += 1;
         let write = self.last_write;
@@ -372,7 +372,7 @@ impl Clients {
         }
     }
 
-    /// A reply; what is asked next, if anything.
+    /// Handles a reply and returns the client's follow-up request, if any.
     pub fn on_reply(&mut self, mut open: Open, reply: Option<Reply>, at: u64) -> Option<(Open, Request)> {
         match reply {
             Some(Reply::Value { value, version }) => {
@@ -418,7 +418,7 @@ impl Clients {
             Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) && !open.is_doubtful => {
                 self.end(open, Fate::Aborted, at)
             }
-            // Whoever asks for a commit again is told of the first one, too.
+            // A retried commit also reports the outcome of the first request.
             Some(Reply::Failed(_)) | None if open.is_committing && open.can_ask => {
                 open.questions += 1;
                 open.is_doubtful = true;
@@ -432,7 +432,7 @@ impl Clients {
         }
     }
 
-    /// Notes the external reads of a call; the contents of registers seen.
+    /// Records the external reads of a call, and returns the register contents that it observed.
     fn take_reads(&mut self, open: &mut Open, results: &[Reply]) -> BTreeMap<Key, i64> {
         let mut seen = BTreeMap::new();
         for (step, reply) in open.steps.iter().zip(results) {
@@ -448,7 +448,7 @@ impl Clients {
         seen
     }
 
-    /// A committed total must be what it always was.
+    /// Checks that a committed bank total equals the initial total.
     fn add_up(&mut self, open: &Open, seen: &BTreeMap<Key, i64>) {
         if open.plan != Plan::Total || !open.keys.iter().all(|k| k.as_bytes().get(1) == Some(&b'b')) {
             return;
@@ -474,7 +474,7 @@ impl Clients {
         None
     }
 
-    /// A transaction that will never be answered.
+    /// Records a transaction as unknown because it will never be answered.
     pub fn give_up(&mut self, open: Open) {
         self.end(open, Fate::Unknown, 0);
     }

@@ -1,4 +1,4 @@
-//! Collections: many keys at once, leases that outlive a leader, and changes that are told whoever leads.
+//! Collections, leases and watches across leader failover and clock jumps.
 
 use core::time::Duration;
 use dht::collections::{Query, View};
@@ -95,7 +95,7 @@ fn whoever_waits_for_changes_is_told_all_of_them_once_though_the_leader_dies() {
     let stays = if dies == 1 { 2 } else { 1 };
     let mut seen = Vec::new();
     for i in 0..20 {
-        // Asked before there is anything to tell.
+        // Start the watch before there is a change to deliver.
         let asked = h.ask(
             stays,
             Request::Look { collection: name(), query: Query::Changes { after, shows_before: false } },
@@ -143,7 +143,7 @@ fn a_key_with_a_time_to_live_goes_within_a_second_after_it() {
     assert!(!is_there(&mut h));
 }
 
-/// What it proposed meanwhile lies behind the end of the others' logs, and is found by the next election.
+/// The old leader's proposals lie beyond the end of the others' logs, and the next election recovers them.
 #[test]
 fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
     let dead_after = Duration::from_secs(60);

@@ -1,5 +1,5 @@
-//! A node is killed after every single message that it sends while a transaction is carried out: the transaction is done
-//! as a whole or not at all, its client was told nothing else, and nothing of it is left.
+//! Kills a node after each message that it sends during a transaction. The transaction must be atomic, agree
+//! with what its client was told, and leave no lock behind.
 
 use core::time::Duration;
 use dht::api::{Transact, TxOutcome};
@@ -11,14 +11,14 @@ use sim::network::Weather;
 use std::thread;
 use store::{Change, Condition, Key, OpId, SessionId, Value};
 
-/// Which transaction.
+/// The transaction under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     /// Writes two keys.
     Blind,
-    /// Writes two keys and rests on a third.
+    /// Writes two keys and validates a read of a third.
     Validating,
-    /// In two calls; the commit is asked for again at another node if its answer does not come.
+    /// Takes two calls. The commit is retried at another node if it gets no reply.
     Logged,
 }
 
@@ -51,21 +51,21 @@ impl Run {
         run
     }
 
-    /// Asks a host, or the next one that runs.
+    /// Submits a transaction to `host`, or to the next running host.
     fn begin(&mut self, host: u16, asked: Transact) -> RequestId {
         let runs = |h: &u16| self.hosts.cluster.processes().any(|p| p.me.addr == sim::cluster::address(*h));
         let host = (host..=5).chain(1..host).find(runs).expect("four nodes live");
         self.hosts.ask(host, Request::Transact(Box::new(asked)))
     }
 
-    /// A transaction that is tried until it commits; its results.
+    /// Retries a transaction until it commits, and returns its results.
     fn transact(&mut self, host: u16, asked: Transact) -> Vec<Reply> {
         for _ in 0..20 {
             let id = self.begin(host, asked.clone());
             if let Some(Reply::Transacted(t)) = self.hosts.reply(id)
                 && matches!(t.outcome, TxOutcome::Committed(_))
             {
-                // In whatever order the locks were granted, each write is told its version.
+                // Each write reports its version, whatever the order in which locks were granted.
                 assert!(!t.results.iter().any(|r| matches!(r, Reply::Changed { version: 0, .. })), "{t:?}");
                 return t.results;
             }
@@ -73,7 +73,7 @@ impl Run {
         panic!("no transaction succeeds");
     }
 
-    /// What a client was told of its commit: done, not done, or nothing certain.
+    /// The outcome reported to the client: committed, not applied, or `None` for unknown.
     fn told(&mut self, id: RequestId) -> (Option<bool>, TxLog) {
         match self.hosts.reply(id) {
             Some(Reply::Transacted(t)) => match t.outcome {
@@ -88,7 +88,7 @@ impl Run {
         }
     }
 
-    /// The transaction, at the last node.
+    /// Runs the transaction at the last node.
     fn carry_out(&mut self, shape: Shape) -> Option<bool> {
         let writes = vec![put("a", 1), put("b", 1)];
         let asked = match shape {
@@ -110,7 +110,7 @@ impl Run {
             return told;
         }
         let id = self.begin(2, Transact { is_repeated: true, ..commit });
-        // A second answer that it cannot be done now says nothing of the first.
+        // A failure of the retry says nothing about the first request.
         match self.hosts.reply(id) {
             Some(Reply::Transacted(t)) => Some(matches!(t.outcome, TxOutcome::Committed(_))),
             _ => None,
@@ -126,14 +126,14 @@ impl Run {
     }
 }
 
-/// Kills host `victim` after `effects` messages and replies; false if all was over before.
+/// Kills `victim` after `effects` messages and replies. Returns false if the run ended before that.
 fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
     let what = format!("seed {seed}, {shape:?}, host {victim} killed after {effects} messages");
     let mut run = Run::new(seed, effects.is_multiple_of(2));
     let node = run.hosts.at(victim);
     run.hosts.cluster.crash_after(node, effects, false);
     let told = run.carry_out(shape);
-    // Somebody looks at once, and may meet what is left.
+    // Read immediately, to run into any leftover locks.
     let first = run.values(1);
     run.hosts.until(&format!("{what}: it came to rest"), |h| {
         h.cluster.unfinished().is_none() && h.is_whole(h.cluster.processes().count())
@@ -153,7 +153,7 @@ fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
     was_killed
 }
 
-/// Kills a node after each of its messages until the transaction is over; how many there were.
+/// Tries every crash point until the transaction completes first. Returns the number of crash points.
 fn kill_everywhere(seed: u64, shape: Shape, victim: u16) -> u64 {
     let one = |from: u64| (from..).step_by(2).find(|k| !kill(seed, shape, victim, *k)).unwrap_or(from);
     thread::scope(|t| {

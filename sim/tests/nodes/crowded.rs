@@ -1,5 +1,4 @@
-//! More nodes than their machine has processors for: each takes a while for everything that it is given, and whoever is late for that
-//! must not be kept late by all who ask after it.
+//! More nodes than CPUs: every input takes a while, and probes of a slow node must not slow it further.
 
 use core::time::Duration;
 use sim::hosts::Hosts;
@@ -29,7 +28,7 @@ fn who_stands_still_is_not_asked_by_everybody_all_the_time() {
     h.pass(3000);
     let after = asked(&mut h);
     let (knocks, questions) = (after.0 - before.0, after.1 - before.1);
-    // Somebody asks in any moment, or the node could begin a ring of its own when it starts again.
+    // Some node must always be probing; otherwise the node could bootstrap a second ring on restart.
     assert!((20..200).contains(&knocks), "{knocks}");
     assert!((20..800).contains(&questions), "{questions}");
 }

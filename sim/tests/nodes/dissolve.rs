@@ -1,5 +1,5 @@
-//! Two rings that both have data: where they meet both say so, and one of them is given up at an operator's command; and
-//! two salvages at once do not make them.
+//! Split brain between two rings with data: both report it, and an operator dissolves one of them. Concurrent
+//! forced recoveries must not cause it.
 
 use dht::{Reply, Request};
 use sim::hosts::{Hosts, put};
@@ -20,7 +20,7 @@ fn two_rings(seed: u64) -> Hosts {
     h
 }
 
-/// How many serve in each ring, the larger one first.
+/// The number of serving nodes in each ring, largest first.
 fn sizes(h: &Hosts) -> Vec<usize> {
     let mut rings: BTreeMap<_, usize> = BTreeMap::new();
     for p in h.cluster.processes().filter(|p| p.is_serving()) {
@@ -55,16 +55,16 @@ fn the_members_of_a_ring_that_is_given_up_join_the_other_one() {
         let mut h = two_rings(seed);
         let told = dissolve(&mut h, 4, true);
         assert_eq!((told.members, told.keys), (2, 1), "seed {seed}: {told:?}");
-        let (other, at) = told.other.expect("the first ring is heard");
+        let (other, at) = told.other.expect("the first ring is reachable");
         assert_ne!(Some(other), told.ring);
         h.pass(2000);
-        assert_eq!(sizes(&h), [3, 2], "a dry command changes nothing");
+        assert_eq!(sizes(&h), [3, 2], "a dry run changes nothing");
 
         assert_eq!(dissolve(&mut h, 4, false).other.map(|o| o.0), Some(other), "{at}");
         h.until("one ring of five", |h| h.is_whole(5));
         for host in 1..=5 {
             assert!(h.has(host, "first"), "seed {seed}: what the other ring had is at every node");
-            assert!(!h.has(host, "second"), "seed {seed}: what was given up is gone");
+            assert!(!h.has(host, "second"), "seed {seed}: the dissolved ring's data is gone");
             assert!(status(&mut h, host).is_fully_replicated, "seed {seed}, host {host}");
         }
         h.pass(10_000);
@@ -83,7 +83,7 @@ fn a_ring_is_not_given_up_for_one_that_is_not_heard() {
     assert!(h.has(4, "second"));
 }
 
-/// Everybody who asked for something before the ring ended is answered, a node that was leaving it among them.
+/// Every request submitted before the dissolve gets a reply, including a pending leave.
 #[test]
 fn who_waits_for_a_node_of_a_ring_that_is_given_up_is_answered() {
     let mut h = two_rings(3);
@@ -96,8 +96,7 @@ fn who_waits_for_a_node_of_a_ring_that_is_given_up_is_answered() {
     assert!(matches!(changed, Some(Reply::Failed(_) | Reply::Changed { .. })), "{changed:?}");
 }
 
-/// Two operators salvage what is left of a ring at the same time, at different nodes. Whoever is asked afterwards, all keys
-/// are in one place.
+/// Two operators force recovery concurrently at different nodes. All nodes must then see the same data.
 #[test]
 fn two_salvages_at_once_leave_one_ring() {
     for seed in 1..=40 {
@@ -113,7 +112,7 @@ fn two_salvages_at_once_leave_one_ring() {
             let reply = h.reply(id);
             assert!(matches!(reply, Some(Reply::Salvaged(_))), "{reply:?}");
         }
-        h.until("what is left is whole", |h| h.is_whole(3));
+        h.until("the survivors are fully replicated", |h| h.is_whole(3));
         for key in &keys {
             assert!(h.has(3, key), "seed {seed}: {key} is lost though a replica was left");
             for (writer, reader) in [(1, 2), (2, 1)] {

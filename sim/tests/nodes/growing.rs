@@ -1,11 +1,11 @@
-//! Nodes that join a ring with much data: they serve at once, long before they have any of it.
+//! Nodes that join a large data set serve requests immediately, long before they hold any replica.
 
 use core::time::Duration;
 use dht::Config;
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::Weather;
 
-/// Every record is a part of its own, and a node gives one replica at a time, so that filling takes as long as with gigabytes.
+/// One record per chunk and one transfer at a time, so that snapshots take as long as with gigabytes.
 fn slowly_filled() -> Config {
     Config { partitions: PARTITIONS, part_bytes_max: 1, fillings_bytes_max: 1, ..Config::default() }
 }
@@ -25,14 +25,14 @@ fn a_newcomer_finds_the_members_that_the_ring_does_not_want_any_more() {
                 h.reply(id);
             });
         }
-        // Each part of a filling waits for the one before.
+        // Each chunk waits for the previous one's acknowledgement, so latency slows the transfer.
         h.cluster.network().set_weather(Weather::calm(Duration::from_millis(10)));
         (4..=9).for_each(|host| {
             h.start(host, &[1], false);
         });
-        h.until("all are let in", |h| h.cluster.serving().len() == 9);
+        h.until("all nodes have joined", |h| h.cluster.serving().len() == 9);
         let has_nothing = h.cluster.processes().any(|p| p.machine.partitions().count() == 0);
-        assert!(has_nothing, "seed {seed}: all was filled before anybody asked");
+        assert!(has_nothing, "seed {seed}: the snapshots finished before the first read");
         let some: Vec<String> = keys.iter().step_by(50).cloned().collect();
         for host in 4..=9 {
             let took = h.time_to_read(host, &some);

@@ -1,4 +1,4 @@
-//! How nodes that are started again while others do not answer come home, and nobody keeps a ring beside one that has data.
+//! Split brain prevention: restarted nodes rejoin their ring even while peers are unreachable.
 
 use core::time::Duration;
 use dht::{Reply, Request};
@@ -7,7 +7,7 @@ use sim::cluster::address;
 use sim::hosts::{Hosts, get};
 use std::collections::BTreeSet;
 
-/// A whole ring with a key.
+/// A fully replicated ring with one key.
 fn written(seed: u64, count: u16) -> (Hosts, RingId) {
     let mut h = Hosts::ring(seed, count);
     h.write(1, "key");
@@ -15,7 +15,7 @@ fn written(seed: u64, count: u16) -> (Hosts, RingId) {
     (h, ring)
 }
 
-/// Lets time pass in which nobody may found another ring.
+/// Advances time and asserts that no second ring appears.
 fn pass_without_another(h: &mut Hosts, ring: RingId, millis: u64, seed: u64) {
     for _ in 0..millis / 10 {
         h.pass(10);
@@ -23,8 +23,8 @@ fn pass_without_another(h: &mut Hosts, ring: RingId, millis: u64, seed: u64) {
     }
 }
 
-/// Two of three members that restart within a moment are a quorum that may have acknowledged more than the third has: that
-/// is for an operator to say.
+/// Two of three members that restart together were a quorum, and may have acknowledged writes that the third
+/// lacks. Only an operator may decide to continue.
 fn salvage_what_has_no_quorum(h: &mut Hosts) {
     let id = h.ask(3, Request::Salvage { is_dry: false });
     let reply = h.reply(id);
@@ -32,7 +32,7 @@ fn salvage_what_has_no_quorum(h: &mut Hosts) {
     h.until("the ring is fully replicated", |h| h.is_whole(3));
 }
 
-/// Whoever restarts with itself to join is called home within its probation, however many others were lost.
+/// A node that lists only itself gets a rejoin probe during its probation, however many others were lost.
 #[test]
 fn a_restarted_first_node_comes_home_where_many_addresses_were_lost() {
     for seed in 1..=10 {
@@ -42,7 +42,7 @@ fn a_restarted_first_node_comes_home_where_many_addresses_were_lost() {
             h.pass(1000);
         }
         h.start(1, &[1], false);
-        // It must not serve a ring of its own before, not even for a moment: somebody could be told that a key is absent.
+        // It must not serve its own ring even briefly, because it would report existing keys as absent.
         pass_without_another(&mut h, ring, 5000, seed);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");
     }
@@ -59,7 +59,7 @@ fn founders_that_restart_together_come_home() {
     }
 }
 
-/// The founder of an empty ring let somebody in who went to another ring at the same time.
+/// The founder of an empty ring admitted a node that joined another ring at the same time.
 #[test]
 fn a_founder_comes_home_whose_only_joiner_went_elsewhere() {
     for seed in 1..=20 {
@@ -75,8 +75,8 @@ fn a_founder_comes_home_whose_only_joiner_went_elsewhere() {
     }
 }
 
-/// Two of three are restarted, and the third, which alone has everything, stands still. What it has is not absent, so nobody may
-/// found a ring beside it; and when it goes on, everything is there.
+/// Two of three nodes restart while the third, which has the only copy, is paused. No second ring may be
+/// bootstrapped, and all data must be there when the third resumes.
 #[test]
 fn all_others_restart_while_the_last_who_has_the_data_stands_still() {
     for seed in 1..=40 {
@@ -85,7 +85,7 @@ fn all_others_restart_while_the_last_who_has_the_data_stands_still() {
         h.cluster.pause(last);
         h.pass([0, 100, 700, 2000][usize::try_from(seed % 4).expect("small")]);
         h.start(1, &[1, 2, 3], false);
-        // If both are gone at once nobody is left who knows of the ring.
+        // If both restart at once, no running node remembers the ring.
         let were_together = seed % 3 == 0;
         h.pass([0, 300, 1500][usize::try_from(seed % 3).expect("small")]);
         h.start(2, &[1, 2, 3], false);
@@ -95,7 +95,7 @@ fn all_others_restart_while_the_last_who_has_the_data_stands_still() {
         h.pass(10_000);
         let had = h.take(had);
         let is_denied = matches!(had, Some(Some(Reply::Value { value: None, .. })));
-        assert!(were_together || !is_denied, "seed {seed}: what is only not heard is said to be absent");
+        assert!(were_together || !is_denied, "seed {seed}: an unreachable key was reported as absent");
         let are_home = h.cluster.processes().all(|p| p.ring == Some(ring));
         assert!(were_together || are_home, "seed {seed}: a second ring, though somebody knew the first");
         h.cluster.resume(last).expect("no invariant is violated");
@@ -116,7 +116,7 @@ fn all_others_restart_while_the_last_who_has_the_data_stands_still() {
     }
 }
 
-/// Two of three replicas are lost, their hosts are back empty, and the third is not heard for a while.
+/// Two of three replicas restart empty, and the third is unreachable for a while.
 #[test]
 fn newcomers_stay_in_a_ring_that_had_keys_while_the_last_who_has_them_is_silent() {
     for seed in 1..=20 {
@@ -124,7 +124,7 @@ fn newcomers_stay_in_a_ring_that_had_keys_while_the_last_who_has_them_is_silent(
         h.start(1, &[1], false);
         h.start(2, &[1], false);
         pass_without_another(&mut h, ring, 3000, seed);
-        assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}: they come home");
+        assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}: they rejoin");
         let cuts = [h.cut(&[3], &[1, 2]), h.cut(&[1, 2], &[3])];
         h.pass([0, 700, 2000][usize::try_from(seed % 3).expect("small")]);
         h.start(1, &[1], false);
@@ -137,14 +137,14 @@ fn newcomers_stay_in_a_ring_that_had_keys_while_the_last_who_has_them_is_silent(
     }
 }
 
-/// The last who has anything is silent for so long that it is forgotten, and not what it told.
+/// The last replica is unreachable until its member entry expires; the fact that there is data must remain.
 #[test]
 fn a_ring_that_had_keys_is_remembered_longer_than_its_members() {
     let (mut h, ring) = written(1, 3);
     h.start(1, &[1], false);
     h.start(2, &[1], false);
-    // They are in the ring, and have nothing of it yet.
-    h.until("they come home", |h| h.rings() == BTreeSet::from([Some(ring)]));
+    // They have rejoined but hold no replica yet.
+    h.until("they rejoin", |h| h.rings() == BTreeSet::from([Some(ring)]));
     let cuts = [h.cut(&[3], &[1, 2]), h.cut(&[1, 2], &[3])];
     h.pass(2 * 3_600_000);
     assert_eq!(h.rings(), BTreeSet::from([Some(ring)]));
@@ -158,8 +158,8 @@ fn a_ring_that_had_keys_is_remembered_longer_than_its_members() {
     assert!(h.has(1, "key"));
 }
 
-/// The founder acknowledges a write, or takes one as soon as it goes on, and stands still before it gave anything away. The others
-/// have one list of known hosts, so that each could found a ring; one of them is restarted meanwhile.
+/// The founder pauses before it has replicated anything, with a write acknowledged or about to be. The others
+/// share one join list, so each could bootstrap a ring, and one of them restarts meanwhile.
 #[test]
 fn nobody_founds_a_ring_beside_one_whose_founder_stands_still() {
     for seed in 1..=160 {
@@ -174,7 +174,7 @@ fn nobody_founds_a_ring_beside_one_whose_founder_stands_still() {
         h.pass(if seed % 2 == 0 { 10 } else { 0 });
         let is_done = matches!(h.take(put), Some(Some(Reply::Changed { .. })));
         h.cluster.pause(founder);
-        // Also so long that the others miss it and do not call it dead yet.
+        // The pauses include ones after which the founder is suspected but not yet declared dead.
         h.pass(100 + seed / 4 * 25);
         if seed % 4 < 2 {
             h.start(3, &all, false);
@@ -205,7 +205,7 @@ fn an_empty_founder_that_nobody_knows_joins_the_ring_at_which_it_knocks() {
     }
 }
 
-/// A ring calls and does not let in: its last member died, or there is no way to it.
+/// A ring sends rejoin probes but never admits the node: its last member died, or it is unreachable.
 #[test]
 fn a_founder_that_is_called_in_vain_goes_on_serving() {
     for seed in 1..=20 {

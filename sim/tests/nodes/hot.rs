@@ -1,4 +1,4 @@
-//! Many clients that want the same few keys: each transaction that commits costs the others little.
+//! Transactions keep committing under heavy contention on a few keys.
 
 use core::time::Duration;
 use dht::api::{Transact, Transacted, TxOutcome};
@@ -23,8 +23,8 @@ fn number(value: Option<&Value>) -> i64 {
     }
 }
 
-/// Lets all clients go on for some time, each asking as `next` says after what came of its last transaction. Gives the number of
-/// commits, and the sum of all keys.
+/// Runs all clients in a closed loop; `next` builds each request from the previous response. Returns the
+/// number of commits and the sum of all keys.
 fn run(next: impl Fn(usize, Option<&Transacted>) -> Transact) -> (usize, i64) {
     let mut h = Hosts::ring(1, 3);
     h.cluster.network().set_weather(Weather::calm(Duration::from_millis(1)));

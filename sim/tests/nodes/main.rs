@@ -1,4 +1,4 @@
-//! Scripts: what users of a ring meet, one story each, with the node as it is.
+//! Scripted tests of real nodes, one operational situation each.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
 

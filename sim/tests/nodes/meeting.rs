@@ -1,4 +1,4 @@
-//! Hosts that meet, stand still, crash and leave as chance has it, from their first moment on.
+//! Random startup orders, pauses, crashes and leaves during and just after bootstrap.
 
 use core::time::Duration;
 use dht::{Reply, Request, RequestId};
@@ -14,9 +14,9 @@ fn host_of(addr: SocketAddr) -> u16 {
     (1..=5).find(|h| address(*h) == addr).expect("it runs at one of them")
 }
 
-/// Hosts with one list start apart, while messages are lost, late and doubled and some links are cut, and take writes as
-/// soon as they serve. Afterwards nobody waits for somebody who waits too, nobody is left alone with an empty ring, and
-/// whatever was acknowledged is in the ring that acknowledged it.
+/// Hosts with one join list start at different times on an unreliable, partly cut network, and accept writes
+/// as soon as they serve. Afterwards no join is deadlocked, no node is alone in an empty ring, and every
+/// acknowledged write is in the ring that acknowledged it.
 #[test]
 fn however_hosts_meet_no_written_ring_is_dissolved_and_nobody_is_left_without_one() {
     let (mut split, mut written) = (0, 0);
@@ -94,15 +94,15 @@ fn however_hosts_meet_no_written_ring_is_dissolved_and_nobody_is_left_without_on
     println!("{split} of 150 ended with several rings; {written} writes");
 }
 
-/// What has happened to one of several hosts, and until when.
+/// The fault that currently affects a host, and when it ends.
 enum Trouble {
     Stands(NodeId, Time),
     Down(u16, Time),
     Leaves(u16, RequestId),
 }
 
-/// From the moment at which a second node is in the ring, each node stands still, crashes or leaves at some time, one after the other,
-/// and starts again. A crash waits until the others could replace what is lost.
+/// Once a second node has joined, random nodes pause, crash or leave, one at a time, and then return. A crash
+/// happens only when the ring is fully replicated and can tolerate it.
 #[test]
 fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
     let (mut written, mut troubles) = (0, [0; 3]);
@@ -198,6 +198,6 @@ fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
             assert!(h.has(1, &key), "seed {seed}: {key:?} is lost");
         }
     }
-    println!("{written} writes; {} stood still, {} crashed, {} left", troubles[0], troubles[1], troubles[2]);
+    println!("{written} writes; {} paused, {} crashed, {} left", troubles[0], troubles[1], troubles[2]);
     assert!(troubles.iter().all(|t| *t > 10), "{troubles:?}");
 }

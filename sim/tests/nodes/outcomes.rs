@@ -1,5 +1,4 @@
-//! What clients hear when nodes die, hear nobody, or leave while writes are under way: done or not done where that can be
-//! found out.
+//! When nodes crash, are isolated or leave during writes, clients get a definite outcome wherever possible.
 
 use core::time::Duration;
 use dht::api::{Transact, TxOutcome};
@@ -20,7 +19,7 @@ struct Load {
     draw: Draw,
     open: BTreeMap<RequestId, (usize, u16)>,
     keys: usize,
-    /// How long a write that ended as unknown had been under way.
+    /// How long each write of unknown outcome had been pending.
     unknown: Vec<Duration>,
     done: usize,
 }
@@ -61,7 +60,7 @@ impl Load {
                     Some(Reply::Failed(Failure::Unknown { waited })) => self.unknown.push(waited),
                     Some(Reply::Changed { .. }) => self.done += 1,
                     Some(_) => {}
-                    // Whoever is dead, or has left, cannot be asked.
+                    // Only a node that crashed or left may drop a request.
                     None => {
                         assert!(!self.hosts.contains(&host) || self.is_left(host), "a request was forgotten")
                     }
@@ -104,7 +103,7 @@ fn a_node_that_hears_nobody_refuses_writes_and_does_none_of_them() {
     cuts.into_iter().for_each(|c| h.cluster.network().end(c));
     h.pass(5000);
     for key in &keys {
-        assert!(!h.has(2, key), "{key} was reported as not done");
+        assert!(!h.has(2, key), "{key} was reported as not applied");
     }
     h.write(1, "lonely-0");
     assert!(h.has(2, "lonely-0"));
@@ -114,7 +113,7 @@ fn a_node_that_hears_nobody_refuses_writes_and_does_none_of_them() {
 fn while_nobody_leads_a_gateway_asks_now_and_then() {
     const KEYS: u64 = 30;
     let mut h: Hosts = Hosts::ring(3, 3);
-    // What a crashed node led has no leader, since nobody gets a vote.
+    // Promises are dropped, so the crashed node's partitions stay leaderless.
     let links = (1..=3).flat_map(|from| (1..=3).map(move |to| (address(from), address(to)))).collect();
     let mute = h.cluster.network().mute_kind(links, "message Promise");
     h.crash(3);

@@ -1,5 +1,5 @@
-//! Nodes that are killed and started again at their addresses, as whoever watches over them does: the ring goes on by
-//! itself, and every key can be read soon.
+//! Nodes that a supervisor restarts at the same address: the ring recovers without an operator, and every key
+//! is soon readable.
 
 use core::time::Duration;
 use sim::cluster::address;
@@ -44,7 +44,7 @@ fn three_nodes_may_be_restarted_one_after_the_other_again_and_again() {
     }
 }
 
-/// The second is restarted when the others have noticed that the first is another process now, and before that one has anything.
+/// The second node restarts after the first one's restart was detected, but before the first has any data.
 #[test]
 fn the_third_of_three_goes_on_when_two_are_restarted_in_a_row() {
     for seed in 1..=20 {

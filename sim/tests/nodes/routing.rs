@@ -1,4 +1,4 @@
-//! Rings in which Chord alone says where things are, and rings of many nodes.
+//! Routing by Chord alone, and large rings.
 
 use core::time::Duration;
 use dht::{Config, Reply, Request};
@@ -6,7 +6,7 @@ use sim::hosts::{Hosts, PARTITIONS, get, put};
 use sim::network::Weather;
 use std::collections::BTreeSet;
 
-/// No table of members that says where anything is, no leader that is remembered, and a successor list that is far from whole.
+/// No routing by member table, no leader cache, and a successor list that covers little of the ring.
 fn chord_alone() -> Config {
     Config {
         partitions: PARTITIONS,
@@ -30,7 +30,7 @@ fn a_ring_works_without_table_and_cache() {
         let mut h = Hosts::with(seed, chord_alone());
         grow(&mut h, 24, 100);
         let took = h.until("the ring formed", |h| h.is_whole(24));
-        println!("seed {seed}: whole {took:?} after the last node came");
+        println!("seed {seed}: fully replicated {took:?} after the last join");
         let keys: Vec<String> = (0..60).map(|i| format!("key-{i}")).collect();
         for (key, host) in keys.iter().zip((1..=24).cycle()) {
             h.write(host, key);
@@ -42,7 +42,7 @@ fn a_ring_works_without_table_and_cache() {
         (25..=28).for_each(|host| {
             h.start(host, &[2], false);
         });
-        h.until("newcomers have their part", |h| h.is_whole(25));
+        h.until("the new nodes have their replicas", |h| h.is_whole(25));
         for host in [1, 24, 28] {
             let took = h.time_to_read(host, &keys);
             println!("seed {seed}: host {host} read {} keys in {took:?}", keys.len());
@@ -69,15 +69,15 @@ fn no_replica_is_given_up_for_a_lookup_that_missed_a_newcomer() {
 }
 
 struct Figures {
-    /// After the last node came.
+    /// Time from the last join to full replication.
     whole_after: Duration,
-    /// Messages that a node sends in a second at rest.
+    /// Messages per second that an idle node sends.
     at_rest: f64,
-    /// Messages for an operation, as many reads as writes.
+    /// Messages per operation, with equal numbers of reads and writes.
     for_each: f64,
 }
 
-/// The reply to a request, without any time passing after it.
+/// Returns the reply to a request without advancing time beyond it.
 fn at_once(h: &mut Hosts, host: u16, request: Request) -> Reply {
     let id = h.ask(host, request);
     loop {
@@ -88,11 +88,11 @@ fn at_once(h: &mut Hosts, host: u16, request: Request) -> Reply {
     }
 }
 
-/// All nodes come within a minute.
+/// Measures a ring whose nodes all join within one minute.
 fn measure(nodes: u16) -> Figures {
     const OPERATIONS: u16 = 400;
     let f = |n: u64| f64::from(u32::try_from(n).expect("small"));
-    // Every replica is looked at after every event.
+    // Keep the count low, because every replica is checked after every event.
     let partitions = u32::from(nodes).next_power_of_two().max(PARTITIONS);
     let mut h = Hosts::with(7, Config { partitions, ..Config::default() });
     grow(&mut h, nodes, 60_000 / u64::from(nodes));
@@ -115,10 +115,10 @@ fn measure(nodes: u16) -> Figures {
         let counted = h.cluster.coverage().reached();
         kinds.iter().filter_map(|k| counted.get(format!("message {k}").as_str())).sum()
     };
-    // In next to no time, or what all nodes send at rest would count for the operations.
+    // Use near-zero latency, so that background messages are not attributed to the operations.
     h.cluster.network().set_weather(Weather::calm(Duration::from_micros(2)));
     h.pass(1000);
-    // Gateways find leaders and open their tables once.
+    // The first pass is a warm-up, in which gateways find leaders and open client sessions.
     let work = |h: &mut Hosts| {
         for i in 0..OPERATIONS {
             let host = 1 + i % nodes.min(10);
@@ -135,11 +135,11 @@ fn measure(nodes: u16) -> Figures {
 }
 
 fn print(sizes: &[u16]) {
-    println!("| nodes | whole after | messages a node and second at rest | for each operation |");
+    println!("| nodes | fully replicated after | idle messages per node per second | per operation |");
     for nodes in sizes {
         let f = measure(*nodes);
         println!("| {nodes} | {:.1?} | {:.0} | {:.1} |", f.whole_after, f.at_rest, f.for_each);
-        assert!(f.at_rest < 150.0 && f.for_each < 8.0, "as many in a ring of any size");
+        assert!(f.at_rest < 150.0 && f.for_each < 8.0, "message rates must not grow with the ring");
     }
 }
 
@@ -148,8 +148,8 @@ fn an_operation_costs_as_much_among_many() {
     print(&[10, 60]);
 }
 
-/// A node that has followed others since its last answer to a question confirms a read by a vote. That one is answered then, and
-/// nobody is asked for votes any more.
+/// A node that has promised other ballots since its last leadership check reply confirms a read with a vote.
+/// Once that read is answered, the leader must stop asking for votes.
 #[test]
 fn nobody_is_asked_for_votes_once_a_read_is_answered() {
     for seed in 0..5 {

@@ -1,5 +1,4 @@
-//! Rules whose breach shows in few schedules: each story is that schedule, told with nodes as they are and with nodes that break
-//! the rule.
+//! Mutations that only rare interleavings expose. Each schedule runs with correct and with mutated nodes.
 
 use dht::partition::Partition;
 use dht::{Config, RequestId};
@@ -11,7 +10,7 @@ use sim::network::FaultId;
 use sim::{Machine, Violation, order};
 use store::{Change, Condition, Key, Value};
 
-/// Hosts, and what their clients saw.
+/// A cluster and its client history.
 struct Story<M> {
     hosts: Hosts<M>,
     count: u16,
@@ -38,7 +37,7 @@ impl<M: Machine> Story<M> {
         Ok(())
     }
 
-    /// Who leads, these left out.
+    /// The leader, ignoring the hosts in `without`.
     fn leader(&self, without: &[u16]) -> Option<u16> {
         (1..=self.count).filter(|h| !without.contains(h)).find(|h| {
             let leads = |m: &M| m.partitions().any(|p| p.log.serves());
@@ -46,7 +45,7 @@ impl<M: Machine> Story<M> {
         })
     }
 
-    /// Waits until one leads who did not before.
+    /// Waits for a leader other than `before`.
     fn next_leader(&mut self, before: u16) -> Result<u16, Violation> {
         loop {
             if let Some(next) = self.leader(&[before]) {
@@ -60,7 +59,7 @@ impl<M: Machine> Story<M> {
         (1..=self.count).filter(|h| !than.contains(h)).collect()
     }
 
-    /// Of four hosts: who leads the partition, its other members, and who has none of it.
+    /// The roles of four hosts: the leader, the two followers, and the host without a replica.
     fn roles_of_four(&mut self) -> Result<(u16, [u16; 2], u16), Violation> {
         let leader = self.next_leader(0)?;
         let has_nothing = |h: &u16| self.at(*h, |_| ()).is_none();
@@ -69,7 +68,7 @@ impl<M: Machine> Story<M> {
         Ok((leader, [one, other], standby))
     }
 
-    /// Nobody hears a host, and it hears nobody.
+    /// Partitions a host from all others.
     fn isolate(&mut self, host: u16) -> [FaultId; 2] {
         let others = self.others(&[host]);
         [self.hosts.cut(&[host], &others), self.hosts.cut(&others, &[host])]
@@ -79,7 +78,7 @@ impl<M: Machine> Story<M> {
         cuts.into_iter().for_each(|c| self.hosts.cluster.network().end(c));
     }
 
-    /// A client asks a host for something.
+    /// Invokes an operation at a host and records it in the history.
     fn begin_asking(&mut self, host: u16, key: &str, action: Action) -> (usize, RequestId) {
         let (name, at) = (Key::new(key.as_bytes()), self.hosts.cluster.moment());
         let op = self.seen.invoke(usize::from(host), name.clone(), action.clone(), at);
@@ -107,7 +106,7 @@ impl<M: Machine> Story<M> {
         self.answer(asked)
     }
 
-    /// Something of a host's replica, if it has one.
+    /// Inspects a host's replica, if it has one.
     fn at<T>(&self, host: u16, what: impl Fn(&Partition) -> T) -> Option<T> {
         let p = self.hosts.cluster.processes().find(|p| p.me.addr == address(host))?;
         p.machine.partitions().next().map(what)
@@ -125,7 +124,7 @@ impl<M: Machine> Story<M> {
         Change::Put { value: Value::int(self.written), condition: Condition::Always }
     }
 
-    /// Writes a key, again and again until it is done.
+    /// Writes a key, retrying until the write is acknowledged.
     fn write(&mut self, host: u16, key: &str) -> Result<(), Violation> {
         loop {
             let change = self.put();
@@ -142,7 +141,7 @@ impl<M: Machine> Story<M> {
     }
 }
 
-/// Others lead and write while a leader hears nobody; then a client reads there.
+/// The leader is isolated, a new leader commits a write, and a client then reads at the old leader.
 fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Story::begin(hosts, 3)?;
     let former = s.next_leader(0)?;
@@ -153,8 +152,9 @@ fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     order::check(&s.seen)
 }
 
-/// A leader that hears nobody has entries of its own where the next one has a write that is done. Then the next one is gone, and
-/// the former one leads again, with the votes of others. They are five: of three each would know what is done.
+/// An isolated leader has its own entries at the index where its successor commits a write. The successor is
+/// then isolated, and the old leader is re-elected. This needs five nodes: with three, every remaining voter
+/// would know that the write is chosen.
 fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Story::begin(hosts, 5)?;
     let former = s.next_leader(0)?;
@@ -170,8 +170,8 @@ fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     order::check(&s.seen)
 }
 
-/// Two of four have no leader and refuse a write until its client is told that it is not done. Then all four are there again, and
-/// one of the two leads.
+/// Two of four nodes have no leader and reject a write until it is reported as not applied. The partition then
+/// heals, and one of the two becomes leader.
 fn a_write_that_nobody_took<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Story::begin(hosts, 4)?;
     let usual = s.next_leader(0)?;
@@ -190,8 +190,8 @@ fn a_write_that_nobody_took<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violat
     order::check(&s.seen)
 }
 
-/// Half of the nodes are away. The leader proposes a write, and is then left by the only one that hears it, so that nobody leads until
-/// the client is told what became of the write.
+/// Half of the nodes are isolated. The leader proposes a write, and its only reachable follower then suspects
+/// it, so there is no leader until the client has been given an outcome.
 fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Story::begin(hosts, 4)?;
     let leader = s.next_leader(0)?;
@@ -213,7 +213,8 @@ fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     order::check(&s.seen)
 }
 
-/// A node is named as a member, and hears nothing of what was decided. Its leader, cut off from the other member, dies after a write.
+/// A node becomes a member but receives no decided entries. The leader, cut off from the other member, crashes
+/// after a write.
 fn a_member_that_lacks_entries<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Story::begin(hosts, 4)?;
     let (leader, [other, gone], standby) = s.roles_of_four()?;
@@ -232,8 +233,8 @@ fn a_member_that_lacks_entries<M: Machine>(hosts: Hosts<M>) -> Result<usize, Vio
     order::check(&s.seen)
 }
 
-/// A member leaves. Its leader does not hear that the next members are decided, and they go on without it; the one that leaves, and
-/// follows nobody else, reads through it.
+/// A member leaves. The leader does not learn that the new membership is chosen, and the new members continue
+/// without it. The leaving node still follows the old leader and reads through it.
 fn a_read_of_one_that_is_out<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Story::begin(hosts, 4)?;
     let (leader, [stays, leaves], standby) = s.roles_of_four()?;
@@ -255,7 +256,7 @@ fn a_read_of_one_that_is_out<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     order::check(&s.seen)
 }
 
-/// Tells a story with nodes as they are, which must be right, and with nodes that break a rule, which must be noticed.
+/// Runs a schedule with correct nodes, which must pass, and with mutated nodes, which must fail.
 macro_rules! is_noticed {
     ($rule:literal, $config:expr, $story:ident) => {
         let (rule, config) = (find($rule).expect("there is such a rule"), $config);
@@ -263,7 +264,7 @@ macro_rules! is_noticed {
             let told = $story(Hosts::with(seed, config.clone()));
             assert!(told.is_ok(), "seed {seed}: {told:?}");
             let told = $story(Hosts::breaking(seed, config.clone(), rule));
-            assert!(told.is_err(), "seed {seed}: nobody notices nodes that break {}", $rule);
+            assert!(told.is_err(), "seed {seed}: the mutation {} was not detected", $rule);
         }
     };
 }

@@ -1,4 +1,4 @@
-//! One node that gets a tenth of a processor, as in a throttled container: the ring goes on without waiting for it.
+//! One node gets a tenth of a CPU, as in a throttled container. The ring must not wait for it.
 
 use core::time::Duration;
 use dht::{Reply, RequestId};
@@ -9,7 +9,7 @@ const CLIENTS: usize = 30;
 /// A throttled container runs for a tenth of each period.
 const PERIOD_MILLIS: u64 = 100;
 
-/// Writes done at hosts 1 and 2 while so much time passes, host 3 running for so much of each period.
+/// Counts the writes completed at hosts 1 and 2 in `millis`, while host 3 runs `runs_millis` per period.
 fn writes(h: &mut Hosts, millis: u64, runs_millis: u64) -> usize {
     let mut open: BTreeMap<RequestId, usize> = BTreeMap::new();
     let mut done = 0;

@@ -1,4 +1,4 @@
-//! How soon a ring that is started all at once takes a write, and who founds one.
+//! Bootstrap: how soon simultaneously started nodes accept a write, and which of them founds the ring.
 
 use core::time::Duration;
 use dht::{Reply, Request, RequestId};
@@ -31,7 +31,7 @@ fn three_nodes_started_at_once_take_a_write_within_a_second() {
     assert!(all[199].0 <= Duration::from_secs(1), "the slowest, and its seed: {:?}", all[199]);
 }
 
-/// One that was let in by the founder and may have nothing yet.
+/// A ring whose joiners were just admitted and may have no replica yet.
 fn just_founded(seed: u64) -> Hosts {
     let mut h = Hosts::new(seed);
     (1..=3).for_each(|host| {
@@ -47,7 +47,7 @@ fn expect_one_ring(h: &Hosts, seed: u64) {
     assert!(rings.len() == 1 && !rings.contains(&None), "seed {seed}: {rings:?}");
 }
 
-/// One list of known hosts for all, as the operator's manual advises: whoever founds, it is one.
+/// With one join list for all nodes, as the operations manual advises, exactly one ring is bootstrapped.
 #[test]
 fn nodes_that_name_themselves_and_each_other_found_one_ring() {
     for seed in 1..=60 {
@@ -79,8 +79,8 @@ fn two_empty_rings_of_one_become_one_whichever_knows_the_other() {
     }
 }
 
-/// The founder lets others in and dies at once; whoever watches over it starts it again. Nothing was acknowledged, so the ring
-/// takes writes again by itself.
+/// The founder admits other nodes, crashes immediately and is restarted. No write was acknowledged, so the
+/// ring must become writable without an operator.
 #[test]
 fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
     for seed in 1..=60 {
@@ -89,7 +89,7 @@ fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
         h.start(1, known, true);
         h.start(2, known, false);
         h.start(3, known, false);
-        h.until("others are let in", |h| h.cluster.processes().all(|p| p.ring.is_some()));
+        h.until("the others have joined", |h| h.cluster.processes().all(|p| p.ring.is_some()));
         h.pass(seed * 17 % 1000);
         h.crash(1);
         h.pass([0, 20, 300, 1500][usize::try_from(seed / 2 % 4).expect("small")]);
@@ -100,7 +100,7 @@ fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
     }
 }
 
-/// Everybody asks at the first host, which was let in by somebody who is gone: it founds a ring as at its start.
+/// All nodes join through host 1. It rejoined through a node that is now gone, so it bootstraps again.
 #[test]
 fn a_founder_that_is_left_behind_founds_a_ring_again() {
     for seed in 1..=20 {
@@ -118,8 +118,8 @@ fn a_founder_that_is_left_behind_founds_a_ring_again() {
     }
 }
 
-/// Somebody who was let in is told to leave while the founder is gone, and stays a while for its client. Whoever joins it is
-/// in no ring without any memory.
+/// A joined node is asked to leave while the founder is down, and lingers for a pending request. It must not
+/// admit new nodes to a ring that has no replicas.
 #[test]
 fn who_leaves_with_nothing_lets_nobody_into_a_ring_without_its_founder() {
     for seed in 1..=20 {
@@ -142,7 +142,7 @@ fn who_leaves_with_nothing_lets_nobody_into_a_ring_without_its_founder() {
     }
 }
 
-/// All are told to end, and each is started again by whoever watches it.
+/// All nodes are asked to stop, and a supervisor restarts each.
 #[test]
 fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
     for seed in 1..=30 {
@@ -164,7 +164,7 @@ fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
                 !has_left
             });
         }
-        // What has not ended by itself is killed.
+        // Kill the nodes that have not stopped by themselves.
         for (host, _) in leaving {
             h.start(host, &[1], false);
         }
@@ -174,7 +174,7 @@ fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
     }
 }
 
-/// Its partner may know that the third one is a member before the founder does, and the two decide without it.
+/// The second node may learn of the third's membership before the founder does; those two are then a quorum.
 #[test]
 fn a_founder_that_is_cut_off_while_a_third_node_is_named_founds_no_second_ring() {
     let members = |h: &Hosts, host: u16| {

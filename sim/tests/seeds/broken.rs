@@ -1,11 +1,11 @@
-//! Each rule of the core, broken on purpose, is noticed.
+//! Mutation testing: seeded runs must detect each deliberately violated rule.
 
 use sim::broken::{Entry, RULES};
 use sim::{Settings, run_nodes};
 
-/// Seeds within which a broken rule must show.
+/// A mutation must be detected within this many seeds.
 const SEEDS: u64 = 500;
-/// These show within seconds.
+/// Mutations that are detected within seconds.
 const QUICK: [&str; 10] = [
     "promise-kept",
     "no-gaps",
@@ -18,7 +18,7 @@ const QUICK: [&str; 10] = [
     "ranges-one-moment",
     "leases-last",
 ];
-/// These show in few schedules: `tests/nodes/rules.rs` has one for each.
+/// Mutations that need rare interleavings. `tests/nodes/rules.rs` has a schedule for each.
 const RARE: [&str; 5] =
     ["highest-ballot", "reads-confirmed", "attempt-once", "complete-votes", "unknown-stays"];
 
@@ -48,7 +48,7 @@ fn a_rule_broken_on_purpose_is_noticed() {
 }
 
 #[test]
-#[ignore = "takes minutes: cargo test --release -p kvnode-sim --test seeds broken -- --ignored --nocapture"]
+#[ignore = "takes minutes: cargo test --release -p kvnode-sim --test seeds mutation -- --ignored --nocapture"]
 fn each_rule_broken_on_purpose_is_noticed() {
     demand(|name| !RARE.contains(&name));
 }

@@ -32,7 +32,7 @@ fn gone(key: &str, at: u64) -> Revision {
     revision(at, now)
 }
 
-/// Two writes, both told to one who follows.
+/// A valid history: two writes, both delivered to one watcher.
 fn sound() -> Seen {
     let revisions = vec![revision(3, item("a", 1, 3, 0)), revision(5, item("b", 2, 5, 7))];
     let mut seen = Seen::default();
@@ -43,7 +43,7 @@ fn sound() -> Seen {
 }
 
 fn rejects(seen: &Seen, why: &str) {
-    let found = check(seen, 0, Duration::ZERO).expect_err("it cannot be");
+    let found = check(seen, 0, Duration::ZERO).expect_err("the history is invalid");
     assert!(found.contains(why), "{found}");
 }
 

@@ -1,24 +1,24 @@
-//! Runs in which something was found that is mended: each is run again.
+//! Regression tests: seeds that once exposed a bug.
 
 use sim::{Profile, Scenario, Settings, run_nodes};
 
 /// Seeds of swarms, with the number of nodes.
 const SEEDS: [(u64, u8); 10] = [
-    // A part of Chord's ring that was cut off never heard of the others again.
+    // A partitioned segment of the Chord ring never merged back.
     (40_002_870, 7),
     (40_003_774, 11),
-    // Answers that were held up by a pause made the wait before elections minutes long.
+    // Replies delayed by a pause inflated the election delay to minutes.
     (41_000_852, 2),
     (41_000_888, 3),
     (41_002_341, 12),
-    // A filling that had stopped kept another one from beginning.
+    // A stalled snapshot transfer blocked another from starting.
     (41_004_996, 4),
-    // A newcomer left for good, though an entry that was decided later had named it as a member.
+    // A learner left for good, although an entry chosen later made it a member.
     (44_000_323, 5),
     (44_000_487, 10),
-    // A lookup found nobody but a node that left, and partitions went to and fro between it and its successor.
+    // A lookup found only a leaving node, and partitions bounced between it and its successor.
     (4257, 7),
-    // Two members that left made the third the only one, which had died unnoticed.
+    // Two leaving members made the third the sole member, although it had crashed undetected.
     (8811, 3),
 ];
 

@@ -1,8 +1,8 @@
-//! Leaving always ends, and costs nobody an answer.
+//! A graceful leave always finishes and fails no request.
 
 use sim::{Profile, Scenario, Settings, run_nodes};
 
-/// Nothing is lost on the way and nobody crashes, so every change must be told what became of it.
+/// Without message loss or crashes, every write must get a definite outcome.
 #[test]
 fn without_faults_nothing_is_in_doubt() {
     for seed in 50..54 {

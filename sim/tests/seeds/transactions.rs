@@ -3,7 +3,7 @@
 use sim::{Outcome, Profile, Scenario, Settings, run_nodes};
 use std::thread;
 
-/// Runs seeds, two at once, and demands that none fails, that some transactions of each are committed, and half of all.
+/// Runs seeds on two threads. None may fail, each must commit some transactions, and half must commit overall.
 fn seeds(profile: Profile, seeds: std::ops::Range<u64>) {
     let half = seeds.start + (seeds.end - seeds.start) / 2;
     let work = |range: std::ops::Range<u64>| -> Vec<Outcome> {

@@ -1,4 +1,4 @@
-//! A store with one copy at host 1, right or broken in a named way, to test the simulator with.
+//! A toy store with a single copy at host 1 and a selectable bug, for testing the simulator.
 
 use dht::message::{Outcome, Work};
 use dht::partition::Partition;
@@ -11,15 +11,15 @@ use store::{Action, Answer, Key, Record, Ticket, Value};
 
 /// Nothing is wrong.
 pub(crate) const RIGHT: u8 = 0;
-/// Every 15th change is acknowledged and not made.
+/// Every 15th write is acknowledged but not applied.
 pub(crate) const LOSES_WRITES: u8 = 1;
-/// A change that arrives again is made again.
+/// A retried write is applied again.
 pub(crate) const EXECUTES_TWICE: u8 = 2;
-/// A gateway answers reads from what it saw earlier.
+/// A gateway answers reads from a stale cache.
 pub(crate) const READS_STALE: u8 = 3;
-/// A change whose outcome is not known is reported as not done.
+/// A write of unknown outcome is reported as not applied.
 pub(crate) const FAILS_BUT_DOES: u8 = 4;
-/// Now and then a key gets back its value before the last one.
+/// A key occasionally reverts to its previous value.
 pub(crate) const GOES_BACK: u8 = 5;
 /// A request is now and then answered twice.
 pub(crate) const REPLIES_TWICE: u8 = 6;
@@ -34,7 +34,7 @@ struct Open {
     sent: Time,
 }
 
-/// The toy.
+/// A toy node with the bug `BUG`.
 pub(crate) struct Toy<const BUG: u8> {
     me: NodeRef,
     config: Config,

@@ -1,4 +1,4 @@
-//! A store whose memory is outside of all processes, so that any of them may come, go or crash.
+//! A toy store whose state lives outside all processes, so that any of them may join, leave or crash.
 
 use dht::api::Phase;
 use dht::partition::Partition;
@@ -15,8 +15,8 @@ thread_local! {
     static MEMORY: RefCell<(u64, BTreeMap<Key, Record>)> = const { RefCell::new((0, BTreeMap::new())) };
 }
 
-/// Executes a little after it was asked and answers a little later; a crash may come between. With
-/// `IS_FORGETFUL` a node that leaves takes one of the keys with it.
+/// Executes a request after a short delay and replies after another, so that a crash can fall in between.
+/// With `IS_FORGETFUL`, each leave loses one key.
 pub(crate) struct Shared<const IS_FORGETFUL: bool> {
     effects: VecDeque<Effect>,
     timers: BTreeMap<(Time, u64), (RequestId, Result<Request, Reply>)>,
