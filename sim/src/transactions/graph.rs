@@ -24,18 +24,18 @@ pub struct Graph {
 }
 
 impl Graph {
-    /// A graph of so many nodes without edges.
+    /// Creates a graph with `nodes` nodes and no edges.
     pub fn new(nodes: usize) -> Graph {
         Graph { out: vec![Vec::new(); nodes] }
     }
 
-    /// Adds a node and names it.
+    /// Adds a node and returns its index.
     pub fn add_node(&mut self) -> usize {
         self.out.push(Vec::new());
         self.out.len() - 1
     }
 
-    /// Adds an edge; one from a node to itself says nothing.
+    /// Adds an edge. Self-loops and duplicates are ignored.
     pub fn add(&mut self, from: usize, to: usize, edge: Edge) {
         if from != to
             && let Some(list) = self.out.get_mut(from)
