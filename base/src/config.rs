@@ -1,8 +1,8 @@
-//! The server's settings: one table from which flags, environment variables and file keys are made.
+//! Server configuration. One table defines the flags, environment variables and file keys.
 //!
-//! Keeps:
-//! 1. Flag before environment before file before default, and every value knows where it came from.
-//! 2. What is unknown is an error with a suggestion, in all three.
+//! Invariants:
+//! 1. Precedence is flag, environment, file, default. Every value records its origin.
+//! 2. An unknown flag, a misspelt variable or an unknown file key is an error with a suggestion.
 
 mod auto;
 mod derived;
@@ -28,31 +28,31 @@ use environment::of_image;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The port for other nodes.
+/// The default port for peer traffic.
 pub const OVERLAY_PORT: u16 = 14195;
-/// The port for clients.
+/// The default port for clients.
 pub const CLIENT_PORT: u16 = 8000;
-/// The port at which clients of etcd look.
+/// The default port of etcd clients.
 pub const ETCD_PORT: u16 = 2379;
-/// The port for DNS.
+/// The default DNS port.
 pub const DNS_PORT: u16 = 53;
 
-/// A setting as the table describes it.
+/// The definition of one setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
     /// The flag without its dashes, and the key in the file.
     pub name: &'static str,
-    /// The environment variables, the first one set wins.
+    /// Its environment variables. The first one that is set wins.
     pub env: &'static [&'static str],
-    /// What stands for its value in the help; none for a switch.
+    /// The placeholder for its value in `--help`; `None` for a boolean flag.
     pub value_name: Option<&'static str>,
-    /// The default as text; empty if there is none or it depends on others.
+    /// The default as text; empty if there is none or it depends on other settings.
     pub default: &'static str,
-    /// The help.
+    /// The `--help` text.
     pub help: &'static str,
 }
 
-/// Settings that mean the same to the server and to commands.
+/// Settings that apply to both the server and client commands.
 pub const SHARED: [&str; 3] = ["ca-file", "cert-file", "key-file"];
 
 /// Every setting of the server.
@@ -62,70 +62,70 @@ pub const SETTINGS: &[Setting] = &[
         &["LISTEN_ADDRESS", "KVNODE_LISTEN"],
         "ADDR[:PORT]",
         "127.0.0.1:14195",
-        "Address for other nodes, bound and advertised; 'auto' is the one towards the first known host",
+        "Peer address to bind and advertise; 'auto' picks the local address that routes to the first join address",
     ),
     setting(
         "advertise",
         &["KVNODE_ADVERTISE"],
         "ADDR[:PORT]",
         "",
-        "Address that other nodes are told, if it is not the bound one: that of a published port [default: --listen]",
+        "Peer address to advertise if it differs from the bound one, such as a published port [default: --listen]",
     ),
     setting(
         "join",
         &["JOIN_IP", "KVNODE_JOIN"],
         "HOST[:PORT],...",
         "",
-        "Known hosts of the ring to join, names or addresses; without any the node creates a ring",
+        "Host names or addresses of nodes in the ring to join; without any, the node bootstraps a new ring",
     ),
     setting(
         "http-listen",
         &["KVNODE_HTTP_LISTEN"],
         "ADDR[:PORT]",
         "",
-        "Address for clients: gRPC and HTTP [default: the overlay address, port 8000]",
+        "Client address to bind, for gRPC and HTTP [default: the peer address, port 8000]",
     ),
     setting(
         "http-advertise",
         &["KVNODE_HTTP_ADVERTISE"],
         "ADDR[:PORT]",
         "",
-        "Address that clients are told, if it is not the bound one [default: --http-listen, or the address of --advertise]",
+        "Client address to advertise if it differs from the bound one [default: --http-listen, or the address of --advertise]",
     ),
     setting(
         "dns-listen",
         &["KVNODE_DNS_LISTEN"],
         "ADDR[:PORT]",
         "",
-        "Address at which services are found by DNS, as NAME.service.kvnode, over UDP and TCP; none answers nothing",
+        "Address to bind for DNS service discovery (NAME.service.kvnode, over UDP and TCP); off unless set",
     ),
     setting(
         "http-names",
         &["KVNODE_HTTP_NAMES"],
         "NAME,...",
         "",
-        "Public names, as kv.example.com, under which browsers may change keys on the dashboard by plain HTTP",
+        "Public host names, such as kv.example.com, under which the dashboard accepts writes over plain HTTP",
     ),
     setting(
         "users",
         &["KVNODE_USERS"],
         "FILE",
         "",
-        "Who may do what, as 'kvnode user' writes it, the same on each node; without it anybody may do everything",
+        "Users file written by 'kvnode user', identical on every node; without it, authentication is off and any client has full access",
     ),
     setting(
         "etcd-listen",
         &["KVNODE_ETCD_LISTEN"],
         "ADDR[:PORT]",
         "",
-        "Second address for clients, port 2379 if none is said: where those of etcd look; --http-listen serves them, too",
+        "Additional client address for etcd clients (port 2379 unless given); --http-listen also serves the etcd API",
     ),
     setting(
         "etcd-collection",
         &["KVNODE_ETCD_COLLECTION"],
         "NAME",
         "etcd",
-        "The collection that clients of etcd see",
+        "Collection that the etcd API serves",
     ),
     Setting {
         value_name: None,
@@ -134,7 +134,7 @@ pub const SETTINGS: &[Setting] = &[
             &["KVNODE_CREATE"],
             "",
             "false",
-            "Create a ring unless a join address answers or an existing ring reclaims this node within about a second",
+            "Bootstrap a ring unless a join address answers or an existing ring reclaims this node within about a second",
         )
     },
     setting(
@@ -142,109 +142,109 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_CA_FILE"],
         "FILE",
         "",
-        "The certificate of the authority that is trusted, in PEM; for commands as well, which then speak TLS",
+        "CA certificate (PEM) used to verify peers and servers; makes client commands use TLS",
     ),
     setting(
         "cert-file",
         &["KVNODE_CERT_FILE"],
         "FILE",
         "",
-        "The certificate to show to others, in PEM; 'kvnode certs' makes it",
+        "Certificate (PEM) presented to peers, clients and servers; 'kvnode certs' issues one",
     ),
-    setting("key-file", &["KVNODE_KEY_FILE"], "FILE", "", "The key of this certificate, in PEM"),
+    setting("key-file", &["KVNODE_KEY_FILE"], "FILE", "", "Private key (PEM) of --cert-file"),
     setting(
         "tls",
         &["KVNODE_TLS"],
-        "WHAT",
+        "MODE",
         "",
-        "With a certificate: 'required' takes only TLS, 'mutual' also wants certificates of clients, 'optional' takes \
-         plain text as well [default: required]",
+        "TLS mode when a certificate is set: 'required' accepts only TLS, 'mutual' also requires client \
+         certificates, 'optional' also accepts plain text [default: required]",
     ),
     setting(
         "replication-factor",
         &["KVNODE_REPLICATION_FACTOR"],
         "N",
         "3",
-        "Replicas of each key, one of 1, 3, 4, 5, 7; the creator of a ring decides for all",
+        "Replicas per key: 1, 3, 4, 5 or 7; the node that bootstraps the ring sets it for all nodes",
     ),
     setting(
         "max-memory",
         &["KVNODE_MAX_MEMORY"],
         "SIZE",
         "70%",
-        "Memory for data, as 2GiB or a percentage of the container's or machine's limit",
+        "Memory limit for data: a size such as 2GiB, or a percentage of the container's or machine's memory",
     ),
-    setting("key-bytes-max", &["KVNODE_KEY_BYTES_MAX"], "SIZE", "64KiB", "Longer keys are refused"),
-    setting("value-bytes-max", &["KVNODE_VALUE_BYTES_MAX"], "SIZE", "16MiB", "Longer values are refused"),
+    setting("key-bytes-max", &["KVNODE_KEY_BYTES_MAX"], "SIZE", "64KiB", "Maximum key size"),
+    setting("value-bytes-max", &["KVNODE_VALUE_BYTES_MAX"], "SIZE", "16MiB", "Maximum value size"),
     setting(
         "jsonrpc-bytes-max",
         &["KVNODE_JSONRPC_BYTES_MAX"],
         "SIZE",
         "1MiB",
-        "Longer bodies of Scalaris' JSON-RPC are refused with 413",
+        "Maximum size of a Scalaris JSON-RPC request body; larger ones get HTTP 413",
     ),
     setting(
         "operation-deadline",
         &["KVNODE_OPERATION_DEADLINE"],
         "TIME",
         "5s",
-        "An operation is answered within this",
+        "Server-side timeout for each operation",
     ),
     setting(
         "connections-max",
         &["KVNODE_CONNECTIONS_MAX"],
         "N",
         "10000",
-        "Connections of clients open at once; further ones are told so and closed",
+        "Maximum number of client connections; further ones get an error and are closed",
     ),
     setting(
         "requests-max",
         &["KVNODE_REQUESTS_MAX"],
         "N",
         "65536",
-        "Operations of clients open at once; further ones are refused",
+        "Maximum number of client operations in flight; further ones are rejected",
     ),
     setting(
         "ping-interval",
         &["KVNODE_PING_INTERVAL"],
         "TIME",
         "250ms",
-        "Time between pings to other nodes; unless set, at most half of --suspect-after",
+        "Interval between failure detector pings; unless set, at most half of --suspect-after",
     ),
     setting(
         "suspect-after",
         &["KVNODE_SUSPECT_AFTER"],
         "TIME",
         "500ms",
-        "A node that is silent this long is suspected; unless set, kept between --ping-interval and --dead-after",
+        "Suspect a node after this long without a response; unless set, kept between --ping-interval and --dead-after",
     ),
     setting(
         "dead-after",
         &["KVNODE_DEAD_AFTER"],
         "TIME",
         "900ms",
-        "A node that is silent this long counts as dead and is replaced; unless set, kept above --suspect-after",
+        "Declare a node dead and replace it after this long without a response; unless set, kept above --suspect-after",
     ),
     setting(
         "join-timeout",
         &["KVNODE_JOIN_TIMEOUT"],
         "TIME",
         "60s",
-        "Give up (exit 11) if no ring lets the node in for this; 0 tries for ever",
+        "Exit with code 11 if the node has not joined a ring within this time; 0 retries forever",
     ),
     setting(
         "otlp-endpoint",
         &["KVNODE_OTLP_ENDPOINT"],
         "URL",
         "",
-        "The OpenTelemetry collector that gets traces, as http://127.0.0.1:4317 (OTLP over gRPC); none traces nothing",
+        "OpenTelemetry collector for traces (OTLP over gRPC), such as http://127.0.0.1:4317; tracing is off unless set",
     ),
     setting(
         "trace-ratio",
         &["KVNODE_TRACE_RATIO"],
-        "PART",
+        "RATIO",
         "1",
-        "The part of operations that is traced where the client does not say, from 0 to 1",
+        "Fraction of operations to trace, from 0 to 1, when the client makes no sampling decision",
     ),
     Setting {
         value_name: None,
@@ -253,7 +253,7 @@ pub const SETTINGS: &[Setting] = &[
             &["KVNODE_ALLOW_BENCH"],
             "",
             "false",
-            "Let the dashboard start benchmarks of up to a minute on the ring",
+            "Allow the dashboard to run benchmarks of up to a minute against the ring",
         )
     },
     setting(
@@ -261,7 +261,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_LOG", "RUST_LOG"],
         "FILTER",
         "info",
-        "What is logged to stderr: error, warn, info, debug, trace, or a filter by module",
+        "Log level for stderr (error, warn, info, debug or trace), or a per-module filter",
     ),
 ];
 
@@ -282,14 +282,14 @@ pub enum Origin {
     Flag,
     /// An environment variable.
     Env(&'static str),
-    /// A line of the file.
+    /// A line of the configuration file.
     File {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// Nobody said anything.
+    /// The built-in default.
     Default,
     /// A default that was adjusted to fit the named setting.
     Derived(&'static str),
@@ -307,18 +307,19 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The text of every setting and where it came from.
+/// The unparsed value of every setting, with its origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layers {
     values: BTreeMap<&'static str, (String, Origin)>,
-    /// What is to be known before one wonders, a sentence each.
+    /// Warnings about suspicious but valid settings.
     remarks: Vec<String>,
 }
 
 impl Layers {
-    /// Puts the layers over each other: `flags` by name, `env` as the process has it, and the file at `path`. Blanks,
-    /// line ends and quotes around a value are no part of it, wherever it comes from. A variable or key that is empty
-    /// then counts as not set; an empty flag takes back what the environment says.
+    /// Merges `flags`, the process environment `env`, the file at `path` and the defaults.
+    ///
+    /// Surrounding whitespace and quotes are trimmed from every value. A variable or file key that is then
+    /// empty counts as unset, while an empty flag overrides the environment.
     pub fn resolve(
         flags: &BTreeMap<&'static str, String>,
         env: &BTreeMap<String, String>,
@@ -352,7 +353,7 @@ impl Layers {
                 variable.map(str::to_owned).or_else(|| file.get("join").map(|(_, origin)| origin.to_string()))
             });
             remarks.extend(set_by.map(|by| {
-                format!("{by} is set but empty, so that this node creates a ring of its own; name hosts of the ring that it is to join, or unset it")
+                format!("{by} is set but empty, so this node bootstraps its own ring; list nodes of the ring to join, or unset it")
             }));
         }
         if *layers.get("listen").1 == Origin::Default
@@ -360,7 +361,7 @@ impl Layers {
         {
             let default = layers.get("listen").0;
             remarks.push(format!(
-                "{name} is set but empty, so that this node is at {default}, for this machine only"
+                "{name} is set but empty, so this node listens on {default} and is reachable only from this machine"
             ));
         }
         Ok(Layers { remarks, ..layers })
@@ -371,18 +372,18 @@ impl Layers {
         self.values.get(name).map_or(("", &Origin::Default), |(v, o)| (v.as_str(), o))
     }
 
-    /// Has a setting say something else; gives what it said before.
+    /// Replaces a setting's value and returns the previous one.
     pub fn replace(&mut self, name: &str, text: String) -> String {
         self.values.get_mut(name).map_or(String::new(), |(said, _)| core::mem::replace(said, text))
     }
 
-    /// What is odd about the settings, though they can be used: a sentence each.
+    /// Warnings about suspicious but valid settings, one sentence each.
     pub fn remarks(&self) -> &[String] {
         &self.remarks
     }
 }
 
-/// The best guess at what was meant by `word`, if any is near.
+/// The candidate most similar to `word`, if any is close.
 pub fn suggestion<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     candidates
         .into_iter()
@@ -470,12 +471,12 @@ mod tests {
         assert_eq!(
             said(&none, &[("JOIN_IP", ""), ("KVNODE_JOIN", "10.2.1.3")], None),
             "",
-            "another one says it"
+            "the other variable supplies the hosts"
         );
         assert_eq!(
             said(&none, &[("JOIN_IP", ""), ("KVNODE_CREATE", "true")], None),
             "",
-            "it is what is wanted"
+            "bootstrapping was requested"
         );
         assert!(said(&none, &[("LISTEN_ADDRESS", "")], None).contains("LISTEN_ADDRESS is set but empty"));
         std::fs::remove_file(&path).unwrap();

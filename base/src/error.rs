@@ -1,10 +1,10 @@
-//! The one catalogue of errors, for gRPC, HTTP and the command line.
+//! The error catalogue, shared by gRPC, HTTP and the command line.
 //!
 //! Every error has a stable code, a cause with the actual values, and a fix that is a command or a setting.
 //!
-//! Keeps:
-//! 1. Codes are never reused for another meaning; tests hold that they are unique.
-//! 2. Each code says whether the operation was not done, or is not known to be: see [`Outcome`].
+//! Invariants:
+//! 1. A code is never reused with another meaning. A test checks that codes are unique.
+//! 2. Each code says whether the operation was not applied or its outcome is unknown: see [`Outcome`].
 
 use crate::text::visible;
 use core::fmt;
@@ -12,17 +12,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::Code as Grpc;
 
-/// The exit code of the process, as the documentation lists them.
+/// The documented process exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
+    /// Success.
     Done = 0,
     /// An internal error.
     Internal = 1,
-    /// Wrong usage or configuration.
+    /// Invalid usage or configuration.
     Usage = 2,
-    /// The key is not there.
+    /// The key was not found.
     NotFound = 3,
     /// A condition failed or a transaction was aborted.
     Condition = 4,
@@ -30,9 +30,9 @@ pub enum Exit {
     Timeout = 5,
     /// Cannot connect, or the name does not resolve.
     Connect = 6,
-    /// TLS or authorisation refused.
+    /// A TLS, authentication or authorization failure.
     Auth = 7,
-    /// Done, with findings.
+    /// The command completed, but reported findings that need attention.
     Findings = 8,
     /// Could not bind.
     Bind = 10,
@@ -40,12 +40,12 @@ pub enum Exit {
     Join = 11,
     /// Ring or node id conflict.
     Conflict = 12,
-    /// That of a command which was run.
+    /// The exit code of a supervised command.
     Command(u8) = 13,
 }
 
 impl Exit {
-    /// The number that the process ends with.
+    /// The numeric exit code.
     pub fn number(self) -> u8 {
         match self {
             Exit::Done => 0,
@@ -65,17 +65,17 @@ impl Exit {
     }
 }
 
-/// What became of the operation. The two are never mixed up.
+/// Whether a failed operation may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was not done and will not be.
+    /// The operation was not applied and never will be.
     NotDone,
-    /// It may have been done, or may still be.
+    /// The operation may have been applied, or may still be.
     Unknown,
 }
 
 impl Outcome {
-    /// The word for it in metadata and JSON.
+    /// The value used in gRPC metadata and JSON.
     pub fn word(self) -> &'static str {
         match self {
             Outcome::NotDone => "not_done",
@@ -97,7 +97,7 @@ pub struct Code {
     pub http: u16,
     /// The exit code of the command line.
     pub exit: Exit,
-    /// What became of the operation.
+    /// Whether the operation may have taken effect.
     pub outcome: Outcome,
 }
 
@@ -107,147 +107,147 @@ macro_rules! catalogue {
             code: $code, reason: stringify!($name), grpc: Grpc::$grpc, http: $http, exit: Exit::$exit,
             outcome: Outcome::$outcome,
         };)*
-        /// Every code there is.
+        /// All error codes.
         pub const CATALOGUE: &[&Code] = &[$($name),*];
     };
 }
 
 catalogue! {
-    /// The key is not there.
+    /// The key does not exist.
     KEY_NOT_FOUND = "KV-KEY-001", NotFound, 404, NotFound, NotDone;
-    /// The key is longer than the limit.
+    /// The key exceeds the size limit.
     KEY_TOO_LONG = "KV-KEY-002", ResourceExhausted, 413, Usage, NotDone;
-    /// A key that clients cannot name.
+    /// The key is reserved and not available to clients.
     KEY_RESERVED = "KV-KEY-003", InvalidArgument, 400, Usage, NotDone;
-    /// Two operations of one change write the same key.
+    /// Two operations of one atomic write modify the same key.
     KEY_TWICE = "KV-KEY-004", InvalidArgument, 400, Usage, NotDone;
-    /// The value, or the one an operation would make, is longer than the limit.
+    /// The value, or the result of the operation, exceeds the size limit.
     VALUE_TOO_LONG = "KV-VAL-001", ResourceExhausted, 413, Usage, NotDone;
-    /// A request's value or condition is missing or not one.
+    /// A value or condition in the request is missing or malformed.
     VALUE_MALFORMED = "KV-VAL-002", InvalidArgument, 400, Usage, NotDone;
-    /// The stored value has a type with which the operation can do nothing.
+    /// The operation does not apply to the type of the stored value.
     VALUE_WRONG_TYPE = "KV-VAL-003", FailedPrecondition, 409, Condition, NotDone;
-    /// The key is there though it was to be absent.
+    /// The key exists, but the condition requires it to be absent.
     KEY_EXISTS = "KV-CON-001", Aborted, 409, Condition, NotDone;
-    /// The version is another than required.
+    /// The key's version differs from the expected one.
     VERSION_DIFFERS = "KV-CON-002", Aborted, 409, Condition, NotDone;
-    /// The value is another than expected.
+    /// The key's value differs from the expected one.
     VALUE_DIFFERS = "KV-CON-003", Aborted, 409, Condition, NotDone;
-    /// A transaction holds the key.
+    /// The key is locked by a transaction.
     KEY_LOCKED = "KV-CON-004", Aborted, 409, Condition, NotDone;
-    /// A transaction was not committed: others changed or held its keys.
+    /// The transaction was aborted because its keys were modified or locked concurrently.
     TRANSACTION_CONFLICT = "KV-TX-001", Aborted, 409, Condition, NotDone;
-    /// The log of a transaction is not one.
+    /// The transaction log is malformed.
     LOG_MALFORMED = "KV-TX-002", InvalidArgument, 400, Usage, NotDone;
-    /// A transaction has more keys than the limit.
+    /// The transaction exceeds the limit on keys.
     TOO_MANY_KEYS = "KV-TX-003", ResourceExhausted, 413, Usage, NotDone;
-    /// A collection has forgotten the revision.
+    /// The requested revision has been compacted.
     REVISION_COMPACTED = "KV-COL-001", OutOfRange, 410, Condition, NotDone;
-    /// A collection has not come to the revision.
+    /// The requested revision is in the future.
     REVISION_FUTURE = "KV-COL-002", OutOfRange, 400, Usage, NotDone;
-    /// The lease is over, or was never made.
+    /// The lease has expired, was revoked or never existed.
     LEASE_NOT_FOUND = "KV-COL-003", NotFound, 404, NotFound, NotDone;
-    /// There is a lease of that name.
+    /// A lease with this id already exists.
     LEASE_EXISTS = "KV-COL-004", Aborted, 409, Condition, NotDone;
-    /// A change of a collection goes through too many keys or bytes.
+    /// A write to a collection touches too many keys or bytes.
     CHANGE_TOO_LARGE = "KV-COL-005", ResourceExhausted, 413, Usage, NotDone;
-    /// A lock was lost while a command ran that needs it.
+    /// The lock was lost while its command was running.
     LOCK_LOST = "KV-COL-006", Aborted, 409, Condition, Unknown;
     /// No instance of the service is healthy.
     SERVICE_NOT_FOUND = "KV-COL-007", NotFound, 404, NotFound, NotDone;
-    /// No quorum answered; nothing was done.
+    /// No quorum responded. The operation was not applied.
     NO_QUORUM = "KV-OP-001", Unavailable, 503, Timeout, NotDone;
-    /// No answer in time; it may have been done.
+    /// The operation timed out and may have been applied.
     OUTCOME_UNKNOWN = "KV-OP-002", DeadlineExceeded, 504, Timeout, Unknown;
-    /// A queue is full.
+    /// The node is overloaded: a queue is full.
     NODE_BUSY = "KV-OP-003", ResourceExhausted, 429, Timeout, NotDone;
-    /// The home's memory is full.
+    /// A node that holds the key's partition has reached its memory limit.
     MEMORY_FULL = "KV-OP-004", ResourceExhausted, 507, Timeout, NotDone;
     /// The node is not in a ring.
     NODE_NOT_READY = "KV-NODE-001", Unavailable, 503, Timeout, NotDone;
-    /// The node stopped before it took the request.
+    /// The node stopped before it accepted the request.
     NODE_STOPPED = "KV-NODE-002", Unavailable, 503, Timeout, NotDone;
-    /// The node stopped before it answered.
+    /// The node stopped before it responded.
     NODE_LOST = "KV-NODE-003", Unknown, 504, Timeout, Unknown;
-    /// The node is leaving, but not all of its data has found a new owner.
+    /// The node is leaving, but has not yet handed over all of its data.
     LEAVE_UNCLEAN = "KV-NODE-004", Unknown, 500, Findings, NotDone;
-    /// A salvage is under way, or the node is in no ring.
+    /// A forced recovery (`salvage`) is already in progress, or the node is not in a ring.
     SALVAGE_REFUSED = "KV-NODE-005", Unavailable, 503, Timeout, NotDone;
-    /// The node knows of no other ring to dissolve its own for, or is in none.
+    /// The ring cannot be dissolved: the node knows no other ring, or is not in the given one.
     DISSOLVE_REFUSED = "KV-NODE-006", FailedPrecondition, 409, Conflict, NotDone;
-    /// The node does not allow its dashboard to start benchmarks.
+    /// Dashboard benchmarks are disabled on this node.
     BENCH_OFF = "KV-NODE-007", PermissionDenied, 403, Auth, NotDone;
-    /// The node is the last one of its ring: nobody would have its data.
+    /// The last node of a ring cannot leave, because its data would be lost.
     LEAVE_REFUSED = "KV-NODE-008", FailedPrecondition, 409, Condition, NotDone;
-    /// The request is not the expected message.
+    /// The request is malformed.
     REQUEST_MALFORMED = "KV-REQ-001", InvalidArgument, 400, Usage, NotDone;
-    /// Too many operations in a list, or more than one answer may have is read by them.
+    /// The batch has too many operations, or reads more data than fits in one response.
     TOO_MANY_OPERATIONS = "KV-REQ-002", ResourceExhausted, 413, Usage, NotDone;
-    /// The node serves as many connections as it may.
+    /// The node has reached its connection limit.
     TOO_MANY_CONNECTIONS = "KV-REQ-005", ResourceExhausted, 503, Timeout, NotDone;
-    /// Declared, but not implemented yet.
+    /// The method is declared but not implemented.
     NOT_IMPLEMENTED = "KV-REQ-003", Unimplemented, 501, Usage, NotDone;
-    /// Nothing is served at this path or with this method.
+    /// The path or method is unknown.
     PATH_UNKNOWN = "KV-REQ-004", Unimplemented, 404, Usage, NotDone;
-    /// No endpoint could be connected to.
+    /// No endpoint accepted a connection.
     CANNOT_CONNECT = "KV-CONN-001", Unavailable, 502, Connect, NotDone;
-    /// The endpoint answered as something else than kvnode.
+    /// The endpoint is not a kvnode server.
     NOT_KVNODE = "KV-CONN-002", Unavailable, 502, Connect, Unknown;
-    /// The connection broke before the answer came.
+    /// The connection was lost before the response arrived.
     CONNECTION_LOST = "KV-CONN-003", Unknown, 502, Timeout, Unknown;
-    /// The endpoint wants TLS or a token, or refuses the one given.
+    /// The endpoint requires TLS or a token, or rejected the credentials.
     ACCESS_REFUSED = "KV-CONN-004", PermissionDenied, 403, Auth, NotDone;
-    /// A page of another site made a browser send the request.
+    /// The CSRF check rejected a cross-site browser request.
     FOREIGN_PAGE = "KV-ACC-001", PermissionDenied, 403, Auth, NotDone;
-    /// Nobody knows who sent the request.
+    /// The request is not authenticated.
     NOT_KNOWN = "KV-ACC-002", Unauthenticated, 401, Auth, NotDone;
-    /// Whoever sent the request may not do it.
+    /// The user lacks the required permission.
     RIGHT_MISSING = "KV-ACC-003", PermissionDenied, 403, Auth, NotDone;
-    /// A call of gRPC without its content type.
+    /// A gRPC call lacks the gRPC content type.
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;
-    /// Clients hold all the memory that there is for requests.
+    /// The memory budget for in-flight requests is exhausted.
     REQUESTS_FULL = "KV-REQ-007", ResourceExhausted, 507, Timeout, NotDone;
-    /// They hold it in answers that they do not take.
+    /// The memory budget is exhausted by responses that clients have not read.
     ANSWERS_FULL = "KV-REQ-008", ResourceExhausted, 507, Timeout, Unknown;
     /// A certificate has expired.
     CERTIFICATE_EXPIRED = "KV-TLS-001", Unauthenticated, 401, Auth, NotDone;
     /// A certificate is not valid yet, or a clock is wrong.
     CERTIFICATE_NOT_YET_VALID = "KV-TLS-002", Unauthenticated, 401, Auth, NotDone;
-    /// A server's certificate has other names than the one by which it was asked for.
+    /// The server's certificate does not match the requested host name.
     CERTIFICATE_NAME = "KV-TLS-003", Unauthenticated, 401, Auth, NotDone;
-    /// A key is not that of the certificate.
+    /// The private key does not match the certificate.
     KEY_OF_ANOTHER = "KV-TLS-004", Unauthenticated, 401, Auth, NotDone;
-    /// A certificate is of an authority that is not trusted.
+    /// The certificate was issued by an untrusted CA.
     AUTHORITY_UNKNOWN = "KV-TLS-005", Unauthenticated, 401, Auth, NotDone;
-    /// The other side does not speak TLS.
+    /// The remote side does not support TLS.
     TLS_NOT_SPOKEN = "KV-TLS-006", Unauthenticated, 400, Auth, NotDone;
-    /// The other side speaks only TLS.
+    /// The remote side requires TLS.
     TLS_REQUIRED = "KV-TLS-007", Unauthenticated, 400, Auth, NotDone;
-    /// The other side wants a certificate, or refuses the one that it was shown.
+    /// The remote side requires a client certificate, or rejected the one presented.
     CERTIFICATE_REFUSED = "KV-TLS-008", Unauthenticated, 401, Auth, NotDone;
-    /// A file with a certificate or key is missing or of no use.
+    /// A certificate or key file is missing or invalid.
     CERTIFICATE_UNREADABLE = "KV-TLS-009", Unauthenticated, 401, Usage, NotDone;
     /// TLS failed for another reason.
     TLS_FAILED = "KV-TLS-010", Unauthenticated, 401, Auth, NotDone;
-    /// An unknown flag or wrong usage of the command line.
+    /// The command line is invalid.
     USAGE = "KV-CFG-001", InvalidArgument, 400, Usage, NotDone;
     /// An unknown `KVNODE_` variable.
     VARIABLE_UNKNOWN = "KV-CFG-002", InvalidArgument, 400, Usage, NotDone;
-    /// An unknown key of the configuration file.
+    /// An unknown key in the configuration file.
     FILE_KEY_UNKNOWN = "KV-CFG-003", InvalidArgument, 400, Usage, NotDone;
-    /// A setting's value is not one.
+    /// A setting has an invalid value.
     SETTING_INVALID = "KV-CFG-004", InvalidArgument, 400, Usage, NotDone;
-    /// A file cannot be read or is not what it should be.
+    /// A file is inaccessible or has invalid contents.
     FILE_UNREADABLE = "KV-CFG-005", InvalidArgument, 400, Usage, NotDone;
     /// An address could not be bound.
     CANNOT_BIND = "KV-BIND-001", Unavailable, 503, Bind, NotDone;
-    /// No ring let the node in in time.
+    /// The node did not join a ring within `--join-timeout`.
     JOIN_TIMEOUT = "KV-JOIN-001", DeadlineExceeded, 504, Join, NotDone;
-    /// A known host's name does not resolve.
+    /// A join address does not resolve.
     JOIN_UNRESOLVED = "KV-JOIN-002", Unavailable, 502, Join, NotDone;
-    /// The ring found is another than the node's, or has another replication factor.
+    /// The ring at the join address has a different id or replication factor.
     RING_CONFLICT = "KV-JOIN-003", FailedPrecondition, 409, Conflict, NotDone;
-    /// What must not happen.
+    /// An internal error.
     INTERNAL = "KV-INT-001", Internal, 500, Internal, Unknown;
 }
 
@@ -256,7 +256,7 @@ pub fn lookup(code: &str) -> Option<&'static Code> {
     CATALOGUE.iter().find(|c| c.code == code).copied()
 }
 
-/// An error as users see it.
+/// A user-facing error, with its code, cause and fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Its entry in the catalogue.
@@ -267,12 +267,12 @@ pub struct Report {
     pub cause: String,
     /// What to do, as a command or a setting.
     pub fix: String,
-    /// Further facts by name, as the key and its version.
+    /// Additional named details, such as the key and its version.
     pub facts: BTreeMap<String, String>,
 }
 
 impl Report {
-    /// A report without further facts. Control characters in its texts are shown as `\r`: they come from outside.
+    /// Creates a diagnostic without details. Control characters are escaped, since the texts may quote input.
     pub fn new(
         code: &'static Code,
         message: impl Into<String>,
@@ -289,7 +289,7 @@ impl Report {
         }
     }
 
-    /// The same with one more fact.
+    /// Adds a named detail.
     pub fn with(mut self, name: &str, value: impl fmt::Display) -> Report {
         self.facts.insert(name.to_owned(), value.to_string());
         self
@@ -308,7 +308,7 @@ impl fmt::Display for Report {
 
 impl std::error::Error for Report {}
 
-/// A duration for people: "250ms", "5s", "1.5s".
+/// Formats a duration for display: "250ms", "5s", "1.5s".
 pub fn duration_text(d: Duration) -> String {
     match d.as_millis() {
         ms if ms < 1000 => format!("{ms}ms"),
@@ -317,7 +317,7 @@ pub fn duration_text(d: Duration) -> String {
     }
 }
 
-/// A number of bytes for people: "64KiB", "16MiB", "1000B".
+/// Formats a size for display: "64KiB", "16MiB", "1000B".
 pub fn size_text(bytes: u64) -> String {
     for (unit, shift) in [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)] {
         if bytes > 0 && bytes.is_multiple_of(1 << shift) {
@@ -327,7 +327,7 @@ pub fn size_text(bytes: u64) -> String {
     format!("{bytes}B")
 }
 
-/// A text for messages: in one line, and cut after 80 characters.
+/// Formats text for a message: on one line, truncated to 80 characters.
 pub fn short(text: &str) -> String {
     let mut shown = visible(&text.chars().take(80).collect::<String>());
     if text.chars().nth(80).is_some() {
@@ -336,7 +336,7 @@ pub fn short(text: &str) -> String {
     shown
 }
 
-/// A key for messages: escaped, and cut after 80 characters.
+/// Formats a key for a message: escaped, and truncated to 80 characters.
 pub fn key_text(key: &str) -> String {
     let mut text: String = key.chars().take(80).flat_map(char::escape_debug).collect();
     if key.chars().nth(80).is_some() {

@@ -1,25 +1,25 @@
-//! What a node says of itself and its ring, as JSON: the same facts on the command line and in the dashboard.
+//! Node and ring status as text and JSON, shared by the command line and the dashboard.
 
 use proto::v1;
 use serde_json::{Value as Json, json};
 
-/// The id of a node, for people.
+/// The node's id, or `-`.
 pub fn id_of(n: Option<&v1::Node>) -> String {
     n.map_or_else(|| "-".to_owned(), |n| n.id.clone())
 }
 
-/// Its address for other nodes.
+/// The node's peer address, or `-`.
 pub fn address_of(n: Option<&v1::Node>) -> String {
     n.map_or_else(|| "-".to_owned(), |n| n.overlay_address.clone())
 }
 
-/// The phase of a node in a word.
+/// The lowercase name of a node's phase.
 pub fn phase_word(p: i32) -> String {
     let name = v1::Phase::try_from(p).unwrap_or(v1::Phase::Unspecified).as_str_name();
     name.trim_start_matches("PHASE_").to_ascii_lowercase()
 }
 
-/// The state of a member in a word.
+/// The lowercase name of a member's state.
 pub fn state_word(s: i32) -> String {
     let name = v1::member::State::try_from(s).unwrap_or(v1::member::State::Unspecified).as_str_name();
     name.trim_start_matches("STATE_").to_ascii_lowercase()
@@ -48,7 +48,7 @@ pub fn sentence(s: &v1::StatusResponse) -> String {
     )
 }
 
-/// What is worth knowing and asks for nothing, a sentence each.
+/// Informational notes that need no action, one sentence each.
 pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
     let is_replaced = s.members_lost > 0 && s.fully_replicated && s.findings.is_empty();
     let who = || plural(s.members_lost, "member");
@@ -58,7 +58,7 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
         .collect()
 }
 
-/// The node and its ring in short.
+/// The status of the node and its ring.
 pub fn status(s: &v1::StatusResponse) -> Json {
     json!({
         "sentence": sentence(s),
@@ -73,7 +73,7 @@ pub fn status(s: &v1::StatusResponse) -> Json {
     })
 }
 
-/// The members.
+/// The member list.
 pub fn members(members: &[v1::Member]) -> Json {
     let one = |m: &v1::Member| {
         json!({
@@ -86,7 +86,7 @@ pub fn members(members: &[v1::Member]) -> Json {
     json!({ "members": members.iter().map(one).collect::<Vec<_>>() })
 }
 
-/// Who owns what.
+/// The ranges of partitions and the nodes that hold them.
 pub fn ring(ring: &v1::RingResponse) -> Json {
     let one = |p: &v1::Piece| {
         json!({
@@ -98,7 +98,7 @@ pub fn ring(ring: &v1::RingResponse) -> Json {
     json!({ "replication_factor": ring.replication_factor, "pieces": pieces })
 }
 
-/// Where a key is.
+/// The replicas of a key.
 pub fn location(key: &str, l: &v1::LocateResponse) -> Json {
     let one = |r: &v1::Replica| {
         json!({

@@ -1,7 +1,7 @@
-//! Values as JSON and back.
+//! Conversion between values and JSON.
 //!
-//! JSON has no bytes: they are written as `{"$bytes": "<base64>"}`, alone and inside of lists and objects. Integers of more
-//! than 60 000 digits are `{"$hex": "<digits>"}`.
+//! JSON has no byte strings, so they are written as `{"$bytes": "<base64>"}`, at any depth. Integers of more
+//! than 60 000 digits are written as `{"$hex": "<digits>"}`.
 
 use crate::text::look_alike;
 use base64::Engine;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use store::value::{DEPTH_MAX, View};
 
 const BYTES_KEY: &str = "$bytes";
-/// Longer integers are written with the base 16: with 10 it takes time that grows with the square.
+/// Very large integers are written in hexadecimal, because decimal conversion takes quadratic time.
 const HEX_KEY: &str = "$hex";
 const INTEGER_BITS_MAX: u64 = 200_000;
 
@@ -38,7 +38,7 @@ pub fn to_json(data: &Data) -> Json {
     }
 }
 
-/// The text of [`to_json`], written without a tree of the value.
+/// Serializes a value like [`to_json`], without building an intermediate tree.
 pub fn to_text(value: &Value) -> String {
     serde_json::to_string(&Streamed(value.view())).unwrap_or_default()
 }
@@ -60,12 +60,12 @@ impl Serialize for Streamed<'_> {
     }
 }
 
-/// The value that JSON text stands for.
+/// Parses JSON text into a value.
 pub fn parse(text: &str) -> Result<Value, String> {
     from_json(read(text)?, 0).map(|d| Value::encode(&d))
 }
 
-/// Text as JSON, or what is wrong with it.
+/// Parses JSON text. The error points out look-alike characters such as typographic quotes.
 pub fn read(text: &str) -> Result<Json, String> {
     serde_json::from_str(text).map_err(|e| {
         let lines = text.split_inclusive('\n').take(e.line().saturating_sub(1));
@@ -92,7 +92,7 @@ fn from_json(json: Json, depth: usize) -> Result<Data, String> {
             }
             if let (1, Some(Json::String(h))) = (o.len(), o.get(HEX_KEY)) {
                 let i = BigInt::parse_bytes(h.as_bytes(), 16);
-                return i.map(Data::Int).ok_or_else(|| format!("{HEX_KEY}: no number"));
+                return i.map(Data::Int).ok_or_else(|| format!("{HEX_KEY}: not a hexadecimal number"));
             }
             let members = o.into_iter().map(|(k, v)| Ok((k, from_json(v, depth + 1)?)));
             Data::Object(members.collect::<Result<BTreeMap<_, _>, String>>()?)
@@ -103,7 +103,7 @@ fn from_json(json: Json, depth: usize) -> Result<Data, String> {
 /// An integer of any size, or a double.
 pub fn number(text: &str) -> Result<Data, String> {
     if text.len() > INTEGER_DIGITS_MAX {
-        return Err(format!("a number of {} digits, the limit is {INTEGER_DIGITS_MAX}", text.len()));
+        return Err(format!("the number has {} digits; the limit is {INTEGER_DIGITS_MAX}", text.len()));
     }
     if let Ok(i) = text.parse::<BigInt>() {
         return Ok(Data::Int(i));

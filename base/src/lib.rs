@@ -1,4 +1,4 @@
-//! What the command line of `kvnode` and its node have in common: settings, errors, and texts for people.
+//! Configuration, the error catalogue and text handling, shared by the `kvnode` server and command line.
 
 pub mod config;
 pub mod error;

@@ -1,7 +1,7 @@
-//! A closed loop against a running ring, for `kvnode bench` and the dashboard.
+//! A closed-loop load generator, for `kvnode bench` and the dashboard.
 //!
-//! Each client has one operation open at a time, so that latencies are those of that many clients and nothing
-//! is left out while the ring is slow.
+//! Each client has one operation in flight at a time. Latencies are therefore those seen at that concurrency,
+//! and no operation is dropped while the ring is slow.
 
 use crate::error::{self, Report};
 use client::{Client, Condition, Error, Operation, Outcome, Value};
@@ -13,30 +13,30 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Longest latency that is told apart, in microseconds.
+/// The histogram's upper bound. Higher latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 120_000_000;
-/// Clients share so many tallies: each has some 300 KB, and nobody waits long for one.
+/// Clients share this many shards of statistics: each takes about 300 KB, and contention stays low.
 const TALLIES: usize = 4;
 
-/// What clients saw of one kind of operation.
+/// Counts and latencies for one kind of operation.
 #[derive(Clone, Debug)]
 pub struct Tally {
     latency_us: Histogram<u64>,
-    /// Those that were done.
+    /// Operations that succeeded.
     pub done: u64,
-    /// Those that surely were not.
+    /// Operations that failed and were not applied.
     pub not_done: u64,
-    /// Those of which nobody knows.
+    /// Operations whose outcome is unknown.
     pub unknown: u64,
-    /// The first of their errors.
+    /// The first error seen.
     pub first_error: Option<String>,
 }
 
 impl Tally {
-    /// Nothing yet.
+    /// Creates empty statistics.
     pub fn new() -> Result<Tally, Report> {
         let latency_us = Histogram::new_with_max(LATENCY_US_MAX, 3).map_err(|e| {
-            Report::new(error::INTERNAL, "cannot make a histogram", e.to_string(), "please report this")
+            Report::new(error::INTERNAL, "cannot create a histogram", e.to_string(), "please report this")
         })?;
         Ok(Tally { latency_us, done: 0, not_done: 0, unknown: 0, first_error: None })
     }
@@ -58,7 +58,7 @@ impl Tally {
     }
 
     fn add(&mut self, other: &Tally) {
-        // Both were made with the same bounds.
+        // This cannot fail: both histograms have the same bounds.
         let _ = self.latency_us.add(&other.latency_us);
         self.done += other.done;
         self.not_done += other.not_done;
@@ -68,10 +68,10 @@ impl Tally {
         }
     }
 
-    /// What was counted after `before`, an earlier state of the same tally.
+    /// The difference from `before`, an earlier snapshot of the same statistics.
     pub fn since(&self, before: &Tally) -> Tally {
         let mut rest = self.clone();
-        // All that is in the earlier one is in this one, too.
+        // This cannot fail: every earlier sample is also in this histogram.
         let _ = rest.latency_us.subtract(&before.latency_us);
         rest.done -= before.done;
         rest.not_done -= before.not_done;
@@ -79,19 +79,19 @@ impl Tally {
         rest
     }
 
-    /// Both together.
+    /// The sum of both statistics.
     pub fn with(mut self, other: &Tally) -> Tally {
         self.add(other);
         self
     }
 
-    /// How many were done in a second.
+    /// The throughput of successful operations.
     pub fn per_second(&self, took: Duration) -> u64 {
         let micros = u128::max(took.as_micros(), 1);
         u64::try_from(u128::from(self.done) * 1_000_000 / micros).unwrap_or(u64::MAX)
     }
 
-    /// Latencies by the share of operations that were faster, in microseconds.
+    /// Latency percentiles, in microseconds.
     pub fn quantiles(&self) -> [(&'static str, u64); 5] {
         let at = |q| self.latency_us.value_at_quantile(q);
         [
@@ -104,7 +104,7 @@ impl Tally {
     }
 }
 
-/// A small generator (xorshift64*): the load needs no better.
+/// xorshift64*, which is random enough for generating load.
 struct Dice(u64);
 
 impl Dice {
@@ -116,33 +116,33 @@ impl Dice {
     }
 }
 
-/// What is to be done to the ring.
+/// The parameters of a benchmark.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// How its keys begin.
+    /// The key prefix.
     pub prefix: String,
-    /// How many it has, used evenly.
+    /// The number of keys, which are accessed uniformly.
     pub keys: u64,
     /// The length of each value.
     pub value_bytes: usize,
-    /// Clients, each with one operation at a time.
+    /// The number of concurrent clients, each with one operation in flight.
     pub clients: u32,
-    /// The share of reads, from 0 to 1.
+    /// The fraction of reads, from 0 to 1.
     pub ratio: f64,
 }
 
-/// Reads and writes as they are counted. Cloning shares them.
+/// Live read and write statistics. Clones share the same counters.
 #[derive(Clone, Debug)]
 pub struct Tallies(Arc<[Mutex<[Tally; 2]>]>);
 
 impl Tallies {
-    /// Nothing yet.
+    /// Creates empty statistics.
     pub fn new() -> Result<Tallies, Report> {
         let one = |_| Ok(Mutex::new([Tally::new()?, Tally::new()?]));
         Ok(Tallies((0..TALLIES).map(one).collect::<Result<_, Report>>()?))
     }
 
-    /// All that was counted so far: reads, writes.
+    /// The totals so far, as `[reads, writes]`.
     pub fn total(&self) -> Result<[Tally; 2], Report> {
         let mut total = [Tally::new()?, Tally::new()?];
         for part in self.0.iter() {
@@ -162,7 +162,7 @@ impl Load {
         Value::bytes(&vec![b'x'; self.value_bytes])
     }
 
-    /// The same operation on all keys, many at once.
+    /// Applies an operation to every key, in batches.
     async fn on_all(&self, client: &Client, operation: impl Fn(&str) -> Operation) -> Result<(), Error> {
         let batch = u64::try_from((1 << 20) / (self.value_bytes + 64)).unwrap_or(1).clamp(1, 200);
         let mut first = 0;
@@ -191,7 +191,7 @@ impl Load {
     async fn one(self, client: Client, tallies: Tallies, i: u32, until: Instant, stop: CancellationToken) {
         let mut dice = Dice(u64::from(i + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         let Some(tally) = usize::try_from(i).ok().and_then(|i| tallies.0.get(i % TALLIES)) else { return };
-        // Thousandths are fine enough to share out reads and writes.
+        // A resolution of one thousandth is enough for the read/write mix.
         let share = (0..=1000u32).rev().find(|n| f64::from(*n) <= self.ratio * 1000.0).unwrap_or(0);
         let value = self.value();
         while Instant::now() < until && !stop.is_cancelled() {
@@ -209,8 +209,8 @@ impl Load {
         }
     }
 
-    /// Runs all clients for `duration`, or until they are told to stop, taking `clients` in turn. Each ends its last
-    /// operation before that, so that nothing is written afterwards.
+    /// Runs the load for `duration` or until `stop`, assigning `clients` round-robin. Every operation has
+    /// finished when this returns, so nothing is written afterwards.
     pub async fn run(
         &self,
         clients: &[Client],

@@ -1,8 +1,8 @@
-//! What is logged, from the words that people use for it.
+//! Parses the log filter, accepting the level names of other logging systems.
 //!
-//! Keeps:
-//! 1. A word that is no level is an error with the nearest one. It never becomes a filter that lets nothing through.
-//! 2. Where only some modules are named, errors of all others are logged.
+//! Invariants:
+//! 1. An unknown level is an error with a suggestion. It never becomes a filter that silences all output.
+//! 2. If the filter names only some modules, errors from all others are still logged.
 //!
 //! Source: tracing-subscriber, `EnvFilter`, for the syntax; syslog(3) and others for names of levels.
 
@@ -13,19 +13,19 @@ use crate::text::trimmed;
 pub const OWN: [&str; 11] =
     ["kvnode", "base", "cli", "dht", "messages", "ring", "paxos", "store", "proto", "client", "jsonrpc"];
 
-/// What is logged.
+/// The logging configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogSettings {
-    /// A level, or levels by module, as [`filter`] gives them.
+    /// A level or per-module levels, as returned by [`filter`].
     pub filter: String,
-    /// Sentences that the log begins with, as warnings.
+    /// Warnings to log at startup.
     pub remarks: Vec<String>,
 }
 
-/// The target of the one line that tells of the start, whatever the level is.
+/// The target of the startup line, which is logged at every level except `off`.
 pub const START: &str = "kvnode::start";
 
-/// Names of levels, and what they are here. The numbers are those of `RUST_LOG`.
+/// Accepted level names and the levels they map to. The numbers are those of `RUST_LOG`.
 const LEVELS: &[(&str, &str)] = &[
     ("off", "off"),
     ("none", "off"),
@@ -57,7 +57,7 @@ const LEVELS: &[(&str, &str)] = &[
     ("trace", "trace"),
     ("5", "trace"),
 ];
-/// Words for much that others use for different levels.
+/// Names for verbose logging that mean different levels in different systems.
 const UNCLEAR: &[&str] = &["verbose", "all", "fine", "finer", "finest", "full"];
 
 fn level(word: &str) -> Option<&'static str> {
@@ -70,11 +70,11 @@ fn no_level(word: &str) -> String {
         w if UNCLEAR.contains(&w) => Some("debug"),
         w => suggestion(w, LEVELS.iter().map(|(name, _)| *name)).and_then(level),
     };
-    let hint = near.map_or_else(|| "there are".to_owned(), |n| format!("did you mean {n}? There are"));
-    format!("\"{word}\" is no log level; {hint} error, warn, info, debug, trace and off")
+    let hint = near.map_or_else(|| "use".to_owned(), |n| format!("did you mean {n}? Use"));
+    format!("\"{word}\" is not a log level; {hint} error, warn, info, debug, trace or off")
 }
 
-/// Parts at the commas that are not within a span's `[...]`.
+/// Splits a filter at the commas outside a span's `[...]`.
 fn parts(text: &str) -> Vec<&str> {
     let (mut parts, mut begin, mut depth) = (Vec::new(), 0, 0u32);
     for (i, c) in text.char_indices() {
@@ -92,8 +92,8 @@ fn parts(text: &str) -> Vec<&str> {
     parts.into_iter().map(trimmed).filter(|p| !p.is_empty()).collect()
 }
 
-/// What is logged, as `Targets` read it: a level, or levels by module. Spans, of which this program has none, are left out. If
-/// other programs read the text too (`RUST_LOG`), names that are not known here are theirs.
+/// Normalizes a filter to the syntax of `Targets`. Span filters are dropped, since this program has no spans.
+/// If other programs read the same value (`is_shared`, for `RUST_LOG`), unknown module names are accepted.
 pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
     let (mut whole, mut modules, mut is_about_us) = (None, Vec::new(), false);
     for part in parts(text) {
@@ -114,7 +114,7 @@ pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
             && (word.is_empty() && !target.contains("::") || suggestion(name, OWN).is_some())
         {
             return Err(match suggestion(name, OWN).filter(|_| !word.is_empty() || target.contains("::")) {
-                Some(near) => format!("\"{name}\" is no module; did you mean {near}?"),
+                Some(near) => format!("\"{name}\" is not a module; did you mean {near}?"),
                 None => no_level(target),
             });
         }

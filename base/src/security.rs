@@ -1,20 +1,20 @@
-//! How a node is told to speak TLS.
+//! The node's TLS settings.
 
 use tls::Files;
 
-/// What is accepted on both ports.
+/// Which connections the peer and client ports accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accepts {
-    /// TLS and plain text, while a ring is being switched over.
+    /// TLS and plain text, for migrating a running ring to TLS.
     Both,
-    /// TLS; clients need no certificate.
+    /// TLS only. Client certificates are optional.
     Tls,
-    /// TLS of clients with a certificate.
+    /// Mutual TLS: clients must present a certificate.
     ClientCertificates,
 }
 
 impl Accepts {
-    /// What the setting says.
+    /// Parses the value of `--tls`.
     pub fn parse(text: &str) -> Result<Accepts, String> {
         match text {
             "optional" => Ok(Accepts::Both),
@@ -25,11 +25,11 @@ impl Accepts {
     }
 }
 
-/// How a node is told to speak TLS.
+/// The node's TLS configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Security {
-    /// Whom it trusts, and who it is.
+    /// The CA certificate, and the node's own certificate and key.
     pub files: Files,
-    /// What is accepted.
+    /// Which connections are accepted.
     pub accepts: Accepts,
 }

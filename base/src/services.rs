@@ -1,25 +1,25 @@
-//! Services: who offers what, and where.
+//! The data model of service discovery.
 //!
-//! An instance is a key `NAME/ADDRESS:PORT` of the collection [`COLLECTION`], bound to the lease of whoever looks after it. It is
-//! there while it is healthy.
+//! An instance is a key `NAME/ADDRESS:PORT` in the collection [`COLLECTION`], attached to the lease of the
+//! process that registered it. The key exists while the instance is healthy.
 
 use client::{Data, Value};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// The collection that has them.
+/// The collection that holds service instances.
 pub const COLLECTION: &str = "services";
-/// The longest name, as DNS has it.
+/// The maximum length of a DNS label.
 const NAME_BYTES_MAX: usize = 63;
 
-/// Whether a name can be asked for in DNS: letters, digits and hyphens, and no hyphen at an end.
+/// Checks that a name is a DNS label: lowercase letters, digits and hyphens, with no hyphen at either end.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
-        return Err(format!("it has {} letters, and may have 1 to {NAME_BYTES_MAX}", name.len()));
+        return Err(format!("it is {} bytes long, and must be 1 to {NAME_BYTES_MAX}", name.len()));
     }
     if !name.bytes().all(is_plain) || name.starts_with('-') || name.ends_with('-') {
-        return Err("it may have small letters, digits, and hyphens between them".to_owned());
+        return Err("only lowercase letters, digits and inner hyphens are allowed".to_owned());
     }
     Ok(())
 }
@@ -29,18 +29,18 @@ pub fn key_of(name: &str, address: SocketAddr) -> String {
     format!("{name}/{address}")
 }
 
-/// The name and the address that a key stands for.
+/// Parses a key into the service name and address.
 pub fn instance_of(key: &str) -> Option<(&str, SocketAddr)> {
     let (name, address) = key.split_once('/')?;
     Some((name, address.parse().ok()?))
 }
 
-/// What the key of an instance holds: how it is known to be healthy.
+/// The value of an instance's key, which records its health check.
 pub fn value_of(check: &str) -> Value {
     Value::encode(&Data::Object(BTreeMap::from([("check".to_owned(), Data::String(check.to_owned()))])))
 }
 
-/// How an instance is known to be healthy.
+/// The health check recorded in an instance's value; empty if there is none.
 pub fn check_of(value: &Value) -> String {
     let Data::Object(mut members) = value.decode() else { return String::new() };
     if let Some(Data::String(check)) = members.remove("check") { check } else { String::new() }

@@ -1,13 +1,13 @@
-//! The signals that ask a process to go. Handled explicitly, so that they work as PID 1 too.
+//! Shutdown signals. They are handled explicitly, so that they also work for PID 1.
 //!
-//! Whatever would end the process by default and can be handled makes a node hand over first: a terminal that is closed,
-//! a machine that loses its power. Signals that ask other servers for something, as to open their logs anew, end nothing.
+//! Catchable signals that would terminate the process, such as a hangup or a power failure, make the node
+//! leave gracefully. Signals that other servers use for tasks such as reopening logs do not stop it.
 //!
-//! Keeps:
-//! 1. A signal that the parent had ignored stays ignored, as `nohup` and shells mean it. SIGINT and SIGTERM are always
-//!    heard: scripts stop with them what they have started in the background.
-//! 2. Only who asks twice ends a node that hands over: a closed terminal sends several signals, of itself and by its shell
-//!    and session.
+//! Invariants:
+//! 1. A signal that the parent ignored stays ignored, as `nohup` and shells intend. SIGINT and SIGTERM are
+//!    always handled, because scripts use them to stop background jobs.
+//! 2. Only a second deliberate signal interrupts a graceful leave. Closing a terminal sends several signals:
+//!    from the terminal, its shell and its session.
 //!
 //! Source: signal(7), nohup(1), proc(5).
 
@@ -17,7 +17,7 @@ use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
 
-/// A signal that asks the process to go.
+/// A signal that requests shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopSignal {
     /// SIGINT.
@@ -26,19 +26,19 @@ pub enum StopSignal {
     Terminate,
     /// SIGHUP: the terminal or connection was closed.
     Hangup,
-    /// SIGQUIT: a key of the terminal, and what some tools send to servers.
+    /// SIGQUIT: sent from the keyboard, and by some tools to stop servers.
     Quit,
-    /// SIGALRM: a time that the parent has set is over.
+    /// SIGALRM: a timer set by the parent has expired.
     Alarm,
-    /// SIGXCPU: the limit on processor time is near.
+    /// SIGXCPU: the soft limit on CPU time was reached.
     ProcessorTime,
-    /// SIGPWR: the machine loses its power.
+    /// SIGPWR: power failure.
     Power,
-    /// Another one that would end the process by default.
+    /// Any other signal that terminates the process by default.
     Other(i32),
 }
 
-/// Those with names, and their numbers on Linux.
+/// The named signals and their numbers on Linux.
 const NAMED: [(StopSignal, i32); 7] = [
     (StopSignal::Interrupt, 2),
     (StopSignal::Terminate, 15),
@@ -48,34 +48,34 @@ const NAMED: [(StopSignal, i32); 7] = [
     (StopSignal::ProcessorTime, 24),
     (StopSignal::Power, 30),
 ];
-/// SIGSTKFLT, SIGVTALRM and SIGPROF. The real-time signals follow, of which managers of containers send SIGRTMIN+3 to end
-/// one; the first numbers belong to the C library.
+/// SIGSTKFLT, SIGVTALRM and SIGPROF.
 const TIMERS: [i32; 3] = [16, 26, 27];
-/// The real-time signals that are free for applications.
+/// The real-time signals available to applications; the C library reserves the first ones. Container managers
+/// send SIGRTMIN+3 to stop a container.
 pub const REAL_TIME: RangeInclusive<i32> = 35..=64;
-/// SIGUSR1, SIGUSR2, SIGIO, and SIGXFSZ, with which a log that may not grow any more would end the process.
+/// SIGUSR1, SIGUSR2, SIGIO and SIGXFSZ. The last would kill the process when its log reaches the size limit.
 const OTHERS: [i32; 4] = [10, 12, 29, 25];
 
-/// All that ask the process to go.
+/// All shutdown signals.
 fn stops() -> impl Iterator<Item = (StopSignal, i32)> {
     let others = TIMERS.into_iter().chain(REAL_TIME).map(|number| (StopSignal::Other(number), number));
     NAMED.into_iter().chain(others)
 }
 
 impl StopSignal {
-    /// Whether somebody sends it to end this process, and may lose patience.
+    /// Whether a user sends this signal to stop the process, and may repeat it to force an exit.
     fn is_deliberate(self) -> bool {
         matches!(self, StopSignal::Interrupt | StopSignal::Terminate | StopSignal::Quit)
     }
 
-    /// The exit code of a process that this signal ended: 128 and its number.
+    /// The exit code of a process killed by this signal: 128 plus its number.
     pub fn exit_code(self) -> u8 {
         let number = stops().find(|(s, _)| *s == self).map_or(0, |(_, number)| number);
         128 + u8::try_from(number).unwrap_or(0)
     }
 }
 
-/// The signals as they come.
+/// A stream of shutdown signals.
 #[derive(Debug)]
 pub struct StopSignals {
     stops: Vec<(StopSignal, Signal)>,
@@ -83,7 +83,7 @@ pub struct StopSignals {
     asked: Asked,
 }
 
-/// What the process was asked so far.
+/// The shutdown signals received so far.
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
     has_begun: bool,
@@ -91,7 +91,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// Whether one more signal changes anything: the first one does, and the second deliberate one.
+    /// Records a signal and returns whether to act on it: the first signal, and any repeated deliberate one.
     fn takes(&mut self, signal: StopSignal) -> bool {
         let is_first = !self.has_begun;
         let is_second = signal.is_deliberate() && self.is_deliberate;
@@ -101,7 +101,7 @@ impl Asked {
     }
 }
 
-/// The signals that the process was started to ignore: a bit for each, from 1.
+/// The mask of ignored signals in `/proc/PID/status`. Bit 0 is signal 1.
 fn ignored(status: &str) -> u64 {
     let mask = status.lines().find_map(|l| l.strip_prefix("SigIgn:"));
     mask.and_then(|m| u64::from_str_radix(m.trim(), 16).ok()).unwrap_or(0)
@@ -121,7 +121,7 @@ pub fn not_ignored(numbers: impl IntoIterator<Item = i32>) -> Vec<i32> {
 }
 
 impl StopSignals {
-    /// From now on the signals come here and end nothing by themselves.
+    /// Installs the handlers, which replace the signals' default actions.
     pub fn new() -> io::Result<StopSignals> {
         let ignored = ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
         let hear = |number| signal(SignalKind::from_raw(number));
@@ -134,12 +134,12 @@ impl StopSignals {
         })
     }
 
-    /// The next signal that asks the process to go.
+    /// Waits for the next shutdown signal.
     pub async fn next(&mut self) -> StopSignal {
         core::future::poll_fn(|cx| {
             for (number, signal) in &mut self.others {
                 while signal.poll_recv(cx) == Poll::Ready(Some(())) {
-                    info!(signal = *number, "a signal that asks a kvnode for nothing; SIGTERM ends it");
+                    info!(signal = *number, "ignoring signal; send SIGTERM to stop the node");
                 }
             }
             for (stop, signal) in &mut self.stops {

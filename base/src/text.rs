@@ -1,28 +1,27 @@
-//! Text from outside: settings, arguments and files as people, editors and platforms write them.
+//! Decoding, trimming and escaping of external text: settings, arguments and files.
 //!
-//! Keeps:
-//! 1. No letter is replaced: what is not text is refused with the place and the reason.
+//! Invariant: decoding is never lossy. Invalid input is rejected with its position and the reason.
 
 use core::fmt;
 
-/// Marks that stand around a value where a file is not read by a shell.
+/// Quote pairs that remain around a value when no shell has processed it.
 const QUOTES: &[(char, char)] = &[('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// What is left of a setting's text without blanks, line ends and invisible marks around it, and without one pair
-/// of quotes: `docker --env-file` and others keep them.
+/// Strips surrounding whitespace, invisible characters and one pair of quotes, which `docker --env-file` and
+/// similar tools leave in place.
 pub fn trimmed(text: &str) -> &str {
     let is_nothing = |c: char| {
         c.is_whitespace() || c.is_control() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}')
     };
     let text = text.trim_matches(is_nothing);
-    // In `"a","b"` the first and the last quote are no pair.
+    // In `"a","b"` the first and last quotes are not a pair.
     let inner = |(open, close): &(char, char)| {
         text.strip_prefix(*open)?.strip_suffix(*close).filter(|t| !t.contains([*open, *close]))
     };
     QUOTES.iter().find_map(inner).map_or(text, |t| t.trim_matches(is_nothing))
 }
 
-/// The same text on one line, with control characters as `\r` or `\u{1b}`.
+/// Escapes control characters, as in `\r` or `\u{1b}`, so that the text fits on one line.
 pub fn visible(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -35,7 +34,7 @@ pub fn visible(text: &str) -> String {
     out
 }
 
-/// The same lines with all else that a terminal would obey, and bytes that are no text, as `\u{1b}` and `\xFF`.
+/// Escapes invalid UTF-8 (`\xFF`) and control characters (`\u{1b}`) other than newline and tab.
 pub fn in_terminal(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -51,52 +50,52 @@ pub fn in_terminal(bytes: &[u8]) -> String {
     out
 }
 
-/// Why bytes are no text.
+/// Why bytes could not be decoded as text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// A byte that UTF-8 does not have there.
+    /// An invalid UTF-8 byte.
     #[error("line {line}: the byte 0x{byte:02X}{} is not UTF-8", latin(*byte))]
     Byte {
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The byte.
+        /// The invalid byte.
         byte: u8,
     },
-    /// It is of another encoding, which no mark at its beginning names.
+    /// The input appears to be UTF-16 but has no byte order mark.
     #[error("it looks like {0} without a byte order mark")]
     Unmarked(&'static str),
-    /// It is of an encoding that is not read.
+    /// The encoding is unsupported or malformed.
     #[error("it is {0}")]
     Encoding(&'static str),
-    /// Text has no such character.
-    #[error("line {line}: a NUL character, which no text has")]
+    /// The input contains a NUL character.
+    #[error("line {line}: unexpected NUL character")]
     Nul {
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
 }
 
 impl NotText {
-    /// What to do about it.
+    /// The suggested fix.
     pub fn fix(&self) -> &'static str {
         match self {
             NotText::Byte { .. } => {
-                "save it as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8 FILE (with the encoding that it has)"
+                "save it as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8 FILE (substitute its actual encoding)"
             }
             NotText::Unmarked(_) | NotText::Encoding(_) | NotText::Nul { .. } => {
-                "save it as UTF-8, or convert it: iconv -f UTF-16LE -t UTF-8 FILE (with the encoding that it has)"
+                "save it as UTF-8, or convert it: iconv -f UTF-16LE -t UTF-8 FILE (substitute its actual encoding)"
             }
         }
     }
 }
 
-/// What a byte stands for in Latin-1, for a message.
+/// The byte's meaning in Latin-1, for error messages.
 fn latin(byte: u8) -> impl fmt::Display {
     let c = char::from(byte);
     if c.is_alphanumeric() { format!(" ({c} in Latin-1)") } else { String::new() }
 }
 
-/// The text of a file: UTF-8, or UTF-16 if its byte order mark says so. The mark is no part of the text.
+/// Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark. The mark is removed.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     if bytes.starts_with(b"\xff\xfe\0\0") || bytes.starts_with(b"\0\0\xfe\xff") {
         return Err(NotText::Encoding("UTF-32"));
@@ -126,13 +125,13 @@ fn with_lines(text: String) -> String {
     if text.contains('\n') { text } else { text.replace('\r', "\n") }
 }
 
-/// What to add to an error at this byte of a text: that a character only looks like the plain one that is meant there.
+/// A suffix for a parse error at byte offset `at`, if the character there is not ASCII but may look like it.
 pub fn look_alike(text: &str, at: usize) -> String {
     match text.get(at..).and_then(|rest| rest.chars().next()) {
         Some(c) if !c.is_ascii() => {
             let shown = if c.is_whitespace() || c.is_control() { String::new() } else { format!("{c}, ") };
             format!(
-                "; there is {shown}U+{:04X}, which is no plain quote, blank, letter or digit",
+                "; found {shown}U+{:04X}, which is not an ASCII quote, space, letter or digit",
                 u32::from(c)
             )
         }
@@ -149,7 +148,7 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|p| unit(*p))).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(with_lines(text)),
-        _ => Err(NotText::Encoding("UTF-16 that is cut or broken")),
+        _ => Err(NotText::Encoding("truncated or invalid UTF-16")),
     }
 }
 
@@ -190,7 +189,7 @@ mod tests {
         for nothing in ["", " ", "\"\"", "''", "\" \"", "\r\n"] {
             assert_eq!(trimmed(nothing), "", "{nothing:?}");
         }
-        assert_eq!(trimmed("\"a"), "\"a", "one quote is no pair");
+        assert_eq!(trimmed("\"a"), "\"a", "an unpaired quote stays");
         assert_eq!(trimmed("\""), "\"");
         assert_eq!(trimmed("\"a\",\"b\""), "\"a\",\"b\"", "a list of two");
     }
@@ -228,7 +227,7 @@ mod tests {
     #[test]
     fn a_character_that_only_looks_right_is_named() {
         assert!(look_alike("{“a”: 1}", 1).contains("“, U+201C"));
-        assert!(look_alike("a\u{a0}= 1", 1).contains("there is U+00A0"));
+        assert!(look_alike("a\u{a0}= 1", 1).contains("found U+00A0"));
         assert_eq!((look_alike("ab", 1), look_alike("ab", 2), look_alike("ä", 1)), Default::default());
     }
 

@@ -1,63 +1,63 @@
-//! Which addresses follow from the settings.
+//! Derives addresses from the settings, including `--listen auto`.
 //!
-//! A container can be in several networks at once: one that its user chose, the one that only leads out of the host, and
-//! one that only brings published ports in. Other nodes reach it in the first alone. What tells them apart from inside is
-//! `/etc/hosts`: engines write the container's own name there, with its addresses in the networks that were chosen.
+//! A container can be attached to several networks: the one its user chose, one for egress, and one for
+//! published ports. Peers can reach it only on the first. From inside, `/etc/hosts` tells them apart: container
+//! engines list the container's hostname there with its addresses on the user-chosen networks.
 
 use super::{CLIENT_PORT, Listen, Settings};
 use core::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-/// Addresses kept for documents: routed by default, and nothing is ever sent to them.
+/// Addresses reserved for documentation. They follow the default route, and nothing is ever sent to them.
 const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// An address of this machine that was picked for other nodes to reach it at.
+/// A local address that was selected automatically as the peer address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Picked {
     /// The address.
     pub ip: IpAddr,
-    /// What spoke for it.
+    /// Why it was selected.
     pub why: Why,
 }
 
-/// Why an address was picked.
+/// Why an address was selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// It is the one from which this known host is reached.
+    /// It is the source address of the route to this join address.
     TowardsHost(SocketAddr),
-    /// It has the machine's own name, and the default route has another one, which other machines may not reach.
+    /// The hostname maps to it, and the default route uses another address that peers may be unable to reach.
     OwnName {
-        /// The address of the default route.
+        /// The source address of the default route.
         instead_of: IpAddr,
     },
-    /// It is that of the default route.
+    /// It is the source address of the default route.
     DefaultRoute,
-    /// There is no route to anywhere.
+    /// There is no route, so loopback is used.
     NoRoute,
 }
 
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::TowardsHost(host) => write!(f, "the join address {host} is reached from it"),
+            Why::TowardsHost(host) => write!(f, "it routes to the join address {host}"),
             Why::OwnName { instead_of } => {
-                write!(f, "/etc/hosts gives it this machine's name; {instead_of} only leads outside")
+                write!(f, "/etc/hosts maps this machine's hostname to it; {instead_of} is only for egress")
             }
-            Why::DefaultRoute => write!(f, "the default route leaves from it"),
-            Why::NoRoute => write!(f, "no network but loopback has a route"),
+            Why::DefaultRoute => write!(f, "it is the source address of the default route"),
+            Why::NoRoute => write!(f, "only loopback has a route"),
         }
     }
 }
 
 impl Picked {
-    /// The address for a node that knows `host`; none if there is no way to it.
+    /// Selects the address for a node that joins through `host`. Fails if there is no route to it.
     pub fn towards(host: SocketAddr) -> std::io::Result<Picked> {
         let source = source_towards(host)?;
         Ok(pick(source, Why::TowardsHost(host), default_source(), &named()))
     }
 
-    /// The address for a node that knows nobody.
+    /// Selects the address for a node without a usable join address.
     pub fn alone() -> Picked {
         match default_source() {
             Some(source) => pick(source, Why::DefaultRoute, Some(source), &named()),
@@ -69,10 +69,10 @@ impl Picked {
     }
 }
 
-/// `source`, unless it is that of the default route and the machine's name belongs to addresses in other networks.
+/// Returns `source`, unless it belongs to the default route and the hostname maps to another network.
 fn pick(source: IpAddr, why: Why, default: Option<IpAddr>, named: &[IpAddr]) -> Picked {
     let is_way_out = default == Some(source);
-    // A known host behind the default route is reached from there; to know nobody says nothing for it.
+    // A join address behind the default route is evidence for that address. Having no join address is not.
     let may_stay = named.contains(&source) && why != Why::DefaultRoute;
     let other = named.iter().find(|ip| **ip != source && ip.is_ipv4() == source.is_ipv4());
     match other {
@@ -81,7 +81,7 @@ fn pick(source: IpAddr, why: Why, default: Option<IpAddr>, named: &[IpAddr]) -> 
     }
 }
 
-/// The addresses of this machine to which `/etc/hosts` gives its own name.
+/// The local addresses that `/etc/hosts` lists for this machine's hostname.
 fn named() -> Vec<IpAddr> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let mut ips = addresses_of(read("/proc/sys/kernel/hostname").trim(), &read("/etc/hosts"));
@@ -89,7 +89,7 @@ fn named() -> Vec<IpAddr> {
     ips
 }
 
-/// What a file as `/etc/hosts` says of `name`, without loopback.
+/// The non-loopback addresses of `name` in a file in `/etc/hosts` format.
 fn addresses_of(name: &str, hosts: &str) -> Vec<IpAddr> {
     let of_line = |line: &str| {
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
@@ -104,8 +104,8 @@ fn default_source() -> Option<IpAddr> {
 }
 
 impl Settings {
-    /// The overlay address. For `auto` it is the source address towards the first known host that resolves, else what
-    /// [`Picked::alone`] says; asked anew at each call. Resolves names and blocks.
+    /// The peer address. For `auto`, it is the source address towards the first join address that resolves, or
+    /// else [`AutoAddress::without_seed`]. Every call selects it again, and may block on name resolution.
     pub fn overlay_addr(&self) -> SocketAddr {
         let port = match self.listen {
             Listen::Addr(a) => return a,
@@ -117,18 +117,18 @@ impl Settings {
         SocketAddr::new(picked.ip, port)
     }
 
-    /// The client address to bind when the overlay address is `overlay`.
+    /// The client address to bind, given the peer address.
     pub fn client_addr(&self, overlay: SocketAddr) -> SocketAddr {
         self.http_listen.unwrap_or_else(|| SocketAddr::new(overlay.ip(), CLIENT_PORT))
     }
 
-    /// Where a client on this machine reaches the node that has these settings. May resolve names and block.
+    /// The address at which a local client reaches this node. May block on name resolution.
     pub fn client_addr_here(&self) -> SocketAddr {
         reachable(self.http_listen.unwrap_or_else(|| self.client_addr(self.overlay_addr())))
     }
 }
 
-/// The address from which this machine would talk to `to`; no packet is sent.
+/// The source address that the kernel would use to reach `to`. No packet is sent.
 fn source_towards(to: SocketAddr) -> std::io::Result<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
@@ -136,10 +136,10 @@ fn source_towards(to: SocketAddr) -> std::io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// An address to connect to for one that is bound: loopback for "all interfaces". `[::]` is bound for IPv4 as well, and a
-/// container need not have `::1`.
+/// Converts a bound address into one to connect to: a wildcard becomes IPv4 loopback. `[::]` is bound
+/// dual-stack, and a container may not have `::1`.
 pub fn reachable(bound: SocketAddr) -> SocketAddr {
-    // With its zone, if it has one.
+    // Returning it unchanged keeps its IPv6 zone.
     if !bound.ip().is_unspecified() {
         return bound;
     }
@@ -180,11 +180,11 @@ mod tests {
 
     #[test]
     fn a_container_is_reached_in_the_network_that_was_chosen() {
-        // Attached to an overlay network: the default route leaves by another one.
+        // Attached to an overlay network, while the default route uses another network.
         assert_eq!(pick(WAY_OUT, Why::DefaultRoute, Some(WAY_OUT), &[OVERLAY]).ip, OVERLAY);
         assert_eq!(pick(WAY_OUT, host(3), Some(WAY_OUT), &[OVERLAY]).ip, OVERLAY);
         assert_eq!(pick(OVERLAY, host(3), Some(WAY_OUT), &[OVERLAY]), Picked { ip: OVERLAY, why: host(3) });
-        // Also in a bridge of its host, which has the default route then.
+        // Also attached to a host bridge, which then has the default route.
         assert_eq!(pick(BRIDGE, Why::DefaultRoute, Some(BRIDGE), &[BRIDGE, OVERLAY]).ip, OVERLAY);
         assert_eq!(pick(BRIDGE, host(3), Some(BRIDGE), &[BRIDGE, OVERLAY]).ip, BRIDGE);
     }

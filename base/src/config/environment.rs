@@ -1,11 +1,12 @@
-//! The variables of the process: which are settings, which are misspelt ones, and which are somebody else's.
+//! Classifies environment variables as settings, misspelt settings, or variables of other software.
 //!
-//! Others make variables that begin with `KVNODE_` as well. Kubernetes and Docker make some of each service or linked
-//! container whose name begins with `kvnode`, and compose files and packages have their own.
+//! Other software also uses the `KVNODE_` prefix. Kubernetes and Docker inject variables for each service or
+//! linked container whose name starts with `kvnode`, and compose files and packages define their own.
 //!
-//! Keeps:
-//! 1. What is close to a setting's name is an error with that name; whatever else is unknown keeps nobody from starting.
-//! 2. A setting whose value is not text is an error; it never counts as not set.
+//! Invariants:
+//! 1. A name close to a setting's is an error that suggests the setting. No other unknown variable prevents
+//!    startup.
+//! 2. A setting whose value is not UTF-8 is an error. It is never treated as unset.
 //!
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".
 
@@ -16,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 const PREFIX: &str = "KVNODE_";
-/// Variables of the command line that are not settings of the server.
+/// Variables that the command line reads but that are not server settings.
 const OTHER_VARIABLES: &[&str] = &[
     "KVNODE_CONFIG",
     "KVNODE_ENDPOINT",
@@ -25,22 +26,22 @@ const OTHER_VARIABLES: &[&str] = &[
     "KVNODE_TOKEN",
     "KVNODE_TOKEN_FILE",
 ];
-/// By these an image says what holds in it where neither flag, variable nor file says anything.
+/// Defaults set by a container image. They apply only if no flag, variable or file key sets the value.
 const IMAGE_VARIABLES: [(&str, &str); 2] =
     [("listen", "KVNODE_DEFAULT_LISTEN"), ("http-listen", "KVNODE_DEFAULT_HTTP_LISTEN")];
-/// How the values of `..._PORT` begin that platforms make. A person writes a number there.
+/// Prefixes of the `..._PORT` values that platforms inject. A user would write a number there.
 const PLATFORM_VALUES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
-/// What compose files, packages and service files keep in variables of their own, as the first or last word.
+/// First or last words of the variables that compose files, packages and service units define for themselves.
 const WORDS_OF_OTHERS: &str = "IMAGE TAG VERSION REGISTRY REPO REPOSITORY DIGEST BUILD COMMIT REVISION RELEASE NAME NAMESPACE \
     CONTAINER POD PROJECT STACK SERVICE NETWORK SUBNET VOLUME HOME DIR PATH BIN BINARY USER GROUP \
     UID GID OPTS OPTIONS ARGS FLAGS ENV ENVIRONMENT PID PIDFILE";
 
-/// Every variable that is for users.
+/// Every documented variable.
 fn known() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().flat_map(|s| s.env.iter().copied()).chain(OTHER_VARIABLES.iter().copied())
 }
 
-/// The variables of this process. One of ours that is not UTF-8 is an error.
+/// Reads the process environment. A kvnode variable that is not UTF-8 is an error.
 pub fn environment() -> Result<BTreeMap<String, String>, Report> {
     from_os(std::env::vars_os())
 }
@@ -57,8 +58,8 @@ fn from_os(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Result<BTree
                 return Err(Report::new(
                     SETTING_INVALID,
                     format!("the value of {name} is not UTF-8"),
-                    format!("it is {value:?}, with a byte that is no letter"),
-                    format!("set {name} anew; a blank or letter of another encoding is easily copied along"),
+                    format!("its value {value:?} contains an invalid byte"),
+                    format!("retype {name}; copy and paste can bring in characters of another encoding"),
                 ));
             }
             Err(_) => {}
@@ -67,18 +68,18 @@ fn from_os(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Result<BTree
     Ok(all)
 }
 
-/// The text of a variable; none if it is not there or says nothing.
+/// The trimmed value of a variable, or `None` if it is unset or empty.
 pub fn said<'a>(env: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
     env.get(name).map(|v| trimmed(v)).filter(|v| !v.is_empty())
 }
 
-/// What the image says of a setting.
+/// The container image's default for a setting.
 pub(super) fn of_image(setting: &str, env: &BTreeMap<String, String>) -> Option<(String, Origin)> {
     let (_, name) = IMAGE_VARIABLES.iter().find(|(s, _)| *s == setting)?;
     said(env, name).map(|v| (v.to_owned(), Origin::Env(name)))
 }
 
-/// Whether a platform made the variable of a service or linked container.
+/// Whether Kubernetes or Docker injected the variable for a service or linked container.
 fn is_of_platform(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
     // ..._PORT_8000_TCP, ..._PORT_8000_TCP_ADDR and so on.
@@ -88,7 +89,7 @@ fn is_of_platform(name: &str, value: &str) -> bool {
         }
         _ => false,
     };
-    // KVNODE_PORT=8000 is also how compose files name the port that they publish.
+    // Compose files also use KVNODE_PORT=8000 for the port that they publish.
     let is_port = name.ends_with("_PORT")
         && (name == "KVNODE_PORT" || PLATFORM_VALUES.iter().any(|p| value.starts_with(p)));
     name.ends_with("_SERVICE_HOST")
@@ -98,8 +99,8 @@ fn is_of_platform(name: &str, value: &str) -> bool {
         || words.windows(3).any(is_of_port)
 }
 
-/// Refuses variables that are misspelt settings; gives a sentence for each that means nothing to kvnode and may have
-/// been meant for it.
+/// Rejects misspelt settings. Returns a warning for each other unknown variable that may have been intended
+/// for kvnode.
 pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Report> {
     let mut remarks = Vec::new();
     for (name, value) in env {
@@ -111,13 +112,13 @@ pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Re
         if is_of_image || known().any(|k| k == name) || is_of_platform(name, value) {
             continue;
         }
-        // KVNODE_USER is one of theirs, although it is close to KVNODE_USERS.
+        // KVNODE_USER belongs to other software, although it is close to KVNODE_USERS.
         let is_of_others = WORDS_OF_OTHERS.split(' ').any(|word| word == rest);
         if !is_of_others && let Some(near) = meant(rest) {
             return Err(Report::new(
                 VARIABLE_UNKNOWN,
                 format!("unknown environment variable {name}"),
-                "no setting has this variable",
+                "no setting uses this variable",
                 format!("did you mean {near}? Otherwise: unset {name}"),
             ));
         }
@@ -128,14 +129,14 @@ pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Re
             .any(|w| WORDS_OF_OTHERS.split(' ').any(|o| o == w))
         {
             remarks.push(format!(
-                "{name} is no setting and changes nothing; 'kvnode --help' lists the variables"
+                "{name} is not a setting and is ignored; 'kvnode --help' lists the variables"
             ));
         }
     }
     Ok(remarks)
 }
 
-/// The same where a command asks a node: what is wrong with the variables of a server does not keep it from that.
+/// Like [`check_variables`], for client commands: a misspelt server variable does not stop them.
 pub fn check_variables_of_commands(env: &BTreeMap<String, String>) -> Result<(), Report> {
     let is_of_server = |near| SETTINGS.iter().any(|s| s.env.contains(&near) && !SHARED.contains(&s.name));
     let is_ours =
@@ -144,15 +145,16 @@ pub fn check_variables_of_commands(env: &BTreeMap<String, String>) -> Result<(),
     check_variables(&ours).map(drop)
 }
 
-/// `LISTEN_ADDRESS` and `JOIN_IP` have no beginning of their own: what is close to them may be another program's.
+/// `LISTEN_ADDRESS` and `JOIN_IP` have no prefix, so a similar name may belong to another program and only
+/// gets a warning.
 fn unprefixed(name: &str) -> Option<String> {
     let short = known().filter(|k| !k.starts_with(PREFIX) && *k != "RUST_LOG");
     let upper = name.to_ascii_uppercase();
     let near = short.filter(|k| *k != name).find(|k| strsim::osa_distance(&upper, k) <= k.len() / 6)?;
-    Some(format!("{name} is no setting and changes nothing; did you mean {near}?"))
+    Some(format!("{name} is not a setting and is ignored; did you mean {near}?"))
 }
 
-/// The variable that was meant by one without its `KVNODE_`, if any is near.
+/// The known variable closest to `rest`, a name without its `KVNODE_` prefix.
 fn meant(rest: &str) -> Option<&'static str> {
     let words = |t: &str| t.split('_').filter(|w| !w.is_empty()).map(str::to_owned).collect::<Vec<_>>();
     let (rest, given) = (rest.to_ascii_uppercase(), words(&rest.to_ascii_uppercase()));
@@ -164,8 +166,8 @@ fn meant(rest: &str) -> Option<&'static str> {
         .min()
         .map(|(_, _, k)| k);
     by_letters.or_else(|| {
-        // LOG_LEVEL has the word of LOG, HTTP_PORT one of the two of HTTP_LISTEN, and REPLICATION is one of
-        // REPLICATION_FACTOR. Of several the one with the most words in common is meant, or one that has no others, or the first.
+        // Match by words: LOG_LEVEL suggests LOG, HTTP_PORT suggests HTTP_LISTEN, and REPLICATION suggests
+        // REPLICATION_FACTOR. Prefer the most shared words, then a name with no other words, then the first.
         let shared = |own: &[String]| own.iter().filter(|w| given.contains(w)).count();
         let near = ours().filter_map(|(k, own)| {
             let (own, n) = (words(own), shared(&words(own)));
@@ -184,7 +186,7 @@ mod tests {
         BTreeMap::from([(name.to_owned(), value.to_owned())])
     }
 
-    /// As Kubernetes makes them of a service, and Docker of a linked container.
+    /// The variables that Kubernetes injects for a service, and Docker for a linked container.
     fn of_service(name: &str) -> BTreeMap<String, String> {
         let at = "tcp://10.96.0.7:8000";
         [
@@ -296,6 +298,6 @@ mod tests {
         let os = |name: &str, value: &[u8]| [(OsString::from(name), OsString::from_vec(value.to_vec()))];
         let bad = from_os(os("JOIN_IP", b"10.2.1.3\xa0")).expect_err("refused");
         assert!(bad.message.contains("JOIN_IP") && bad.cause.contains("10.2.1.3\\xA0"), "{bad}");
-        assert!(from_os(os("PS1", b"\xff")).expect("somebody else's").is_empty());
+        assert!(from_os(os("PS1", b"\xff")).expect("not a kvnode variable").is_empty());
     }
 }

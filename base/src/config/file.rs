@@ -1,4 +1,4 @@
-//! The settings' file: TOML as people and editors save it.
+//! The TOML configuration file, in the encodings that common editors save.
 
 use super::{Origin, SETTINGS, Setting, suggestion};
 use crate::error::{FILE_KEY_UNKNOWN, FILE_UNREADABLE, Report};
@@ -6,22 +6,22 @@ use crate::text::{decode, look_alike, trimmed};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Texts with the lines they stand in.
+/// Unparsed values by setting name, each with its line.
 pub(crate) type FileValues = BTreeMap<&'static str, (String, Origin)>;
 
-/// What a file says, by the settings' names.
+/// Reads and parses the file at `path`.
 pub(super) fn read(path: &Path) -> Result<FileValues, Report> {
     let shown = path.display().to_string();
     let unreadable = |cause: String, fix: String| {
         Report::new(FILE_UNREADABLE, format!("cannot use the configuration file {shown}"), cause, fix)
     };
     let bytes = std::fs::read(path).map_err(|e| {
-        unreadable(e.to_string(), "name a readable file with --config FILE (KVNODE_CONFIG)".into())
+        unreadable(e.to_string(), "pass a readable file with --config FILE (KVNODE_CONFIG)".into())
     })?;
     parse(&bytes, &shown)
 }
 
-/// What the bytes of a file say; `shown` names it.
+/// Parses a file's contents. The second argument is its path, for messages and origins.
 pub fn parse(bytes: &[u8], shown: &str) -> Result<FileValues, Report> {
     let unreadable = |cause: String, fix: String| {
         Report::new(FILE_UNREADABLE, format!("cannot use the configuration file {shown}"), cause, fix)
@@ -33,7 +33,7 @@ pub fn parse(bytes: &[u8], shown: &str) -> Result<FileValues, Report> {
         let odd = e.span().map(|s| look_alike(&text, s.start)).unwrap_or_default();
         unreadable(
             format!("line {line}: {}{odd}", e.message()),
-            "write it as TOML: listen = \"10.2.1.3\"".into(),
+            "use TOML syntax: listen = \"10.2.1.3\"".into(),
         )
     })?;
     let mut values = FileValues::new();
@@ -57,7 +57,7 @@ pub fn parse(bytes: &[u8], shown: &str) -> Result<FileValues, Report> {
     Ok(values)
 }
 
-/// The key that was meant; some write the name of its variable.
+/// Suggests a key for an unknown one, which may be the name of the setting's environment variable.
 fn meant(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     let of_variable = |s: &&Setting| s.env.iter().any(|v| v.to_ascii_lowercase().replace('_', "-") == name);
@@ -102,7 +102,7 @@ mod tests {
             let line = format!("{} = {}", setting.name, toml::Value::String(value.clone()));
             prop_assert!(parse(line.as_bytes(), "f").expect("a setting").contains_key(setting.name));
             let flags = BTreeMap::from([(setting.name, value)]);
-            let layers = Layers::resolve(&flags, &BTreeMap::new(), None).expect("a flag that there is");
+            let layers = Layers::resolve(&flags, &BTreeMap::new(), None).expect("a known flag");
             let _ = Settings::from_layers(&layers);
         }
     }
@@ -147,7 +147,7 @@ mod tests {
         {
             std::fs::write(&path, odd).unwrap();
             let bad = read(&path).expect_err("refused");
-            assert!(bad.cause.contains("there is ") && bad.cause.contains("U+"), "{odd}: {bad}");
+            assert!(bad.cause.contains("found ") && bad.cause.contains("U+"), "{odd}: {bad}");
         }
         std::fs::write(&path, b"listen = \"10.2.1.4\"\n# f\xfcr K\xf6ln\n").unwrap();
         let bad = read(&path).expect_err("refused");

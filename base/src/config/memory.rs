@@ -1,18 +1,18 @@
-//! The memory that this process may use: the least of what the machine has and what any group above it allows.
+//! The memory limit of this process: the minimum of physical memory, its rlimits and its cgroup limits.
 //!
-//! A systemd service, a container and a pod each are a control group; limits stand in the group of the process and in
-//! all above it. A container may see only its own group, at the root, or those of its host.
+//! A systemd service, a container and a pod are each a cgroup. Limits can be set on the process's own cgroup
+//! and on any ancestor. A container sees either only its own cgroup, as the root, or the host's hierarchy.
 //!
 //! Source: Linux, "Control Group v2" and "Memory Resource Controller" (v1); proc(5), `/proc/PID/mountinfo`.
 
 use rustix::process::{Resource, getrlimit};
 use std::path::{Path, PathBuf};
 
-/// Where nothing is said.
+/// Used if no limit can be read.
 const OTHERWISE: u64 = 1 << 30;
-/// The files of a group that limit its memory, of v2 and v1. Over `memory.high` a group is slowed down.
+/// The cgroup v2 and v1 files that limit memory. A cgroup above `memory.high` is throttled.
 const LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
-/// Where systemd and containers mount groups, should the list of mounts not say so.
+/// Conventional cgroup mount points, in case `mountinfo` does not list them.
 const USUAL_MOUNTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/memory", "/sys/fs/cgroup/unified"];
 
 /// The bytes that this process may use.
@@ -21,13 +21,13 @@ pub(super) fn allowed_bytes() -> u64 {
     of_process.chain(of_machine(Path::new("/"))).min().unwrap_or(OTHERWISE)
 }
 
-/// A mounted hierarchy of groups: where, and which group is its root there.
+/// A mounted cgroup hierarchy: its mount point, and the cgroup at the root of the mount.
 struct Mount {
     at: PathBuf,
     root: String,
 }
 
-/// All limits that the files below `root` tell.
+/// Physical memory and all cgroup limits, read from the file system at `root`.
 fn of_machine(root: &Path) -> Vec<u64> {
     let text = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
     let total = |l: &str| l.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok();
@@ -44,7 +44,7 @@ fn of_machine(root: &Path) -> Vec<u64> {
     for mount in mounts(&text("proc/self/mountinfo")) {
         let at = root.join(mount.at.strip_prefix("/").unwrap_or(&mount.at));
         for path in own.iter().copied().chain(["/"]) {
-            // A container that sees its host's paths has only its own group mounted.
+            // A container may see host paths while only its own cgroup is mounted.
             let below = path.strip_prefix(mount.root.trim_end_matches('/')).unwrap_or(path).trim_matches('/');
             if below.split('/').any(|part| part == "..") {
                 continue;
@@ -72,7 +72,7 @@ fn mounts(mountinfo: &str) -> Vec<Mount> {
 mod tests {
     use super::*;
 
-    /// A machine of 8 GiB with these files.
+    /// The limit on an 8 GiB machine with these files.
     fn least(name: &str, files: &[(&str, &str)]) -> u64 {
         let root = std::env::temp_dir().join(format!("kvnode-memory-{name}-{}", std::process::id()));
         for (path, text) in
@@ -123,7 +123,7 @@ mod tests {
     fn a_container_finds_its_group_wherever_it_is_mounted() {
         let max = ("sys/fs/cgroup/memory.max", "536870912\n");
         assert_eq!(least("own-root", &[("proc/self/cgroup", "0::/\n"), max]), 512 << 20);
-        // With the paths of its host, and the group at the root of the mount.
+        // Host paths, with the container's cgroup at the root of the mount.
         assert_eq!(least("host-paths", &[("proc/self/cgroup", "0::/docker/1f\n"), max]), 512 << 20);
         let mounts = "29 23 0:26 /docker /groups rw - cgroup2 cgroup rw\n";
         let files = [

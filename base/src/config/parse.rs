@@ -1,4 +1,4 @@
-//! Settings as text: addresses, durations and sizes.
+//! Parsers for setting values: addresses, durations and sizes.
 
 use core::fmt;
 use rustix::net::netdevice::name_to_index;
@@ -6,19 +6,19 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Where the node listens for other nodes.
+/// The address on which the node listens for peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listen {
-    /// This address.
+    /// A fixed address.
     Addr(SocketAddr),
-    /// The source address towards the first known host, with this port.
+    /// The source address towards the first join address.
     Auto {
-        /// The port.
+        /// The port to bind.
         port: u16,
     },
 }
 
-/// A known host: an address or a name, resolved anew at every attempt.
+/// An IP address or host name with a port. A name is resolved again on every attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
     /// The address or name.
@@ -50,7 +50,7 @@ pub fn socket_addr(text: &str, port: u16) -> Result<SocketAddr, String> {
     if let Some((address, rest)) = text.split_once('%') {
         return zoned(text, address, rest, port);
     }
-    // An IPv4 address that is written as one of IPv6 is that one.
+    // An IPv4-mapped IPv6 address is converted to IPv4.
     if let Ok(a) = SocketAddr::from_str(text) {
         return Ok(SocketAddr::new(a.ip().to_canonical(), a.port()));
     }
@@ -58,11 +58,11 @@ pub fn socket_addr(text: &str, port: u16) -> Result<SocketAddr, String> {
     IpAddr::from_str(bare).map(|ip| SocketAddr::new(ip.to_canonical(), port)).map_err(|_| {
         if let Some(address) = of_service(text) {
             return format!(
-                "\"{text}\" is how Kubernetes and Docker write the address of a service; write {address}"
+                "\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"
             );
         }
         let port = if port == 0 { 8000 } else { port };
-        format!("\"{text}\" is not an IP address, as 10.2.1.3, 10.2.1.3:{port} or [fd00::3]:{port}")
+        format!("\"{text}\" is not an IP address such as 10.2.1.3, 10.2.1.3:{port} or [fd00::3]:{port}")
     })
 }
 
@@ -73,10 +73,10 @@ fn of_service(text: &str) -> Option<&str> {
         .map(|(_, address)| address)
 }
 
-/// An address of one link only, whose zone is the interface's name or number.
+/// Parses a link-local address whose zone is an interface name or index.
 fn zoned(text: &str, address: &str, rest: &str, port: u16) -> Result<SocketAddr, String> {
     let wrong =
-        || format!("\"{text}\" is not an address with a zone, as fe80::3%eth0 or [fe80::3%eth0]:{port}");
+        || format!("\"{text}\" is not an address with a zone, such as fe80::3%eth0 or [fe80::3%eth0]:{port}");
     let (address, zone, port) = match (address.strip_prefix('['), rest.split_once(']')) {
         (Some(address), Some((zone, ""))) => (address, zone, port),
         (Some(address), Some((zone, p))) => {
@@ -93,11 +93,11 @@ fn zoned(text: &str, address: &str, rest: &str, port: u16) -> Result<SocketAddr,
     let number = || name_to_index(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?, zone).ok();
     let scope: Option<u32> = zone.parse().ok().or_else(number);
     let scope =
-        scope.ok_or_else(|| format!("this machine has no interface \"{zone}\", as \"{text}\" says"))?;
+        scope.ok_or_else(|| format!("the interface \"{zone}\" in \"{text}\" does not exist on this machine"))?;
     Ok(SocketAddr::V6(SocketAddrV6::new(ip, port, 0, scope)))
 }
 
-/// One known host; `port` if it names none.
+/// Parses an IP address or host name, with `port` as the default port.
 pub fn host(text: &str, port: u16) -> Result<Host, String> {
     if text.contains('%') || socket_addr(text, port).is_ok() {
         let a = socket_addr(text, port)?;
@@ -109,7 +109,7 @@ pub fn host(text: &str, port: u16) -> Result<Host, String> {
     }
     if let Some(address) = of_service(text) {
         return Err(format!(
-            "\"{text}\" is how Kubernetes and Docker write the address of a service; write {address}"
+            "\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"
         ));
     }
     let (name, port) = match text.rsplit_once(':') {
@@ -124,13 +124,13 @@ pub fn host(text: &str, port: u16) -> Result<Host, String> {
     if is_name {
         Ok(Host { host: name.to_owned(), port })
     } else {
-        Err(format!("\"{text}\" is neither an address nor a host name, as 10.2.1.3, node1 or node1:{port}"))
+        Err(format!("\"{text}\" is not an address or host name such as 10.2.1.3, node1 or node1:{port}"))
     }
 }
 
 /// `250ms`, `1.5s`, `2m`, `1h`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("\"{text}\" is not a duration, as 250ms, 1.5s or 2m");
+    let wrong = || format!("\"{text}\" is not a duration such as 250ms, 1.5s or 2m");
     // `1m30s` is the sum of its parts.
     let next = text.as_bytes().windows(2).position(|w| w[0].is_ascii_alphabetic() && w[1].is_ascii_digit());
     if let Some((first, rest)) = next.and_then(|at| text.split_at_checked(at + 1)) {
@@ -152,7 +152,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 /// `512MiB`, `512Mi`, `1.5G`, `1000000`, `1GB`; with `whole` also a percentage of it.
 pub fn size(text: &str, whole: Option<u64>) -> Result<u64, String> {
-    let wrong = || format!("\"{text}\" is not a size, as 512MiB, 2GiB, 1GB or a number of bytes");
+    let wrong = || format!("\"{text}\" is not a size such as 512MiB, 2GiB, 1GB or a number of bytes");
     let (digits, unit) = split(text);
     let unit: u64 = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 1,
@@ -174,7 +174,7 @@ pub fn size(text: &str, whole: Option<u64>) -> Result<u64, String> {
     decimal(digits, unit).ok_or_else(wrong)
 }
 
-/// `true`, `false`, and what people write for them.
+/// `true` or `false`, also written as `1`/`0`, `yes`/`no` or `on`/`off`.
 pub fn boolean(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "1" | "yes" | "on" => Ok(true),
@@ -203,7 +203,7 @@ fn decimal(digits: &str, unit: u64) -> Option<u64> {
     u64::try_from(value).ok()
 }
 
-/// The address of a collector of traces; empty means none.
+/// Parses the URL of a trace collector. An empty string disables tracing.
 pub(super) fn collector(text: &str) -> Result<Option<String>, String> {
     if text.is_empty() {
         return Ok(None);
@@ -212,19 +212,19 @@ pub(super) fn collector(text: &str) -> Result<Option<String>, String> {
     match uri.scheme_str() {
         Some("http") if uri.host().is_some() => Ok(Some(text.to_owned())),
         Some("https") => {
-            Err("spans are sent unencrypted; let a collector on this machine pass them on".to_owned())
+            Err("spans are exported without TLS; send them through a collector on this machine".to_owned())
         }
-        _ => Err(format!("\"{text}\" is not like http://127.0.0.1:4317")),
+        _ => Err(format!("\"{text}\" is not a URL such as http://127.0.0.1:4317")),
     }
 }
 
-/// A part from 0 to 1, in millionths.
+/// Parses a ratio from 0 to 1 into parts per million.
 pub(super) fn per_million(text: &str) -> Result<u32, String> {
     let wrong = || format!("\"{text}\" is not a number from 0 to 1");
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     let digits: String = part.chars().chain("000000".chars()).take(6).collect();
     if part.len() > 6 || !part.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(format!("{}, with at most six digits after the point", wrong()));
+        return Err(format!("{}, with at most six decimal places", wrong()));
     }
     let whole: u32 = whole.parse().ok().filter(|w| *w <= 1).ok_or_else(wrong)?;
     let all = whole * 1_000_000 + digits.parse::<u32>().map_err(|_| wrong())?;

@@ -1,4 +1,4 @@
-//! The settings with their types, checked.
+//! Parsed and validated server settings.
 
 use super::{
     CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, OVERLAY_PORT, Origin, SETTINGS, memory, parse,
@@ -12,80 +12,80 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tls::Files;
 
-/// The longest values that a node can be set to take: a record has one in force, and one to come while a transaction has
-/// it locked, and goes to other nodes in one message.
+/// The upper bound of `--value-bytes-max`. A record that a transaction has locked holds both its current and
+/// its pending value, and must fit in one peer message.
 pub const VALUE_BYTES_TOP: usize = 30 << 20;
 
-/// Everything the server is told.
+/// The server's complete configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Address for other nodes.
+    /// The peer address to bind.
     pub listen: Listen,
-    /// The address that other nodes are told instead; port 0 stands for the bound one.
+    /// The peer address to advertise instead. Port 0 means the bound port.
     pub advertise: Option<SocketAddr>,
-    /// Known hosts.
+    /// The join addresses (seeds).
     pub join: Vec<Host>,
-    /// Address for clients; none means the overlay address, port 8000.
+    /// The client address to bind. `None` means the peer address with port 8000.
     pub http_listen: Option<SocketAddr>,
-    /// The address that clients are told instead; port 0 stands for the bound one.
+    /// The client address to advertise instead. Port 0 means the bound port.
     pub http_advertise: Option<SocketAddr>,
-    /// Where services are found by DNS, if anywhere.
+    /// The address for DNS service discovery, if enabled.
     pub dns_listen: Option<SocketAddr>,
-    /// Public names under which browsers open this node's pages.
+    /// Public host names under which browsers open this node's dashboard.
     pub http_names: Vec<String>,
-    /// The users' file.
+    /// The path of the users file.
     pub users: Option<PathBuf>,
-    /// A second address for clients.
+    /// An additional client address, for etcd clients.
     pub etcd_listen: Option<SocketAddr>,
-    /// The collection that clients of etcd see.
+    /// The collection that the etcd API serves.
     pub etcd_collection: String,
-    /// Creates a ring at once.
+    /// Whether the node may bootstrap a ring although it has join addresses.
     pub create: bool,
-    /// The replication factor of a ring that this node creates.
+    /// The replication factor of a ring that this node bootstraps.
     pub replication_factor: u8,
-    /// Whether the replication factor was said, and another one is a conflict.
+    /// Whether the replication factor was set explicitly, so that a ring with another one is a conflict.
     pub replication_factor_is_given: bool,
-    /// The limit on memory for data, in bytes.
+    /// The memory limit for data.
     pub max_memory_bytes: u64,
-    /// Longer keys are refused.
+    /// The maximum key size.
     pub key_bytes_max: usize,
-    /// Longer values are refused.
+    /// The maximum value size.
     pub value_bytes_max: usize,
-    /// Longer bodies of JSON-RPC are refused.
+    /// The maximum size of a JSON-RPC request body.
     pub jsonrpc_bytes_max: usize,
-    /// An operation is answered within this.
+    /// The server-side timeout for each operation.
     pub operation_deadline: Duration,
-    /// Connections of clients open at once.
+    /// The maximum number of client connections.
     pub connections_max: usize,
-    /// Operations of clients open at once.
+    /// The maximum number of client operations in flight.
     pub requests_max: usize,
-    /// Other nodes are pinged once in this.
+    /// The interval between failure detector pings.
     pub ping_interval: Duration,
-    /// A node that is silent for this is suspected.
+    /// How long a node may be unresponsive before it is suspected.
     pub suspect_after: Duration,
-    /// A node that is silent for this counts as dead.
+    /// How long a node may be unresponsive before it is declared dead.
     pub dead_after: Duration,
-    /// The node gives up if it is in no ring after this; none tries for ever.
+    /// The node exits if it has not joined a ring within this time. `None` retries forever.
     pub join_timeout: Option<Duration>,
-    /// The collector that gets traces; none traces nothing.
+    /// The trace collector's URL. `None` disables tracing.
     pub otlp_endpoint: Option<String>,
-    /// How many of a million operations are traced where the client does not say.
+    /// The trace sampling rate, in parts per million, when the client makes no sampling decision.
     pub trace_per_million: u32,
     /// Whether the dashboard may start benchmarks.
     pub allows_bench: bool,
-    /// How TLS is spoken; none speaks none.
+    /// The TLS configuration. `None` disables TLS.
     pub security: Option<Security>,
-    /// What is logged, and what is odd about these settings.
+    /// The log filter, and warnings about these settings.
     pub log: LogSettings,
 }
 
 impl Settings {
-    /// Checks the text of all settings.
+    /// Parses and validates all settings.
     pub fn from_layers(layers: &Layers) -> Result<Settings, Report> {
         Settings::within(layers, memory::allowed_bytes())
     }
 
-    /// The same for a process that may use so much memory.
+    /// Like [`Settings::from_layers`], with an explicit process memory limit.
     pub fn within(layers: &Layers, allowed_bytes: u64) -> Result<Settings, Report> {
         let time = |name: &str| checked(layers, name, parse::duration);
         let bytes = |name: &str| {
@@ -104,7 +104,7 @@ impl Settings {
             r.ok_or_else(|| format!("\"{t}\" is not one of 1, 3, 4, 5, 7"))
         };
         let all = |t: &str, port| {
-            // Lists in YAML arrive with blanks or line ends between their parts, and no host's name has any.
+            // YAML lists arrive separated by spaces or newlines, which no host name contains.
             let names =
                 t.split(|c: char| c == ',' || c.is_whitespace()).map(trimmed).filter(|h| !h.is_empty());
             names.map(|h| parse::host(h, port)).collect::<Result<Vec<_>, _>>()
@@ -118,14 +118,14 @@ impl Settings {
             }
         };
         let collection = |t: &str| match t {
-            "" => Err("a collection has a name".to_owned()),
+            "" => Err("the collection name must not be empty".to_owned()),
             t => Ok(t.to_owned()),
         };
         let log = |t: &str| filter(t, *layers.get("log").1 == Origin::Env("RUST_LOG"));
         let told = |t: &str| match t {
             "" => Ok(None),
             t => parse::socket_addr(t, 0).and_then(|a| match a.ip() {
-                ip if ip.is_unspecified() || ip.is_multicast() => Err(format!("nobody can reach {ip}")),
+                ip if ip.is_unspecified() || ip.is_multicast() => Err(format!("{ip} is not reachable")),
                 IpAddr::V6(ip) if ip.is_unicast_link_local() => Err(of_one_link(ip)),
                 IpAddr::V4(_) | IpAddr::V6(_) => Ok(Some(a)),
             }),
@@ -134,7 +134,7 @@ impl Settings {
         let max_memory_bytes =
             checked(layers, "max-memory", |t| match parse::size(t, Some(allowed_bytes))? {
                 bytes @ ..=100 => {
-                    Err(format!("\"{t}\" is {bytes} bytes; write 50% for a part of what there is, or 2GiB"))
+                    Err(format!("\"{t}\" is only {bytes} bytes; use a percentage (50%) or a unit (2GiB)"))
                 }
                 bytes => Ok(bytes),
             })?;
@@ -143,8 +143,8 @@ impl Settings {
             let (given, origin) = layers.get("max-memory");
             let mib = allowed_bytes >> 20;
             remarks.push(format!(
-                "max-memory is {given} (from {origin}), but this process may use only {mib}MiB: the system may end it before it \
-                 refuses writes; leave it out, or set less"
+                "max-memory is {given} (from {origin}), but this process may use only {mib}MiB: the OOM killer may end it \
+                 before it rejects writes; lower the setting or unset it"
             ));
         }
         let s = Settings {
@@ -196,7 +196,7 @@ impl Settings {
         }
         if self.value_bytes_max > VALUE_BYTES_TOP {
             let cause =
-                format!("a record must fit into one message between nodes: at most {VALUE_BYTES_TOP} bytes");
+                format!("a record must fit in one peer message, so the maximum is {VALUE_BYTES_TOP} bytes");
             return Err(invalid(layers, "value-bytes-max", cause));
         }
         let is_loopback = |t: &str| t == "localhost" || t.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
@@ -207,8 +207,8 @@ impl Settings {
                 self.join.iter().find(|h| h.host.parse::<IpAddr>().is_ok() && !is_loopback(&h.host))
         {
             let cause = format!(
-                "{at} is reached from this machine only, and {} (--join) is another; give the address at which other nodes \
-                 reach this one, or auto",
+                "{at} is reachable only from this machine, but {} (--join) is not a loopback address; use an address that \
+                 peers can reach, or auto",
                 far.host
             );
             return Err(invalid(layers, "listen", cause));
@@ -224,7 +224,7 @@ impl Settings {
                 clients.ip() == at.ip() || clients.ip().is_unspecified() || at.ip().is_unspecified();
             if is_there && clients.port() == at.port() && at.port() != 0 {
                 let cause = format!(
-                    "{at} is for clients already (--http-listen); leave the port out, or give another"
+                    "{at} is already the client address (--http-listen); omit the port or use another one"
                 );
                 return Err(invalid(layers, "listen", cause));
             }
@@ -235,12 +235,12 @@ impl Settings {
         Ok(())
     }
 
-    /// The replication factor that the node insists on, if it was told one.
+    /// The replication factor that the ring must have, if it was set explicitly.
     pub fn replication_factor_wanted(&self) -> Option<u8> {
         self.replication_factor_is_given.then_some(self.replication_factor)
     }
 
-    /// The same settings for the core; what users cannot set stays at its default.
+    /// The core's configuration. Options without a setting keep their defaults.
     pub fn core_config(&self) -> dht::Config {
         let core = dht::Config::default();
         let memory_bytes_max = usize::try_from(self.max_memory_bytes).unwrap_or(usize::MAX);
@@ -261,13 +261,13 @@ impl Settings {
     }
 }
 
-/// The files of certificates, as the settings name them.
+/// The TLS file paths, given a function that looks up a setting by name.
 pub fn files(named: impl Fn(&str) -> String) -> Files {
     let file = |name: &str| Some(named(name)).filter(|f| !f.is_empty()).map(PathBuf::from);
     Files { ca: file("ca-file"), certificate: file("cert-file"), key: file("key-file") }
 }
 
-/// A node that has one of them needs all three: it is a server, and a client of other nodes.
+/// A node with any TLS setting needs all three files, because it is both a server and a client of its peers.
 fn security(layers: &Layers) -> Result<Option<Security>, Report> {
     let accepts = checked(layers, "tls", Accepts::parse)?;
     let files = files(|name| layers.get(name).0.to_owned());
@@ -278,7 +278,7 @@ fn security(layers: &Layers) -> Result<Option<Security>, Report> {
     {
         if file.is_none() {
             let cause =
-                "a node that speaks TLS needs --ca-file, --cert-file and --key-file, and this one is missing";
+                "TLS requires --ca-file, --cert-file and --key-file, and this one is missing";
             return Err(invalid(layers, name, cause.to_owned()));
         }
     }
@@ -287,8 +287,8 @@ fn security(layers: &Layers) -> Result<Option<Security>, Report> {
 
 fn of_one_link(ip: Ipv6Addr) -> String {
     format!(
-        "{ip} is an address of one link, which others cannot reach without the name of their own interface; give a global or a \
-         unique local one (fd00::/8)"
+        "{ip} is a link-local address, which other machines cannot reach without their own zone; use a global or \
+         unique local address (fd00::/8)"
     )
 }
 
@@ -299,7 +299,7 @@ fn checked<T>(layers: &Layers, name: &str, parse: impl Fn(&str) -> Result<T, Str
 fn invalid(layers: &Layers, name: &str, cause: String) -> Report {
     let (_, origin) = layers.get(name);
     let env = SETTINGS.iter().find(|s| s.name == name).and_then(|s| s.env.first()).unwrap_or(&"");
-    let fix = format!("set --{name} ({env}) to a valid value; 'kvnode config show --origin' shows all");
+    let fix = format!("set --{name} ({env}) to a valid value; 'kvnode config show --origin' lists all settings");
     Report::new(SETTING_INVALID, format!("the setting {name} (from {origin}) is not valid"), cause, fix)
 }
 
@@ -398,7 +398,7 @@ mod tests {
             assert!(bad.message.contains(name) && bad.fix.contains("--"), "{bad}");
         }
         for (given, missing) in [("tls", "ca-file"), ("ca-file", "cert-file"), ("cert-file", "ca-file")] {
-            let bad = with(&[(given, "required")]).expect_err("of no use alone");
+            let bad = with(&[(given, "required")]).expect_err("incomplete TLS settings");
             assert!(bad.message.contains(missing), "{bad}");
         }
         let hosts =
@@ -410,7 +410,7 @@ mod tests {
             lines.iter().map(|h| h.host.as_str()).collect::<Vec<_>>(),
             ["10.2.1.3", "10.2.1.4", "node5"]
         );
-        let unreachable = with(&[("join", "10.2.1.3")]).expect_err("nobody there reaches 127.0.0.1");
+        let unreachable = with(&[("join", "10.2.1.3")]).expect_err("peers cannot reach 127.0.0.1");
         assert!(unreachable.message.contains("listen"), "{unreachable}");
         for reached in
             [[("join", "10.2.1.3"), ("listen", "auto")], [("join", "127.0.0.9"), ("create", "true")]]

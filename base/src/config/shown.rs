@@ -1,21 +1,21 @@
-//! Settings as they are shown to people, with where each came from.
+//! The effective settings with their origins, for display.
 
 use super::{Layers, SETTINGS, Setting};
 
-/// A setting as it is shown.
+/// A setting's effective value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingShown {
-    /// Its name.
+    /// The setting's name.
     pub name: &'static str,
     /// Its value, as text.
     pub value: String,
     /// Where the value came from.
     pub origin: String,
-    /// What it does.
+    /// The `--help` text.
     pub help: &'static str,
 }
 
-/// Every setting as the dashboard shows it.
+/// Lists every setting, for the dashboard.
 pub fn shown(layers: &Layers) -> Vec<SettingShown> {
     let one = |s: &Setting| {
         let (value, origin) = layers.get(s.name);
