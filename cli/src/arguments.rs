@@ -1,4 +1,4 @@
-//! Arguments as shells hand them over: any bytes, and values that look like flags.
+//! Argument handling beyond clap: non-UTF-8 arguments, and values that look like flags.
 
 use super::Cli;
 use base::error::{self, Report};
@@ -6,7 +6,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory};
 use std::ffi::OsString;
 
-/// Flags of the commands that take a value with which an argument of its own goes.
+/// Flags that consume the next argument as their value.
 const WITH_VALUE: &[&str] = &[
     "-o",
     "--output",
@@ -22,13 +22,13 @@ const WITH_VALUE: &[&str] = &[
     "--cert-file",
     "--key-file",
 ];
-/// Commands whose values may be anything.
+/// Commands that accept arbitrary values.
 const WRITERS: &[&str] = &["put", "set", "cas"];
 
 /// How many arguments are examined for a hint. Each one costs a parse of the command line.
 const CANDIDATES_MAX: usize = 32;
 
-/// What the arguments say.
+/// Parses the arguments.
 pub(super) fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
     Cli::command().try_get_matches_from(args).or_else(|e| {
         // `put KEY -h` writes the text `-h`, as `put KEY -x` writes `-x`.
@@ -37,7 +37,7 @@ pub(super) fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
     })
 }
 
-/// The same arguments with flags first, where a flag for help stands behind the key of a command that writes.
+/// If a help flag follows the key of a write command, reorders the arguments so that it is parsed as a value.
 fn help_as_value(args: &[OsString]) -> Option<Vec<OsString>> {
     let command = args.iter().position(|a| WRITERS.iter().any(|w| a == w))?;
     let (before, after) = args.split_at(command + 1);
@@ -62,7 +62,7 @@ fn help_as_value(args: &[OsString]) -> Option<Vec<OsString>> {
     Some([before, &flags, &values].concat())
 }
 
-/// How to pass a value, if `error` may have come from taking it for a flag, or from a command without `--` before it.
+/// A hint on how to pass a value, if `error` may come from parsing it as a flag or from a missing `--`.
 pub(super) fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
     let parse = |args: &[OsString]| Cli::command().try_get_matches_from(args);
     let words: Vec<_> =
@@ -109,15 +109,15 @@ pub(super) fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<S
     ))
 }
 
-/// Which argument is no text.
+/// The error for an argument that is not UTF-8.
 pub(super) fn not_text(args: &[OsString]) -> Report {
     let wrong = args.iter().skip(1).find(|a| a.to_str().is_none());
-    let shown = wrong.map_or_else(|| "one".to_owned(), |a| format!("{a:?}"));
+    let shown = wrong.map_or_else(|| "an argument".to_owned(), |a| format!("{a:?}"));
     Report::new(
         error::USAGE,
         "an argument is not UTF-8",
-        format!("it is {shown}, with a byte that is no letter in UTF-8; nothing was done"),
-        "use a terminal and files in UTF-8; any bytes can be written as a value with 'kvnode put KEY --file FILE'",
+        format!("{shown} contains an invalid byte; the command was not run"),
+        "use UTF-8 in the terminal and in files; to store binary data, use 'kvnode put KEY --file FILE'",
     )
 }
 

@@ -1,4 +1,4 @@
-//! `bench`: `base::load` from the command line.
+//! `bench`: the command-line front end of `base::load`.
 
 use super::Target;
 use super::output::{Output, rows};
@@ -12,33 +12,33 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Measure a running ring.
+/// Benchmark a running ring.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode bench --clients 64 --duration 10s\n  \
     kvnode bench --endpoint 10.2.1.3:8000,10.2.1.4:8000 --ratio 0.9 -o json")]
 pub(super) struct Bench {
-    /// Clients, each with one operation at a time
+    /// Number of concurrent clients, each with one operation in flight
     #[arg(long, default_value_t = 64, value_name = "N")]
     clients: u32,
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = base::config::duration)]
     duration: Duration,
-    /// The share of reads, from 0 to 1
+    /// Fraction of reads, from 0 to 1
     #[arg(long, default_value_t = 0.5, value_name = "RATIO")]
     ratio: f64,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 128, value_name = "N")]
     value_size: usize,
-    /// Keys, of 16 bytes each, used evenly
+    /// Number of keys (16 bytes each), accessed uniformly
     #[arg(long, default_value_t = 10_000, value_name = "N")]
     keys: u64,
-    /// Connections to each endpoint
+    /// Connections per endpoint
     #[arg(long, default_value_t = 4, value_name = "N")]
     connections: usize,
     /// Do not write every key before the measurement
     #[arg(long)]
     no_preload: bool,
-    /// Learn the members and ask the node that serves a key first
+    /// Discover the members and send each request to its key's leader first
     #[arg(long)]
     route: bool,
 }
@@ -67,19 +67,19 @@ impl Bench {
                 error::USAGE,
                 format!("--{what} is not valid"),
                 cause,
-                "'kvnode bench --help' explains it",
+                "see 'kvnode bench --help'",
             ))
         };
         if !(0.0..=1.0).contains(&self.ratio) {
             return wrong("ratio", format!("{} is not between 0 and 1", self.ratio));
         }
         if self.keys == 0 || self.clients == 0 {
-            return wrong(if self.keys == 0 { "keys" } else { "clients" }, "0 is too few".to_owned());
+            return wrong(if self.keys == 0 { "keys" } else { "clients" }, "it must be above 0".to_owned());
         }
         Ok(())
     }
 
-    /// One client per endpoint; the loops take them in turn.
+    /// Connects one client per endpoint. The load generator assigns them round-robin.
     async fn connect(&self, target: &Target) -> Result<Vec<Client>, Report> {
         let mut clients = Vec::new();
         let endpoints = target.endpoints();

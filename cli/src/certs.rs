@@ -1,8 +1,8 @@
-//! `certs`: an authority for a ring, and certificates of it for nodes and clients.
+//! `certs`: creates a CA for a ring, and issues node and client certificates.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. A new key is readable only by its owner. A key is replaced only with `--force`, and keeps its permissions.
-//! 2. A certificate is written after its key, and each file at once, since nodes read them as soon as they change.
+//! 2. Each file is written atomically, the key before its certificate, since nodes reload them on change.
 
 use super::output::{Output, rows};
 use base::error::{self, Code, Report};
@@ -20,12 +20,12 @@ use time::{Duration, OffsetDateTime};
 
 const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: u32 = 3650;
-/// Clocks of other machines may be behind.
+/// Allows for clock skew on other machines.
 const BACKDATED: Duration = Duration::hours(1);
-/// By these a node is asked from its own machine.
+/// Added to every node certificate, for local clients.
 const NAMES_OF_EACH_NODE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Certificates for a ring.
+/// Create a CA, and issue node and client certificates.
 #[derive(Debug, Args)]
 pub(super) struct Certs {
     #[command(subcommand)]
@@ -34,30 +34,30 @@ pub(super) struct Certs {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Make the authority of a ring: ca.pem for everybody, and ca-key.pem, which
-    /// makes nodes and clients and is best kept elsewhere
+    /// Create the ring's CA: ca.pem for all nodes and clients, and ca-key.pem,
+    /// which signs certificates and should be stored separately
     #[command(after_help = "Examples:\n  kvnode certs authority\n  kvnode certs authority --dir /etc/kvnode")]
     Authority {
         #[command(flatten)]
         place: Place,
     },
-    /// Make a certificate for a node, or for several: node.pem and node-key.pem
+    /// Issue a certificate for one or more nodes: node.pem and node-key.pem
     #[command(after_help = "Examples:\n  kvnode certs node 10.2.1.3 10.2.1.4 10.2.1.5\n  \
         kvnode certs node 10.2.1.3 node1.example --out node1 --days 90")]
     Node {
-        /// The addresses and host names at which clients reach it
+        /// Addresses and host names that clients connect to
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
-        /// What the files are called
+        /// Base name of the output files
         #[arg(long, default_value = "node", value_name = "FILE")]
         out: String,
         #[command(flatten)]
         leaf: Leaf,
     },
-    /// Make a certificate for a client: NAME.pem and NAME-key.pem
+    /// Issue a client certificate: NAME.pem and NAME-key.pem
     #[command(after_help = "Examples:\n  kvnode certs client alice\n  kvnode certs client backup --days 30")]
     Client {
-        /// Who it is
+        /// Client name, used as the certificate's common name
         name: String,
         #[command(flatten)]
         leaf: Leaf,
@@ -66,17 +66,17 @@ enum What {
 
 #[derive(Debug, Args)]
 struct Place {
-    /// The folder of the files
+    /// Directory for the CA and output files
     #[arg(long, default_value = ".", value_name = "DIR")]
     dir: PathBuf,
-    /// Replace files that are there
+    /// Overwrite existing files
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Debug, Args)]
 struct Leaf {
-    /// For how many days it is valid
+    /// Validity in days
     #[arg(long, default_value_t = 365, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=AUTHORITY_DAYS as i64))]
     days: u32,
     #[command(flatten)]
@@ -84,11 +84,11 @@ struct Leaf {
 }
 
 fn failed(code: &'static Code, cause: impl ToString, fix: &str) -> Report {
-    Report::new(code, "no certificate was made", cause.to_string(), fix)
+    Report::new(code, "cannot create the certificate", cause.to_string(), fix)
 }
 
 fn of_rcgen(e: rcgen::Error) -> Report {
-    failed(error::INTERNAL, e, "check the names, and the files of the authority")
+    failed(error::INTERNAL, e, "check the names and the CA files")
 }
 
 impl Certs {
@@ -106,8 +106,8 @@ impl Certs {
                 let mut params = CertificateParams::new(all).map_err(|e| {
                     failed(
                         error::USAGE,
-                        format!("a name cannot be in a certificate: {e}"),
-                        "write addresses and host names, as 10.2.1.3",
+                        format!("a name is not valid in a certificate: {e}"),
+                        "use IP addresses or host names, such as 10.2.1.3",
                     )
                 })?;
                 params.extended_key_usages =
@@ -133,15 +133,15 @@ fn named(name: String) -> DistinguishedName {
 
 fn valid(params: &mut CertificateParams, days: u32) -> Result<(), Report> {
     let now = OffsetDateTime::from_unix_timestamp(tls::now());
-    let now = now.map_err(|e| failed(error::INTERNAL, e, "set the clock right"))?;
+    let now = now.map_err(|e| failed(error::INTERNAL, e, "correct the system clock"))?;
     params.not_before = now - BACKDATED;
     params.not_after = now + Duration::days(i64::from(days));
     Ok(())
 }
 
 fn authority() -> Result<CertificateParams, Report> {
-    // Its name tells it from others in errors.
-    let number = getrandom::u32().map_err(|e| failed(error::INTERNAL, e, "start again"))?;
+    // A random name distinguishes this CA from others in error messages.
+    let number = getrandom::u32().map_err(|e| failed(error::INTERNAL, e, "retry the command"))?;
     let mut params = CertificateParams::default();
     params.distinguished_name = named(format!("kvnode authority {number:08x}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -157,7 +157,7 @@ impl Leaf {
         params.use_authority_key_identifier_extension = true;
         valid(&mut params, self.days)?;
         let read = |path: PathBuf| {
-            let fix = "make an authority with 'kvnode certs authority', or name its folder with --dir";
+            let fix = "create a CA with 'kvnode certs authority', or pass its directory with --dir";
             fs::read_to_string(&path)
                 .map_err(|e| failed(error::FILE_UNREADABLE, format!("{}: {e}", path.display()), fix))
         };
@@ -171,23 +171,23 @@ impl Leaf {
 }
 
 impl Place {
-    /// Where a certificate is, and its key.
+    /// The paths of a certificate and its key.
     fn paths(&self, name: &str) -> [PathBuf; 2] {
         [self.dir.join(format!("{name}.pem")), self.dir.join(format!("{name}-key.pem"))]
     }
 
     fn write(&self, name: &str, key: &KeyPair, certificate: &str) -> Result<Output, Report> {
         if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
-            let cause = format!("\"{}\" cannot be the name of a file", error::short(name));
-            return Err(failed(error::USAGE, cause, "take another name, and name the folder with --dir"));
+            let cause = format!("\"{}\" is not a valid file name", error::short(name));
+            return Err(failed(error::USAGE, cause, "choose another name, and pass the directory with --dir"));
         }
         let [certificate_path, key_path] = self.paths(name);
         if let Some(there) = [&key_path, &certificate_path].into_iter().find(|p| !self.force && p.exists()) {
-            let cause = format!("{} is there already", there.display());
+            let cause = format!("{} already exists", there.display());
             return Err(failed(
                 error::FILE_UNREADABLE,
                 cause,
-                "keep it, name another folder with --dir, or replace it with --force",
+                "keep it, pass another directory with --dir, or overwrite it with --force",
             ));
         }
         let written = fs::create_dir_all(&self.dir)
@@ -195,7 +195,7 @@ impl Place {
             .and_then(|()| write(&certificate_path, certificate.as_bytes(), 0o644));
         written.map_err(|e| {
             let cause = format!("{} cannot be written: {e}", self.dir.display());
-            failed(error::FILE_UNREADABLE, cause, "name a folder of your own with --dir")
+            failed(error::FILE_UNREADABLE, cause, "pass a writable directory with --dir")
         })?;
         let [certificate, key] = [certificate_path, key_path].map(|p| p.display().to_string());
         let table = vec![vec![certificate.clone(), key.clone()]];

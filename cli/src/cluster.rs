@@ -10,34 +10,34 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The node and its ring in short.
+/// Show node and ring status.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode status\n  kvnode status --endpoint 10.2.1.3:8000 -o json")]
 pub(super) struct Status {}
 
-/// The members of the ring.
+/// List the members of the ring.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode members\n  kvnode members -o table")]
 pub(super) struct Members {}
 
-/// Who owns which piece of the ring.
+/// Show which nodes hold each range of partitions.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode ring\n  kvnode ring -o json")]
 pub(super) struct Ring {}
 
-/// Where the replicas of a key are.
+/// Show the replicas of a key.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode locate greeting\n  kvnode locate greeting -o json")]
 pub(super) struct Locate {
-    /// The key; it need not be there
+    /// The key, which need not exist
     key: String,
 }
 
-/// Make a node hand over everything and leave its ring.
+/// Make a node hand over its data and leave the ring.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode leave\n  kvnode leave --endpoint 10.2.1.4:8000 --timeout 1m")]
 pub(super) struct Leave {
-    /// Begin after so long, when clients have been sent elsewhere
+    /// Wait this long first, so that load balancers can drain the node
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = base::config::duration)]
     after: Duration,
 }
@@ -71,7 +71,7 @@ impl Status {
         ];
         let mut plain = format!(
             "{}\nring {ring}\nnode {node} at {address}, {phase}, version {}, up {} s\n\
-             {} in {} of {} bytes of memory here\n",
+             {} using {} of {} bytes of memory on this node\n",
             facts::sentence(&s),
             s.version,
             s.uptime_seconds,
@@ -79,7 +79,7 @@ impl Status {
             s.bytes,
             s.bytes_max,
         );
-        // Nodes of earlier versions do not say it.
+        // Older nodes do not report this.
         if !s.access.is_empty() {
             plain.push_str(&format!("{}\n", s.access));
         }
@@ -174,20 +174,20 @@ impl Leave {
         tokio::time::sleep(self.after).await;
         let (client, until) = (target.connect().await?, Instant::now() + target.timeout());
         let mut is_clean = client.leave().await.map_err(report)?;
-        // The node answers after a while how far it is, and goes on.
+        // The call returns after a while even if the handover is still in progress.
         while !is_clean && Instant::now() < until {
             is_clean = client.leave().await.map_err(report)?;
         }
         if !is_clean {
             return Err(Report::new(
                 error::LEAVE_UNCLEAN,
-                "the node is leaving, but not all of its data has found a new owner",
-                "other nodes did not take it in time",
-                "it goes on: wait for it with 'kvnode leave --timeout 10m', and do not end it before",
+                "the node is leaving, but has not yet handed over all of its data",
+                "other nodes did not take over its replicas in time",
+                "the handover continues: wait with 'kvnode leave --timeout 10m' before stopping the node",
             ));
         }
         let table = rows(&["LEFT"], vec![vec!["true".to_owned()]]);
-        let said = "the node has left its ring; its process can be ended";
+        let said = "the node has left its ring; its process can be stopped";
         Ok(Output { has_changed: true, ..Output::new(said, json!({ "left": true, "clean": true }), table) })
     }
 }

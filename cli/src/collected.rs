@@ -1,4 +1,4 @@
-//! Keys of a collection: `ls`, `watch`, and what `get`, `put` and `del` do with `--collection`.
+//! Commands on collections: `ls`, `watch`, and `get`, `put` and `del` with `--collection`.
 
 use super::output::{Format, Output, rows, tell};
 use super::trouble::report;
@@ -13,12 +13,12 @@ use serde_json::{Value as Json, json};
 use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
-/// Keys of one page of a listing.
+/// The page size of a listing.
 const PAGE_KEYS: u64 = 1000;
 /// The pause before a watch tries again to reach a node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A key of a collection, as those that are in none.
+/// Reads a key of a collection, in the same form as a plain key.
 pub(super) async fn get(kv: &Client, collection: &str, key: &str) -> Result<Option<Entry>, Report> {
     let item = kv.collection(collection).get(key).await.map_err(report)?;
     Ok(item.and_then(|i| Some(Entry { value: i.value?, version: i.changed })))
@@ -32,21 +32,21 @@ fn compare(key: &str, condition: Condition) -> Option<Compare> {
     }
 }
 
-/// The key was changed by somebody else.
+/// The error for a conditional write whose condition failed.
 fn refused(key: &str, condition: Condition, revision: u64) -> Report {
     let name = key_text(key);
     let (code, message) = match condition {
-        Condition::Absent => (error::KEY_EXISTS, format!("key \"{name}\" is already there")),
+        Condition::Absent => (error::KEY_EXISTS, format!("key \"{name}\" already exists")),
         Condition::Always | Condition::Version(_) => {
-            (error::VERSION_DIFFERS, format!("key \"{name}\" has another version, or is not there"))
+            (error::VERSION_DIFFERS, format!("key \"{name}\" has a different version or does not exist"))
         }
     };
     let cause = format!("the condition did not hold at revision {revision} of its collection");
-    Report::new(code, message, cause, "read the key again and repeat with its present version")
+    Report::new(code, message, cause, "read the key again and retry with its current version")
         .with("key", name)
 }
 
-/// Writes a key; its version.
+/// Writes a key and returns its version.
 pub(super) async fn put(
     kv: &Client,
     collection: &str,
@@ -84,7 +84,7 @@ fn shown(value: Option<&Value>) -> Json {
     value.map_or(Json::Null, |v| json::to_json(&v.decode()))
 }
 
-/// A value in one line: texts as they are, if they have no other lines.
+/// Formats a value on one line: strings without control characters verbatim, anything else as JSON.
 fn in_line(value: Option<&Value>) -> String {
     match value.and_then(Value::as_str) {
         Some(text) if !text.contains(char::is_control) => text.to_owned(),
@@ -102,31 +102,31 @@ fn item_json(item: &Item, has_value: bool) -> Json {
     all
 }
 
-/// The keys of a collection, in their order; without one, the collections.
+/// List the keys of a collection in order, or list the collections.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvnode ls\n  kvnode ls --collection jobs\n  kvnode ls mail/ --collection jobs --values"
 )]
 pub(super) struct Ls {
-    /// Only keys that begin so
+    /// Only keys with this prefix
     #[arg(requires = "collection")]
     prefix: Option<String>,
-    /// The collection
+    /// Collection to list
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
-    /// With their values
+    /// Also print the values
     #[arg(long)]
     values: bool,
-    /// As they were at this revision
+    /// Read at this revision
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     revision: u64,
-    /// At most so many
+    /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
 }
 
 impl Ls {
-    /// The keys, the revision that is shown, and whether there are more.
+    /// Returns the keys, the revision they were read at, and whether there are more.
     async fn read(&self, collection: &Collection) -> Result<(Vec<Item>, u64, bool), client::Error> {
         let limit = self.limit.unwrap_or(u64::MAX).max(1);
         let prefix = self.prefix.as_deref().unwrap_or_default();
@@ -179,7 +179,7 @@ impl Ls {
         });
         let mut output = Output::new(plain, json, rows(head, table));
         if items.is_empty() {
-            output.notes.push(format!("no such keys in the collection \"{}\"", key_text(name)));
+            output.notes.push(format!("no matching keys in the collection \"{}\"", key_text(name)));
         }
         Ok(output)
     }
@@ -196,29 +196,29 @@ async fn list_collections(kv: &Client) -> Result<Output, Report> {
     let table = rows(&["COLLECTION", "KEYS", "LEASES", "REVISION"], all.iter().map(row).collect());
     let mut output = Output::new(plain, json, table);
     if !is_whole {
-        output.notes.push("there may be more: not every member has told of all".to_owned());
+        output.notes.push("there may be more: some members did not return a complete list".to_owned());
     } else if all.is_empty() {
-        output.notes.push("there are none; 'kvnode put KEY VALUE --collection NAME' makes one".to_owned());
+        output.notes.push("no collections; 'kvnode put KEY VALUE --collection NAME' creates one".to_owned());
     }
     Ok(output)
 }
 
-/// What changes in a collection, as it does.
+/// Stream the changes to a collection.
 #[derive(Debug, Args)]
 #[command(after_help = "It prints each change once and in order, and fails over between the endpoints.\n\
     It exits with 4 if changes were compacted, or the ring was recreated.\n\n\
     Examples:\n  kvnode watch --collection jobs\n  kvnode watch mail/ --collection jobs --from 17 -o json")]
 pub(super) struct Watch {
-    /// Only keys that begin so
+    /// Only keys with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// The collection
+    /// Collection to watch
     #[arg(long, value_name = "NAME")]
     collection: String,
-    /// From this revision on, and not from now on
+    /// Start at this revision instead of now
     #[arg(long, value_name = "N")]
     from: Option<u64>,
-    /// End after so many revisions
+    /// Exit after this many revisions
     #[arg(long, value_name = "N")]
     revisions: Option<u64>,
 }
@@ -252,7 +252,7 @@ fn revision_text(revision: &Revision, format: Format) -> String {
     text
 }
 
-/// Prints at once; false if nobody reads any more.
+/// Prints and flushes. Returns false if the reader has closed the pipe.
 fn print_now(text: &str) -> Result<bool, Report> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {

@@ -1,5 +1,5 @@
-//! The node that this container or machine runs: a health check is a process of its own, and sees that one's arguments only
-//! here.
+//! Finds the node that runs in this container or on this machine. A health check is a separate process, and
+//! can see the node's arguments only through `/proc`.
 
 use super::{Cli, ServerFlags};
 use base::config::{Layers, Listen, Settings};
@@ -10,8 +10,8 @@ use std::fs::{read, read_dir, read_link, read_to_string};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
-/// The settings of the node that a health check is about: that of this container, else the one on this machine that is where
-/// this environment says, else the only one. None if there is no such node: then it is asked for where it would be.
+/// The settings of the node to check: this container's node, otherwise the machine's only node, otherwise the
+/// one whose listen address matches this environment. On `None`, the caller uses its own environment.
 pub(super) fn server_layers() -> Option<Layers> {
     server_flags().map_or_else(|| beside(Path::new("/proc")), |flags| flags.layers().ok())
 }
@@ -33,12 +33,12 @@ fn listens(layers: &Layers) -> Option<Listen> {
     Settings::from_layers(layers).ok().map(|s| s.listen)
 }
 
-/// The settings of a process, if it is a node and lets itself be looked at.
+/// The settings of a process, if it is a node and its `/proc` entries are readable.
 fn layers_of(process: &Path) -> Option<Layers> {
     read_layers(process)?.ok()
 }
 
-/// The same, or why the node's settings cannot be read now.
+/// Like [`layers_of`], but keeps the error if the node's settings can no longer be resolved.
 pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Report>> {
     let flags = flags_of(&read(process.join("cmdline")).ok()?)?;
     let environment = String::from_utf8(read(process.join("environ")).ok()?).ok()?;
@@ -47,8 +47,8 @@ pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Report>> {
     Some(flags.layers_in(&env, &read_link(process.join("cwd")).unwrap_or_default()))
 }
 
-/// The flags of the node that is process 1, or the only child of an init or shell that is process 1. None outside of
-/// containers, where process 1 has more to do.
+/// The flags of the node that is PID 1, or the only child of an init or shell that is PID 1. Returns `None`
+/// outside containers, where PID 1 has several children.
 pub(super) fn server_flags() -> Option<ServerFlags> {
     flags_below(Path::new("/proc"))
 }
@@ -60,11 +60,11 @@ fn flags_below(proc: &Path) -> Option<ServerFlags> {
     })
 }
 
-/// The flags in a command line as the kernel shows it, if it is that of a server.
+/// Parses `/proc/PID/cmdline`, if it is the command line of a server.
 fn flags_of(command_line: &[u8]) -> Option<ServerFlags> {
     let line = command_line.strip_suffix(b"\0").unwrap_or(command_line);
     let words: Vec<OsString> = line.split(|b| *b == 0).map(|w| OsString::from_vec(w.to_vec())).collect();
-    // It may have been given another name, and is this program then.
+    // The binary may have been renamed, so this process's own name is accepted too.
     let name = |word: &OsString| Path::new(word).file_name().map(ToOwned::to_owned);
     let program = name(words.first()?)?;
     if program != "kvnode" && Some(program) != std::env::args_os().next().as_ref().and_then(name) {
@@ -77,7 +77,7 @@ fn flags_of(command_line: &[u8]) -> Option<ServerFlags> {
 fn only_child_of_first(proc: &Path) -> Option<String> {
     let is_child = |pid: &String| {
         let stat = read_to_string(proc.join(pid).join("stat")).unwrap_or_default();
-        // The name before the last parenthesis may hold anything; the state and the parent follow it.
+        // The name before the last parenthesis may contain anything. The state and parent PID follow it.
         stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(1)) == Some("1")
     };
     let names = read_dir(proc).ok()?.filter_map(|e| e.ok()?.file_name().into_string().ok());
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use std::fs::{create_dir_all, write};
 
-    /// Processes as the kernel would show them: pid, parent, and the arguments.
+    /// Runs the search on a fake `/proc`. Each process is given as PID, parent PID and arguments.
     fn shown(name: &str, processes: &[(u32, u32, &[&str])]) -> Option<String> {
         let proc = std::env::temp_dir().join(format!("kvnode-proc-{}-{name}", std::process::id()));
         create_dir_all(&proc).expect("a folder");
@@ -140,14 +140,14 @@ mod tests {
         node("7", &["/bin/sh"], "");
         create_dir_all(proc.join("self")).expect("a folder");
         assert_eq!(port(), None);
-        // The only one, wherever it is.
+        // A single node is chosen whatever its address.
         node("8", &["kvnode", "--listen", "127.0.0.9", "--http-listen", "127.0.0.9:9000"], "A=b\0");
         assert_eq!(port().as_deref(), Some("127.0.0.9:9000"));
-        // Of two, the one at the address that this environment has, which is the default.
+        // Of two nodes, the one at this environment's listen address (the default) is chosen.
         node("9", &["kvnode", "--http-listen", "127.0.0.1:9001"], "KVNODE_LOG=warn\0");
         assert_eq!(port().as_deref(), Some("127.0.0.1:9001"));
         node("10", &["kvnode"], "");
-        assert_eq!(port(), None, "two of them");
+        assert_eq!(port(), None, "two nodes match");
         std::fs::remove_dir_all(&proc).expect("removed");
     }
 }

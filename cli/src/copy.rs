@@ -1,13 +1,13 @@
-//! `copy`: all keys, TTLs, collections and leases of one ring into another, through their client ports, while both serve.
+//! `copy`: copies all keys, TTLs, collections and leases between two online rings, through their client ports.
 //!
-//! Every key is read by a quorum of the source and written once to the destination. Then the source is looked through again,
-//! and what has changed there follows, until a look finds nothing new.
+//! Each key is read from a quorum of the source and written once to the destination. Further passes then scan
+//! the source again and copy what has changed, until a pass finds nothing new.
 //!
-//! Keeps:
-//! 1. What others wrote at the destination is not written over, unless that is asked for.
-//! 2. A run that was interrupted is done again: what is there already is recognised by its value.
-//! 3. Each key is counted as one thing: copied, there before, or another value there.
-//! 4. Whatever may not have been copied is a warning, and the exit code is 8.
+//! Invariants:
+//! 1. Values that other clients wrote at the destination are overwritten only with `--overwrite`.
+//! 2. An interrupted copy can be rerun: keys that were already copied are recognized by their value.
+//! 3. Each key is counted once: as copied, skipped or differing.
+//! 4. Anything that may not have been copied produces a warning and exit code 8.
 
 mod collections;
 mod leases;
@@ -34,55 +34,53 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Batches under way at once.
 const PARALLEL: usize = 8;
-/// Keys of one batch, and the bytes of their values, the last one aside.
+/// Limits on a batch's keys and value bytes. The last value may exceed the byte limit.
 const BATCH_KEYS_MAX: usize = 100;
 const BATCH_BYTES_MAX: u64 = 1 << 20;
-/// A source that is written all the time is looked through so often.
+/// Bounds the catch-up passes over a source that is written continuously.
 const LOOKS_MAX: usize = 10;
 
-/// Copy all keys, collections and leases of one ring into another.
+/// Copy all keys, collections and leases from one ring to another.
 ///
 /// Keys keep their remaining TTL, leases their id and TTL. Revisions and history
 /// are not copied.
 ///
-/// Both rings go on serving. What changes at the source meanwhile follows. Run it
-/// again to go on after an interruption, or to catch up.
+/// Both rings stay online, and changes made at the source during the copy are
+/// copied too. Run it again to resume after an interruption, or to catch up.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode copy --from 10.2.1.3 --to 10.3.1.3\n  \
     kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite -o json")]
 pub(super) struct Copy {
-    /// Client addresses of the ring to read. The others of its nodes must be
-    /// reachable as 'kvnode members' names them, or be given here, too
+    /// Client addresses of the source ring. Its other nodes must be reachable at
+    /// the addresses that 'kvnode members' shows, or be listed here too
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true, value_parser = endpoint)]
     from: Vec<String>,
-    /// Client addresses of the ring to write
+    /// Client addresses of the destination ring
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true, value_parser = endpoint)]
     to: Vec<String>,
-    /// Who asks the ring to read, if it knows another token than the one to
-    /// write (--token)
+    /// Token for the source ring, if it differs from the destination's (--token)
     #[arg(long, value_name = "TOKEN")]
     from_token: Option<String>,
-    /// Where a key has another value at the destination, take the source's
+    /// Overwrite keys that have a different value at the destination
     #[arg(long)]
     overwrite: bool,
 }
 
-/// What became of all keys.
+/// The copy state of every plain key.
 #[derive(Debug, Default)]
 struct Tally {
-    /// Copied keys: the version at the source, and the one it got.
+    /// Copied keys, with their source and destination versions.
     copied: BTreeMap<String, (u64, u64)>,
-    /// Keys that had this value already, with their versions.
+    /// Keys that already had the same value, with their source and destination versions.
     skipped: BTreeMap<String, (u64, u64)>,
-    /// Keys with another value at the destination, with the source's version.
+    /// Keys with a different value at the destination, with their source version.
     differing: BTreeMap<String, u64>,
-    /// Keys that changed at the source after the first look.
+    /// Keys that changed at the source after the first scan.
     changed: BTreeSet<String>,
-    /// Keys that the source has no more, with the highest version that a replica there still shows.
+    /// Keys deleted at the source, with the highest version that a source replica still reports.
     gone: BTreeMap<String, u64>,
-    /// Those of them that were there at an earlier look.
+    /// How many of the deleted keys existed in an earlier pass.
     removed: usize,
     bytes: u64,
 }
@@ -118,19 +116,19 @@ impl Tally {
         counts
     }
 
-    /// The source's version that was dealt with, and the version at the destination if nobody else wrote it.
+    /// The source version already handled, and the destination version unless another client wrote the key.
     fn known(&self, key: &str) -> Option<(u64, Option<u64>)> {
         let there = self.copied.get(key).or_else(|| self.skipped.get(key)).map(|(s, t)| (*s, Some(*t)));
         there.or_else(|| self.differing.get(key).or_else(|| self.gone.get(key)).map(|s| (*s, None)))
     }
 
-    /// Notes what became of a key.
+    /// Records the outcome for a key.
     fn note(&mut self, work: Work, is_first: bool, fate: Fate) {
         let (key, was_there) = (work.key, work.known > 0);
         let source = match fate {
             Fate::Unchanged => return,
             Fate::Copied { source, .. } | Fate::There { source, .. } | Fate::Differs { source } => source,
-            // A replica may have missed the removal of a key that was gone before.
+            // A lagging replica may still list a key that was deleted earlier.
             Fate::Gone if !was_there => {
                 self.gone.insert(key, work.seen);
                 return;
@@ -161,7 +159,7 @@ impl Tally {
     }
 }
 
-/// What is to be done after a look at the source.
+/// The keys to copy or delete after a scan of the source.
 fn work_of(tally: &Tally, listing: &Listing) -> Vec<Work> {
     let there = listing.keys.iter().filter_map(|(key, held)| {
         let known = tally.known(key);
@@ -205,16 +203,16 @@ fn batches(work: Vec<Work>) -> Vec<Vec<Work>> {
 
 async fn connect(endpoints: &[String], target: &Target) -> Result<Client, Report> {
     let builder = target.client(endpoints.to_vec()).connections(2);
-    // A batch has keys of many partitions: it goes to whom was named.
+    // A batch spans many partitions, so it goes to the given endpoints rather than to a leader.
     builder.routes_to_home(false).connect().await.map_err(report)
 }
 
-/// The ring behind a client.
+/// The id of the ring that a client is connected to.
 async fn ring_of(client: &Client, flag: &str) -> Result<String, Report> {
     let ring = client.status().await.map_err(report)?.ring;
     if ring.is_empty() {
-        let message = format!("the node named by --{flag} is in no ring");
-        return Err(Report::new(error::NODE_NOT_READY, message, "it has not joined yet", "ask another one"));
+        let message = format!("the node given by --{flag} is not in a ring");
+        return Err(Report::new(error::NODE_NOT_READY, message, "it has not joined yet", "use another node"));
     }
     Ok(ring)
 }
@@ -229,8 +227,8 @@ impl Copy {
             return Err(Report::new(
                 error::USAGE,
                 "a ring cannot be copied into itself",
-                format!("both addresses are of ring {}", rings.0),
-                "name a node of another ring with --to",
+                format!("both addresses belong to ring {}", rings.0),
+                "pass a node of another ring with --to",
             ));
         }
         let source = Ring::new(from.clone(), &self.from, read);
@@ -290,8 +288,8 @@ fn keys(n: usize) -> String {
 }
 
 fn interrupted(why: Report, counts: &Counts) -> Report {
-    let fix = format!("{}; then run the same command again: it goes on where it was", why.fix);
-    let message = format!("the copy ended early: {}", why.message);
+    let fix = format!("{}; then run the same command again to resume", why.fix);
+    let message = format!("the copy was interrupted: {}", why.message);
     Report { fix, message, ..why }.with("copied", counts.copied).with("skipped", counts.skipped)
 }
 
@@ -305,13 +303,13 @@ fn result(
     let Counts { copied, skipped, changed, removed, differing, bytes, collections, leases, .. } = *counts;
     if let Some(first) = &counts.first_differing {
         warnings.push(format!(
-            "{} had another value at the destination and stayed so, {first} the first; --overwrite takes the source's",
+            "{} had a different value at the destination, which was kept (first: {first}); --overwrite copies the source's value",
             keys(differing)
         ));
     }
     if !is_settled {
         warnings.push(
-            "the source is written all the time: stop its clients and run the same command again with \
+            "the source is still being written: stop its clients and run the same command again with \
              --overwrite to catch up"
                 .to_owned(),
         );
@@ -344,7 +342,7 @@ fn result(
     }
 }
 
-/// Brings all of this to the destination, several batches at once.
+/// Copies the keys to the destination, with several batches in flight.
 async fn move_all(
     mover: &Mover,
     work: Vec<Work>,
@@ -364,7 +362,7 @@ async fn move_all(
         }
         let Some(done) = running.join_next().await else { return Ok(()) };
         let ended = |e: tokio::task::JoinError| {
-            Report::new(error::INTERNAL, "a part of the copy ended", e.to_string(), "run it again")
+            Report::new(error::INTERNAL, "a copy task failed", e.to_string(), "run the command again")
         };
         let done = done.map_err(ended)??;
         progress.add(done.len());
@@ -386,7 +384,7 @@ mod tests {
         Listing { keys: keys.iter().map(held).collect() }
     }
 
-    /// Looks, and lets this become of what is to be done; gives the keys.
+    /// Simulates a pass with the given outcome for each key, and returns the keys it handled.
     fn look(tally: &mut Tally, keys: &[(&str, u64)], is_first: bool, fate: fn(&Work) -> Fate) -> Vec<String> {
         let work = work_of(tally, &listing(keys));
         let keys = work.iter().map(|w| w.key.clone()).collect();
@@ -418,7 +416,7 @@ mod tests {
         assert_eq!(look(&mut t, &first, true, fate), ["a", "b", "c", "d"]);
         assert_eq!(counts(&t), [1, 1, 0, 0, 1]);
         assert!(look(&mut t, &first, false, copied).is_empty());
-        // One replica alone is behind.
+        // A single lagging replica causes no work.
         assert!(look(&mut t, &[("a", 2), ("b", 4), ("c", 5)], false, copied).is_empty());
         let fate = |w: &Work| if w.seen == 0 { Fate::Gone } else { copied(w) };
         assert_eq!(look(&mut t, &[("a", 9), ("c", 5), ("d", 6), ("e", 1)], false, fate), ["a", "e", "b"]);

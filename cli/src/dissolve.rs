@@ -1,4 +1,4 @@
-//! `dissolve`: the operator's answer to two rings that both have data.
+//! `dissolve`: resolves a split brain in which both rings have data.
 
 use super::Target;
 use super::output::{Output, columns, rows};
@@ -7,21 +7,21 @@ use base::error::{self, Exit, Report};
 use clap::Args;
 use serde_json::json;
 
-/// Give up this ring's data for those of another ring that it meets.
+/// Resolve a split brain: discard this ring's data and join the other ring.
 #[derive(Debug, Args)]
 #[command(
-    long_about = "Give up this ring's data for those of another ring that it meets.\n\nTwo rings that both have data never \
-become one by themselves: 'kvnode status' tells of the other one at nodes that heard of it. Decide whose data shall live, and \
-give this command to such a node of the ring whose data shall not (--endpoint). All its members then forget what they have \
-and join the other ring. Members that do not hear of it, being cut off, keep the ring: give the command there as well, later. \
-Without --yes it only tells what would be given up, and names the ring.",
+    long_about = "Resolve a split brain: discard this ring's data and join the other ring.\n\nTwo rings that both have \
+    data never merge automatically. 'kvnode status' reports the other ring on nodes that have detected it. Decide which ring \
+    to keep, and run this command against such a node of the ring to discard (--endpoint). All its members then delete their \
+    data and join the other ring. Members that are unreachable keep the old ring: run the command against them later. \
+    Without --yes, this is a dry run that prints the ring's id and what would be discarded.",
     after_help = "Examples:\n  kvnode dissolve --endpoint 10.2.1.3:8000\n  kvnode dissolve r-8891e935f0947715 --endpoint 10.2.1.3:8000 --yes"
 )]
 pub(super) struct Dissolve {
-    /// The ring to give up; refused if the node is in another one
+    /// Id of the ring to discard; the command fails if the node is in another ring
     #[arg(required_if_eq("yes", "true"))]
     ring: Option<String>,
-    /// Do it
+    /// Discard the data instead of doing a dry run
     #[arg(long)]
     yes: bool,
 }
@@ -33,9 +33,9 @@ impl Dissolve {
         if let Some(named) = self.ring.filter(|n| !r.executed && *n != r.ring) {
             return Err(Report::new(
                 error::DISSOLVE_REFUSED,
-                "nothing was given up",
+                "the ring was not dissolved",
                 format!("the node is a member of ring {}, not of {named}", r.ring),
-                "ask a member of the ring that is to be given up: 'kvnode status' names a node's ring",
+                "connect to a member of the ring to discard; 'kvnode status' shows a node's ring",
             ));
         }
         let facts = [
@@ -46,15 +46,15 @@ impl Dissolve {
             ("other_ring", r.other_ring.clone()),
             ("other_address", r.other_address.clone()),
         ];
-        let what = format!("about {} keys of ring {} at {} members", r.keys, r.ring, r.members);
+        let what = format!("about {} keys of ring {} on {} members", r.keys, r.ring, r.members);
         let word = if r.executed {
             format!(
-                "{what} were given up; the members join ring {} through {}",
+                "{what} were discarded; the members join ring {} through {}",
                 r.other_ring, r.other_address
             )
         } else {
             format!(
-                "{what} would be given up for ring {} at {}; nothing was done. To do it: kvnode dissolve {} --yes",
+                "{what} would be discarded to join ring {} at {}; this was a dry run. To proceed: kvnode dissolve {} --yes",
                 r.other_ring, r.other_address, r.ring
             )
         };

@@ -1,4 +1,4 @@
-//! The server's flags, made from the table of settings.
+//! The server's flags, generated from the settings table.
 
 use base::config::{Layers, SETTINGS, SHARED, environment, files, said};
 use base::error::Report;
@@ -17,12 +17,12 @@ pub(super) struct ServerFlags {
 }
 
 impl ServerFlags {
-    /// One that is for the server alone, if any was given.
+    /// The name of a server-only flag, if any was given.
     pub(super) fn first(&self) -> Option<&'static str> {
         self.values.keys().find(|name| !SHARED.contains(name)).copied()
     }
 
-    /// The files of certificates that a command is told, by flags or variables.
+    /// The TLS files for a client command, from flags or the environment.
     pub(super) fn files(&self, env: &BTreeMap<String, String>) -> Files {
         let variable = |name: &str| {
             let setting = SETTINGS.iter().find(|s| s.name == name)?;
@@ -34,12 +34,12 @@ impl ServerFlags {
         })
     }
 
-    /// The settings that follow from flags, environment and file.
+    /// Resolves the settings from flags, environment and file.
     pub(super) fn layers(&self) -> Result<Layers, Report> {
         self.layers_in(&environment()?, Path::new(""))
     }
 
-    /// The same for a process with these variables in this folder.
+    /// Resolves the settings for a process with the given environment and working directory.
     pub(super) fn layers_in(&self, env: &BTreeMap<String, String>, folder: &Path) -> Result<Layers, Report> {
         let path = self.config.clone().or_else(|| said(env, "KVNODE_CONFIG").map(PathBuf::from));
         Layers::resolve(&self.values, env, path.map(|p| folder.join(p)).as_deref())

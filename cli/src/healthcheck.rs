@@ -1,4 +1,4 @@
-//! `healthcheck`: asks `/readyz` of the node on this machine, without any other program.
+//! `healthcheck`: probes `/readyz` on the local node, so that images need no HTTP client.
 
 use super::flags::ServerFlags;
 use super::output::{Output, rows};
@@ -14,15 +14,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 
-/// Longer answers are cut.
+/// Larger responses are truncated.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// Exit 0 if the node on this machine is ready, else 1.
+/// Exit 0 if the node on this machine is ready, otherwise 1.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode healthcheck\n  kvnode healthcheck --endpoint 10.2.1.3:8000")]
 pub(super) struct Healthcheck {
-    /// Also exit 0 while the node waits for known hosts whose names have no address yet: some platforms give a name to
-    /// healthy containers only
+    /// Also exit 0 while none of the node's join addresses resolves: some
+    /// platforms publish DNS names only for healthy containers
     #[arg(long)]
     or_awaiting_names: bool,
     /// Check liveness (/livez) instead of readiness
@@ -30,14 +30,14 @@ pub(super) struct Healthcheck {
     live: bool,
 }
 
-/// How long it may take where nothing else is said.
+/// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long names may take; container engines give the whole check three seconds.
+/// The timeout for DNS lookups. Container engines allow three seconds for the whole check.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Healthcheck {
     pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
-        // Without an endpoint: where the node here listens, or one with this environment would.
+        // Without an endpoint, use the local node's address, or the one that this environment would configure.
         let settings = || match contained::server_layers() {
             Some(layers) => Settings::from_layers(&layers),
             None => Settings::from_layers(&ServerFlags::default().layers()?),
@@ -57,11 +57,11 @@ impl Healthcheck {
         let path = if self.live { "/livez" } else { "/readyz?verbose" };
         let answer = match tokio::time::timeout(timeout, ask(&endpoint, path, files)).await {
             Ok(Ok(answer)) => answer,
-            // A restart would not fix an expired certificate. It would end every node of the ring, and the data with them.
+            // A restart would not fix an expired certificate. It would stop every node and lose the ring's data.
             Ok(Err(e)) if self.live && tls::explain(&e, || None, "its certificate").is_some() => {
                 (true, format!("{endpoint} is not checked further: {}\n", explained(e)))
             }
-            Ok(Err(e)) => (false, format!("cannot ask {endpoint}: {}\n", explained(e))),
+            Ok(Err(e)) => (false, format!("cannot probe {endpoint}: {}\n", explained(e))),
             Err(_) => (false, format!("{endpoint} did not answer within {:?}\n", timeout)),
         };
         let (is_ready, text) = answer;
@@ -70,7 +70,7 @@ impl Healthcheck {
             (true, _) if self.live => "live",
             (false, _) if self.live => "not live",
             (true, _) => "ready",
-            (false, true) => "waiting for the names of its known hosts",
+            (false, true) => "waiting for its join addresses to resolve",
             (false, false) => "not ready",
         };
         let json = json!({ (if self.live { "live" } else { "ready" }): is_ready, "endpoint": endpoint, "checks": text.lines().collect::<Vec<_>>() });
@@ -84,8 +84,8 @@ impl Healthcheck {
     }
 }
 
-/// Whether a node with these settings waits for names: it has known hosts, and none has an address yet. A name server that
-/// does not answer in time has not told one.
+/// Whether the node is waiting for DNS: it has join addresses, and none resolves yet. A lookup that times out
+/// counts as unresolved.
 async fn awaits_names(settings: &Settings) -> bool {
     if settings.join.is_empty() || settings.create {
         return false;
@@ -105,17 +105,17 @@ async fn awaits_names(settings: &Settings) -> bool {
     !tokio::time::timeout(NAMES_TIMEOUT, has_address).await.unwrap_or(false)
 }
 
-/// A connection to a node, whatever its certificate calls it: nothing is told to it.
+/// Connects without verifying the certificate's host name, since the probe sends no secrets.
 async fn connect(endpoint: &str, files: Option<Files>) -> io::Result<Stream> {
     let socket = TcpStream::connect(endpoint).await?;
     let Some(files) = files else { return Ok(Stream::Plain(socket)) };
-    // The key may be readable by the node alone, which may not want to see it either.
+    // The key may be readable only by the node, which may not require a client certificate anyway.
     let credentials = files.load().or_else(|_| Files { ca: files.ca.clone(), ..Files::default() }.load());
     let config = credentials.and_then(|c| c.to_node(&["http/1.1"])).map_err(io::Error::other)?;
     tls::connect(config, "localhost", socket).await
 }
 
-/// Why a connection failed, with what to do if that has to do with TLS.
+/// Adds the cause and fix to a TLS error. Other errors pass through unchanged.
 pub(super) fn explained(e: io::Error) -> io::Error {
     match tls::explain(&e, || None, "its certificate") {
         Some(cause) => io::Error::other(format!("{cause}; {}", cause.fix())),
@@ -123,7 +123,7 @@ pub(super) fn explained(e: io::Error) -> io::Error {
     }
 }
 
-/// Whether `path` answers 200, and its text.
+/// Returns whether `path` responds with 200, and the response body.
 async fn ask(endpoint: &str, path: &str, files: Option<Files>) -> io::Result<(bool, String)> {
     let mut stream = connect(endpoint, files).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
@@ -134,7 +134,7 @@ async fn ask(endpoint: &str, path: &str, files: Option<Files>) -> io::Result<(bo
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let is_ready = head.starts_with("HTTP/1.1 200 ");
     if !head.starts_with("HTTP/1.1 ") {
-        return Err(io::Error::other("the answer is not HTTP"));
+        return Err(io::Error::other("the response is not HTTP"));
     }
     Ok((is_ready, body.to_owned()))
 }

@@ -12,7 +12,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What a file holds, or stdin if it is called `-`.
+/// Reads a file, or stdin if the path is `-`.
 fn read_file(path: &Path) -> Result<Vec<u8>, Report> {
     let mut bytes = Vec::new();
     let read = match path.as_os_str().to_str() {
@@ -21,46 +21,46 @@ fn read_file(path: &Path) -> Result<Vec<u8>, Report> {
     };
     read.map(|_| bytes).map_err(|e| {
         let message = format!("cannot read {}", path.display());
-        Report::new(error::FILE_UNREADABLE, message, e.to_string(), "name a readable file, or '-' for stdin")
+        Report::new(error::FILE_UNREADABLE, message, e.to_string(), "pass a readable file, or '-' for stdin")
     })
 }
 
-/// The same as text, with every letter that is there.
+/// Reads a file or stdin as text, without lossy decoding.
 pub(super) fn read_text(path: &Path) -> Result<String, Report> {
     decode(&read_file(path)?).map_err(|e| {
-        let message = format!("{} is no text in UTF-8", path.display());
+        let message = format!("{} is not UTF-8 text", path.display());
         Report::new(error::FILE_UNREADABLE, message, e.to_string(), e.fix())
     })
 }
 
-/// The bytes of a text, as `put --file` writes them.
+/// Converts a string value to bytes, the type that `put --file` writes.
 pub(super) fn text_as_bytes(value: &Value) -> Option<Value> {
     value.as_str().map(|t| Value::bytes(t.as_bytes()))
 }
 
-/// What a value is, for a message: `the text "5"`.
+/// Describes a value for an error message: `the string "5"`.
 fn named(value: &Value) -> String {
     let shown = error::short(&json::to_json(&value.decode()).to_string());
     match value.type_name() {
-        "string" => format!("the text {shown}"),
+        "string" => format!("the string {shown}"),
         kind => format!("{shown}, of type {kind}"),
     }
 }
 
-/// The same report, which says so where only the type of a value is in the way: `5` is a text without `--json`.
+/// Adds a hint if the error comes from a type mismatch: without `--json`, `5` is a string.
 pub(super) fn with_types(mut report: Report, e: &Error, expected: Option<&Value>) -> Report {
     if let Error::WrongType(_) = e
         && report.cause.contains("string")
     {
         report.fix =
-            "it was written as a text; 'kvnode put KEY --json 5' writes a number, 'kvnode put KEY 5' a text"
+            "it was stored as a string; 'kvnode put KEY --json 5' writes a number, 'kvnode put KEY 5' a string"
                 .to_owned();
     }
     if let (Error::Conflict { value: Some(there), .. }, Some(expected)) = (e, expected)
         && there.type_name() != expected.type_name()
     {
         report.cause = format!("it holds {}, and {} was expected", named(there), named(expected));
-        report.fix = "with --json 5 is a number and \"5\" a text, without it everything is a text".to_owned();
+        report.fix = "with --json, 5 is a number and \"5\" a string; without it, all values are strings".to_owned();
     }
     report
 }
@@ -78,7 +78,7 @@ impl Target {
 pub(super) struct Get {
     /// The key
     key: String,
-    /// In this collection, and not among the keys that are in none
+    /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
 }
@@ -90,22 +90,22 @@ pub(super) struct Get {
 pub(super) struct Put {
     /// The key
     key: String,
-    /// The value: a text, or JSON with --json; it may begin with a hyphen
+    /// The value: a string, or JSON with --json; it may begin with a hyphen
     #[arg(allow_hyphen_values = true, required_unless_present = "file", conflicts_with = "file")]
     value: Option<String>,
     /// Read the value as JSON: numbers, lists and objects keep their types
     #[arg(long)]
     json: bool,
-    /// Take the value from a file, as bytes; '-' is stdin
+    /// Read the value from a file, as bytes; '-' is stdin
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// In this collection, and not among the keys that are in none
+    /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
-    /// The key goes after this time, unless it is written again
+    /// Expire the key after this time, unless it is written again
     #[arg(long, value_name = "TIME", value_parser = super::time)]
     ttl: Option<Duration>,
-    /// Only if the key is not there
+    /// Only if the key does not exist
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
     /// Only if the key has this version
@@ -113,13 +113,13 @@ pub(super) struct Put {
     if_version: Option<u64>,
 }
 
-/// Remove a key.
+/// Delete a key.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode del greeting\n  kvnode del greeting --if-version 3")]
 pub(super) struct Del {
     /// The key
     key: String,
-    /// In this collection, and not among the keys that are in none
+    /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
     /// Only if the key has this version
@@ -127,7 +127,7 @@ pub(super) struct Del {
     if_version: Option<u64>,
 }
 
-/// Write a key if its value is the expected one.
+/// Compare and swap: write a key if it has the expected value.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode cas state open closed\n  kvnode cas --json counter 4 5")]
 pub(super) struct Cas {
@@ -144,18 +144,18 @@ pub(super) struct Cas {
     json: bool,
 }
 
-/// Add to a number.
+/// Increment a number.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode incr counter\n  kvnode incr counter -5")]
 pub(super) struct Incr {
-    /// The key; if it is not there it counts as zero
+    /// The key; a missing key counts as zero
     key: String,
-    /// What is added, an integer of any size or a double
+    /// The amount to add: an integer of any size, or a double
     #[arg(default_value = "1", allow_hyphen_values = true)]
     by: String,
 }
 
-/// A value as the command line gives it.
+/// Parses a value argument.
 fn value(text: &str, is_json: bool) -> Result<Value, Report> {
     if !is_json {
         return Ok(Value::string(text));
@@ -170,7 +170,7 @@ fn value(text: &str, is_json: bool) -> Result<Value, Report> {
     })
 }
 
-/// A value as the command line prints it: texts and bytes as they are, everything else as JSON.
+/// Formats a value for plain output: strings and bytes verbatim, everything else as JSON.
 fn plain(data: &Data) -> Vec<u8> {
     let mut out = match data {
         Data::Bytes(b) => return b.clone(),
@@ -218,7 +218,7 @@ impl Put {
         };
         if self.json {
             return value(&read_text(path)?, true).map_err(|e| Report {
-                fix: "write texts in plain double quotes, and nothing but one value; without --json the file is stored as it is"
+                fix: "the file must hold one JSON value, with strings in ASCII double quotes; without --json it is stored as bytes"
                     .to_owned(),
                 ..e
             });
@@ -266,7 +266,7 @@ impl Cas {
             Ok(version) => return Ok(written("written", &self.key, version)),
             Err(e) => e,
         };
-        // Nothing was done. What `put --file` wrote are bytes, and those of a text are as good.
+        // The write was not applied. `put --file` stores bytes, so retry with the strings as bytes.
         if let (Error::Conflict { detail, value, .. }, Some(old_bytes)) = (&first, text_as_bytes(&old))
             && detail.code == error::VALUE_DIFFERS.code
             && value.as_ref().is_none_or(|there| *there == old_bytes)

@@ -1,4 +1,4 @@
-//! The command line: one program that is server, client, benchmark and health check.
+//! The `kvnode` command line: one binary that is server, client, benchmark and health check.
 
 mod arguments;
 mod bench;
@@ -45,8 +45,8 @@ use std::time::Duration;
 
 /// A peer-to-peer, strongly consistent key-value store.
 ///
-/// Without a command this is the server: it creates a ring, or joins the one of
-/// the known hosts. Port 14195 talks to other nodes, port 8000 to clients.
+/// Without a command, runs the server: it bootstraps a new ring, or joins the
+/// one given by --join. Peers use port 14195 and clients use port 8000.
 #[derive(Debug, Parser)]
 #[command(
     name = "kvnode",
@@ -58,7 +58,7 @@ use std::time::Duration;
 struct Cli {
     #[command(flatten)]
     server: ServerFlags,
-    /// How results and errors are printed [env: KVNODE_OUTPUT] [default: plain]
+    /// Output format for results and errors [env: KVNODE_OUTPUT] [default: plain]
     #[arg(short, long, global = true, value_enum)]
     output: Option<Format>,
     #[command(flatten)]
@@ -67,7 +67,7 @@ struct Cli {
     command: Option<Command>,
 }
 
-/// How a server is reached, before or after the command.
+/// Connection options of client commands. They may come before or after the command.
 #[derive(Clone, Debug, Args)]
 struct Target {
     /// Client addresses of nodes [env: KVNODE_ENDPOINT]
@@ -81,27 +81,27 @@ struct Target {
         value_parser = endpoint
     )]
     endpoint: Vec<String>,
-    /// How long an operation may take, with all attempts
+    /// Timeout for each operation, including retries
     /// [env: KVNODE_TIMEOUT] [default: 10s]
     #[arg(long, global = true, value_name = "TIME", help_heading = "Client",
         value_parser = time)]
     timeout: Option<Duration>,
-    /// Who asks: a token that 'kvnode user' printed [env: KVNODE_TOKEN]
+    /// Authentication token issued by 'kvnode user' [env: KVNODE_TOKEN]
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "Client")]
     token: Option<String>,
-    /// The same in a file, as a mounted secret [env: KVNODE_TOKEN_FILE]
+    /// Read the token from a file, such as a mounted secret [env: KVNODE_TOKEN_FILE]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Client")]
     token_file: Option<PathBuf>,
-    /// Ask the node of this container, or the one with this process id, using
-    /// the address, certificate and users file from its own settings
+    /// Connect to this container's node, or to the node with this process ID,
+    /// using the address, certificate and users file from its own settings
     #[arg(long, global = true, value_name = "PID", require_equals = true, help_heading = "Client")]
     local: Option<Option<u32>>,
-    /// Whom it trusts, and who it is.
+    /// The CA certificate, client certificate and key.
     #[arg(skip)]
     files: tls::Files,
 }
 
-/// A client address, perhaps with `https://` or `http://` before it; the port may be missing. An empty one counts as none.
+/// Parses a client address with an optional scheme and port. An empty address counts as unset.
 fn endpoint(text: &str) -> Result<String, String> {
     let address = trimmed(text).trim_end_matches('/');
     let schemes = ["https://", "http://"];
@@ -112,13 +112,13 @@ fn endpoint(text: &str) -> Result<String, String> {
     }
     if address.contains('%') {
         return Err(format!(
-            "\"{address}\" has a zone, which gRPC's addresses cannot have; give another address of the node"
+            "\"{address}\" has an IPv6 zone, which gRPC does not support; use another address of the node"
         ));
     }
     base::config::host(address, CLIENT_PORT).map(|h| format!("{scheme}{h}"))
 }
 
-/// How long something may take or last, which is never no time at all.
+/// Parses a non-zero duration.
 fn time(text: &str) -> Result<Duration, String> {
     match base::config::duration(trimmed(text))? {
         Duration::ZERO => Err("it must be above 0".to_owned()),
@@ -126,7 +126,7 @@ fn time(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A value of the environment for a flag that was not given.
+/// Parses the environment variable for a flag that was not given.
 fn from_env<T>(
     env: &BTreeMap<String, String>,
     name: &'static str,
@@ -134,13 +134,13 @@ fn from_env<T>(
 ) -> Result<Option<T>, Report> {
     let Some(text) = said(env, name) else { return Ok(None) };
     parse(text).map(Some).map_err(|cause| {
-        let fix = format!("set {name} to a valid value, or unset it; 'kvnode --help' explains it");
+        let fix = format!("set {name} to a valid value, or unset it; see 'kvnode --help'");
         Report::new(error::SETTING_INVALID, format!("the variable {name} is not valid"), cause, fix)
     })
 }
 
 impl Target {
-    /// Adds what the environment says and no flag did.
+    /// Fills in options that no flag set from the environment.
     fn complete(&mut self, env: &BTreeMap<String, String>) -> Result<(), Report> {
         if self.endpoint.iter().all(String::is_empty) && self.local.is_none() {
             let all = |t: &str| t.split(',').map(endpoint).collect::<Result<Vec<_>, _>>();
@@ -149,7 +149,7 @@ impl Target {
         if self.timeout.is_none() {
             self.timeout = from_env(env, "KVNODE_TIMEOUT", time)?;
         }
-        // Whatever a flag says wins over both variables.
+        // Either token flag overrides both variables.
         if self.token.is_none() && self.token_file.is_none() {
             self.token = said(env, "KVNODE_TOKEN").map(str::to_owned);
             self.token_file = said(env, "KVNODE_TOKEN_FILE").map(PathBuf::from);
@@ -157,7 +157,7 @@ impl Target {
         if let (None, Some(path)) = (&self.token, &self.token_file) {
             let token = std::fs::read_to_string(path).map_err(|e| {
                 let message = format!("cannot read the token in {}", path.display());
-                let fix = "name a readable file with --token-file FILE (KVNODE_TOKEN_FILE)";
+                let fix = "pass a readable file with --token-file FILE (KVNODE_TOKEN_FILE)";
                 Report::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
             })?;
             self.token = Some(token);
@@ -166,7 +166,7 @@ impl Target {
         Ok(())
     }
 
-    /// A client of these nodes that waits as long, trusts whom, and says who asks, as the flags have it.
+    /// A client builder for `endpoints` with the configured timeout, TLS files and token.
     fn client<E: Into<String>>(&self, endpoints: impl IntoIterator<Item = E>) -> client::Builder {
         let builder = client::Client::builder(endpoints).deadline(self.timeout()).files(self.files.clone());
         let builder = self.adapt_to_local(builder);
@@ -193,64 +193,64 @@ enum Command {
     /// Write a key
     #[command(alias = "set")]
     Put(kv::Put),
-    /// Remove a key
+    /// Delete a key
     #[command(aliases = ["delete", "rm"])]
     Del(kv::Del),
-    /// Write a key if its value is the expected one
+    /// Compare and swap: write a key if it has the expected value
     Cas(kv::Cas),
-    /// Add to a number
+    /// Increment a number
     Incr(kv::Incr),
-    /// The keys of a collection, in their order
+    /// List the keys of a collection in order, or list the collections
     #[command(alias = "list")]
     Ls(collected::Ls),
-    /// What changes in a collection, as it does
+    /// Stream the changes to a collection
     Watch(collected::Watch),
-    /// Run a command that only one process at a time runs
+    /// Run a command while holding a distributed lock
     Lock(lock::Lock),
-    /// Say where a service is, for as long as it is healthy
+    /// Register a service for as long as it is healthy
     Register(services::Register),
-    /// The services that are healthy
+    /// List healthy services
     Services(services::Services),
     #[command(hide = true)]
     RunUnder(child::RunUnder),
     #[command(hide = true)]
     Guard(child::Guard),
-    /// Several operations that take effect together or not at all
+    /// Run several operations as one atomic transaction
     Txn(txn::Txn),
-    /// The node and its ring in short; exit 8 if something is to be looked at
+    /// Show node and ring status; exit 8 if something needs attention
     Status(cluster::Status),
-    /// The members of the ring
+    /// List the members of the ring
     Members(cluster::Members),
-    /// Who owns which piece of the ring
+    /// Show which nodes hold each range of partitions
     Ring(cluster::Ring),
-    /// Where the replicas of a key are
+    /// Show the replicas of a key
     Locate(cluster::Locate),
-    /// Make a node hand over everything and leave its ring
+    /// Make a node hand over its data and leave the ring
     Leave(cluster::Leave),
-    /// Decide anew, from what is left, what has lost its quorum
+    /// Force recovery of partitions that have lost their quorum
     Salvage(salvage::Salvage),
-    /// Give up this ring's data for those of another ring that it meets
+    /// Resolve a split brain: discard this ring's data and join the other ring
     Dissolve(dissolve::Dissolve),
-    /// Copy all data of one ring into another, while both serve
+    /// Copy all data from one ring to another while both are online
     Copy(copy::Copy),
-    /// Measure a running ring
+    /// Benchmark a running ring
     Bench(bench::Bench),
-    /// Make certificates: an authority, nodes and clients
+    /// Create a CA, and issue node and client certificates
     Certs(certs::Certs),
-    /// Exit 0 if the node on this machine is ready, else 1
+    /// Exit 0 if the node on this machine is ready, otherwise 1
     Healthcheck(healthcheck::Healthcheck),
-    /// Write the file that says who may do what
+    /// Manage users, tokens and permissions in the users file
     User(user::User),
-    /// The settings of the server
+    /// Inspect the server configuration
     Config(show::Config),
-    /// A completion script for a shell
+    /// Print a shell completion script
     Completions(show::Completions),
-    /// The version of this program
+    /// Print the version
     #[command(after_help = "Examples:\n  kvnode version\n  kvnode version -o json")]
     Version,
 }
 
-/// Runs the program; `serve` runs the server until it is told to stop.
+/// Runs the program. `serve` runs the server until shutdown.
 pub fn main(serve: fn(Settings, Vec<SettingShown>) -> Result<(), Report>) -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let env = environment();
@@ -265,14 +265,14 @@ pub fn main(serve: fn(Settings, Vec<SettingShown>) -> Result<(), Report>) -> Exi
     ExitCode::from(exit.number())
 }
 
-/// The arguments; a server is not told where a server is.
+/// Parses the arguments, and rejects client flags in server mode.
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     let matches = arguments::matches(args)?;
     if matches.subcommand().is_none() {
         for flag in ["endpoint", "timeout", "token", "token_file", "local"] {
             if matches.value_source(flag) == Some(ValueSource::CommandLine) {
                 let flag = flag.replace('_', "-");
-                let text = format!("--{flag} is for commands as 'status'; a server is told --join HOST");
+                let text = format!("--{flag} is for client commands such as 'status'; a server takes --join HOST");
                 return Err(Cli::command().error(ErrorKind::ArgumentConflict, text));
             }
         }
@@ -302,9 +302,9 @@ fn run(
     if let Some(flag) = cli.server.first() {
         return Err(Report::new(
             error::USAGE,
-            format!("--{flag} is a flag of the server"),
-            "it was given together with a command that is not the server",
-            "drop it, or drop the command to start a server",
+            format!("--{flag} is a server flag"),
+            "it was combined with a client command",
+            "remove the flag, or remove the command to start a server",
         ));
     }
     let target = Target { files: cli.server.files(env), ..cli.target }.with_local_settings()?;
@@ -343,12 +343,12 @@ fn run(
 
 fn print(output: &Output, format: Format) -> Result<Exit, Report> {
     output.print(format).or_else(|e| {
-        // Whoever read has seen enough.
+        // The reader closed the pipe, as `head` does.
         if e.kind() == std::io::ErrorKind::BrokenPipe {
             return Ok(output.exit);
         }
         if output.has_changed {
-            tell(format!("done, but the result cannot be printed: {e}"));
+            tell(format!("the command succeeded, but its result cannot be printed: {e}"));
             return Ok(output.exit);
         }
         Err(cannot_print(&e))
@@ -374,14 +374,14 @@ fn block_on<T>(is_parallel: bool, work: impl Future<Output = T>) -> Result<T, Re
         )
     })?;
     let done = runtime.block_on(work);
-    // Nobody waits for the look-up of a name that took too long.
+    // Do not wait for a DNS lookup that has timed out.
     runtime.shutdown_background();
     Ok(done)
 }
 
-/// The format asked for, as far as it can be seen in arguments that may be wrong.
+/// Finds the requested output format without clap, so that it also applies to usage errors.
 fn wanted_format(args: &[OsString], env: Option<&BTreeMap<String, String>>) -> Format {
-    // What stands behind `--` belongs to a value, or to a command that is run.
+    // Everything after `--` is a value or a command to run.
     let args: Vec<_> = args.iter().map(|a| a.to_string_lossy()).take_while(|a| a.as_ref() != "--").collect();
     let after =
         |flag: &str| args.iter().position(|a| a == flag).and_then(|i| args.get(i + 1)).map(AsRef::as_ref);
@@ -404,7 +404,7 @@ fn wrong_usage(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
     }
     let text = e.render().to_string();
     let mut lines = text.lines().map(str::trim).filter(|l| !l.is_empty());
-    let message = lines.next().unwrap_or("wrong usage").trim_start_matches("error: ").to_owned();
+    let message = lines.next().unwrap_or("invalid usage").trim_start_matches("error: ").to_owned();
     let rest: Vec<&str> = lines.collect();
     let tip = rest.iter().find_map(|l| l.strip_prefix("tip: "));
     let usage = rest.iter().find_map(|l| l.strip_prefix("Usage: "));
@@ -414,14 +414,14 @@ fn wrong_usage(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
         .copied()
         .collect();
     let cause =
-        if details.is_empty() { "the command line cannot be understood".into() } else { details.join(" ") };
+        if details.is_empty() { "the command line is not valid".into() } else { details.join(" ") };
     let fix = match (tip, usage) {
-        (Some(tip), _) => format!("{tip}; 'kvnode --help' lists everything"),
+        (Some(tip), _) => format!("{tip}; see 'kvnode --help'"),
         (None, Some(usage)) if e.kind() == ErrorKind::InvalidSubcommand => {
-            format!("'kvnode --help' lists the commands; use it as: {usage}")
+            format!("'kvnode --help' lists the commands; usage: {usage}")
         }
-        (None, Some(usage)) => format!("use it as: {usage}"),
-        (None, None) => "'kvnode --help' lists everything".to_owned(),
+        (None, Some(usage)) => format!("follow the usage: {usage}"),
+        (None, None) => "see 'kvnode --help'".to_owned(),
     };
     let fix = match (arguments::separator_hint(args, e), tip) {
         (None, _) => fix,

@@ -27,7 +27,7 @@ fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Report> {
 }
 
 impl Target {
-    /// With `--local`, takes what the command line does not say from the node's settings.
+    /// With `--local`, fills in the options that were not given from the node's settings.
     pub(super) fn with_local_settings(mut self) -> Result<Target, Report> {
         let Some(pid) = self.local else { return Ok(self) };
         let (layers, directory) = settings_of(pid)?;

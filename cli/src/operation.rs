@@ -1,7 +1,7 @@
-//! An operation of a transaction as it is written: `put KEY VALUE`, or `["put", "a key", "a value "]`.
+//! Parses the operations of `txn`: `put KEY VALUE`, or `["put", "a key", "a value "]`.
 //!
-//! The first form is for people: a key has no blank, and a value begins with something else. The second one is JSON and
-//! can say everything.
+//! In the first form, a key cannot contain whitespace and a value cannot start with it. The second form is
+//! JSON, and can express any key and value.
 
 use super::json;
 use super::kv::text_as_bytes;
@@ -15,12 +15,12 @@ pub struct Written {
     /// The key.
     pub key: String,
     pub(super) operation: Operation,
-    /// The same for a value that was written from a file, as bytes.
+    /// The same operation with byte values, for a key that was written from a file.
     of_bytes: Option<Operation>,
 }
 
 impl Written {
-    /// Whether it is the operation that found another value.
+    /// Whether `e` reports a value mismatch on this operation's key.
     pub(super) fn is_refused_by(&self, e: &Error) -> bool {
         let is_it = |d: &Detail| {
             d.code == error::VALUE_DIFFERS.code && d.metadata.get("key") == Some(&error::key_text(&self.key))
@@ -28,19 +28,19 @@ impl Written {
         e.detail().is_some_and(is_it)
     }
 
-    /// Whether there is another form of it for a value of bytes; it takes the place of this one.
+    /// Switches to the variant with byte values. Returns false if there is none left to try.
     pub(super) fn takes_bytes(&mut self) -> bool {
         self.of_bytes.take().map(|o| self.operation = o).is_some()
     }
 }
 
 fn wrong(text: &str, why: &str) -> Report {
-    let fix = "write it as get KEY, put KEY VALUE, del KEY, incr KEY [N] or cas KEY OLD NEW; with blanks in a key or around a \
-               value as JSON: '[\"put\", \"a key\", \" a value \"]'";
-    Report::new(error::USAGE, format!("'{}' is not an operation", error::short(text)), why, fix)
+    let fix = "use get KEY, put KEY VALUE, del KEY, incr KEY [N] or cas KEY OLD NEW; for spaces in a key or around a \
+               value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
+    Report::new(error::USAGE, format!("'{}' is not a valid operation", error::short(text)), why, fix)
 }
 
-/// The operation that a text is. Values are texts, or JSON with `is_json`; blanks at their end belong to them.
+/// Parses one operation. Values are strings, or JSON with `is_json`. Trailing whitespace is part of a value.
 pub(super) fn operation(text: &str, is_json: bool) -> Result<Written, Report> {
     if text.trim_start().starts_with('[') {
         return of_json(text);
@@ -48,10 +48,10 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<Written, Report> {
     let (verb, rest) = word(text);
     let (key, rest) = word(rest);
     if key.is_empty() {
-        return Err(wrong(text, "it names no key"));
+        return Err(wrong(text, "it has no key"));
     }
     if key.starts_with('"') && (key.len() == 1 || !key.ends_with('"')) {
-        return Err(wrong(text, "its key would begin with a quote and end at the first blank"));
+        return Err(wrong(text, "quotes do not group words, so the key would end at the first space"));
     }
     let value = |v: &str| match is_json {
         false => Ok(Value::string(v)),
@@ -73,14 +73,14 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<Written, Report> {
             }
             return Ok(cas(key, &value(old)?, &value(new)?));
         }
-        "get" | "del" => return Err(wrong(text, "it has more than a key")),
+        "get" | "del" => return Err(wrong(text, "it takes only a key")),
         "put" => return Err(wrong(text, "it has no value")),
-        _ => return Err(wrong(text, "the first word is none of get, put, del, incr and cas")),
+        _ => return Err(wrong(text, "it must start with get, put, del, incr or cas")),
     };
     Ok(Written { key: key.to_owned(), operation, of_bytes: None })
 }
 
-/// The first word, and what comes after the blanks behind it.
+/// Splits off the first word and the whitespace after it.
 fn word(text: &str) -> (&str, &str) {
     let text = text.trim_start();
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
@@ -103,7 +103,7 @@ fn of_json(text: &str) -> Result<Written, Report> {
         [Json::String(verb), Json::String(key), values @ ..] if !key.is_empty() => {
             (verb.as_str(), key, values)
         }
-        _ => return Err(wrong(text, "it does not begin with the texts of an operation and a key")),
+        _ => return Err(wrong(text, "the array must start with two strings: the operation and the key")),
     };
     let operation = match (verb, values) {
         ("get", []) => Operation::get(key),
@@ -112,12 +112,12 @@ fn of_json(text: &str) -> Result<Written, Report> {
         ("incr", []) => Operation::add_on_number(key, &Value::encode(&Data::Int(1.into()))),
         ("incr", [by @ Json::Number(_)]) => Operation::add_on_number(key, &value(by)?),
         ("cas", [old, new]) => return Ok(cas(key, &value(old)?, &value(new)?)),
-        _ => return Err(wrong(text, &format!("{verb} does not go with {} values", values.len()))),
+        _ => return Err(wrong(text, &format!("{verb} does not accept these {} values", values.len()))),
     };
     Ok(Written { key: key.clone(), operation, of_bytes: None })
 }
 
-/// The operations of a file, one a line. Empty lines and those that begin with `#` are none.
+/// Parses one operation per line, skipping empty lines and lines that start with `#`.
 pub fn of_lines(text: &str, is_json: bool) -> Result<Vec<Written>, Report> {
     let lines = text.lines().map(|l| l.strip_suffix('\r').unwrap_or(l)).enumerate();
     let lines = lines.filter(|(_, l)| !l.trim().is_empty() && !l.trim_start().starts_with('#'));

@@ -1,11 +1,11 @@
-//! What a command prints: plain for people and pipes, JSON for programs, tables for comparing.
+//! Command output in plain, JSON and table format.
 //!
-//! Keeps:
-//! 1. Data goes to stdout, everything else to stderr, errors included.
-//! 2. Every command has all three formats.
-//! 3. What somebody stored cannot command the terminal of whoever reads it; pipes and files get it as it is.
-//! 4. A standard error that nobody takes changes nothing; a standard output that nobody takes does not turn what was done
-//!    into a failure.
+//! Invariants:
+//! 1. Data goes to stdout. Everything else, including errors, goes to stderr.
+//! 2. Every command supports all three formats.
+//! 3. Stored values cannot inject terminal escape sequences. Pipes and files receive them unmodified.
+//! 4. A failed write to stderr is ignored. A failed write to stdout does not turn an applied change into a
+//!    failure.
 
 use base::error::{Exit, Report};
 use base::text::in_terminal;
@@ -14,15 +14,15 @@ use core::fmt;
 use serde_json::{Value as Json, json};
 use std::io::{self, IsTerminal, Write};
 
-/// The format of what is printed.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// For people and pipes.
+    /// Plain text, for terminals and pipes.
     #[default]
     Plain,
     /// One JSON document.
     Json,
-    /// Columns with a head.
+    /// Aligned columns with a header.
     Table,
 }
 
@@ -31,23 +31,23 @@ pub(super) enum Format {
 pub(super) struct Output {
     pub(super) plain: Vec<u8>,
     pub(super) json: Json,
-    /// The head and the rows.
+    /// The header, followed by the rows.
     pub(super) table: Vec<Vec<String>>,
-    /// Sentences for stderr.
+    /// Messages for stderr.
     pub(super) notes: Vec<String>,
     pub(super) exit: Exit,
-    /// Whether the command changed something, which is done whoever reads of it.
+    /// Whether the command changed state, and so has succeeded even if its output cannot be printed.
     pub(super) has_changed: bool,
 }
 
-/// Writes a line to standard error, if anybody takes it.
+/// Writes a line to stderr, ignoring errors.
 pub(super) fn tell(line: impl fmt::Display) {
-    // There is nowhere left to say that it failed.
+    // There is nowhere left to report a failure.
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
 
 impl Output {
-    /// A line of text, a JSON document, and a table of it.
+    /// Creates a successful result from its three representations.
     pub(super) fn new(plain: impl Into<String>, json: Json, table: Vec<Vec<String>>) -> Output {
         let mut plain: String = plain.into();
         if !plain.is_empty() && !plain.ends_with('\n') {
@@ -63,7 +63,7 @@ impl Output {
         }
     }
 
-    /// Prints it.
+    /// Prints the result and returns the exit code.
     pub(super) fn print(&self, format: Format) -> io::Result<Exit> {
         let mut out = io::stdout().lock();
         match format {
@@ -80,14 +80,14 @@ impl Output {
     }
 }
 
-/// A head and rows from fixed texts.
+/// Builds a table from a header and rows.
 pub(super) fn rows(head: &[&str], rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
     let mut all = vec![head.iter().map(|h| (*h).to_owned()).collect()];
     all.extend(rows);
     all
 }
 
-/// Rows of equally wide columns, two spaces apart.
+/// Renders a table as aligned columns, two spaces apart.
 pub(super) fn columns(table: &[Vec<String>]) -> String {
     let n = table.iter().map(Vec::len).max().unwrap_or(0);
     let width =
@@ -106,7 +106,7 @@ pub(super) fn columns(table: &[Vec<String>]) -> String {
     out
 }
 
-/// Prints an error to stderr and gives its exit code.
+/// Prints an error to stderr and returns its exit code.
 pub(super) fn print_error(report: &Report, format: Format) -> Exit {
     match format {
         Format::Plain => tell(report),

@@ -1,4 +1,4 @@
-//! `salvage`: the operator's answer to a lost quorum.
+//! `salvage`: forced recovery after a permanent loss of quorum.
 
 use super::Target;
 use super::output::{Output, columns, rows};
@@ -7,17 +7,17 @@ use base::error::{Exit, Report};
 use clap::Args;
 use serde_json::json;
 
-/// Decide anew, from what is left, what has lost its quorum.
+/// Force recovery of partitions that have lost their quorum.
 #[derive(Debug, Args)]
 #[command(
-    long_about = "Decide anew, from what is left, what has lost its quorum.\n\nWhere too few replicas are left to decide \
-anything, keys are unavailable until lost nodes are back. If they never come back, this command takes what the nodes \
-that answer still have as the truth. Acknowledged writes that only lost nodes had are gone then, and should those nodes \
-come back, theirs are gone too. Without --yes it only tells what would be done.",
+    long_about = "Force recovery of partitions that have lost their quorum.\n\nThe keys of a partition without a quorum \
+    are unavailable until the lost nodes return. If they never will, this command restarts the partition from the data on the \
+    reachable nodes. Acknowledged writes that only the lost nodes had are lost, even if those nodes return later. \
+    Without --yes, this is a dry run.",
     after_help = "Examples:\n  kvnode salvage\n  kvnode salvage --yes --timeout 1m"
 )]
 pub(super) struct Salvage {
-    /// Do it
+    /// Perform the recovery instead of doing a dry run
     #[arg(long)]
     yes: bool,
 }
@@ -38,12 +38,12 @@ impl Salvage {
             ("lineage", r.lineage.to_string()),
         ];
         let word = match (r.intervals, r.executed) {
-            (0, _) => "everything has its quorum: nothing to salvage".to_owned(),
+            (0, _) => "every partition has a quorum: nothing to salvage".to_owned(),
             (n, false) => format!(
-                "{n} intervals, {share:.2} % of all positions, have no quorum; nothing was done. If the lost nodes never come \
-                 back: kvnode salvage --yes"
+                "{n} partitions, {share:.2} % of the key space, have no quorum; this was a dry run. If the lost nodes will \
+                 never return: kvnode salvage --yes"
             ),
-            (n, true) => format!("{n} intervals were decided anew, with the {} keys that were left", r.keys),
+            (n, true) => format!("{n} partitions were recovered, with {} surviving keys", r.keys),
         };
         let table =
             rows(&["FACT", "VALUE"], facts.iter().map(|(k, v)| vec![(*k).to_owned(), v.clone()]).collect());

@@ -52,8 +52,8 @@ pub(super) struct Register {
 impl Register {
     pub(super) async fn run(self, target: &Target) -> Result<Exit, Report> {
         check_name(&self.name).map_err(|cause| {
-            let message = format!("\"{}\" is no name for a service", key_text(&self.name));
-            Report::new(error::USAGE, message, cause, "choose a name as web or mail-2")
+            let message = format!("\"{}\" is not a valid service name", key_text(&self.name));
+            Report::new(error::USAGE, message, cause, "choose a name such as web or mail-2")
         })?;
         let registration = Registration::new(
             target.connect().await?.collection(COLLECTION),
@@ -131,11 +131,11 @@ impl Register {
     }
 }
 
-/// The services that are healthy.
+/// List healthy services.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode services\n  kvnode services web -o json")]
 pub(super) struct Services {
-    /// Only this one
+    /// Only list instances of this service
     name: Option<String>,
 }
 
@@ -154,13 +154,13 @@ impl Services {
         }
         if let (true, Some(name)) = (all.is_empty(), &self.name) {
             let message = format!("there is no healthy service \"{}\"", key_text(name));
-            let cause = "nobody has registered it, or its checks fail";
-            let fix = "'kvnode services' lists all; 'kvnode register' makes one";
+            let cause = "it is not registered, or its health checks fail";
+            let fix = "'kvnode services' lists all services; 'kvnode register' registers one";
             return Err(Report::new(error::SERVICE_NOT_FOUND, message, cause, fix));
         }
         let mut output = Output::new(plain, json!(all), rows(&["NAME", "ADDRESS", "CHECK"], table));
         if all.is_empty() {
-            output.notes.push("there are no services; 'kvnode register' makes one".to_owned());
+            output.notes.push("there are no services; 'kvnode register' registers one".to_owned());
         }
         Ok(output)
     }

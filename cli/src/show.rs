@@ -7,7 +7,7 @@ use base::error::Report;
 use clap::{Args, Subcommand};
 use serde_json::{Map, json};
 
-/// The settings of the server.
+/// Inspect the server configuration.
 #[derive(Debug, Args)]
 pub(super) struct Config {
     #[command(subcommand)]
@@ -16,7 +16,7 @@ pub(super) struct Config {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Print every setting as a server started now would have it
+    /// Print the settings that a server started now would use
     #[command(after_help = "Examples:\n  kvnode config show\n  \
         kvnode config show --origin --config kvnode.toml")]
     Show {
@@ -28,7 +28,7 @@ enum What {
     },
 }
 
-/// A completion script for a shell.
+/// Print a shell completion script.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode completions bash > /etc/bash_completion.d/kvnode\n  \
     kvnode completions zsh > ~/.zfunc/_kvnode")]
@@ -75,7 +75,7 @@ impl Completions {
     }
 }
 
-/// What this program is.
+/// The program and API versions.
 pub(super) fn version() -> Output {
     let version = env!("CARGO_PKG_VERSION");
     let api = "kvnode.v1";

@@ -1,9 +1,9 @@
-//! The client's errors as reports.
+//! Converts client errors into diagnostics.
 
 use base::error::{self, Code, Report};
 use client::{Detail, Error};
 
-/// The report for an operation of the client that failed.
+/// The diagnostic for a failed client operation.
 pub(super) fn report(e: Error) -> Report {
     match e {
         Error::CannotConnect { tried } => {
@@ -12,7 +12,7 @@ pub(super) fn report(e: Error) -> Report {
                 error::CANNOT_CONNECT,
                 "cannot connect to a server",
                 if all.is_empty() { "there is no endpoint".to_owned() } else { all.join("; ") },
-                "start one with 'kvnode', or name one with --endpoint HOST:PORT (KVNODE_ENDPOINT)",
+                "start a server with 'kvnode', or pass its address with --endpoint HOST:PORT (KVNODE_ENDPOINT)",
             )
         }
         Error::NotFound(d) => from_detail(*d, error::KEY_NOT_FOUND),
@@ -35,7 +35,7 @@ fn from_detail(d: Detail, otherwise: &'static Code) -> Report {
     report
 }
 
-/// The key is not there.
+/// The diagnostic for a missing key.
 pub(super) fn not_found(key: &str) -> Report {
     let name = error::key_text(key);
     let message = format!("key \"{name}\" not found");

@@ -1,4 +1,4 @@
-//! `txn`: several operations that take effect together or not at all.
+//! `txn`: runs several operations as one atomic transaction.
 
 use super::kv::{read_text, with_types};
 use super::operation::{Written, of_lines, operation};
@@ -11,7 +11,7 @@ use client::{Answer, Client, Error, Operation};
 use serde_json::{Value as Json, json};
 use std::path::PathBuf;
 
-/// The most that servers take in one call; a transaction can have several.
+/// The server's limit per call. A transaction can span several calls.
 const OPERATIONS_PER_CALL: usize = 1000;
 
 /// Run operations as one transaction.
@@ -22,10 +22,10 @@ const OPERATIONS_PER_CALL: usize = 1000;
     Examples:\n  kvnode txn 'incr alice -10' 'incr bob 10'\n  kvnode txn 'get a' 'put b hello world'\n  \
     kvnode txn --file transfer.txt")]
 pub(super) struct Txn {
-    /// The operations, executed in this order; each sees those before it
+    /// The operations, executed in order; each sees the effects of earlier ones
     #[arg(required_unless_present = "file", conflicts_with = "file", value_name = "OPERATION")]
     operations: Vec<String>,
-    /// Take the operations from a file, one a line; '-' is stdin
+    /// Read the operations from a file, one per line; '-' is stdin
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Read values as JSON: numbers, lists and objects keep their types
@@ -33,7 +33,7 @@ pub(super) struct Txn {
     json: bool,
 }
 
-/// The value that an operation gave; none if the key is not there, which null is not.
+/// An operation's result as JSON. `None` means that the key was not found, which differs from null.
 fn shown(answer: &Result<Answer, Error>) -> Option<Json> {
     let value = |a: &Answer| a.value.as_ref().map_or(Json::Bool(a.existed), |v| json::to_json(&v.decode()));
     answer.as_ref().map(value).ok()
@@ -45,7 +45,7 @@ async fn execute(kv: &Client, operations: &[Operation]) -> Result<Vec<Result<Ans
         for part in operations.chunks(OPERATIONS_PER_CALL) {
             answers.extend(tx.run(part).await?);
         }
-        // Only a key that is not there to be read or removed is no reason to stop.
+        // Every error aborts the transaction, except a missing key in a read or delete.
         let failed = answers.iter().zip(operations).find_map(|(a, o)| match a {
             Err(Error::NotFound(_)) if o.is_read_or_delete() => None,
             Err(e) => Some(e.clone()),
@@ -67,7 +67,7 @@ impl Txn {
             let operations: Vec<Operation> = written.iter().map(|w| w.operation.clone()).collect();
             match execute(&kv, &operations).await {
                 Ok(answers) => break answers,
-                // Nothing was done: a text may be compared with one that came from a file.
+                // The transaction was not applied. The stored value may be bytes from a file, so retry as bytes.
                 Err(e) if written.iter_mut().any(|w| w.is_refused_by(&e) && w.takes_bytes()) => {}
                 Err(e) => return Err(with_types(report(e.clone()), &e, None)),
             }

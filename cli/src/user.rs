@@ -1,4 +1,4 @@
-//! `user`: writes the users' file of a ring.
+//! `user`: edits the users file.
 
 use super::output::{Output, columns, rows};
 use base::config::said;
@@ -19,13 +19,13 @@ const SYMLINKS_MAX: usize = 40;
 const ACL: &str = "system.posix_acl_access";
 const ACL_BYTES_MAX: usize = 64 << 10;
 
-/// Who may do what in a ring
+/// Manage users, tokens and permissions in the users file
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode user --users users.toml add alice --write '' --watch\n  \
     kvnode user --users users.toml add shop --read prices/ --write carts/\n  \
     kvnode --listen 10.2.1.3 --users users.toml")]
 pub(super) struct User {
-    /// The users' file, which 'add' makes if it is not there [env: KVNODE_USERS]
+    /// The users file; 'add' creates it if needed [env: KVNODE_USERS]
     #[arg(long = "users", id = "users_file", value_name = "FILE", global = true)]
     file: Option<PathBuf>,
     #[command(subcommand)]
@@ -34,22 +34,22 @@ pub(super) struct User {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Add a user, and print its token, which stands nowhere else
+    /// Add a user and print its token, which cannot be retrieved later
     #[command(
         after_help = "Examples:\n  kvnode user add alice --write '' --administer\n  kvnode user add anonymous --read public/"
     )]
     Add(Named),
-    /// Replace what a user may do
+    /// Replace a user's permissions
     #[command(
         after_help = "Examples:\n  kvnode user set alice --read '' --watch\n  kvnode user set shop --write carts/"
     )]
     Set(Named),
-    /// Print a further token for a user
+    /// Issue an additional token for a user
     #[command(after_help = "Examples:\n  kvnode user token alice\n  kvnode user token alice --only")]
     Token {
         /// The user
         name: String,
-        /// The tokens it had are no good any more
+        /// Revoke the user's previous tokens
         #[arg(long)]
         only: bool,
     },
@@ -61,37 +61,37 @@ enum What {
         /// The user
         name: String,
     },
-    /// Show all users and what they may do
+    /// List all users and their permissions
     #[command(after_help = "Examples:\n  kvnode user list\n  kvnode user list -o json")]
     List,
 }
 
-/// A user and its rights.
+/// A user and its permissions.
 #[derive(Debug, Args)]
 struct Named {
-    /// The user; 'anonymous' is whoever has neither token nor certificate
+    /// The user; 'anonymous' applies to clients without a token or certificate
     name: String,
-    /// May read keys that begin so; '' for all. Can be repeated
+    /// Allow reading keys with this prefix; '' for all keys. Can be repeated
     #[arg(long, value_name = "PREFIX")]
     read: Vec<String>,
-    /// May read and change keys that begin so; '' for all. Can be repeated
+    /// Allow reading and writing keys with this prefix; '' for all keys. Can be repeated
     #[arg(long, value_name = "PREFIX")]
     write: Vec<String>,
-    /// May see nodes, load, settings and the dashboard
+    /// Allow viewing nodes, load, settings and the dashboard
     #[arg(long)]
     watch: bool,
-    /// May make nodes leave, add and end them, decide over the ring, benchmark
-    /// it, and watch it
+    /// Allow adding, removing and stopping nodes, administering the ring and
+    /// running benchmarks; implies --watch
     #[arg(long)]
     administer: bool,
-    /// Is known by this name in its certificate, and gets no token. Can be
-    /// repeated
+    /// Authenticate by this name in a client certificate, and issue no token.
+    /// Can be repeated
     #[arg(long, value_name = "NAME")]
     certificate: Vec<String>,
 }
 
 impl Named {
-    /// The user's entry; its tokens stay.
+    /// Builds the user's entry, keeping its existing tokens.
     fn entry(self, before: Entry) -> Entry {
         let certificates = if self.certificate.is_empty() { before.certificates } else { self.certificate };
         let Named { read, write, watch, administer, .. } = self;
@@ -106,7 +106,7 @@ fn unknown(file: &UsersFile, name: &str) -> Report {
     Report::new(error::USAGE, format!("there is no user {name}"), cause, "add one with 'kvnode user add'")
 }
 
-/// Draws a token, and notes its hash.
+/// Generates a token and stores its hash in the entry.
 fn give_token(entry: &mut Entry) -> Result<String, Report> {
     let token = draw_token()?;
     entry.tokens.push(hash_of(&token));
@@ -129,9 +129,9 @@ impl User {
         let path = self.file.or_else(|| said(env, "KVNODE_USERS").map(PathBuf::from)).ok_or_else(|| {
             Report::new(
                 error::USAGE,
-                "which file?",
-                "no users' file is named",
-                "name it with --users FILE (KVNODE_USERS)",
+                "no users file was given",
+                "neither --users nor KVNODE_USERS is set",
+                "pass it with --users FILE (KVNODE_USERS)",
             )
         })?;
         let path = resolve(&path);
@@ -148,9 +148,9 @@ impl User {
                 if file.users.contains_key(&name) {
                     return Err(Report::new(
                         error::USAGE,
-                        format!("the user {name} is there already"),
-                        "a name stands for one user",
-                        "change its rights with 'kvnode user set'",
+                        format!("the user {name} already exists"),
+                        "user names must be unique",
+                        "change its permissions with 'kvnode user set'",
                     ));
                 }
                 let mut entry = named.entry(Entry::default());
@@ -260,7 +260,7 @@ fn copy_permissions(old: &File, new: &File) -> io::Result<()> {
 /// Replaces the file atomically. A new file is readable by its owner only.
 fn write(path: &Path, file: &UsersFile) -> Result<(), Report> {
     let text = file.text()?;
-    // What no node would take is not written.
+    // Never write a file that nodes would reject.
     UsersFile::parse(text.as_bytes(), &path.display().to_string())?;
     let mut beside = path.as_os_str().to_owned();
     beside.push(format!(".{}", std::process::id()));
@@ -275,9 +275,9 @@ fn write(path: &Path, file: &UsersFile) -> Result<(), Report> {
             std::fs::rename(&beside, path)
         });
     written.map_err(|e| {
-        // It may not be there.
+        // The temporary file may not exist.
         let _ = std::fs::remove_file(&beside);
-        let message = format!("cannot write the users' file {}", path.display());
+        let message = format!("cannot write the users file {}", path.display());
         let fix = "run this as root or as the file's owner, with write access to its directory";
         Report::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
     })

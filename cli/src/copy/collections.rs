@@ -22,14 +22,14 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 const LIST_ATTEMPTS: usize = 10;
 const LIST_PAUSE: Duration = Duration::from_millis(500);
 
-/// What became of a key.
+/// The copy state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// Written by this run, at this revision of the destination.
     Copied(u64),
-    /// The destination had it already, from this revision.
+    /// The destination already had the same value, written at this revision.
     Skipped(u64),
-    /// Somebody else has written or deleted it at the destination.
+    /// Another client has written or deleted it at the destination.
     Differs,
 }
 
@@ -206,7 +206,7 @@ impl Collections {
         Ok(is_equal)
     }
 
-    /// Adds what became of the collections' keys and leases.
+    /// Adds the collections' key and lease totals to `counts`.
     pub(super) async fn count(&self, counts: &mut Counts) {
         counts.collections = self.tallies.len();
         counts.leases = self.leases.count().await;

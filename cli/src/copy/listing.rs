@@ -1,7 +1,7 @@
-//! The keys of a ring, from the memories of all its nodes.
+//! Lists the plain keys of a ring by scanning all of its nodes.
 //!
-//! A key that was acknowledged is in the memory of a quorum of its replicas, so a look at all live nodes finds it. A look
-//! while replicas move between nodes may miss one; such a look is done again.
+//! An acknowledged key is stored on a quorum of its replicas, so a scan of all live nodes finds it. A scan
+//! during rebalancing may miss keys, and is retried.
 
 use super::super::{Target, trouble::report};
 use base::error::{self, Report};
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Keys of one answer; a node gives fewer if it wants.
+/// The requested page size. A node may return fewer keys.
 const PAGE_KEYS: u32 = 1000;
-/// Looks at a ring that changes all the time, and the pause between two.
+/// Scan attempts on a ring that keeps changing, and the pause between them.
 const TRIES_MAX: usize = 60;
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -27,7 +27,7 @@ pub(super) enum Expiry {
     Unknown,
 }
 
-/// A key as the replicas have it.
+/// A key's metadata, merged across its replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     /// The highest version that a replica has.
@@ -36,7 +36,7 @@ pub(super) struct Held {
     pub(super) expiry: Expiry,
 }
 
-/// All keys at one look.
+/// The result of one scan.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) keys: BTreeMap<String, Held>,
@@ -54,12 +54,11 @@ impl Listing {
     }
 }
 
-/// A ring whose keys are listed.
+/// Lists the keys of one ring.
 #[derive(Debug)]
 pub(super) struct Ring {
     client: Client,
     given: Vec<String>,
-    /// How it is reached.
     target: Target,
 }
 
@@ -68,7 +67,7 @@ impl Ring {
         Ring { client, given: given.to_vec(), target }
     }
 
-    /// All keys, from a look during which no replica moved.
+    /// All keys, from a scan during which no replica moved.
     pub(super) async fn list(&self) -> Result<Listing, Report> {
         for _ in 0..TRIES_MAX {
             let before = self.client.ring().await.map_err(report)?;
@@ -81,8 +80,8 @@ impl Ring {
         Err(Report::new(
             error::NO_QUORUM,
             "the keys of the source cannot be listed",
-            format!("its members changed during each of {TRIES_MAX} looks"),
-            "wait until 'kvnode status' tells full strength there, and run the same command again",
+            format!("its membership changed during each of {TRIES_MAX} scans"),
+            "wait until 'kvnode status' shows that the source is fully replicated, then run the same command again",
         ))
     }
 
@@ -95,7 +94,7 @@ impl Ring {
         let mut listing = Listing::default();
         while let Some(page) = reading.join_next().await {
             let ended = |e: tokio::task::JoinError| {
-                Report::new(error::INTERNAL, "a part of the listing ended", e.to_string(), "run it again")
+                Report::new(error::INTERNAL, "a scan task failed", e.to_string(), "run the command again")
             };
             for (key, held) in page.map_err(ended)?.map_err(report)? {
                 listing.add(key, held);
@@ -104,7 +103,7 @@ impl Ring {
         Ok(listing)
     }
 
-    /// A client for each process with a live member, at an address that was given or, else, at the one it tells.
+    /// A client for each live node, at a given endpoint or else at the node's advertised client address.
     async fn nodes(&self) -> Result<Vec<Client>, Report> {
         let members = self.client.members().await.map_err(report)?;
         let mut given = BTreeMap::new();
@@ -150,13 +149,13 @@ fn unreachable_node(m: &Member, e: Error) -> Report {
     let why = report(e);
     Report::new(
         error::CANNOT_CONNECT,
-        format!("the node at {address} cannot be asked for its keys"),
-        format!("it tells clients to find it at \"{}\": {}", m.client_address, why.cause),
-        "name an address of every node of the source: --from HOST:PORT,HOST:PORT,...",
+        format!("cannot list the keys of the node at {address}"),
+        format!("it advertises the client address \"{}\": {}", m.client_address, why.cause),
+        "pass an address for every node of the source: --from HOST:PORT,HOST:PORT,...",
     )
 }
 
-/// What one process has, page by page.
+/// Lists one node's keys, page by page.
 async fn held_by(node: Client) -> Result<Vec<(String, Held)>, Error> {
     let mut all = Vec::new();
     let mut first_position = format!("{:032x}", 0);

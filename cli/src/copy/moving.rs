@@ -1,4 +1,4 @@
-//! A batch of keys from one ring to another.
+//! Copies a batch of plain keys from one ring to another.
 
 use super::super::trouble::report;
 use super::listing::Expiry;
@@ -9,41 +9,41 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Tries to find out what became of one key, and the pause after each.
+/// Attempts per key, and the pause after each.
 const TRIES_MAX: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A key to be brought.
+/// A key to copy or delete.
 #[derive(Clone, Debug)]
 pub(super) struct Work {
     pub(super) key: String,
-    /// The version that the look at the source showed; 0 if the key was not there any more.
+    /// The version that the scan of the source found; 0 if the key has been deleted.
     pub(super) seen: u64,
     pub(super) bytes: u64,
     /// When that version expires.
     pub(super) expiry: Expiry,
-    /// The source's version that an earlier look dealt with; 0 if there was none.
+    /// The source version that an earlier pass handled; 0 if there was none.
     pub(super) known: u64,
-    /// The version at the destination that came of an earlier look.
+    /// The destination version that an earlier pass wrote or verified.
     pub(super) ours: Option<u64>,
 }
 
-/// What became of a key.
+/// The result of copying a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// Nothing is new.
+    /// The source has not changed since the last pass.
     Unchanged,
     /// Written to the destination.
     Copied { source: u64, there: u64, bytes: u64 },
-    /// The destination had this value.
+    /// The destination already had this value.
     There { source: u64, there: u64 },
-    /// The destination has another value, of somebody else.
+    /// The destination has a different value, written by another client.
     Differs { source: u64 },
-    /// The source does not have it any more, and the destination has nothing of ours.
+    /// The key was deleted at the source, and no copy of it remains at the destination.
     Gone,
 }
 
-/// Brings keys from one ring to another.
+/// Copies plain keys from one ring to another.
 #[derive(Clone, Debug)]
 pub(super) struct Mover {
     pub(super) from: Client,
@@ -54,7 +54,6 @@ pub(super) struct Mover {
 }
 
 impl Mover {
-    /// Brings these keys.
     pub(super) async fn take(&self, batch: Vec<Work>) -> Result<Vec<(Work, Fate)>, Report> {
         let gets: Vec<Operation> = batch.iter().map(|w| Operation::get(&w.key)).collect();
         let answers = self.from.batch(&gets).await.map_err(report)?;
@@ -63,7 +62,7 @@ impl Mover {
             let entry = match answer {
                 Ok(a) => a.value.map(|value| Entry { value, version: a.version }),
                 Err(Error::NotFound(_)) => None,
-                // It may have been a moment without a quorum, or too much for one answer.
+                // The partition may have briefly lacked a quorum, or the response may have been too large.
                 Err(_) => self.from.get(&work.key).await.map_err(report)?,
             };
             match entry {
@@ -90,7 +89,7 @@ impl Mover {
         let condition = |w: &Work| w.ours.map_or(Condition::Absent, Condition::Version);
         let puts: Vec<Operation> =
             writes.iter().map(|(w, e)| Operation::put(&w.key, &e.value, condition(w))).collect();
-        // Without an answer to all of it, each key tells for itself.
+        // If the batch fails as a whole, each key is checked individually.
         let answers = if puts.is_empty() { Ok(Vec::new()) } else { self.to.batch(&puts).await };
         let mut answers = answers.unwrap_or_default().into_iter();
         for (work, entry) in writes {
@@ -105,7 +104,7 @@ impl Mover {
         Ok(fates)
     }
 
-    /// Brings one key whose first try did not succeed, or may have.
+    /// Copies one key that has a TTL, or whose batched write failed or has an unknown outcome.
     async fn settle(&self, work: &Work, entry: &Entry, may_be_done: bool) -> Result<Fate, Report> {
         let mut may_be_done = may_be_done;
         let source = entry.version;
@@ -123,7 +122,7 @@ impl Mover {
                     return Ok(Fate::There { source, there: p.version });
                 }
                 Some(p) if self.overwrites || work.ours == Some(p.version) => Condition::Version(p.version),
-                // What was written here was removed there.
+                // Another client deleted the copied key at the destination.
                 None if work.ours.is_some() && !self.overwrites && !has_ttl => {
                     return Ok(Fate::Differs { source });
                 }
@@ -153,7 +152,7 @@ impl Mover {
         self.to.put_for(&work.key, value, condition, ttl).await
     }
 
-    /// The source has removed a key: what came from there goes, too.
+    /// Deletes the copy of a key that was deleted at the source.
     async fn remove(&self, work: &Work) -> Result<(), Report> {
         let Some(ours) = work.ours else { return Ok(()) };
         for _ in 0..TRIES_MAX {
@@ -181,7 +180,7 @@ fn never(key: &str) -> Report {
     Report::new(
         error::KEY_LOCKED,
         format!("the key \"{}\" cannot be written at the destination", error::key_text(key)),
-        format!("others changed or held it during each of {TRIES_MAX} tries"),
-        "wait for the transactions on it to end",
+        format!("other clients modified or locked it during each of {TRIES_MAX} attempts"),
+        "wait for the transactions on it to finish",
     )
 }

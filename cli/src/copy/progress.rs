@@ -1,4 +1,4 @@
-//! A bar on the terminal: how far a copy is, how fast, and how long it will take.
+//! A terminal progress bar with the rate and the remaining time.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 const CELLS: usize = 30;
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The bar. Where stderr is no terminal nothing is drawn.
+/// The progress bar. It is drawn only if stderr is a terminal.
 #[derive(Debug)]
 pub(super) struct Progress {
     is_shown: bool,
@@ -24,13 +24,13 @@ impl Progress {
         Progress { is_shown, is_first: true, total: 0, done: 0, began: Instant::now(), drawn: None }
     }
 
-    /// So many keys are to come.
+    /// Starts a pass over `total` keys.
     pub(super) fn begin(&mut self, total: usize, is_first: bool) {
         *self = Progress { is_first, total, done: 0, began: Instant::now(), drawn: None, ..*self };
         self.draw();
     }
 
-    /// So many more are done.
+    /// Advances the bar.
     pub(super) fn add(&mut self, keys: usize) {
         self.done += keys;
         if self.done >= self.total || self.drawn.is_none_or(|t| t.elapsed() >= REDRAW_INTERVAL) {
@@ -42,12 +42,12 @@ impl Progress {
         self.drawn = Some(Instant::now());
         if self.is_shown {
             let line = line(self.done, self.total, self.began.elapsed(), self.is_first);
-            // Nobody is harmed by a bar that cannot be drawn.
+            // A failure to draw the bar is harmless.
             let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
         }
     }
 
-    /// Takes the bar away.
+    /// Erases the bar.
     pub(super) fn end(&self) {
         if self.is_shown {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
@@ -65,7 +65,7 @@ fn line(done: usize, total: usize, took: Duration, is_first: bool) -> String {
     let left = (count(total.saturating_sub(done)) * milliseconds).checked_div(count(done) * 1000);
     let left = left.filter(|_| done < total).map_or_else(String::new, |s| format!(", {s} s left"));
     let what = if is_first { "keys" } else { "changed keys" };
-    format!("[{bar}] {percent:3} %  {done} of {total} {what}, {rate} a second{left}")
+    format!("[{bar}] {percent:3} %  {done} of {total} {what}, {rate} keys/s{left}")
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
     fn the_bar_tells_share_rate_and_rest() {
         let half = line(50, 100, Duration::from_secs(10), true);
         let bar = format!("[{}{}]", "#".repeat(15), ".".repeat(15));
-        assert_eq!(half, format!("{bar}  50 %  50 of 100 keys, 5 a second, 10 s left"));
-        assert!(line(0, 0, Duration::ZERO, false).ends_with("100 %  0 of 0 changed keys, 0 a second"));
+        assert_eq!(half, format!("{bar}  50 %  50 of 100 keys, 5 keys/s, 10 s left"));
+        assert!(line(0, 0, Duration::ZERO, false).ends_with("100 %  0 of 0 changed keys, 0 keys/s"));
     }
 }
