@@ -1,8 +1,8 @@
-//! Values and conditions of the client API and of the core, converted both ways.
+//! Conversions of values and conditions between the client API and the core.
 //!
-//! Keeps:
-//! 1. `value_from_wire(value_to_wire(v))` is `v` for every value the store takes.
-//! 2. Bytes from a client never panic: what is not a value is a [`WireError`].
+//! Invariants:
+//! 1. `value_from_wire(value_to_wire(v))` is `v` for every value that the store accepts.
+//! 2. Client input never causes a panic: an invalid value is a [`WireError`].
 //! 3. No conversion builds a [`Data`] tree: the only tree is the protobuf message, whose size is known beforehand.
 
 use crate::scan::{MAP_FIRST_BYTES, MAP_NEXT_BYTES};
@@ -14,20 +14,20 @@ use num_bigint::BigInt;
 use store::value::{DEPTH_MAX, View};
 use store::{Condition, Data, Value, ValueError};
 
-/// Values nested deeper than this travel as `encoded_value`: three messages a level, and most protobuf
-/// libraries stop at 100.
+/// Values nested deeper than this are sent as `encoded_value`. Each level takes up to three nested messages,
+/// and most protobuf libraries allow only 100.
 pub const INLINE_DEPTH_MAX: usize = 30;
 
-/// Why a message is not a value or a condition.
+/// Why a client's message cannot be converted to a core type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// There is no value, or it has no kind that this program knows.
+    /// The value is missing, or its kind is unknown.
     #[error("a value without a known type")]
     NoValue,
     /// A big integer without bytes.
     #[error("a big_integer_value of 0 bytes")]
     EmptyInteger,
-    /// A part of a message that is not there, or is of a kind that this program does not know.
+    /// A `oneof` is unset, or a `oneof` or enum has an unknown kind.
     #[error("a {0} without a known kind")]
     NoKind(&'static str),
     /// An enum value other than `NULL_VALUE`.
@@ -44,7 +44,7 @@ pub enum WireError {
     BadCondition,
 }
 
-/// The store's form of a client's value.
+/// Converts a client's value to the stored form.
 pub fn value_from_wire(wire: Option<v1::Value>) -> Result<Value, WireError> {
     Ok(match wire.and_then(|v| v.kind).ok_or(WireError::NoValue)? {
         Kind::StringValue(s) => Value::string(&s),
@@ -64,7 +64,7 @@ pub fn value_from_wire(wire: Option<v1::Value>) -> Result<Value, WireError> {
     })
 }
 
-/// The store's form of a client's list.
+/// Converts a client's list to the stored form.
 pub fn list_from_wire(wire: Vec<v1::Value>) -> Result<Value, WireError> {
     Value::try_list(wire, |v| value_from_wire(Some(v))).map_err(of_container)
 }
@@ -74,7 +74,7 @@ fn of_container(e: WireError) -> WireError {
     if e == WireError::Encoded(ValueError::TooDeep) { WireError::TooDeep } else { e }
 }
 
-/// A client's form of a stored value.
+/// Converts a stored value to its protobuf form.
 pub fn value_to_wire(value: &Value) -> v1::Value {
     if value.shape().depth > INLINE_DEPTH_MAX {
         return v1::Value { kind: Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))) };
@@ -95,7 +95,7 @@ pub fn wire_tree_bytes(value: &Value) -> usize {
         + (shape.members - shape.objects) * MAP_NEXT_BYTES
 }
 
-/// The core's form of a condition; none means always.
+/// Converts a client's condition. A missing condition always holds.
 pub fn condition_from_wire(wire: Option<v1::Condition>) -> Result<Condition, WireError> {
     match wire.map(|c| c.kind) {
         None => Ok(Condition::Always),
@@ -105,7 +105,7 @@ pub fn condition_from_wire(wire: Option<v1::Condition>) -> Result<Condition, Wir
     }
 }
 
-/// A client's form of a condition.
+/// Converts a condition to its protobuf form.
 pub fn condition_to_wire(condition: Condition) -> Option<v1::Condition> {
     let kind = match condition {
         Condition::Always => return None,
@@ -115,7 +115,7 @@ pub fn condition_to_wire(condition: Condition) -> Option<v1::Condition> {
     Some(v1::Condition { kind: Some(kind) })
 }
 
-/// A client's form of a part of a value, however deep it is.
+/// Converts a value or a part of one to its protobuf form, at any depth.
 pub fn view_to_wire(view: View<'_>) -> v1::Value {
     let kind = match view {
         View::Null => Kind::NullValue(0),

@@ -1,8 +1,8 @@
-//! The codec of the client API: prost with small buffers, and with an answer to malformed messages.
+//! The gRPC codec of the client API.
 //!
-//! Differs from tonic's own codec in two things: a call allocates buffers of the size of a usual message instead
-//! of 8 KiB each, and bytes that are not the expected message are the client's fault (INVALID_ARGUMENT with a
-//! code), not INTERNAL.
+//! It differs from tonic's prost codec in two ways. Each call allocates buffers sized for a typical message
+//! instead of 8 KiB each. A malformed message is reported as a client error (INVALID_ARGUMENT with an error
+//! code) instead of INTERNAL.
 
 use bytes::{Buf, Bytes};
 use core::marker::PhantomData;
@@ -14,17 +14,17 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 /// The domain of every `google.rpc.ErrorInfo` of this program.
 pub const ERROR_DOMAIN: &str = "kvnode";
-/// The stable code of a request that is not the expected message.
+/// The stable error code for a request that cannot be decoded.
 pub const MALFORMED_CODE: &str = "KV-REQ-001";
-/// `ErrorInfo.reason` of the same.
+/// The `ErrorInfo.reason` for a request that cannot be decoded.
 pub const MALFORMED_REASON: &str = "REQUEST_MALFORMED";
 
 const BUFFER_BYTES: usize = 512;
 const YIELD_BYTES: usize = 32 << 10;
 
-/// A message, of a type or of any.
+/// A message that the codec can encode, either typed or type-erased.
 pub trait Outgoing: Send + Sync {
-    /// Writes it down.
+    /// Encodes the message into `buf`.
     fn write(&self, buf: &mut EncodeBuf<'_>) -> Result<(), EncodeError>;
 }
 
@@ -34,11 +34,11 @@ impl<M: Message> Outgoing for M {
     }
 }
 
-/// A message of any type.
+/// A type-erased outgoing message.
 pub struct AnyMessage(Box<dyn Outgoing>);
 
 impl AnyMessage {
-    /// The same message.
+    /// Erases the type of `message`.
     pub fn new(message: impl Message + 'static) -> AnyMessage {
         AnyMessage(Box::new(message))
     }
@@ -50,9 +50,9 @@ impl Outgoing for AnyMessage {
     }
 }
 
-/// A message, or the bytes of one of any type.
+/// A message that the codec can decode, either typed or as raw bytes.
 pub trait Incoming: Sized {
-    /// Reads all that there is.
+    /// Decodes the message from all of `buf`.
     fn read(buf: &mut DecodeBuf<'_>) -> Result<Self, Status>;
 }
 
@@ -62,7 +62,7 @@ impl<M: Message + Default> Incoming for M {
     }
 }
 
-/// The bytes of a message.
+/// The undecoded bytes of a message.
 #[derive(Clone, Debug)]
 pub struct Encoded(pub(crate) Bytes);
 
@@ -110,7 +110,7 @@ impl<T: Outgoing> Encoder for MessageEncoder<T> {
     type Error = Status;
 
     fn encode(&mut self, item: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        item.write(buf).map_err(|e| Status::internal(format!("cannot encode the answer: {e}")))
+        item.write(buf).map_err(|e| Status::internal(format!("cannot encode the response: {e}")))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
@@ -135,10 +135,10 @@ impl<U: Incoming> Decoder for MessageDecoder<U> {
     }
 }
 
-/// What a request is answered that is not the expected message.
+/// The status for a request that cannot be decoded.
 pub fn malformed(e: &dyn core::error::Error) -> Status {
-    let fix = "send the message of this method as in proto/kvnode/v1; keys and strings are UTF-8, \
-               and at most 100 messages may be nested";
+    let fix = "send this method's request message as defined in proto/kvnode/v1; keys and strings must be \
+               UTF-8, and at most 100 messages may be nested";
     let metadata = HashMap::from([
         ("code".to_owned(), MALFORMED_CODE.to_owned()),
         ("cause".to_owned(), e.to_string()),

@@ -1,8 +1,8 @@
-//! Collections on the client API: what is asked of them and what they answer.
+//! Conversions between the `Collections` service's messages and the core's types.
 //!
-//! Keeps:
-//! 1. Whatever bytes come, they are a question of the core's or an error.
-//! 2. A key that is no text, which clients of etcd can write, is shown with U+FFFD in the place of what is none.
+//! Invariants:
+//! 1. Every request converts to a core query or edit, or to an error.
+//! 2. etcd clients can write keys that are not UTF-8. Their invalid bytes are returned as U+FFFD.
 
 use crate::client_api::{WireError, value_from_wire, value_to_wire};
 use crate::v1;
@@ -27,7 +27,7 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// The keys that a client means.
+/// Converts a client's key range. A missing one means all keys.
 pub fn span_from_wire(span: Option<v1::Span>) -> Span {
     match span.and_then(|s| s.kind) {
         None => Span::all(),
@@ -40,7 +40,7 @@ pub fn span_from_wire(span: Option<v1::Span>) -> Span {
     }
 }
 
-/// The range that a client asks for.
+/// Converts a client's range request.
 pub fn range_from_wire(range: v1::RangeRequest) -> Result<Range, WireError> {
     let shows = match v1::Shows::try_from(range.shows) {
         Ok(v1::Shows::All) => Shows::All,
@@ -50,7 +50,7 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<Range, WireError> {
     };
     let mut span = span_from_wire(range.span);
     if !range.after.is_empty() {
-        // The least key behind another one has a zero more.
+        // The immediate successor of a key is that key with a zero byte appended.
         let next = Key::new(&[range.after.as_bytes(), b"\0"].concat());
         if next > span.from {
             if span.until == Until::Itself {
@@ -94,7 +94,7 @@ fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
     })
 }
 
-/// The change that a client asks for.
+/// Converts a client's edit request to a transaction.
 pub fn edit_from_wire(edit: v1::EditRequest) -> Result<Txn, WireError> {
     let all = |operations: Vec<v1::EditOperation>| {
         operations.into_iter().map(operation).collect::<Result<Vec<_>, _>>()
@@ -106,7 +106,7 @@ pub fn edit_from_wire(edit: v1::EditRequest) -> Result<Txn, WireError> {
     })
 }
 
-/// A client's form of a key.
+/// Converts an item to its protobuf form.
 pub fn item_to_wire(item: &Item) -> v1::Item {
     v1::Item {
         key: text(&item.key),
@@ -127,7 +127,7 @@ fn range_to_wire(ranged: &Ranged) -> v1::RangeResponse {
     }
 }
 
-/// A client's form of a change that was done.
+/// Converts a transaction's result to its protobuf form.
 pub fn edited_to_wire(done: &TxnDone, revision: u64) -> v1::EditResponse {
     let result = |done: &Done| {
         let kind = match done {
@@ -150,7 +150,7 @@ pub fn edited_to_wire(done: &TxnDone, revision: u64) -> v1::EditResponse {
     }
 }
 
-/// A client's form of a revision.
+/// Converts the events of one revision to a watch response.
 pub fn revision_to_wire(revision: &Revision) -> v1::WatchResponse {
     let event = |e: &store::collection::Event| v1::Event {
         item: Some(item_to_wire(&e.now)),
@@ -176,8 +176,8 @@ mod tests {
         assert_eq!(ask(prefix(), ""), Span::prefix(b"a/"));
         let rest = ask(prefix(), "a/b");
         assert!(!rest.contains(&key("a/b")) && rest.contains(&key("a/b\0")) && rest.contains(&key("a/c")));
-        assert!(!rest.contains(&key("a0")), "it ends where it ended");
-        assert_eq!(ask(prefix(), "A"), Span::prefix(b"a/"), "what is before it takes nothing off");
+        assert!(!rest.contains(&key("a0")), "the upper bound is unchanged");
+        assert_eq!(ask(prefix(), "A"), Span::prefix(b"a/"), "a cursor before the range has no effect");
         assert!(ask(Keys::Key("k".to_owned()), "k").is_empty());
         assert!(ask(Keys::Key("k".to_owned()), "j").contains(&key("k")));
     }

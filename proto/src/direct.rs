@@ -1,18 +1,19 @@
-//! The usual requests of the client API, read where they lie: from bytes to the core's types without a message in
-//! between.
+//! The fast path for common client requests: parses them straight from the wire bytes into core types,
+//! without building a protobuf message.
 //!
-//! Keeps:
-//! 1. What is read here is read as the generated code reads it; whatever has another shape is left to that.
+//! Invariants:
+//! 1. Whatever the fast path accepts, it decodes exactly as the generated code would. Everything else falls
+//!    back to the generated code.
 //!
-//! Source: the encoding of Protocol Buffers; `proto/kvnode/v1/kv.proto` and `value.proto` for the numbers of fields.
+//! Source: the Protocol Buffers encoding; `proto/kvnode/v1/kv.proto` and `value.proto` for field numbers.
 
 use core::str::from_utf8;
 use store::Value;
 
-/// Fields that have a length are of this wire type.
+/// The wire type of length-delimited fields.
 const SIZED: u64 = 2;
 
-/// A usual operation.
+/// An operation that the fast path can decode.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Usual<'a> {
     /// A `GetRequest`.
@@ -20,7 +21,7 @@ pub enum Usual<'a> {
         /// The key.
         key: &'a str,
     },
-    /// A `PutRequest` without a condition, of a text or of bytes.
+    /// An unconditional `PutRequest` with a string or bytes value.
     Put {
         /// The key.
         key: &'a str,
@@ -43,7 +44,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// The number and content of the next field, if it has a length.
+/// The number and content of the next field, if it is length-delimited.
 fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let tag = varint(bytes)?;
     if tag & 7 != SIZED {
@@ -55,7 +56,7 @@ fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     Some((tag >> 3, content))
 }
 
-/// A `GetRequest`, if it is a usual one.
+/// Decodes a `GetRequest`, or returns `None` if it needs the general decoder.
 pub fn get(mut message: &[u8]) -> Option<Usual<'_>> {
     let (1, key) = field(&mut message)? else { return None };
     if !message.is_empty() {
@@ -64,7 +65,7 @@ pub fn get(mut message: &[u8]) -> Option<Usual<'_>> {
     Some(Usual::Get { key: from_utf8(key).ok()? })
 }
 
-/// A `PutRequest`, if it is a usual one.
+/// Decodes a `PutRequest`, or returns `None` if it needs the general decoder.
 pub fn put(mut message: &[u8]) -> Option<Usual<'_>> {
     let (1, key) = field(&mut message)? else { return None };
     let (2, mut wrapped) = field(&mut message)? else { return None };
@@ -80,7 +81,7 @@ pub fn put(mut message: &[u8]) -> Option<Usual<'_>> {
     Some(Usual::Put { key: from_utf8(key).ok()?, value })
 }
 
-/// An `Operation` of a list, if it is a usual one.
+/// Decodes an `Operation` of a batch, or returns `None` if it needs the general decoder.
 pub fn operation(mut message: &[u8]) -> Option<Usual<'_>> {
     let (kind, content) = field(&mut message)?;
     match kind {
@@ -90,7 +91,7 @@ pub fn operation(mut message: &[u8]) -> Option<Usual<'_>> {
     }
 }
 
-/// The operations of a `BatchRequest`, each as it lies there; none if there is anything else in it.
+/// Splits a `BatchRequest` into its encoded operations. `None` if it contains any other field.
 pub fn batch(mut message: &[u8]) -> Option<Vec<&[u8]>> {
     let mut operations = Vec::new();
     while !message.is_empty() {
@@ -114,7 +115,7 @@ mod tests {
         prop_oneof![text, proptest::collection::vec(any::<u8>(), 0..300).prop_map(|b| Value::bytes(&b))]
     }
 
-    /// What the generated code makes of an operation.
+    /// Decodes an operation with the generated code.
     fn general(bytes: &[u8]) -> Option<(String, Option<Value>)> {
         match v1::Operation::decode(bytes).ok()?.kind? {
             Kind::Get(r) => Some((r.key, None)),

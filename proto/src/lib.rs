@@ -1,6 +1,6 @@
-//! The wire: code generated from the `.proto` files beside this crate, and conversions at its edge.
+//! Wire formats: the code generated from this crate's `.proto` files, and conversions to the core's types.
 //!
-//! Nothing but this crate and the edges of `node` and `client` knows protobuf types.
+//! Protobuf types stay in this crate and at the network edges of the server and the client.
 
 pub mod client_api;
 pub mod codec;
@@ -27,7 +27,7 @@ pub mod v1 {
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/kvnode.v1.bin");
 }
 
-/// The API of etcd, a module for each of its packages.
+/// etcd's v3 API, with one module per protobuf package.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -53,6 +53,6 @@ pub mod etcd {
         include!("generated/v3lockpb.rs");
     }
 
-    /// The descriptors of all of them.
+    /// The descriptors of all these packages.
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/etcd.bin");
 }

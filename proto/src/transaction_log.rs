@@ -1,23 +1,23 @@
-//! The log of a transaction as bytes that clients carry from call to call.
+//! The encoding of a transaction's log, which the client carries from call to call.
 //!
-//! It is the client's own: whoever forges one writes what it could have written anyway, on versions that it
-//! claims to have seen.
+//! The log needs no authentication. A client that forges one can only write what it could write anyway,
+//! conditional on the versions that it claims to have read.
 //!
-//! Keeps:
-//! 1. Bytes from a client become a log or an error; keys that clients cannot name are an error.
-//! 2. Values that were only read are carried if they are short; others are read again when they are needed.
+//! Invariants:
+//! 1. Any client input decodes to a log or an error. Reserved keys are an error.
+//! 2. Values that were only read are included if they are small. Larger ones are read again when needed.
 
 use crate::peer::WireError;
 use messages::tx::TxLog;
 
 /// The first byte: the version of the format.
 const VERSION: u8 = 2;
-/// Longer values that were only read are not carried.
+/// Larger values that were only read are omitted from the log.
 const READ_BYTES_MAX: usize = 1024;
-/// An entry is at least the length of its key, what was seen, and two options.
+/// An entry has at least a key length, the observed state, and two option tags.
 const ENTRY_BYTES_MIN: usize = 4;
 
-/// The log as bytes; empty if nothing is in it.
+/// Encodes a log. An empty log encodes to no bytes.
 pub fn encode(log: &TxLog) -> Vec<u8> {
     if log.entries.is_empty() && log.failed.is_none() {
         return Vec::new();
@@ -28,7 +28,7 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
     postcard::to_extend(&carried, begun).unwrap_or_default()
 }
 
-/// Takes off what no log carries: long values that were only read, and that nothing was read in one moment.
+/// Removes large values that were only read, and clears the consistent-snapshot flag of an empty log.
 fn leave_out(log: &mut TxLog) {
     log.is_of_one_moment &= !log.entries.is_empty();
     for e in log.entries.values_mut() {
@@ -42,11 +42,11 @@ pub fn keys(bytes: &[u8]) -> usize {
     postcard::take_from_bytes::<usize>(rest).map_or(0, |(keys, rest)| keys.min(rest.len() / ENTRY_BYTES_MIN))
 }
 
-/// The log that these bytes are.
+/// Decodes a log.
 ///
 /// # Errors
 ///
-/// A [`WireError`] for any others.
+/// A [`PeerWireError`] if the bytes are not a valid log.
 pub fn decode(bytes: &[u8]) -> Result<TxLog, WireError> {
     let Some((version, rest)) = bytes.split_first() else { return Ok(TxLog::default()) };
     if *version != VERSION {

@@ -1,7 +1,7 @@
-//! Calls with one message and one answer, as the generated clients and servers make them.
+//! Type-erased unary calls, which the generated clients and servers use instead of tonic's.
 //!
-//! tonic's own are compiled anew for each pair of messages, with all that is between the message and the socket. These know
-//! the types at their ends only, and have what is between in common: a box and some bytes.
+//! tonic monomorphizes its whole call path, from message to socket, for each pair of message types. Here only
+//! encoding and decoding know the types, and all methods share the rest through a boxed message and raw bytes.
 
 use crate::codec::{AnyMessage, Codec, Encoded, malformed};
 use prost::Message;
@@ -41,7 +41,7 @@ impl UnaryService<Encoded> for Method<'_> {
     }
 }
 
-/// Has a method answer a request.
+/// Serves a unary request with `method`.
 pub async fn answer<S, M, B>(
     grpc: &mut tonic::server::Grpc<AnyCodec>,
     mut method: S,
@@ -70,7 +70,7 @@ where
     grpc.unary(Method(&mut call), request).await
 }
 
-/// Asks a server.
+/// Makes a unary call to a server.
 pub async fn ask<T, M, U>(
     grpc: &mut tonic::client::Grpc<T>,
     request: Request<M>,

@@ -1,5 +1,5 @@
-//! `src/generated` is made of the `.proto` files, and kept, so that whoever builds kvnode needs no generator. This makes it
-//! anew after they were changed: `UPDATE_EXPECT=1 cargo test -p kvnode-proto --test generated`
+//! `src/generated` is generated from the `.proto` files and checked in, so that a build needs no generator.
+//! After changing them, regenerate it: `UPDATE_EXPECT=1 cargo test -p kvnode-proto --test generated`
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use prost::Message;
@@ -42,7 +42,7 @@ fn generate(out: &Path) {
     share_calls(out);
 }
 
-/// Has calls with one message and one answer made by `proto::unary`, which all messages share.
+/// Rewrites the generated unary calls to use the type-erased ones in `proto::unary`.
 fn share_calls(out: &Path) {
     for (path, code) in contents(out) {
         let Ok(code) = String::from_utf8(code) else { continue };
@@ -76,7 +76,7 @@ fn the_generated_code_is_that_of_the_proto_files() {
     for (name, bytes) in &kept {
         assert!(
             made[name] == *bytes,
-            "{} is out of date: this file's head says how it is made",
+            "{} is out of date: the comment at the top of this file says how to regenerate it",
             name.display()
         );
     }

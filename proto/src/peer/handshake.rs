@@ -1,56 +1,56 @@
-//! What two nodes say before the first frame: who they are, and which versions of the protocol they speak.
+//! The peer handshake, in which two nodes identify themselves and negotiate a protocol version.
 //!
-//! The connecting side sends a [`Hello`], the accepting side answers with a [`Welcome`]. Both begin with
-//! [`Hello::MAGIC`], so that something else on either end is told apart from a node at once.
+//! The connecting side sends a [`Hello`], and the accepting side replies with a [`Welcome`]. Both start with
+//! [`Hello::MAGIC`], so either side notices immediately if the other is not a node.
 
 use super::{WireError, address, wire};
 use bytes::Bytes;
 use prost::Message as _;
 use ring::{NodeId, NodeRef, RingId};
 
-/// The oldest protocol version that this program speaks.
+/// The oldest protocol version that this program supports.
 pub const PROTOCOL_MIN: u32 = 2;
-/// The newest protocol version that this program speaks.
+/// The newest protocol version that this program supports.
 pub const PROTOCOL_MAX: u32 = 2;
 
-/// The first words of the connecting side.
+/// The handshake request of the connecting side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The oldest and newest version spoken.
+    /// The oldest and newest supported protocol version.
     pub protocol: (u32, u32),
     /// The sender's ring, if it is in one.
     pub ring: Option<RingId>,
-    /// Who connects.
+    /// The connecting node.
     pub sender: NodeRef,
-    /// Whom it means to reach; [`NodeId::ANY`] whoever listens there.
+    /// The node that it expects to reach. [`NodeId::ANY`] accepts whichever node listens at the address.
     pub expected: NodeId,
-    /// So many bytes follow the answer and come back, as a full packet in either direction; none where it is 0.
+    /// The size of an MTU probe that follows the handshake and is answered with as many bytes; 0 for none.
     pub packet_bytes: u32,
 }
 
-/// Why a connection is not taken.
+/// Why a peer connection is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No version that both speak.
+    /// The nodes have no protocol version in common.
     Version,
-    /// The node that was meant does not listen here (any more).
+    /// A different node than the expected one listens at this address.
     WrongNode,
-    /// The greeting could not be understood.
+    /// The handshake request could not be decoded.
     Malformed,
     /// There are too many connections.
     Busy,
 }
 
-/// The answer of the accepting side.
+/// The handshake response of the accepting side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// The oldest and newest version spoken.
+    /// The oldest and newest supported protocol version.
     pub protocol: (u32, u32),
-    /// The answering node's ring, if it is in one.
+    /// The accepting node's ring, if it is in one.
     pub ring: Option<RingId>,
-    /// Who answers.
+    /// The accepting node.
     pub sender: NodeRef,
-    /// The version to speak, or why none.
+    /// The negotiated protocol version, or why the connection is refused.
     pub answer: Result<u32, Refusal>,
 }
 
@@ -65,11 +65,11 @@ fn ring_of(ring: u64) -> Option<RingId> {
 }
 
 impl Hello {
-    /// What both sides send first. The line end makes a text protocol on the other side answer at once, and a
-    /// transport that mangles line ends visible.
+    /// The first bytes that both sides send. The CRLF makes a server of a text protocol respond immediately,
+    /// and exposes a transport that rewrites line endings.
     pub const MAGIC: [u8; 8] = *b"kvnode\r\n";
 
-    /// The bytes after magic and length.
+    /// Encodes the request, without the magic and length prefix.
     pub fn encode(&self) -> Vec<u8> {
         wire::Hello {
             protocol_min: self.protocol.0,
@@ -82,7 +82,7 @@ impl Hello {
         .encode_to_vec()
     }
 
-    /// The greeting in these bytes.
+    /// Decodes a request, without the magic and length prefix.
     pub fn decode(bytes: Bytes) -> Result<Hello, WireError> {
         let w = wire::Hello::decode(bytes)?;
         Ok(Hello {
@@ -94,7 +94,7 @@ impl Hello {
         })
     }
 
-    /// What `me`, a member of `ring`, answers.
+    /// The response of the node `me`, which is a member of `ring`.
     pub fn answer(&self, me: NodeRef, ring: Option<RingId>) -> Welcome {
         let ours = (PROTOCOL_MIN, PROTOCOL_MAX);
         let answer = match common_version(ours, self.protocol) {
@@ -107,7 +107,7 @@ impl Hello {
 }
 
 impl Welcome {
-    /// The bytes after magic and length.
+    /// Encodes the response, without the magic and length prefix.
     pub fn encode(&self) -> Vec<u8> {
         use wire::HandshakeRefusal as Kind;
         let refusal = match self.answer {
@@ -128,7 +128,7 @@ impl Welcome {
         .encode_to_vec()
     }
 
-    /// The answer in these bytes.
+    /// Decodes a response, without the magic and length prefix.
     pub fn decode(bytes: Bytes) -> Result<Welcome, WireError> {
         use wire::HandshakeRefusal as Kind;
         let w = wire::Welcome::decode(bytes)?;

@@ -1,14 +1,15 @@
-//! The wire between nodes: the handshake, and frames of messages after it.
+//! The wire format between nodes: a handshake, followed by frames of messages.
 //!
-//! The handshake is protobuf, for every version to read. What follows is of one version on both sides: the core's own types as
-//! `postcard` writes them, straight into the buffer of the connection.
+//! The handshake is protobuf, so that every version can read it. After it, both sides use the negotiated
+//! version, which serializes the core's own types with `postcard` directly into the connection's buffer.
 //!
-//! A frame is the ring of its sender in eight bytes, and then its messages, each behind its length in four bytes, a byte that
-//! tells whether a trace follows, and the trace. What makes a packet full has a byte of its own there.
+//! A frame starts with the sender's ring ID (8 bytes), followed by its messages. Each message has a length
+//! (4 bytes), a kind (1 byte: untraced, traced or padding), the trace context if it is traced, and the body.
+//! Padding is used to fill a packet.
 //!
-//! Keeps:
-//! 1. What is put into a frame is taken out of it.
-//! 2. Any bytes are messages or a [`WireError`]; values are checked here.
+//! Invariants:
+//! 1. Decoding a frame returns the messages that were encoded.
+//! 2. Any input decodes to messages or a [`PeerWireError`]. Values are validated here.
 //!
 //! Source: `proto/kvnode/peer/v1/peer.proto`; `docs/protocol.md`.
 
@@ -33,39 +34,39 @@ pub mod wire {
     include!("../generated/kvnode.peer.v1.rs");
 }
 
-/// Why bytes of a peer are not a message.
+/// Why bytes from a peer cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// Not protobuf.
+    /// Invalid protobuf.
     #[error("not a protobuf message: {0}")]
     Protobuf(#[from] prost::DecodeError),
-    /// Not a message between nodes.
-    #[error("not a message between nodes: {0}")]
+    /// Invalid `postcard` data.
+    #[error("not a valid peer message: {0}")]
     Message(#[from] postcard::Error),
     /// The frame ends within a message.
-    #[error("the frame ends early")]
+    #[error("the frame is truncated")]
     Short,
     /// The messages of the frame take too much memory when decoded.
     #[error("the decoded frame takes more than {0} bytes of memory")]
     TooLarge(usize),
-    /// A field that a message cannot do without is not there.
+    /// A required field is missing.
     #[error("the field `{0}` is missing")]
     Missing(&'static str),
-    /// A field has a value that it may not have.
-    #[error("the field `{0}` has a value out of its range")]
+    /// A field has an invalid value.
+    #[error("the field `{0}` is out of range")]
     OutOfRange(&'static str),
 }
 
-/// Bytes of a message's head: its length, and whether a trace follows.
+/// Size of a message header: its length and its kind.
 const HEAD_BYTES: usize = 5;
-/// What that byte says of bytes that mean nothing.
+/// The kind of a padding message, whose bytes are ignored.
 const PADDING: u8 = 2;
-/// Most frames have no more messages.
+/// Most frames have at most this many messages.
 const MESSAGES_USUAL: usize = 16;
-/// Bytes of a trace.
+/// Size of a trace context.
 const TRACE_BYTES: usize = 24;
 
-/// Writes into the connection's own buffer.
+/// A `postcard` sink that appends to the connection's buffer.
 struct Growing<'a>(&'a mut BytesMut);
 
 impl Flavor for Growing<'_> {
@@ -88,12 +89,12 @@ impl Flavor for Growing<'_> {
     }
 }
 
-/// Begins a frame: says of which ring the sender is a member.
+/// Starts a frame with the sender's ring ID.
 pub fn put_ring(frame: &mut BytesMut, ring: Option<RingId>) {
     frame.put_u64_le(ring.map_or(0, |r| r.0));
 }
 
-/// Appends one message to a frame, with the trace that it is part of.
+/// Appends one message to a frame, with its trace context if it has one.
 pub fn put_traced_message(frame: &mut BytesMut, message: &Message, trace: Option<Trace>) {
     let begin = frame.len();
     frame.put_u32_le(0);
@@ -110,42 +111,42 @@ pub fn put_traced_message(frame: &mut BytesMut, message: &Message, trace: Option
     }
 }
 
-/// Appends so many bytes, about, that mean nothing.
+/// Appends a header and `bytes` bytes of padding.
 pub fn put_padding(frame: &mut BytesMut, bytes: usize) {
     frame.put_u32_le(u32::try_from(bytes).unwrap_or(0));
     frame.put_u8(PADDING);
     frame.put_bytes(0, bytes);
 }
 
-/// What a frame holds.
+/// A decoded frame.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Taken {
     /// Its messages.
     pub messages: Vec<Message>,
-    /// The traces of those messages that are part of one, by their place.
+    /// The trace contexts of the traced messages, each with its index in `messages`.
     pub traces: Vec<(usize, Trace)>,
-    /// Messages that could not be understood and were passed over.
+    /// The number of messages that could not be decoded and were skipped.
     pub unknown: usize,
     /// The ring of which the sender is a member.
     pub ring: Option<RingId>,
 }
 
-/// The messages of a frame with their traces.
+/// Decodes a frame.
 ///
 /// # Errors
 ///
-/// [`WireError::Short`] for a frame that ends early. A message that is none is counted and passed over: those around it are
-/// sound.
+/// [`PeerWireError::Truncated`] for a truncated frame. A message that cannot be decoded is counted and skipped,
+/// because the messages around it are still valid.
 pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
     take_frame_within(frame, usize::MAX)
 }
 
-/// The same, with a limit on the memory for the messages and their lists. Keys and values are not charged: the length of the
-/// frame bounds those.
+/// Decodes a frame, with a limit on the memory for the messages and their lists. Keys and values are not
+/// charged, because the length of the frame bounds them.
 ///
 /// # Errors
 ///
-/// Also [`WireError::TooLarge`], as soon as the limit is exceeded.
+/// Also [`PeerWireError::TooLarge`], as soon as the limit is exceeded.
 pub fn take_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Taken, WireError> {
     let budget = Budget::new(decoded_bytes_max);
     let mut frame = &frame[..];
@@ -268,7 +269,7 @@ mod tests {
         }
     }
 
-    // As many as PROPTEST_CASES says.
+    // These run as many cases as PROPTEST_CASES specifies.
     proptest! {
         #[test]
         fn any_bytes_are_a_frame_or_an_error(

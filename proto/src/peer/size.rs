@@ -8,7 +8,7 @@ use ring::ChordMessage;
 use ring::members::Gossip;
 use store::{Answer, Edited, Value};
 
-/// About how many bytes a message takes on the wire.
+/// The approximate size of a message on the wire.
 pub fn size_estimate(message: &Message) -> usize {
     const SMALL: usize = 64;
     const MEMBER: usize = 120;
