@@ -1,4 +1,4 @@
-//! What a certificate says, for people and for rights.
+//! The fields of an X.509 certificate that error messages and authorization need.
 
 use crate::Error;
 use rustls::pki_types::CertificateDer;
@@ -7,12 +7,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 use x509_parser::time::ASN1Time;
 
-/// The facts of a certificate.
+/// The parsed fields of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Its common name and alternative names, each once.
+    /// Its common name and subject alternative names, without duplicates.
     pub names: Vec<String>,
-    /// Whether it is one of a server, which makes its owner a node.
+    /// Whether its extended key usage allows server authentication, which identifies its owner as a node.
     pub is_node: bool,
     /// Whether its extended key usage allows client authentication.
     pub is_client: bool,
@@ -22,16 +22,16 @@ pub struct Certificate {
     pub is_version_3: bool,
     /// Its distinguished name.
     pub subject: String,
-    /// Who issued it.
+    /// The distinguished name of its issuer.
     pub issuer: String,
-    /// The seconds since 1970 from which it is valid.
+    /// The start of its validity, in Unix seconds.
     pub not_before: i64,
-    /// The seconds since 1970 until which it is.
+    /// The end of its validity, in Unix seconds.
     pub not_after: i64,
 }
 
 impl Certificate {
-    /// Reads one.
+    /// Parses a DER certificate.
     pub fn read(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|e| Error::Malformed(e.to_string()))?;
         let mut names: Vec<String> = Vec::new();
@@ -75,7 +75,7 @@ impl Certificate {
         Some(Error::Unsupported { whose: whose.to_owned(), why, fix })
     }
 
-    /// Its names as a list.
+    /// Its names, separated by commas.
     pub fn names_text(&self) -> String {
         list(&self.names)
     }
@@ -90,12 +90,12 @@ fn text(name: &GeneralName<'_>) -> Option<String> {
     v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok().map(|ip| ip.to_string())
 }
 
-/// Names for a sentence.
+/// Joins names for use in a message.
 pub(crate) fn list(names: &[String]) -> String {
     if names.is_empty() { "nobody".to_owned() } else { names.join(", ") }
 }
 
-/// A time in seconds since 1970 for people.
+/// Formats a time in Unix seconds for use in a message.
 pub(crate) fn date(seconds: i64) -> String {
     match ASN1Time::from_timestamp(seconds).map(|t| t.to_datetime()) {
         Ok(t) => format!("{} {:02}:{:02} UTC", t.date(), t.hour(), t.minute()),
@@ -103,8 +103,8 @@ pub(crate) fn date(seconds: i64) -> String {
     }
 }
 
-/// The seconds since 1970 by the machine's clock, as certificates count.
-#[allow(clippy::disallowed_methods, reason = "certificates are valid by the clock")]
+/// The wall-clock time in Unix seconds, against which certificates are validated.
+#[allow(clippy::disallowed_methods, reason = "certificate validity is defined by the wall clock")]
 pub fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)

@@ -1,4 +1,4 @@
-//! What was read from the files, and the configurations that follow.
+//! Loaded certificates and keys, and the rustls configurations built from them.
 
 use crate::Error;
 use crate::certificate::Certificate;
@@ -21,7 +21,7 @@ static NODE_VERSIONS: Versions = &[&TLS13];
 /// etcdctl 3.5.0 to 3.5.7, among others, offers nothing newer than TLS 1.2.
 static CLIENT_VERSIONS: Versions = &[&TLS13, &TLS12];
 
-/// Who is trusted, and the certificate to show to others.
+/// The trusted CAs, and this process's own certificate and key if it has them.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     roots: Arc<RootCertStore>,
@@ -30,7 +30,7 @@ pub struct Credentials {
     own: Option<(Arc<CertifiedKey>, Certificate)>,
 }
 
-#[allow(deprecated, reason = "the other provider needs more than a C compiler to be built")]
+#[allow(deprecated, reason = "building the other crypto provider needs more than a C compiler")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -40,7 +40,7 @@ fn other(e: impl ToString) -> Error {
 }
 
 impl Credentials {
-    /// A certificate with its key, if they belong together.
+    /// Pairs a certificate chain with its private key, and checks that they match.
     pub(crate) fn signer(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -60,16 +60,16 @@ impl Credentials {
         Ok(Credentials { roots: Arc::new(roots), trusted, own })
     }
 
-    /// The certificate that is shown to others.
+    /// The certificate that this process presents.
     pub fn own(&self) -> Option<&Certificate> {
         self.own.as_ref().map(|(_, facts)| facts)
     }
 
-    /// Whether the certificate makes its owner a node, as others will see it.
+    /// Checks that peers will accept this process's certificate as a node's.
     pub fn check_node(&self) -> Result<(), Error> {
         let Some((key, _)) = &self.own else { return self.shown().map(|_| ()) };
         let (first, between) =
-            key.cert.split_first().ok_or_else(|| other("a certificate without content"))?;
+            key.cert.split_first().ok_or_else(|| other("the certificate chain is empty"))?;
         let verifier = NodeVerifier::new(&self.roots, provider());
         let checked = verifier.check(first, between, UnixTime::now());
         checked.map_err(|e| diagnose(&e, first, between, &self.trusted, "the certificate of this node"))
@@ -77,7 +77,7 @@ impl Credentials {
 
     fn shown(&self) -> Result<Arc<SingleCertAndKey>, Error> {
         let own = self.own.as_ref().map(|(key, _)| Arc::new(SingleCertAndKey::from(Arc::clone(key))));
-        own.ok_or(Error::Incomplete { given: "an authority", missing: "a certificate and its key" })
+        own.ok_or(Error::Incomplete { given: "a CA certificate", missing: "a certificate and its key" })
     }
 
     fn connecting(
@@ -114,27 +114,26 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    /// For a connection to a server that has a certificate for the name by which it is asked for. `protocols` are those of
-    /// ALPN.
+    /// A client configuration that verifies the server's host name. `protocols` are offered through ALPN.
     pub fn to_server(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
         let usual = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let usual = usual.build().map_err(other)?;
         self.connecting(usual, CLIENT_VERSIONS, protocols)
     }
 
-    /// For a connection to a node, whatever its name is.
+    /// A client configuration that accepts any node's certificate, without verifying the host name.
     pub fn to_node(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
         self.connecting(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, protocols)
     }
 
-    /// For clients, which may or must have a certificate.
+    /// The server configuration for clients, whose certificates are optional or required.
     pub fn for_clients(&self, is_certificate_required: bool) -> Result<Arc<ServerConfig>, Error> {
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let verifier = if is_certificate_required { verifier } else { verifier.allow_unauthenticated() };
         self.accepting(verifier.build().map_err(other)?, CLIENT_VERSIONS, &["h2", "http/1.1", "http/1.0"])
     }
 
-    /// For other nodes, which must have the certificate of a node.
+    /// The server configuration for peers, which must present a node's certificate.
     pub fn for_nodes(&self) -> Result<Arc<ServerConfig>, Error> {
         self.accepting(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, &[])
     }

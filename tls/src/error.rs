@@ -1,4 +1,4 @@
-//! What is wrong with certificates and connections: a stable code, the cause with names and dates, and the fix.
+//! TLS and certificate errors, each with a stable code, a cause with names and dates, and a fix.
 
 use crate::certificate::{Certificate, date, list, now};
 use rustls::{AlertDescription, CertificateError, ExtendedKeyPurpose, PeerMisbehaved};
@@ -10,7 +10,7 @@ const TRUST_FIX: &str = "give both sides the same CA certificate with --ca-file 
 const SAME_NAME_FIX: &str =
     "if the CA was recreated, reissue all certificates from the new one and distribute it as --ca-file";
 
-/// Why TLS cannot be spoken.
+/// Why TLS could not be configured, or a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A file cannot be read.
@@ -18,31 +18,31 @@ pub enum Error {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the operating system or the decoder said.
+        /// The error from the operating system or the decoder.
         cause: String,
     },
-    /// A file has something else in it.
-    #[error("{} holds no {what} in PEM", path.display())]
+    /// A file lacks the expected PEM section.
+    #[error("{} contains no {what} in PEM format", path.display())]
     Missing {
         /// The file.
         path: PathBuf,
-        /// What it should hold.
+        /// What it should contain.
         what: &'static str,
     },
-    /// One file is of no use without another.
-    #[error("there is {given} without {missing}")]
+    /// One setting was given without another that it requires.
+    #[error("{given} was given without {missing}")]
     Incomplete {
-        /// What was named.
+        /// What was given.
         given: &'static str,
-        /// What was not.
+        /// What is missing.
         missing: &'static str,
     },
-    /// A certificate that cannot be read.
-    #[error("a certificate cannot be read: {0}")]
+    /// A certificate cannot be parsed.
+    #[error("a certificate cannot be parsed: {0}")]
     Malformed(String),
-    /// The key belongs to another certificate.
+    /// The private key does not match the certificate.
     #[error(
-        "the key in {} is not that of the certificate in {}, which is for {names}",
+        "the key in {} does not match the certificate in {}, which is for {names}",
         key.display(), certificate.display()
     )]
     OtherKey {
@@ -65,7 +65,7 @@ pub enum Error {
         /// The key's file.
         path: PathBuf,
     },
-    /// A certificate that rustls accepts from nobody.
+    /// A certificate that rustls rejects regardless of its issuer.
     #[error("{whose} {why}")]
     Unsupported {
         /// Names the certificate.
@@ -90,40 +90,40 @@ pub enum Error {
         /// The local time.
         now: i64,
     },
-    /// A certificate was valid.
+    /// A certificate has expired.
     #[error("{whose} expired on {}; the clock here says {}", date(*not_after), date(*now))]
     Expired {
-        /// Which one.
+        /// Names the certificate.
         whose: String,
-        /// Until when.
+        /// The end of its validity.
         not_after: i64,
-        /// What the clock says.
+        /// The local time.
         now: i64,
     },
-    /// A certificate will be valid.
-    #[error("{whose} is valid from {} on; the clock here says {}", date(*not_before), date(*now))]
+    /// A certificate is not yet valid.
+    #[error("{whose} is only valid from {}; the clock here says {}", date(*not_before), date(*now))]
     NotYetValid {
-        /// Which one.
+        /// Names the certificate.
         whose: String,
-        /// From when.
+        /// The start of its validity.
         not_before: i64,
-        /// What the clock says.
+        /// The local time.
         now: i64,
     },
-    /// The certificate is for somebody else.
-    #[error("it was asked for as {expected}, and its certificate is for {presented}")]
+    /// The server's certificate does not match the host name.
+    #[error("host name mismatch: the endpoint is {expected}, but its certificate is for {presented}")]
     OtherName {
         /// The name in the endpoint.
         expected: String,
         /// The names in the certificate.
         presented: String,
     },
-    /// The certificate was issued by somebody who is not trusted.
+    /// The certificate was issued by an untrusted CA.
     #[error("{whose} chains to \"{issuer}\", but only \"{trusted}\" is trusted")]
     UnknownAuthority {
-        /// Which one.
+        /// Names the certificate.
         whose: String,
-        /// Who issued it.
+        /// The issuer at the end of its chain.
         issuer: String,
         /// The subjects of the trusted CAs.
         trusted: String,
@@ -147,27 +147,27 @@ pub enum Error {
     /// The other side had to present a certificate, and did not.
     #[error("it presented no certificate")]
     NoCertificate,
-    /// A certificate that is for clients only.
-    #[error("{whose} lacks the extended key usage serverAuth: a client's certificate makes no node")]
+    /// A client certificate was used where a node's is required.
+    #[error("{whose} lacks the extended key usage serverAuth: a client certificate cannot identify a node")]
     OfClient {
-        /// Which one.
+        /// Names the certificate.
         whose: String,
     },
-    /// The other side answered with something else than TLS.
-    #[error("it does not speak TLS there")]
+    /// The other side responded with something other than TLS.
+    #[error("it does not speak TLS on that port")]
     NoTls,
-    /// The other side takes only TLS.
-    #[error("it speaks only TLS there")]
+    /// The other side accepts only TLS.
+    #[error("it speaks only TLS on that port")]
     OnlyTls,
-    /// The other side wants a certificate, and none was shown.
-    #[error("it wants a certificate, and none was shown")]
+    /// The other side requires a client certificate, and none was presented.
+    #[error("it requires a client certificate, and none was presented")]
     CertificateRequired,
-    /// The other side refuses the certificate that it was shown.
-    #[error("it refuses {whose}: {why}")]
+    /// The other side rejected the certificate that was presented.
+    #[error("it rejects {whose}: {why}")]
     Refused {
-        /// The certificate that was shown.
+        /// Names the certificate.
         whose: String,
-        /// What it said.
+        /// The reason, derived from the TLS alert.
         why: String,
         /// What to change.
         fix: &'static str,
@@ -207,14 +207,14 @@ impl Error {
     pub fn fix(&self) -> &'static str {
         match self {
             Error::Expired { .. } => {
-                "renew it, as with 'kvnode certs', or set the clock right; a node reads its files anew by itself"
+                "renew it, for example with 'kvnode certs', or correct the clock; a node reloads its files automatically"
             }
-            Error::NotYetValid { .. } => "set the clock right, here or where the certificate was made",
+            Error::NotYetValid { .. } => "correct the clock, here or on the machine that issued the certificate",
             Error::OtherName { .. } => {
-                "ask for it by one of these names, or make it a certificate with this one: 'kvnode certs node NAME...'"
+                "connect by one of the certificate's names, or issue one that includes this name: 'kvnode certs node NAME...'"
             }
             Error::OtherKey { .. } => {
-                "name the two files that were made together with --cert-file and --key-file"
+                "pass a matching certificate and key with --cert-file and --key-file"
             }
             Error::UnknownAuthority { .. } => TRUST_FIX,
             Error::OtherAuthorityKey { .. } => SAME_NAME_FIX,
@@ -229,18 +229,18 @@ impl Error {
             }
             Error::NoTls => "use http:// in the endpoint, or give the server a certificate with --cert-file",
             Error::OnlyTls => {
-                "use https:// in the endpoint, and name the authority with --ca-file (KVNODE_CA_FILE)"
+                "use https:// in the endpoint, and pass the CA certificate with --ca-file (KVNODE_CA_FILE)"
             }
             Error::CertificateRequired => {
-                "name one with --cert-file and --key-file; 'kvnode certs client NAME' makes it"
+                "pass one with --cert-file and --key-file; 'kvnode certs client NAME' issues one"
             }
-            Error::OfClient { .. } => "make one for nodes: 'kvnode certs node NAME...'",
+            Error::OfClient { .. } => "issue a node certificate: 'kvnode certs node NAME...'",
             Error::Refused { fix, .. } | Error::Unsupported { fix, .. } => fix,
             Error::Unreadable { .. } | Error::Missing { .. } | Error::Malformed(_) => {
-                "name a readable PEM file; 'kvnode certs' makes them"
+                "pass a readable PEM file; 'kvnode certs' creates certificates and keys"
             }
             Error::Incomplete { .. } => {
-                "name the authority, the certificate and its key: --ca-file, --cert-file, --key-file"
+                "pass the CA certificate, the certificate and its key: --ca-file, --cert-file, --key-file"
             }
             Error::Other(_) => {
                 "see the log of the other side; clients need TLS 1.2 or 1.3, and nodes TLS 1.3"
@@ -249,8 +249,8 @@ impl Error {
     }
 }
 
-/// What went wrong in a connection, if it had to do with TLS. `own` tells the certificate that was shown to the other
-/// side, and `theirs` is what its certificate is called.
+/// Explains a connection error, if TLS caused it. `own` returns the certificate that this side presented, and
+/// `theirs` is how messages refer to the other side's certificate.
 pub fn explain(e: &io::Error, own: impl FnOnce() -> Option<Certificate>, theirs: &str) -> Option<Error> {
     let e = e.get_ref()?;
     if let Some(told) = e.downcast_ref::<Error>() {
@@ -307,11 +307,11 @@ fn of_certificate(e: &CertificateError, theirs: &str) -> Error {
             why: "is signed with an unsupported algorithm, such as SHA-1 or P-521",
             fix: "sign it with SHA-256 or stronger, by a CA with an RSA, P-256, P-384 or Ed25519 key",
         },
-        other => Error::Other(format!("{theirs} cannot be taken: {other}")),
+        other => Error::Other(format!("{theirs} was rejected: {other}")),
     }
 }
 
-/// A name without the type that is told with it, as in `DnsName("node1")`.
+/// Strips the type from a name that rustls formats as `DnsName("node1")`.
 fn bare(name: &str) -> String {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"').to_owned()

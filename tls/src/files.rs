@@ -1,4 +1,4 @@
-//! The files that certificates and keys are in.
+//! Loads certificates and keys from PEM files.
 
 use crate::certificate::{Certificate, now};
 use crate::{Credentials, Error};
@@ -6,18 +6,18 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
 
-/// The files by which a process shows who it is, and knows others.
+/// The PEM files with which a process authenticates itself and verifies others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The certificates of the authorities that are trusted.
+    /// The trusted CA certificates.
     pub ca: Option<PathBuf>,
-    /// The certificate that is shown, and those between it and the authority.
+    /// This process's certificate, followed by any intermediate CA certificates.
     pub certificate: Option<PathBuf>,
-    /// The certificate's key.
+    /// The certificate's private key.
     pub key: Option<PathBuf>,
 }
 
-/// What the files hold, to see whether it has changed.
+/// The raw contents of the files, which are compared to detect a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     ca: Vec<u8>,
@@ -26,12 +26,12 @@ pub struct Contents {
 }
 
 impl Files {
-    /// Whether none is named.
+    /// Whether no file is configured.
     pub fn is_empty(&self) -> bool {
         *self == Files::default()
     }
 
-    /// What they hold at present.
+    /// Reads the current contents of the files.
     pub fn contents(&self) -> Result<Contents, Error> {
         let read = |path: &Option<PathBuf>| match path {
             Some(path) => std::fs::read(path)
@@ -41,16 +41,16 @@ impl Files {
         Ok(Contents { ca: read(&self.ca)?, certificate: read(&self.certificate)?, key: read(&self.key)? })
     }
 
-    /// Reads and checks them.
+    /// Reads and validates the files.
     pub fn load(&self) -> Result<Credentials, Error> {
         self.load_from(&self.contents()?)
     }
 
-    /// Checks what they held.
+    /// Parses and validates contents that were read earlier.
     pub fn load_from(&self, contents: &Contents) -> Result<Credentials, Error> {
         let Some(ca) = &self.ca else {
             let given = if self.certificate.is_some() { "a certificate" } else { "https://" };
-            return Err(Error::Incomplete { given, missing: "the authority that is to be trusted" });
+            return Err(Error::Incomplete { given, missing: "a trusted CA certificate" });
         };
         let authorities = certificates(ca, &contents.ca)?;
         let own = match (&self.certificate, &self.key) {

@@ -1,9 +1,9 @@
-//! Certificates and TLS for nodes and clients: files become configurations of rustls, and what fails is told with the names
-//! and dates in question.
+//! TLS for nodes and clients. Builds rustls configurations from PEM files, and explains failures with the
+//! names and dates involved.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Nodes use TLS 1.3 among themselves; clients may also use TLS 1.2. Every certificate is verified.
-//! 2. Certificates are checked at each connection: no session is taken up again.
+//! 2. Session resumption is disabled, so certificates are verified on every connection.
 
 mod certificate;
 mod credentials;

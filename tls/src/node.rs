@@ -1,7 +1,8 @@
-//! Who is a node: whoever has a server's certificate of the authority. A client's certificate is none.
+//! Peer authentication: any holder of a server certificate from a trusted CA is a node. A client certificate
+//! is not sufficient.
 //!
-//! Nodes come and go at any address, and each may speak of any key. So it matters that one is a node, and not at which
-//! address it is.
+//! Host names are not verified. Nodes come and go at any address and each may access any key, so what matters
+//! is that the peer is a node, not which address it has.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -47,7 +48,7 @@ impl NodeVerifier {
     }
 }
 
-/// Connections to and between nodes that this verifies use only TLS 1.3.
+/// The error for a TLS 1.2 signature. Connections that use this verifier allow only TLS 1.3.
 fn too_old() -> rustls::Error {
     PeerIncompatible::Tls13RequiredForQuic.into()
 }

@@ -1,4 +1,4 @@
-//! A connection that may be secure.
+//! A TCP connection with or without TLS, and the handshakes that establish it.
 
 use crate::diagnosis::diagnosed;
 use crate::{Certificate, Error};
@@ -14,24 +14,24 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-/// The first byte of whoever speaks TLS: the type of its first record, a handshake.
+/// The first byte of every TLS connection: the record type of a handshake.
 ///
 /// Source: RFC 8446, section 5.1.
 pub const FIRST_BYTE: u8 = 22;
-/// How long a client that is refused may take to read why.
+/// How long a rejected client has to read the TLS alert.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// A connection with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
-    /// Without.
+    /// Plain TCP.
     Plain(TcpStream),
     /// With TLS.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Stream {
-    /// The certificate that the other side has shown, and that was found good.
+    /// The verified certificate of the other side, if it presented one.
     pub fn peer(&self) -> Option<Certificate> {
         let Stream::Tls(stream) = self else { return None };
         let first = stream.get_ref().1.peer_certificates()?.first()?;
@@ -56,7 +56,7 @@ impl Stream {
         if matches!(available, Poll::Ready(Ok(0) | Err(_))) { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// The socket, and what encrypts and decrypts beside it.
+    /// Splits the stream into its socket and its TLS session state.
     pub fn into_parts(self) -> (TcpStream, Option<Connection>) {
         match self {
             Stream::Plain(socket) => (socket, None),
@@ -74,27 +74,27 @@ impl Stream {
     }
 }
 
-/// Whether the other side of a fresh connection begins with TLS. Takes nothing from the socket.
+/// Whether the other side of a new connection starts a TLS handshake. Only peeks at the socket.
 pub async fn speaks_tls(socket: &TcpStream) -> io::Result<bool> {
     let mut first = [0u8];
     Ok(socket.peek(&mut first).await? == 1 && first == [FIRST_BYTE])
 }
 
-/// Begins TLS with a server that is asked for as `host`.
+/// Performs the client handshake, with `host` as the server name.
 pub async fn connect(config: Arc<ClientConfig>, host: &str, socket: TcpStream) -> io::Result<Stream> {
     let name = ServerName::try_from(host.to_owned())
-        .map_err(|e| io::Error::other(Error::Other(format!("{host} is no name or address: {e}"))))?;
+        .map_err(|e| io::Error::other(Error::Other(format!("{host} is not a valid host name or IP address: {e}"))))?;
     let (connected, diagnosis) = diagnosed(TlsConnector::from(config).connect(name, socket)).await;
     connected.map(|stream| Stream::Tls(Box::new(stream.into()))).map_err(|e| diagnosis.unwrap_or(e))
 }
 
-/// Begins TLS with whoever has connected, and tells it why if that fails.
+/// Performs the server handshake. On failure, it lets the client read the alert before closing.
 pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Stream> {
     let (accepted, diagnosis) = diagnosed(TlsAcceptor::from(config).accept(socket).into_fallible()).await;
     match accepted {
         Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
         Err((e, mut socket)) => {
-            // What is still unread when a socket is closed makes the system throw away the answer, too.
+            // Closing a socket with unread data sends a reset, which would discard the alert.
             let _ = socket.shutdown().await;
             let mut unread = [0u8; 1024];
             let reading = async { while socket.read(&mut unread).await.is_ok_and(|n| n > 0) {} };
