@@ -135,7 +135,7 @@ pub struct Taken {
 ///
 /// # Errors
 ///
-/// [`PeerWireError::Truncated`] for a truncated frame. A message that cannot be decoded is counted and skipped,
+/// [`PeerWireError::Truncated`] for a truncated frame. An undecodable message is counted and skipped,
 /// because the messages around it are still valid.
 pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
     take_frame_within(frame, usize::MAX)

@@ -1,4 +1,4 @@
-//! Snapshot transfer of a collection. Only key histories and metadata are sent; the receiver derives the rest.
+//! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
 use super::{CHANGE_BYTES, Collection, History, KEY_BYTES, Lease, Version};
 use crate::collections::{Frame, Patch};
