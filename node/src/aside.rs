@@ -1,14 +1,15 @@
-//! Calls with large values, beside whatever else goes on.
+//! Offloads CPU-heavy encoding and decoding of large values.
 //!
-//! Taking a value of millions of parts apart and writing it down takes seconds without a pause. The event loop has a
-//! thread of its own, from which such work is kept away: it asks [`is_much`] before it converts a reply, and has the
-//! long messages of peers converted by [`convert_at_once`]. On the other runtime a call counts what it has to convert, and
-//! once that is much it is polled where the runtime puts another thread in its place, so that probes and pages go on.
+//! Parsing or serializing a value with millions of elements takes seconds and never yields. Such work stays
+//! off the event loop's thread: the loop checks [`is_expensive`] before it converts a reply, and converts
+//! large peer messages with [`run_blocking_if_large`]. On the multi-threaded runtime, each call counts the
+//! bytes that it has to convert. Above a threshold it is polled in `block_in_place`, so that health probes
+//! and HTTP pages stay responsive.
 //!
-//! Keeps:
-//! 1. A call that converts little pays for an addition, not for a change of threads.
-//! 2. As many large calls are polled at once as there are processors. A call takes its turn and gives it back within
-//!    one poll, so that none has a turn while it waits for something else.
+//! Invariants:
+//! 1. A small call pays for an addition, not for a thread switch.
+//! 2. At most one large call per CPU is polled at a time. A call acquires and releases its permit within one
+//!    poll, so it never holds one while it waits for something else.
 
 use crate::allocator::reclaim_freed_blocks;
 use crate::error::Report;
@@ -34,24 +35,24 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tonic::Status;
 use tonic::body::Body;
 
-/// A call that converts more than this is polled aside.
+/// A call that converts more than this is offloaded.
 const LARGE_BYTES: usize = 256 << 10;
-/// Lists, objects and numbers are taken apart on the thread of the event loop up to this size: a millisecond's work.
+/// Lists, objects and numbers up to this size are parsed on the event loop's thread: about 1 ms of work.
 pub(crate) const TAKEN_APART_MAX: usize = 16 << 10;
-/// A thread for large values ends after so long without any: what others have freed of its memory is kept until it asks for more,
-/// or ends.
+/// Idle time after which a blocking thread exits. Memory that it allocated and other threads freed stays
+/// resident until it allocates again or exits.
 pub(crate) const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
-/// What stands before a message of gRPC: a flag, and its length in four bytes.
+/// The gRPC message prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 /// Copies of shorter messages are covered by what every call reserves when it begins.
 const UNCOUNTED_BYTES: usize = 4 << 10;
 
-/// What is known of a call.
+/// Per-call state that decides whether the call is offloaded.
 #[derive(Default)]
 struct Work {
-    /// The bytes that it has to convert, as far as it knows.
+    /// The bytes to convert that are known so far.
     bytes: Cell<usize>,
-    /// Whether it is polled aside at this moment.
+    /// Whether the current poll is offloaded.
     is_aside: Cell<bool>,
 }
 
@@ -60,18 +61,18 @@ tokio::task_local! {
 }
 
 thread_local! {
-    /// This thread has the event loop: a large call has to leave it.
+    /// This thread runs the event loop, so large calls must move off it.
     static IS_KEPT_FREE: Cell<bool> = const { Cell::new(false) };
-    /// The call that was just polled has to.
+    /// The call that was just polled must move off this thread.
     static HAS_TO_LEAVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// From now on large calls leave this thread.
+/// Marks the current thread as the event loop's, so that large calls move off it.
 pub(crate) fn keep_this_thread_free() {
     IS_KEPT_FREE.set(true);
 }
 
-/// To be awaited before anything that is not to run on the thread of the event loop, however small it is.
+/// Moves the current call off the event loop's thread, whatever its size.
 pub(crate) async fn leave() {
     let mut is_first = true;
     poll_fn(|_| {
@@ -88,19 +89,19 @@ fn so_far() -> usize {
     WORK.try_with(|w| w.bytes.get()).unwrap_or(0)
 }
 
-/// Whether a large call is polled where others need the thread. Several parts of a call may be under way in one poll,
-/// and any of them may have made it a large one.
+/// Whether the call is large and not offloaded yet. Several sub-futures of a call may run in one poll, and
+/// any of them may have pushed it over the threshold.
 fn is_in_the_way() -> bool {
     let most = if IS_KEPT_FREE.get() { TAKEN_APART_MAX } else { LARGE_BYTES };
     WORK.try_with(|w| w.bytes.get() > most && !w.is_aside.get()).unwrap_or(false)
 }
 
 fn count(bytes: usize) {
-    // Nobody counts what is outside of a call.
+    // Work outside of a call is not counted.
     let _ = WORK.try_with(|w| w.bytes.set(w.bytes.get().saturating_add(bytes)));
 }
 
-/// To be awaited before so many bytes are converted: a call that is large by them goes on aside.
+/// Await this before converting `bytes`. If they make the call large, it resumes offloaded.
 pub(crate) async fn convert(bytes: usize) {
     count(bytes);
     while is_in_the_way() {
@@ -108,14 +109,14 @@ pub(crate) async fn convert(bytes: usize) {
     }
 }
 
-/// The same before each of `n` operations converts whatever the call has so far.
+/// Like [`charge`], before each of `n` operations converts everything that was charged so far.
 pub(crate) async fn convert_again(n: usize) {
     convert(so_far().saturating_mul(n)).await;
 }
 
-/// How much there is to convert in a reply of the core.
+/// The bytes of a core reply that need converting.
 pub(crate) fn size(reply: &Reply) -> usize {
-    // Texts and bytes are copied as they are.
+    // Strings and bytes are copied without conversion.
     let of = |v: &Value| if matches!(v.type_name(), "string" | "bytes") { 0 } else { v.as_bytes().len() };
     match reply {
         Reply::Value { value, .. } | Reply::Changed { value, .. } | Reply::Refused { value, .. } => {
@@ -140,7 +141,7 @@ pub(crate) fn size(reply: &Reply) -> usize {
     }
 }
 
-/// The turns that are taken, and who waits for one.
+/// The number of permits in use, and the calls that wait for one.
 struct Turns {
     taken: usize,
     waiting: Vec<Waker>,
@@ -149,7 +150,7 @@ struct Turns {
 static TURNS: Mutex<Turns> = Mutex::new(Turns { taken: 0, waiting: Vec::new() });
 static TURNS_MAX: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(1, NonZero::get));
 
-/// A large call's turn to be polled.
+/// Permission to poll one large call.
 struct Turn;
 
 impl Turn {
@@ -172,12 +173,12 @@ impl Drop for Turn {
         turns.taken -= 1;
         let waiting = core::mem::take(&mut turns.waiting);
         drop(turns);
-        // All of them: one alone might be a call that nobody polls any more.
+        // Wake all: a single waker might belong to a call that is no longer polled.
         waiting.into_iter().for_each(Waker::wake);
     }
 }
 
-/// Polls a large call or its answer when it has its turn.
+/// Polls a large call or its response body once a permit is available.
 fn aside<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
     if IS_KEPT_FREE.get() {
         HAS_TO_LEAVE.set(true);
@@ -188,18 +189,18 @@ fn aside<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Po
     if has_threads() { tokio::task::block_in_place(|| poll(context)) } else { poll(context) }
 }
 
-/// Whether so many bytes are too much for the thread of the event loop, where they are only copied.
+/// Whether even copying this many bytes is too slow for the event loop's thread.
 pub(crate) fn is_large(bytes: usize) -> bool {
     bytes > LARGE_BYTES
 }
 
-/// Whether a reply is too much to be converted on the thread of the event loop.
+/// Whether a reply is too expensive to convert on the event loop's thread.
 pub(crate) fn is_much(reply: &Reply) -> bool {
     let copied = if let Reply::Value { value: Some(value), .. } = reply { value.as_bytes().len() } else { 0 };
     is_large(copied) || size(reply) > TAKEN_APART_MAX
 }
 
-/// Converts so many bytes of a peer's, on another thread if it is much.
+/// Encodes or decodes `bytes` of peer traffic, on a blocking thread if that is large.
 pub(crate) async fn convert_at_once<T: Send + 'static>(
     bytes: usize,
     convert: impl FnOnce() -> T + Send + 'static,
@@ -213,7 +214,7 @@ pub(crate) async fn convert_at_once<T: Send + 'static>(
     };
     match tokio::task::spawn_blocking(convert).await {
         Ok(converted) => converted,
-        // It panicked, or the runtime ends, and with it whoever waits here.
+        // The closure panicked, or the runtime is shutting down and will drop this task.
         Err(e) => match e.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(_) => core::future::pending().await,
@@ -221,12 +222,12 @@ pub(crate) async fn convert_at_once<T: Send + 'static>(
     }
 }
 
-/// A runtime of one thread has no other to put in its place.
+/// `block_in_place` needs the multi-threaded runtime.
 fn has_threads() -> bool {
     Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Polls a call, aside if it is a large one.
+/// Polls a call, offloaded if it is large.
 fn poll_call<F: Future>(call: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
     if !is_in_the_way() {
         return call.poll(context);
@@ -240,7 +241,7 @@ fn poll_call<F: Future>(call: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F:
     })
 }
 
-/// Answers a call, aside if it is a large one.
+/// Runs a call, and offloads it once it becomes large.
 pub(crate) async fn answered<F>(answer: F) -> Result<Response<Body>, Infallible>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
@@ -253,7 +254,7 @@ where
     WORK.scope(Work::default(), counted).await
 }
 
-/// Answers a call on the thread of the event loop for as long as it is a small one, and then on `runtime`.
+/// Runs a call on the event loop's thread while it is small, then moves it to `runtime`.
 pub(crate) async fn answered_here<F>(runtime: &Handle, mut answer: Pin<Box<F>>) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
@@ -271,7 +272,7 @@ where
     }
 }
 
-/// The answer that is made on `runtime`.
+/// Runs a future on `runtime` and awaits its output.
 pub(crate) async fn elsewhere<F>(runtime: &Handle, answer: F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
@@ -280,13 +281,13 @@ where
         Ok(response) => response,
         Err(e) => match e.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime ends, and the process with it.
+            // The runtime is shutting down, and so is the process.
             Err(_) => core::future::pending().await,
         },
     }
 }
 
-/// The answer of a large call: gRPC encodes it when it is asked for.
+/// The response body of a large call. tonic encodes lazily, so polling the body is offloaded too.
 struct Large(Body);
 
 impl HttpBody for Large {
@@ -298,7 +299,7 @@ impl HttpBody for Large {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if IS_KEPT_FREE.get() {
-            // Of a call that came here for its answer, which is made.
+            // The call has returned to the event loop's thread with a finished response.
             return Pin::new(&mut self.0).poll_frame(context);
         }
         aside(context, |context| Pin::new(&mut self.0).poll_frame(context))
@@ -313,8 +314,8 @@ impl HttpBody for Large {
     }
 }
 
-/// The request of a call of gRPC, which is decoded as soon as the last of it is there. Of a large one that is held
-/// back until the call is polled aside.
+/// A gRPC request body. tonic decodes a message as soon as its last frame arrives, so that frame of a large
+/// message is held back until the call is offloaded.
 pub(crate) struct Asked {
     body: ClientBody,
     framing: Framing,
@@ -335,7 +336,7 @@ impl Asked {
                 // Besides the bytes that arrive: the value, and the frame that goes to other nodes.
                 LARGE_BYTES..=TRANSACTION_BYTES_MAX => 2,
                 UNCOUNTED_BYTES..LARGE_BYTES => 1,
-                // A longer one is refused by every service, for its length.
+                // Every service rejects a longer message for its length.
                 _ => return Ok(()),
             };
             if is_large(length) {
@@ -440,7 +441,7 @@ mod tests {
         let call = tokio::spawn(answered(async move {
             convert(LARGE_BYTES + 1).await;
             let other = tokio::spawn(async move { told.send(()) });
-            // The only thread is busy until the other task had its turn.
+            // Blocks the only worker thread until the other task has run.
             assert_eq!(hears.recv_timeout(Duration::from_secs(10)), Ok(()));
             assert_eq!(other.await.expect("ends"), Ok(()));
             Ok(Response::new(Body::empty()))
@@ -457,7 +458,7 @@ mod tests {
             assert!(NOW.fetch_add(1, Ordering::SeqCst) < *TURNS_MAX);
             std::thread::sleep(Duration::from_millis(2));
             NOW.fetch_sub(1, Ordering::SeqCst);
-            // It has no turn while it waits.
+            // The call holds no permit while it sleeps.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let calls = (0..4 * *TURNS_MAX).map(|_| {

@@ -1,8 +1,8 @@
 //! Counts what a call decodes towards the node's memory budget.
 //!
-//! Every call runs in a [`scope`] with the lease that already counts its bytes on the wire. Code that is about to build something
-//! much larger than those bytes reserves it first, and fails the call if the budget has no room. Reservations last until the
-//! call is answered.
+//! Every call runs in a [`scope`] with the reservation that already counts its bytes on the wire. Code that
+//! is about to build something much larger than those bytes reserves it first, and fails the call if the
+//! budget is exhausted. Reservations last until the call is answered.
 
 use crate::error::Report;
 use crate::grpc::CONFLICT_VALUE_BYTES_MAX;
@@ -27,7 +27,7 @@ tokio::task_local! {
     static CALL: Call;
 }
 
-/// Runs a call whose reservations are added to `lease`.
+/// Runs a call whose allocations are added to `reservation`.
 pub(crate) fn scope<F: Future>(
     lease: Lease,
     builds_value_trees: bool,

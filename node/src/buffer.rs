@@ -1,12 +1,12 @@
-//! The buffers of connections.
+//! Helpers for connection buffers.
 
 use bytes::BytesMut;
 
-/// Has an empty buffer begin at the start of its memory again. One that goes on behind what was taken off it wanders through all
-/// of that memory, and finds none of it in the processor's cache.
+/// Resets an empty buffer to the start of its allocation. Otherwise its cursor keeps advancing through the
+/// whole allocation, and every access misses the CPU cache.
 pub(crate) fn rewind(buffer: &mut BytesMut) {
     if buffer.is_empty() {
-        // It fails where the buffer is at its start, or a part of it is still in use.
+        // Fails if the buffer is already at its start, or a part of it is still in use.
         let _ = buffer.try_reclaim(buffer.capacity() + 1);
     }
 }

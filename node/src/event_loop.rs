@@ -1,16 +1,17 @@
-//! The owner of a node's core, on the one thread that also has the peers' sockets and the clients' usual calls.
+//! The event loop: owns a node's core, on the thread that also serves peer sockets and fast-path requests.
 //!
-//! Whoever reads something from a socket gives it to the core at once, without a channel or another thread between
-//! them. When all tasks that could run have had their turn, the loop has its own: it carries out every effect, so that
-//! what came together leaves together: one Accept, one Confirm and one write for each peer.
+//! A task that reads from a socket passes its input straight to the core, without a channel or a thread hop.
+//! After all runnable tasks have run, the loop runs one iteration and executes every pending effect. Inputs
+//! that arrived together are therefore batched: one Accept, one leadership check and one write per peer.
 //!
-//! Keeps:
-//! 1. Only the thread of the loop touches the core; nothing on it waits for a socket, a client or a lock that is held
-//!    for long, and what takes long is done elsewhere ([`crate::aside`]).
-//! 2. Time given to the core never runs backwards.
-//! 3. Every request is answered once: by the core, by its deadline, or by the end of the loop.
-//! 4. In one turn clients give the core a bounded number of requests and take a bounded time; peers are not held up.
-//! 5. What is for peers waits for no socket and no timer: at most for the turns that begin within [`GATHER_TIME_MAX`], and one more.
+//! Invariants:
+//! 1. Only the loop's thread touches the core. Nothing on it blocks on a socket, a client or a long-held
+//!    lock, and slow work is offloaded ([`crate::offload`]).
+//! 2. The time passed to the core is monotonic.
+//! 3. Every request completes exactly once: with the core's reply, at its deadline, or when the loop stops.
+//! 4. Each iteration bounds the number of client requests and the time spent on them, so peers never starve.
+//! 5. Outgoing peer messages never wait for a socket or a timer. At most they wait for the iterations that
+//!    start within [`BATCH_TIME_MAX`], plus one.
 
 mod alarm;
 mod asker;
@@ -46,18 +47,20 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// With so many operations open, turns share their packets to peers. With fewer nothing more comes, with more packets are full anyway.
+/// With this many operations in flight, consecutive iterations share their packets to peers. With fewer, no
+/// more input is likely to arrive; with more, packets are full anyway.
 const GATHERED_OPERATIONS: RangeInclusive<usize> = 3..=64;
-/// They do so for this time at most.
+/// The longest time over which iterations share packets.
 const GATHER_TIME_MAX: Duration = Duration::from_micros(400);
-/// An alarm that rings so much too early is set anew, at most [`SETS_MAX`] times in this time.
+/// An alarm that would fire at least this much too early is re-armed, at most [`REARMS_MAX`] times per such
+/// period.
 const EARLY_MIN: Duration = Duration::from_millis(10);
-/// At rest each answer to a ping moves the alarm, and nothing is to ring for those that have come.
+/// On an idle node every ping reply moves the next timeout, and answered pings should cause no wakeup.
 const SETS_MAX: usize = 4;
-/// Messages of the node to itself that are taken in one turn.
+/// Messages from the node to itself that are handled per iteration.
 const OWN_PER_TURN_MAX: usize = 512;
 
-/// The microseconds since a start, which are the core's time.
+/// The core's clock: microseconds since it was started.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(Instant);
 
@@ -78,7 +81,7 @@ struct State {
     transport: Transport,
     events: mpsc::Sender<Event>,
     askers: FxHashMap<RequestId, Asker>,
-    /// How many of them wait for an operation, and not for news.
+    /// How many of the waiters wait for an operation, as opposed to a watch or an administrative request.
     operations: usize,
     deadlines: BTreeSet<(Time, RequestId)>,
     tracer: Option<Tracer>,
@@ -92,16 +95,16 @@ struct Inner {
     me: NodeRef,
     traffic: Arc<Traffic>,
     state: RefCell<State>,
-    /// The replies of this turn, which come after its messages.
+    /// This iteration's replies, which are delivered after its peer messages.
     replies: RefCell<Vec<(RequestId, Reply)>>,
-    /// The core has taken something since the last turn.
+    /// The core has received input since the last iteration.
     is_due: Cell<bool>,
-    /// Wakes the task that has the turns.
+    /// Wakes the task that runs the iterations.
     turns: RefCell<Option<Waker>>,
     intake: RefCell<Intake>,
 }
 
-/// The loop, for whoever runs on its thread. Cloning shares it.
+/// A handle to the event loop for tasks on its thread. Clones share the loop.
 #[derive(Clone)]
 pub struct EventLoop(Rc<Inner>);
 
@@ -151,12 +154,12 @@ impl EventLoop {
         self.lately()
     }
 
-    /// The time of the latest input or turn, which costs no look at the clock.
+    /// The time of the latest input or iteration. Does not read the clock.
     pub(crate) fn lately(&self) -> Time {
         self.0.lately.get()
     }
 
-    /// There is something to be carried out once the tasks that can run have run.
+    /// Schedules an iteration for after the runnable tasks have run.
     fn stir(&self) {
         if !self.0.is_due.replace(true)
             && let Some(turns) = &*self.0.turns.borrow()
@@ -165,7 +168,7 @@ impl EventLoop {
         }
     }
 
-    /// Gives what the transport heard to the core.
+    /// Passes input from the peer transport to the core.
     pub(crate) fn hear(&self, input: PeerInput) {
         let now = self.now();
         let state = &mut *self.0.state.borrow_mut();
@@ -191,17 +194,18 @@ impl EventLoop {
         self.stir();
     }
 
-    /// Ready if the core takes more of this connection in this turn; otherwise it is woken in its order.
+    /// Ready if this connection may submit more in this iteration. Otherwise it is woken in FIFO order.
     pub(crate) fn poll_room(&self, ticket: &mut Ticket, context: &Context<'_>) -> Poll<()> {
         self.0.intake.borrow_mut().poll_room(self.now(), ticket, context.waker())
     }
 
-    /// Waits until the core takes a request. It goes by [`EventLoop::lately`]: whoever then asks nothing is to look at the clock.
+    /// Waits until a request may be submitted. This uses [`EventLoop::cached_now`], so a caller that then
+    /// submits nothing must refresh it with [`EventLoop::now`].
     pub(crate) async fn room(&self, ticket: &mut Ticket) {
         poll_fn(|context| self.0.intake.borrow_mut().poll_room(self.lately(), ticket, context.waker())).await;
     }
 
-    /// Gives the core a request; `answer` gets the reply, or hears that it did not come `within` the time given.
+    /// Submits a request. `callback` gets the reply, or an error if none arrives within `timeout`.
     pub(crate) fn ask(
         &self,
         request: Request,
@@ -212,7 +216,7 @@ impl EventLoop {
         self.begin(request, parent, within, Answering::Plain(answer));
     }
 
-    /// The same without a deadline; `answer` also gets the times of request and reply.
+    /// Submits a request without a deadline. `callback` also gets the times of the request and the reply.
     pub(crate) fn ask_timed(&self, request: Request, answer: impl FnOnce(Reply, Time, Time) + 'static) {
         self.begin(request, None, None, Answering::Timed(Box::new(answer)));
     }
@@ -240,7 +244,7 @@ impl EventLoop {
         self.stir();
     }
 
-    /// Counts the keys that a client uses.
+    /// Records the request's keys in the hot-key statistics.
     fn note_keys(&self, request: &Request) {
         let hot = &self.0.traffic.recent.hot;
         if let Request::Get { key } | Request::Change { key, .. } = request {
@@ -250,9 +254,9 @@ impl EventLoop {
         }
     }
 
-    /// Has a turn whenever something is due, for ever.
+    /// Runs an iteration whenever one is due. Never returns.
     async fn turn_for_ever(&self, alarm: Alarm) {
-        // When the alarm rings, and when it was set the last times.
+        // When the alarm fires next, and when it was last armed.
         let mut armed: Option<Time> = None;
         let mut sets = VecDeque::from([Time(0); SETS_MAX]);
         let inner = &*self.0;
@@ -262,10 +266,10 @@ impl EventLoop {
             self.gather().await;
             let now = self.lately();
             armed.take_if(|at| has_rung || *at <= now);
-            // One that comes too early costs less than moving it in each turn, unless turns are rare.
+            // An early wakeup is cheaper than re-arming in every iteration, unless iterations are rare.
             let may_set = sets.front().is_none_or(|set| now.since(*set) >= EARLY_MIN);
             let is_early = |due: Time, at: Time| due < at || due.since(at) >= EARLY_MIN && may_set;
-            // What is due in the same millisecond has one turn.
+            // Timeouts in the same millisecond share one iteration.
             let rounded = |due: Time| Time::from_micros(due.0.next_multiple_of(1000));
             if let Some(due) = inner.state.borrow().next_timeout().map(rounded)
                 && armed.is_none_or(|armed| is_early(due, armed))
@@ -273,12 +277,12 @@ impl EventLoop {
                 armed = Some(due);
                 sets.pop_front();
                 sets.push_back(now);
-                alarm.set(due.since(self.now())).expect("a timer takes any time");
+                alarm.set(due.since(self.now())).expect("a timerfd accepts any duration");
             }
         }
     }
 
-    /// Waits until a turn is due and the tasks that could run have run. Tells whether the alarm has rung.
+    /// Waits until an iteration is due and the runnable tasks have run. Returns whether the alarm fired.
     async fn due(&self, alarm: &Alarm) -> bool {
         let (mut has_rung, mut has_waited) = (false, false);
         poll_fn(|context| {
@@ -295,8 +299,8 @@ impl EventLoop {
         .await
     }
 
-    /// Has a turn. With several clients more has mostly come by its end: the sockets are looked at again, without waiting, and the
-    /// peers get what comes of all of it in one packet.
+    /// Runs one or more iterations. With several clients, more input has usually arrived by the end of one, so
+    /// the sockets are polled again without blocking, and each peer gets the combined output in one packet.
     async fn gather(&self) {
         let inner = &*self.0;
         let (began, is_busy) = (self.now(), GATHERED_OPERATIONS.contains(&inner.state.borrow().operations));
@@ -333,7 +337,7 @@ impl EventLoop {
             inner.state.borrow_mut().transport.flush();
         }
         if !replies.is_empty() {
-            // Whoever is answered may ask again, for the next turn.
+            // A callback may submit a new request, which belongs to the next iteration.
             let now = self.now();
             replies.drain(..).for_each(|(id, reply)| self.answer(now, id, reply));
         }
@@ -380,18 +384,18 @@ impl EventLoop {
     fn announce(&self, event: Event) {
         self.0.traffic.happened(&event);
         let state = &mut *self.0.state.borrow_mut();
-        // Before the next message goes out: others hear only members of their own ring.
+        // Update before the next message is sent: peers accept messages only from their own ring.
         if let Event::Joined { ring, .. } | Event::FoundedAnew { ring, .. } = &event {
             state.transport.set_ring(Some(*ring));
         } else if let Event::Dissolved { .. } = &event {
             state.transport.set_ring(None);
         }
         if let Err(e) = state.events.try_send(event) {
-            warn!("an event was not announced: {e}");
+            warn!("dropped a node event: {e}");
         }
     }
 
-    /// Tells those whose deadline has come. The core finishes their operations on its own.
+    /// Fails the requests whose deadline has passed. The core still finishes their operations.
     fn end_late_calls(&self, now: Time) {
         loop {
             let late = {
@@ -412,7 +416,7 @@ impl State {
         self.core.next_timeout().into_iter().chain(self.deadlines.first().map(|(at, _)| *at)).min()
     }
 
-    /// What the node told itself, and what its time has come for.
+    /// Handles the node's messages to itself, and expired timers.
     fn take_due(&mut self, now: Time) {
         for _ in 0..self.to_self.len().min(OWN_PER_TURN_MAX) {
             let Some((message, trace)) = self.to_self.pop_front() else { break };
@@ -424,8 +428,8 @@ impl State {
         }
     }
 
-    /// A message that is part of a trace: what it causes is part of its span here, or, where this node does not
-    /// trace, of the span it came from.
+    /// Handles a traced message. Its effects belong to the local span or, if this node does not trace, to the
+    /// sender's span.
     fn take_traced(&mut self, clock: &Clock, from: NodeRef, message: Message, trace: Trace) {
         let now = clock.now();
         let tracer = self.tracer.as_mut();

@@ -1,11 +1,10 @@
-//! How everything in the process talks to the one event loop that owns the node's state.
+//! The handle through which other threads send requests to the event loop that owns the node's state.
 //!
-//! Keeps:
-//! 1. A request that was handed over is answered by the event loop or its outcome is not known; one that was
-//!    not handed over was not done. [`Closed`] tells the two apart.
-//! 2. What its caller may not ask is never handed over.
-//! 3. Dropping a waiting future never cancels an operation: the core finishes it on its own and the reply goes
-//!    nowhere.
+//! Invariants:
+//! 1. A submitted request is either answered or has an unknown outcome. A request that was not submitted was
+//!    not applied. [`HandleError`] distinguishes the two.
+//! 2. A request that its caller is not authorized to make is never submitted.
+//! 3. Dropping a waiting future never cancels an operation: the core finishes it and the reply is discarded.
 
 use crate::access::Caller;
 use crate::aside;
@@ -15,7 +14,7 @@ use crate::traces::Parent;
 use dht::{Reply, Request};
 use tokio::sync::{mpsc, oneshot};
 
-/// Cloneable access to the node's event loop, on somebody's behalf.
+/// Cloneable access to the node's event loop on behalf of one caller.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     calls: mpsc::Sender<Call>,
@@ -25,29 +24,29 @@ pub struct NodeHandle {
 /// One request on its way to the event loop.
 #[derive(Debug)]
 pub struct Call {
-    /// What is asked.
+    /// The request.
     pub request: Request,
-    /// The client's span that it is part of.
+    /// The client's span, if the request is traced.
     pub parent: Option<Parent>,
-    /// Where the answer goes; the asker may have gone.
+    /// Receives the reply; the caller may have stopped waiting.
     pub reply: oneshot::Sender<Reply>,
 }
 
-/// Why there is no answer.
+/// Why a request got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Closed {
-    /// The caller lacks permission, or there is no memory for the answer. The report says whether anything was done.
+    /// The caller lacks permission, or there is no memory for the response. The error says what was applied.
     #[error("{}", .0.message)]
     Refused(Box<Report>),
-    /// It did not take the request: nothing was done.
-    #[error("the node has stopped and did not take the request")]
+    /// The request was not submitted, so it was not applied.
+    #[error("the node has stopped and did not accept the request")]
     NotTaken,
-    /// It took the request and stopped before it answered: the outcome is not known.
+    /// The node accepted the request and stopped before it replied: the outcome is unknown.
     #[error("the node stopped before it answered")]
     NotAnswered,
 }
 
-/// The answer that is on its way to a submitted request.
+/// The future reply to a submitted request.
 #[derive(Debug)]
 pub struct Pending(oneshot::Receiver<Reply>);
 
@@ -55,7 +54,7 @@ impl Pending {
     /// Waits for the answer.
     pub async fn answer(self) -> Result<Reply, Closed> {
         let reply = self.0.await.map_err(|_| Closed::NotAnswered)?;
-        // Whoever asked makes something else of it, which may take long.
+        // The caller will convert the reply, which may be slow.
         aside::convert(aside::size(&reply)).await;
         budget::reserve_reply(&reply).map_err(|report| Closed::Refused(Box::new(report)))?;
         Ok(reply)
@@ -63,29 +62,29 @@ impl Pending {
 }
 
 impl NodeHandle {
-    /// A handle, and the queue that the event loop takes calls from; `capacity` calls wait in it at most, more
-    /// askers wait before it.
+    /// Creates a handle and the queue that the event loop reads. The queue holds `capacity` requests; further
+    /// callers wait (backpressure).
     pub fn channel(capacity: usize) -> (NodeHandle, mpsc::Receiver<Call>) {
         let (calls, queue) = mpsc::channel(capacity);
         (NodeHandle { calls, caller: Caller::default() }, queue)
     }
 
-    /// The same for what `caller` asks.
+    /// A handle that submits requests as `caller`.
     pub fn on_behalf_of(&self, caller: Caller) -> NodeHandle {
         NodeHandle { calls: self.calls.clone(), caller }
     }
 
-    /// Who asks.
+    /// The caller whose permissions apply.
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
 
-    /// Hands `request` over, waits for room if necessary, and does not wait for the answer.
+    /// Submits `request`, waiting for queue space if necessary, but not for the reply.
     pub async fn submit(&self, request: Request) -> Result<Pending, Closed> {
         self.submit_in(None, request).await
     }
 
-    /// The same for what is part of a client's span.
+    /// Like [`NodeHandle::submit`], as a child of the client's span.
     pub async fn submit_in(&self, parent: Option<Parent>, request: Request) -> Result<Pending, Closed> {
         self.caller.may_ask(&request).map_err(|r| Closed::Refused(Box::new(r)))?;
         let (reply, answer) = oneshot::channel();
@@ -93,7 +92,7 @@ impl NodeHandle {
         Ok(Pending(answer))
     }
 
-    /// Asks and waits for the answer.
+    /// Submits `request` and waits for the reply.
     pub async fn request(&self, request: Request) -> Result<Reply, Closed> {
         self.submit(request).await?.answer().await
     }

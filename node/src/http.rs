@@ -1,9 +1,9 @@
 //! The client port: one listener for HTTP/1.1 and h2c gRPC.
 //!
-//! A connection's first byte tells whether it speaks TLS ([`crate::secure`]), and the first ones after that tell the two apart. gRPC's connections stay on the thread of the event loop, where the
-//! usual calls of `kvnode.v1.Kv` are answered ([`calls`]), and so do those of JSON-RPC ([`posts`]).
-//! Everything else is answered by [`Front`] on the runtime that
-//! [`Clients::new`] was called in, so that nothing of it delays a small write.
+//! A connection's first byte shows whether it uses TLS ([`crate::secure`]), and the next bytes identify the
+//! HTTP version. HTTP/2 connections stay on the event loop's thread, which serves `kvnode.v1.Kv` calls on a
+//! fast path ([`http2`]). So do JSON-RPC connections ([`http1_fast_path`]). [`Router`] serves everything else
+//! on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small writes.
 
 mod admission;
 mod authority;
@@ -59,18 +59,18 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic_health::server::HealthReporter;
 
-/// How long a client may take until the head of its next HTTP/1.1 request has come. Those of Scalaris keep one
-/// connection for all that they do, with pauses, and not each of them opens another if it finds that one closed.
+/// How long to wait for the headers of the next HTTP/1.1 request. Scalaris clients keep one connection open
+/// through long pauses, and not all of them reconnect if it was closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Who connects and says nothing takes the place of others.
+/// Closes connections that never send anything, because they use up slots.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for one that is there when the node ends.
+/// How much longer such a connection is kept once shutdown has begun.
 const FIRST_BYTE_AT_END: Duration = Duration::from_secs(1);
-/// When a node ends, whoever has begun to connect is awaited for so long.
+/// At shutdown, how long TCP handshakes in progress may take to complete.
 const LAST_CONNECTIONS: Duration = Duration::from_millis(20);
-/// A client that takes nothing of its answer for so long is let go: the answer may be of many megabytes.
+/// Disconnects a client that reads nothing for this long: its response may hold many megabytes.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
-/// How long the body of a request to a page may take to come.
+/// How long the body of an HTTP request may take to arrive.
 pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a client that has closed its sending side may wait for responses: longer than the deadline of an operation. TCP does
 /// not distinguish it from a client that has gone.
@@ -80,16 +80,16 @@ const FIRST_REQUEST_AT_EXIT: Duration = Duration::from_millis(250);
 /// How long open calls may take to end after the shutdown began.
 const DRAIN_MAX: Duration = Duration::from_secs(6);
 
-/// What answers clients, before it has its listener.
+/// The server for the client port, before it is given its listener.
 pub struct Clients {
     api: Api,
     front: Front,
-    /// Where `front` answers.
+    /// The runtime on which `router` runs.
     runtime: Handle,
     admission: Admission,
-    /// Connections that have said nothing yet.
+    /// Connections that have not sent anything yet.
     silent: Silent,
-    /// A second listener. It belongs to no runtime yet.
+    /// A second listener, not yet registered with a runtime.
     also: Option<std::net::TcpListener>,
     /// No connection is accepted before this is cancelled.
     opened: Option<CancellationToken>,
@@ -99,8 +99,8 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// To be called within the runtime that shall answer whatever may take long. `shutdown` ends the listening, and each
-    /// connection after its open calls.
+    /// Must be called in the runtime that will serve slow-path requests. `shutdown` stops the listener, and
+    /// closes each connection after its calls in flight.
     pub fn new(handle: NodeHandle, info: ServerInfo, shutdown: CancellationToken) -> io::Result<Clients> {
         let info = Arc::new(ServerInfo { shutdown: shutdown.child_token(), ..info });
         let (drain, streams) = (info.drain.clone(), info.shutdown.clone());
@@ -134,12 +134,12 @@ impl Clients {
         })
     }
 
-    /// Answers at a second listener, too.
+    /// Also serves clients on a second listener.
     pub fn also_at(self, listener: Option<TcpListener>) -> io::Result<Clients> {
         Ok(Clients { also: listener.map(TcpListener::into_std).transpose()?, ..self })
     }
 
-    /// Done when the node has read through a quorum for the first time.
+    /// Completes after the node's first successful quorum read.
     pub fn first_read(&self) -> impl Future<Output = ()> + Send + use<> {
         self.readiness.clone().first_read()
     }
@@ -149,7 +149,7 @@ impl Clients {
         Clients { opened: Some(opened), ..self }
     }
 
-    /// Done when the listening and all connections have ended, or have had their time for that.
+    /// Completes when the listener and all connections have closed, or the drain timeout has expired.
     pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         let (served, shutdown) = (self.served.clone(), self.shutdown.clone());
         async move {
@@ -159,7 +159,7 @@ impl Clients {
             };
             tokio::select! {
                 () = served.cancelled() => {}
-                () = late => tracing::warn!("clients' calls were still open after {DRAIN_MAX:?} and were cut"),
+                () = late => tracing::warn!("aborted client calls that were still in flight after {DRAIN_MAX:?}"),
             }
         }
     }
@@ -172,7 +172,7 @@ impl Clients {
         let also = self.also.take().and_then(|l| match TcpListener::from_std(l) {
             Ok(listener) => Some(listener),
             Err(e) => {
-                tracing::error!(error = %e, "clients are not answered at the second address");
+                tracing::error!(error = %e, "cannot serve clients at the second address");
                 None
             }
         });
@@ -185,13 +185,13 @@ impl Clients {
         });
         loop {
             let stream = tokio::select! {
-                // Who has connected is answered before the listening ends.
+                // Accept pending connections before closing the listener.
                 biased;
                 accepted = either(&listener, also.as_ref()) => match accepted {
                     Ok((stream, _)) => stream,
                     Err(e) => {
-                        // Out of file descriptors, or a connection that was gone at once: neither ends the server.
-                        tracing::warn!(error = %e, "cannot accept a client's connection");
+                        // Out of file descriptors, or the connection was aborted: neither stops the server.
+                        tracing::warn!(error = %e, "cannot accept a client connection");
                         tokio::time::sleep(Duration::from_millis(20)).await;
                         continue;
                     }
@@ -199,7 +199,7 @@ impl Clients {
                 () = &mut end => break,
             };
             if let Err(e) = prepare(&stream) {
-                tracing::debug!(error = %e, "cannot set an option of a client's connection");
+                tracing::debug!(error = %e, "cannot set a socket option on a client connection");
             }
             let (this, event_loop, served) = (Rc::clone(&this), event_loop.clone(), Arc::clone(&served));
             task::spawn_local(this.connection(stream, event_loop, served));
@@ -208,7 +208,7 @@ impl Clients {
 
     async fn connection(self: Rc<Self>, stream: TcpStream, event_loop: EventLoop, served: Arc<DropGuard>) {
         let opened_at = Instant::now();
-        // Its first call may be on the way: that one is refused, rather than left in doubt.
+        // Its first call may be in flight. Wait and reject it, so that its outcome is not unknown.
         let too_late = async {
             self.shutdown.cancelled().await;
             tokio::time::sleep(FIRST_BYTE_AT_END).await;
@@ -220,11 +220,11 @@ impl Clients {
             begun = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.begin(stream)) => begun.ok().flatten(),
         };
         let Some((begun, shown)) = begun else { return };
-        // Only who speaks takes a place.
+        // Only a connection that has sent something takes a slot.
         let (share, closing) = (Share::new(&self.api.info().traffic.room), self.shutdown.child_token());
         let Some(admitted) = self.admission.admit(&share, &closing).await else {
             let limit = self.admission.limit();
-            return tracing::debug!(limit, "a client's connection was closed: there is no room");
+            return tracing::debug!(limit, "closed a client connection: connection limit reached");
         };
         let mut front = self.front.clone();
         front.shown = shown;
@@ -250,11 +250,11 @@ impl Clients {
             }
         };
         if let Err(e) = ended {
-            tracing::debug!(error = %e, "a client's connection ended");
+            tracing::debug!(error = %e, "client connection closed");
         }
     }
 
-    /// Reads the first bytes of a connection, after those of TLS if it speaks that.
+    /// Performs the TLS handshake if the client starts one, then detects the protocol.
     async fn begin(&self, socket: TcpStream) -> Option<((Protocol, Stream), Shown)> {
         let (socket, shown) = match self.api.info().secure() {
             None => (tls::Stream::Plain(socket), Shown::Nothing),
@@ -272,7 +272,7 @@ impl Clients {
         Some(((protocol, stream), shown))
     }
 
-    /// Has a connection of HTTP/1.1 served where nothing waits for the event loop's thread.
+    /// Moves an HTTP/1.1 connection off the event loop's thread.
     fn hand_over(
         &self,
         stream: Stream,
@@ -282,21 +282,21 @@ impl Clients {
     ) {
         let stream = match stream.into_parts() {
             Ok(parts) => parts,
-            Err(e) => return tracing::debug!(error = %e, "a client's connection cannot be handed over"),
+            Err(e) => return tracing::debug!(error = %e, "cannot move a client connection to another thread"),
         };
         let (shutdown, drain) = (self.shutdown.clone(), self.api.info().drain.clone());
         task::spawn_on(&self.runtime, async move {
             let connection =
                 async { http1::serve(Stream::from_parts(stream)?, front, drain, closing.clone()).await };
             if let Err(e) = limited(&held.0, &shutdown, &closing, connection).await {
-                tracing::debug!(error = %e, "a client's connection ended");
+                tracing::debug!(error = %e, "client connection closed");
             }
             drop(held);
         });
     }
 }
 
-/// The same, closed after a while if it is one too many or has made place for another, even if the client would go on.
+/// Runs a connection. One that is over the limit or was evicted is closed after [`REFUSAL_TIME`].
 async fn limited<T: Default>(
     admitted: &Admitted,
     shutdown: &CancellationToken,
@@ -307,7 +307,7 @@ async fn limited<T: Default>(
         if admitted.is_served {
             closing.cancelled().await;
             if shutdown.is_cancelled() {
-                // All calls have the time that the end of the node leaves them.
+                // During shutdown, calls get the full drain timeout instead.
                 core::future::pending::<()>().await;
             }
         }
@@ -341,25 +341,26 @@ fn kept_for_clients(info: &ServerInfo) -> usize {
     longest.min(info.memory_bytes_max / 3).max((info.memory_bytes_max / 4).min(3 * longest))
 }
 
-/// Has the system let nobody else connect. Connections that nobody has accepted are reset when their listener is closed, and whoever
-/// had sent a change on one would not know whether it was done. Who comes now tries again, here or elsewhere.
+/// Makes the kernel drop new SYN packets. Closing a listener resets the connections in its backlog, and a
+/// client that had sent a write on one would not know its outcome. A client whose SYN is dropped retries,
+/// here or at another node.
 ///
-/// Source: Linux, "Linux Socket Filtering": a filter of a socket that listens sees the header of TCP first.
+/// Source: Linux, "Linux Socket Filtering": a filter on a listening socket sees the TCP header first.
 fn take_no_more(listener: &TcpListener) {
     const FLAGS: u32 = 13;
     const SYN: u32 = 2;
     let filter = [
-        SockFilter::new(0x30, 0, 0, FLAGS), // takes that byte
-        SockFilter::new(0x45, 0, 1, SYN),   // goes on one further where this is not among them
-        SockFilter::new(0x06, 0, 0, 0),     // drops the packet
+        SockFilter::new(0x30, 0, 0, FLAGS), // load the TCP flags
+        SockFilter::new(0x45, 0, 1, SYN),   // skip the next instruction unless SYN is set
+        SockFilter::new(0x06, 0, 0, 0),     // drop the packet
         SockFilter::new(0x06, 0, 0, u32::MAX),
     ];
     if let Err(e) = SockRef::from(listener).attach_filter(&filter) {
-        tracing::debug!(error = %e, "clients that connect at the last moment may be left in doubt");
+        tracing::debug!(error = %e, "cannot block new connections; late clients may see a reset");
     }
 }
 
-/// The next connection at one of two listeners.
+/// Accepts the next connection on either listener.
 async fn either(listener: &TcpListener, also: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {
     let Some(also) = also else { return listener.accept().await };
     tokio::select! {

@@ -1,13 +1,13 @@
-//! Who a client is, as far as its connection says.
+//! Client identity from a TLS certificate.
 
 use std::sync::Arc;
 
-/// What a client's certificate says. Whoever listens puts it into the extensions of each request of a connection, once the
-/// certificate has been verified.
+/// The identity in a verified client certificate. The listener adds it to the extensions of every request on
+/// the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateNames {
-    /// Its names.
+    /// The names in the certificate.
     pub names: Arc<[String]>,
-    /// Whether it makes its owner a node.
+    /// Whether it is a node certificate.
     pub is_node: bool,
 }

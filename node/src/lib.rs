@@ -1,6 +1,6 @@
 //! The process around the core: event loop, sockets, client interfaces and the command line of `kvnode`.
 //!
-//! Everything that touches the operating system is here; what a node decides is decided in `dht`.
+//! All operating-system access is here; all protocol decisions are made in `dht`.
 
 pub mod access;
 mod allocator;

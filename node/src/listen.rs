@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-/// The sockets at which a node listens, and what others are told of them.
+/// A node's listening sockets and advertised addresses.
 pub(crate) struct Sockets {
     /// For other nodes.
     pub(crate) overlay: TcpListener,
@@ -24,16 +24,16 @@ pub(crate) struct Sockets {
     pub(crate) clients_bound: SocketAddr,
     /// Where clients reach it.
     pub(crate) client_addr: SocketAddr,
-    /// For clients of etcd that look at a port of their own.
+    /// An optional extra client port for etcd clients.
     pub(crate) etcd: Option<TcpListener>,
-    /// For services by DNS, if that is asked for.
+    /// The DNS server for service discovery, if enabled.
     pub(crate) dns: Option<dns::Server>,
 }
 
 impl Sockets {
     pub(crate) async fn open(settings: &Settings) -> Result<Sockets, RunError> {
         let at = match (settings.listen, settings.advertise) {
-            // Others are told another one, so it may be any.
+            // A separate address is advertised, so the bind address may be a wildcard.
             (Listen::At(at), Some(_)) => at,
             _ => overlay_address(settings.listen, &settings.join, settings.join_timeout).await?,
         };
@@ -43,7 +43,7 @@ impl Sockets {
         let clients_at = settings.http_listen.unwrap_or(SocketAddr::new(bound.ip(), CLIENT_PORT));
         let clients = bind(clients_at, "client", "--http-listen (KVNODE_HTTP_LISTEN)").await?;
         let clients_bound = local_addr(&clients)?;
-        // One that is bound to every address is reached at the overlay's.
+        // A wildcard client listener is advertised at the overlay's IP address.
         let is_there_too = clients_bound.ip().is_unspecified() || clients_bound.ip() == bound.ip();
         let as_overlay = is_there_too.then(|| SocketAddr::new(addr.ip(), 0));
         let client_addr = advertised(clients_bound, settings.http_advertise.or(as_overlay));
@@ -69,7 +69,7 @@ fn local_addr(listener: &TcpListener) -> Result<SocketAddr, RunError> {
     listener.local_addr().map_err(|e| RunError::Internal { cause: e.to_string() })
 }
 
-/// The overlay address to bind and to tell others.
+/// The overlay address to bind and advertise.
 async fn overlay_address(
     listen: Listen,
     join: &[HostPort],
@@ -88,7 +88,7 @@ async fn overlay_address(
                 for seed in &seeds {
                     match Picked::towards(*seed) {
                         Ok(picked) => return Ok(say(picked, port)),
-                        Err(e) => reasons.push(format!("there is no way to {seed}: {e}")),
+                        Err(e) => reasons.push(format!("no route to {seed}: {e}")),
                     }
                 }
                 if let Some(waited) = join_timeout.filter(|t| began.elapsed() >= *t) {
@@ -98,7 +98,7 @@ async fn overlay_address(
                     let hosts = join.iter().map(HostPort::to_string).collect();
                     return Err(RunError::JoinTimeout { waited, hosts, reasons });
                 }
-                warn!(reasons = reasons.join("; "), "no overlay address found yet; tried again");
+                warn!(reasons = reasons.join("; "), "no overlay address found yet; retrying");
                 sleep(Duration::from_secs(1)).await;
             }
         }
@@ -106,7 +106,7 @@ async fn overlay_address(
 }
 
 fn say(picked: Picked, port: u16) -> SocketAddr {
-    info!(address = %picked.ip, why = %picked.why, "other nodes reach this one at an address that it picked");
+    info!(address = %picked.ip, why = %picked.why, "selected the overlay address automatically");
     SocketAddr::new(picked.ip, port)
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn bind(
     if addr.ip() == Ipv6Addr::UNSPECIFIED && listener.as_ref().is_err_and(is_family_unknown) {
         listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await;
     }
-    // As many may wait to be accepted as the system allows. Beyond the usual 128, a client tries again only after seconds.
+    // Use the largest backlog that the system allows. When the default 128 overflows, clients stall for seconds.
     let listener = listener.and_then(|l| socket2::SockRef::from(&l).listen(i32::MAX).map(|()| l));
     listener.map_err(|e| {
         if e.kind() == io::ErrorKind::AddrInUse {

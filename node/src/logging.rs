@@ -17,9 +17,9 @@ use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// Lines that wait to be written; more are lost.
+/// Lines buffered for writing; further lines are dropped.
 const LINES_WAITING_MAX: usize = 8192;
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     /// Text on a terminal, JSON elsewhere.
@@ -34,21 +34,21 @@ pub enum LogFormat {
 /// Why logging could not be set up.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// The filter cannot be read.
+    /// The filter cannot be parsed.
     #[error("`{filter}` is not a log filter: {cause}")]
     Filter {
         /// The filter.
         filter: String,
-        /// Why.
+        /// The parse error.
         cause: String,
     },
-    /// It was set up before.
-    #[error("logging is set up already")]
+    /// Logging was already initialized.
+    #[error("logging is already initialized")]
     Twice,
 }
 
-/// Sets up logging for the process, and gives where its latest lines are kept, and what has the last ones written when it is
-/// dropped. Lines that cannot be written, or not as fast as they come, are lost: the node goes on.
+/// Initializes logging. Returns the buffer of recent lines, and a guard that flushes the log when dropped.
+/// Lines that cannot be written, or not fast enough, are dropped, so logging never blocks the node.
 pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(Tail, WorkerGuard), LogError> {
     let filter: Targets = settings.filter.parse().map_err(|e: ParseError| LogError::Filter {
         filter: settings.filter.clone(),
@@ -61,7 +61,7 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(Tail, WorkerGu
     let builder = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(writer.with_filter(is_shown))
-        // It would write to standard error, which ends the process if that fails.
+        // Internal errors are printed to standard error, which ends the process if that write fails.
         .log_internal_errors(false)
         .with_ansi(is_terminal)
         .with_target(false);

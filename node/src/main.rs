@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Nodes allocate on one thread what another one frees, which the system's allocator is slow at.
+/// Nodes often free memory on another thread than the one that allocated it. The system allocator is slow at that.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

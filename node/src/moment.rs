@@ -1,8 +1,8 @@
-//! When something was, on a machine whose clock may be wrong, set right, or stand still with the machine.
+//! Timestamps that tolerate a wrong wall clock, clock steps and system suspend.
 //!
-//! Keeps:
-//! 1. Moments are in the order in which they were, and as far apart, suspended time included, whatever is done to the clock.
-//! 2. A time is told by what the clock says now: once it is right, so is all that is shown of the past.
+//! Invariants:
+//! 1. Moments keep their true order and distance, including suspended time, however the wall clock is set.
+//! 2. Wall-clock times are derived from the current clock. Once it is corrected, so are all past times.
 //!
 //! Source: clock_getres(2), `CLOCK_BOOTTIME`.
 
@@ -10,15 +10,15 @@ use rustix::time::{ClockId, clock_gettime};
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What others tell of may have been before this machine was started: a year has room in front.
+/// Peers may report events from before this machine booted, so the origin is one year before boot.
 const BEFORE_START: u64 = 365 * 86_400_000;
 
-/// Milliseconds since a year before the machine was started.
+/// Milliseconds since one year before boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(u64);
 
-/// The clock of the machine, in milliseconds since 1970.
-#[allow(clippy::disallowed_methods, reason = "a time for people; nothing is decided by it")]
+/// The wall clock, in milliseconds since the Unix epoch.
+#[allow(clippy::disallowed_methods, reason = "for display only; no decision depends on it")]
 fn clock() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -32,7 +32,7 @@ impl Moment {
         Moment(BEFORE_START + u64::try_from(milliseconds).unwrap_or(0))
     }
 
-    /// So many milliseconds before this one.
+    /// The moment `milliseconds` earlier.
     pub(crate) fn before(self, milliseconds: u64) -> Moment {
         Moment(self.0.saturating_sub(milliseconds))
     }
@@ -47,17 +47,17 @@ impl Moment {
         later.0.saturating_sub(self.0)
     }
 
-    /// The milliseconds from a moment that is the same for all.
+    /// Milliseconds since the origin that all moments share.
     pub(crate) fn count(self) -> u64 {
         self.0
     }
 
-    /// When it was, in milliseconds since 1970, as the clock counts now.
+    /// Unix time in milliseconds, according to the current wall clock.
     pub(crate) fn time(self) -> u64 {
         clock().saturating_sub(self.age())
     }
 
-    /// When it was, by the clock as it was when it was first asked for: the same at each call, and never a step back.
+    /// Unix time in milliseconds, with the clock offset fixed at first use: stable and monotonic.
     pub(crate) fn stamp(self) -> u64 {
         static ORIGIN: OnceLock<u64> = OnceLock::new();
         ORIGIN.get_or_init(|| clock().saturating_sub(Moment::now().0)).saturating_add(self.0)

@@ -1,4 +1,4 @@
-//! Tells a service manager how far the process is, over the socket that systemd names in `NOTIFY_SOCKET`.
+//! Reports the process state to systemd over `NOTIFY_SOCKET` (the sd_notify protocol).
 
 use std::ffi::OsStr;
 use std::io;
@@ -8,21 +8,21 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{self, UnixDatagram};
 use tracing::warn;
 
-/// The node hands over and ends.
+/// The node is handing over its replicas and shutting down.
 pub(crate) const STOPPING: &str = "STOPPING=1";
 
-/// The node is in a ring, and clients on this machine reach it there. The address is the last word, for scripts: what the
-/// settings say may have changed since the start.
+/// The node has joined a ring and serves local clients at `clients`. The address is the last word so that
+/// scripts can read it: the configuration may have changed since the start.
 pub(crate) fn ready(clients: SocketAddr) -> String {
     format!("READY=1\nSTATUS=in a ring, for clients at {clients}")
 }
 
-/// Says so, if anybody asked to be told.
+/// Sends `state` if `NOTIFY_SOCKET` is set.
 pub(crate) fn tell(state: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|s| !s.is_empty())
         && let Err(e) = send(&socket, state)
     {
-        warn!(socket = %socket.display(), fix = "with systemd, set Type=notify", "the service manager cannot be told {state}: {e}");
+        warn!(socket = %socket.display(), fix = "with systemd, set Type=notify", "cannot send {state} to the service manager: {e}");
     }
 }
 

@@ -1,12 +1,12 @@
-//! The memory that a node uses beside its data: requests that come, answers that wait to be taken, and long frames on their way
-//! between nodes.
+//! The memory budget for everything but stored data: incoming requests, unsent responses and large peer frames.
 //!
-//! It counts towards `--max-memory` together with the data. What is small is not counted: there is a bounded number of it.
+//! These count towards `--max-memory` together with the data. Small messages are not counted, because their
+//! number is bounded.
 //!
-//! Keeps:
-//! 1. A connection holds at most half of what the others leave, so that there is always something for one more. Whoever holds
-//!    nothing may have all that is left.
-//! 2. Where the data fill the memory, there is still room for the answer to a read: data are not let in there.
+//! Invariants:
+//! 1. A connection holds at most half of what the others leave, so something always remains for one more. A
+//!    connection that holds nothing may take all that is left.
+//! 2. Reads are still served when data fills the memory, because data may not use the client reserve.
 
 use crate::error::{self, Report, size_text};
 use bytes::Bytes;
@@ -16,12 +16,12 @@ use std::sync::Arc;
 /// Shorter messages are not counted.
 const SMALL_BYTES: usize = 1 << 10;
 
-/// What there is, and what of it is taken.
+/// A node's memory limit and current usage.
 #[derive(Debug)]
 pub(crate) struct Room {
-    /// For the data and everything here.
+    /// The limit for stored data and reservations together.
     limit: AtomicUsize,
-    /// There is as much as this, however much data there are.
+    /// Bytes available for reservations however much data is stored.
     least: AtomicUsize,
     data: AtomicUsize,
     held: AtomicUsize,
@@ -35,23 +35,23 @@ impl Default for Room {
 }
 
 impl Room {
-    /// From now on there are so many bytes, and at least `least` for clients.
+    /// Sets the total limit, and the part of it that is reserved for clients.
     pub(crate) fn set(&self, limit: usize, least: usize) {
         self.limit.store(limit, Ordering::Relaxed);
         self.least.store(least, Ordering::Relaxed);
     }
 
-    /// The data have so many bytes.
+    /// Updates the size of the stored data.
     pub(crate) fn note_data(&self, bytes: usize) {
         self.data.store(bytes, Ordering::Relaxed);
     }
 
-    /// What clients and frames hold.
+    /// Bytes currently reserved by clients and peer frames.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// What is not for data: that, and at least what is kept for clients.
+    /// Bytes unavailable for data: the current reservations, and at least the client reserve.
     pub(crate) fn beside_data(&self) -> usize {
         self.held().max(self.least.load(Ordering::Relaxed))
     }
@@ -68,7 +68,7 @@ impl Room {
     }
 }
 
-/// What one connection holds of it.
+/// One connection's share of the memory budget.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Share(Arc<Part>);
 
@@ -76,7 +76,7 @@ pub(crate) struct Share(Arc<Part>);
 struct Part {
     room: Arc<Room>,
     held: AtomicUsize,
-    /// Something was asked since that was looked at last.
+    /// A call has started since the last idle check.
     is_used: AtomicBool,
 }
 
@@ -107,23 +107,23 @@ impl Share {
         self.0.room.held.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Something that may grow.
+    /// An empty reservation that can grow.
     pub(crate) fn lease(&self) -> Lease {
         Lease(Arc::new(Held { share: self.of_call(), bytes: AtomicUsize::new(0) }))
     }
 
-    /// The same share for one call of its connection: as long as that is there the connection is in use.
+    /// A clone for one call. The connection counts as busy while it exists.
     pub(crate) fn of_call(&self) -> Share {
         self.0.is_used.store(true, Ordering::Relaxed);
         self.clone()
     }
 
-    /// Whether there are more clones than `idle`, or were since this was asked last.
+    /// Whether there are more than `idle` clones, or a call has started since the last check.
     pub(crate) fn was_used(&self, idle: usize) -> bool {
         self.0.is_used.swap(false, Ordering::Relaxed) | (Arc::strong_count(&self.0) > idle)
     }
 
-    /// Counts what is there in any case.
+    /// Reserves `bytes` without checking the limit, for memory that is used regardless.
     pub(crate) fn hold(&self, bytes: usize) -> Lease {
         let lease = self.lease();
         self.add(bytes);
@@ -131,7 +131,7 @@ impl Share {
         lease
     }
 
-    /// Room for an answer that is not made yet; none is needed for a small one.
+    /// Reserves memory for a response before it is built; `None` if it is too small to count.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Option<Lease>, Report> {
         if bytes <= SMALL_BYTES {
             return Ok(None);
@@ -141,7 +141,7 @@ impl Share {
         Ok(Some(lease))
     }
 
-    /// Counts an answer until the last of it is on its way, or its connection has ended.
+    /// Counts a response until it has been sent or its connection has closed.
     pub(crate) fn keep(&self, bytes: Bytes) -> Result<Bytes, Report> {
         Ok(match self.reserve(bytes.len())? {
             Some(lease) => lease.kept_with(bytes),
@@ -150,7 +150,7 @@ impl Share {
     }
 }
 
-/// Some bytes that are held, until the last clone is dropped.
+/// Reserved bytes, released when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease(Arc<Held>);
 
@@ -161,17 +161,17 @@ struct Held {
 }
 
 impl Lease {
-    /// Holds more of a request, if there is room.
+    /// Reserves more memory for a request, if the quota allows it.
     pub(crate) fn grow(&self, bytes: usize) -> Result<(), Report> {
         self.take(bytes).map_err(|full| full.request())
     }
 
-    /// Holds more for building an answer, if there is room.
+    /// Reserves more memory for building a response, if the quota allows it.
     pub(crate) fn grow_answer(&self, bytes: usize) -> Result<(), Report> {
         if bytes <= SMALL_BYTES { Ok(()) } else { self.take(bytes).map_err(|full| full.answer()) }
     }
 
-    /// Lasts as long as these bytes, which it was made for.
+    /// Ties the reservation to the lifetime of `bytes`.
     pub(crate) fn kept_with(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Kept { bytes, _lease: self })
     }
@@ -200,7 +200,7 @@ impl AsRef<[u8]> for Kept {
     }
 }
 
-/// There is no room for so many bytes more.
+/// A reservation would exceed the connection's quota.
 struct Full {
     mine: usize,
     bytes: usize,
@@ -212,7 +212,7 @@ impl Full {
         let text = |n: usize| size_text(u64::try_from(n).unwrap_or(u64::MAX));
         let (mine, bytes, most) = (text(self.mine), text(self.bytes), text(self.most));
         format!(
-            "the connection holds {mine} in requests and answers, and {bytes} more are over its share, {most}"
+            "the connection holds {mine} in requests and responses, and {bytes} more would exceed its quota of {most}"
         )
     }
 
@@ -220,7 +220,7 @@ impl Full {
         let fix = "send less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
         Report::new(
             error::REQUESTS_FULL,
-            "there is no memory to read the request; nothing was done",
+            "not enough memory to read the request; nothing was done",
             self.cause(),
             fix,
         )
@@ -228,8 +228,8 @@ impl Full {
 
     fn answer(&self) -> Report {
         let message =
-            "there is no memory for the answer, since others were not taken; a change may have been done";
-        let fix = "take the answers, ask for less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
+            "not enough memory for the response, because earlier ones are unread; a write may have been applied";
+        let fix = "read the pending responses, request less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
         Report::new(error::ANSWERS_FULL, message, self.cause(), fix)
     }
 }

@@ -1,9 +1,9 @@
-//! A node's process from its settings to its exit code.
+//! The lifecycle of a node process: start-up, supervision and shutdown.
 //!
-//! Keeps:
-//! 1. Nothing is announced to a ring before both ports are bound.
-//! 2. The first signal hands everything over and exits with 0 within ten seconds; the second exits at once.
-//! 3. A node that names hosts to join never creates a ring because none of them resolved.
+//! Invariants:
+//! 1. The node does not contact a ring before both ports are bound.
+//! 2. The first signal hands over all replicas and exits with 0 within ten seconds. The second exits at once.
+//! 3. A node with join addresses never creates a ring merely because none of them resolved.
 
 mod gate;
 mod settings;
@@ -44,34 +44,34 @@ use tracing::{info, warn};
 
 pub use crate::config::CLIENT_PORT;
 
-/// Calls of clients that wait for the event loop.
+/// Capacity of the request queue to the event loop.
 const CALLS_WAITING_MAX: usize = 4096;
 /// Events that wait to be logged.
 const EVENTS_WAITING_MAX: usize = 4096;
-/// How long the node may take to say who is there before it leaves.
+/// Timeout for the status request that precedes leaving.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a node that has left still answers what was on its way to it; longer than others need to hear of it.
+/// How long a node that has left still answers messages in flight; longer than peers need to learn of it.
 const LINGER: Duration = Duration::from_millis(250);
 /// How long the last messages to peers may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Within this after the first signal the process ends.
 const STOP_TIMEOUT: Duration = Duration::from_millis(9600);
-/// However late it is, open calls of clients get this long.
+/// Client calls in flight get at least this long, even after [`STOP_TIMEOUT`].
 const DRAIN_MIN: Duration = Duration::from_millis(100);
 
-/// How long open calls of clients may take when the ring is given up.
+/// How long client calls in flight may take when the ring is dissolved.
 const DRAIN_ANEW: Duration = Duration::from_millis(500);
 
 /// How a node ended.
 #[derive(Debug)]
 pub enum End {
-    /// The process is to exit with this code at once, without waiting for tasks that are left.
+    /// Exit with this code immediately, without waiting for remaining tasks.
     Exit(u8),
-    /// Its ring was given up for another one: the process is to end what is left of it, and to run it anew so.
+    /// The node's ring was dissolved in favour of another. Stop all tasks and restart with these settings.
     Anew(Box<Settings>),
 }
 
-/// Runs a node until a signal ends it, or its ring is given up.
+/// Runs a node until a signal stops it or its ring is dissolved.
 pub async fn run(settings: Settings) -> Result<End, RunError> {
     let mut signals = StopSignals::new().map_err(|e| RunError::Internal { cause: e.to_string() })?;
     let prepared = tokio::select! {
@@ -81,7 +81,7 @@ pub async fn run(settings: Settings) -> Result<End, RunError> {
     prepared.supervise(signals).await
 }
 
-/// A started process: its tasks, and what they say.
+/// A started node, with its tasks and event stream.
 struct Process {
     settings: Settings,
     node: NodeRef,
@@ -97,12 +97,12 @@ struct Process {
     joined: watch::Sender<bool>,
     dns_failures: Arc<Mutex<Vec<String>>>,
     denied: Option<String>,
-    /// A member of the ring for which this node's was given up.
+    /// A member of the ring to join after a restart, once this node has abandoned its own.
     given_up_for: Option<SocketAddr>,
     virtual_nodes: Arc<VirtualNodes>,
-    /// The node itself.
+    /// The event loop's thread.
     running: Running,
-    /// What must not end before the process does. Dropping the set ends them.
+    /// Background tasks. Dropping the set aborts them.
     tasks: JoinSet<Result<(), RunError>>,
     clients: JoinSet<()>,
 }
@@ -230,7 +230,7 @@ impl Process {
             tokio::select! {
                 signal = signals.next() => return Ok(End::Exit(self.leave(signal, signals).await)),
                 () = virtual_nodes.asked_to_stop() => {
-                    info!("a client asks this process to end by shutdown_vm");
+                    info!("a client requested shutdown with shutdown_vm");
                     return Ok(End::Exit(self.leave(StopSignal::Terminate, signals).await));
                 }
                 event = self.events.recv() => match event {
@@ -248,7 +248,7 @@ impl Process {
                 cause = self.running.ended() => return Err(RunError::Internal { cause }),
                 Some(ended) = self.tasks.join_next() => ended.unwrap_or_else(task_failed)?,
                 Some(_) = self.clients.join_next() => {
-                    return Err(RunError::Internal { cause: "the client port is not served any more".to_owned() });
+                    return Err(RunError::Internal { cause: "the client listener stopped".to_owned() });
                 }
             }
         }
@@ -263,7 +263,7 @@ impl Process {
         reasons.extend(problems.iter().map(|p| format!("{p} ({})", p.fix())));
         reasons.extend(self.denied.clone());
         if reasons.is_empty() {
-            reasons.push("nobody answered".to_owned());
+            reasons.push("no node responded".to_owned());
         }
         let hosts = self.settings.join.iter().map(HostPort::to_string).collect();
         RunError::JoinTimeout { waited, hosts, reasons }
@@ -275,12 +275,12 @@ impl Process {
             Event::Joined { ring, is_creator } => {
                 self.joined.send_replace(true);
                 let (hosts, leave_timeout) = (self.settings.join.len(), self.settings.leave_timeout);
-                tracing::debug!(hosts, ?leave_timeout, "known hosts, and the time to hand over at the end");
+                tracing::debug!(hosts, ?leave_timeout, "number of join hosts and leave timeout");
                 notify::tell(&notify::ready(self.client_addr_here));
                 let role = if is_creator { "creator" } else { "member" };
                 let client = self.client_addr;
                 let next = format!("kvnode --endpoint {client} status");
-                info!(target: welcome::SERVING, ring = %ring, role, clients = %client, next, "in a ring and serving");
+                info!(target: welcome::SERVING, ring = %ring, role, clients = %client, next, "joined the ring and serving");
                 welcome::serving(&welcome::Facts {
                     overlay: self.node.addr,
                     clients: client,
@@ -291,41 +291,41 @@ impl Process {
             }
             Event::FoundedAnew { ring, nodes } => {
                 let members = nodes.len() + 1;
-                info!(ring = %ring, members, "nobody had anything of the ring: created it anew, together with who is there");
+                info!(ring = %ring, members, "no node had any of the ring's data: bootstrapped it again with the nodes present");
             }
             Event::BeginsAnew { at } => {
-                info!(at = %at, "comes back to a ring that it left when that was empty, as a new node");
+                info!(at = %at, "restarting as a new node to rejoin a ring that it left while that ring was empty");
                 self.given_up_for = Some(at);
             }
             Event::Dissolved { ring } => {
                 self.joined.send_replace(false);
-                info!(ring = %ring, "gave up an empty ring to join another");
+                info!(ring = %ring, "abandoned an empty ring to join another");
             }
             Event::RingGivenUp { ring, other, at } => {
-                warn!(ring = %ring, other = %other, at = %at, "the ring and its data were given up for another ring, by command");
+                warn!(ring = %ring, other = %other, at = %at, "ring dissolved by command: discarding its data to join another ring");
                 self.given_up_for = Some(at);
             }
             Event::JoinDenied { by, refusal } => self.on_denied(by, refusal)?,
             Event::ForeignRing { by, ring } => {
-                let fix = "decide which ring's data shall live and see `kvnode dissolve --help`";
-                warn!(by = %by, ring = %ring, fix, "another ring with data answers at an address of ours");
+                let fix = "decide which ring's data to keep, and see `kvnode dissolve --help`";
+                warn!(by = %by, ring = %ring, fix, "split brain: another ring with data responds at a known address");
             }
-            Event::MemberUp(node) => info!(member = %node, "member came"),
-            Event::MemberSuspected(node) => warn!(member = %node, "member does not answer"),
+            Event::MemberUp(node) => info!(member = %node, "member is up"),
+            Event::MemberSuspected(node) => warn!(member = %node, "member is not responding"),
             Event::MemberWeak(node, Weakness::Slow) => {
-                warn!(member = %node, "member is much slower than the others and leads nothing; give it more of a processor")
+                warn!(member = %node, "member is much slower than the others and leads no partitions; give it more CPU")
             }
             Event::MemberWeak(node, Weakness::SmallPackets(size)) => {
-                warn!(member = %node, fix = PACKETS_FIX, "only packets up to {size} bytes pass to this member; it leads nothing")
+                warn!(member = %node, fix = PACKETS_FIX, "only packets up to {size} bytes pass to this member; it leads no partitions")
             }
-            Event::MemberDead(node) => warn!(member = %node, "member counts as dead"),
+            Event::MemberDead(node) => warn!(member = %node, "member is considered dead"),
             Event::MemberLeft(node) => info!(member = %node, "member left"),
             Event::ProvedDead(node) => {
-                info!(member = %node, "another process lives at its address: it is gone for good")
+                info!(member = %node, "member is permanently gone: another process now has its address")
             }
             Event::Replaced { by } => return Err(RunError::Replaced { by }),
             Event::Salvaged { partition, lineage, keys } => {
-                warn!(partition = %partition, lineage, keys, "went on with what was left of a partition without a quorum");
+                warn!(partition = %partition, lineage, keys, "forced recovery of a partition without a quorum from its remaining data");
             }
         }
         Ok(())
@@ -334,18 +334,18 @@ impl Process {
     fn on_denied(&mut self, by: NodeRef, refusal: JoinRefusal) -> Result<(), RunError> {
         match refusal {
             _ if *self.joined.borrow() => {
-                warn!(by = %by, ?refusal, "a ring does not let this node in, which is in one already");
+                warn!(by = %by, ?refusal, "ignored a join rejection: this node is already in a ring");
                 Ok(())
             }
             JoinRefusal::NotReady | JoinRefusal::FormerRing => {
                 let why = if refusal == JoinRefusal::NotReady {
                     "it is not in a ring itself yet"
                 } else {
-                    "its ring ends, or may come back"
+                    "its ring is shutting down or may come back"
                 };
                 let text = format!("{by} answered that {why}");
                 if self.denied.as_ref() != Some(&text) {
-                    info!(by = %by, "join: {why}; asked again");
+                    info!(by = %by, "join deferred: {why}; retrying");
                     self.denied = Some(text);
                 }
                 Ok(())
@@ -359,30 +359,30 @@ impl Process {
         }
     }
 
-    /// Ends the node, whose ring was given up, and tells how to run it in the other ring. Its known hosts may be members
-    /// of the ring that is given up, so it keeps none.
+    /// Stops a node that has abandoned its ring, and returns the settings for joining the other one. The old
+    /// join addresses may belong to the abandoned ring, so they are replaced.
     async fn begin_anew(mut self, at: SocketAddr) -> End {
         if !self.peers.flushed(FLUSH_TIMEOUT).await {
-            warn!(messages = self.peers.waiting(), "not every member was told; they may keep the ring");
+            warn!(messages = self.peers.waiting(), "not all members were notified; they may keep the old ring");
         }
         self.shutdown.cancel();
         let drained = async { while self.clients.join_next().await.is_some() {} };
         if timeout(DRAIN_ANEW, drained).await.is_err() {
-            info!("calls of clients that were open are cut off");
+            info!("aborted client calls in flight");
         }
-        // Its ports are needed again.
+        // The restarted node needs the ports.
         self.running.stop().await;
         let join = vec![HostPort { host: at.ip().to_string(), port: at.port() }];
         End::Anew(Box::new(Settings { join, create: false, ..self.settings }))
     }
 
-    /// Whether no other node has anything of its ring, as far as it knows.
+    /// Whether this node is the ring's last member, as far as it knows.
     async fn is_last(&self) -> bool {
         let status = timeout(STATUS_TIMEOUT, self.handle.request(Request::Status)).await;
         matches!(status, Ok(Ok(Reply::Status(s))) if s.members_alive <= 1 && s.members_lost == 0)
     }
 
-    /// Hands over and ends; a second signal ends at once.
+    /// Hands over the replicas and returns the exit code. A second signal exits immediately.
     async fn leave(mut self, signal: StopSignal, mut signals: StopSignals) -> u8 {
         notify::tell(notify::STOPPING);
         let began = Instant::now();
@@ -391,10 +391,10 @@ impl Process {
         let leave_timeout = self.settings.leave_timeout;
         let was_joined = *self.joined.borrow();
         let is_last = self.is_last().await;
-        let what = if is_last { "ending" } else { "leaving: hands everything over" };
-        info!(?signal, "{what}; a second signal ends at once");
+        let what = if is_last { "shutting down" } else { "leaving the ring: handing over replicas" };
+        info!(?signal, "{what}; a second signal exits immediately");
         let clients = self.drain.clone();
-        // The core answers after a while how far it is, and goes on.
+        // The core replies periodically while the handover continues.
         let hand_over = async {
             clients.before_exit().await;
             loop {
@@ -406,7 +406,7 @@ impl Process {
         };
         let leaving = async {
             let first = timeout(leave_timeout, hand_over);
-            // Also if a client has just asked for one more, and that one takes its time.
+            // The timeout also covers a virtual node that a client has just added and that is slow to join.
             let others = timeout(leave_timeout, virtual_nodes.leave_all());
             tokio::join!(first, others).0
         };
@@ -423,17 +423,17 @@ impl Process {
             }
         };
         match left {
-            _ if !was_joined => info!("ended before it was in a ring"),
-            Ok(Ok(_)) if is_last => info!("the last node of its ring has ended, and its data with it"),
+            _ if !was_joined => info!("stopped before joining a ring"),
+            Ok(Ok(_)) if is_last => info!("the last node of its ring has ended; the ring's data is gone"),
             Ok(Ok(Reply::Left { is_clean: true })) => info!("left the ring"),
-            Ok(Ok(reply)) => warn!(?reply, "left the ring, and the answer was another one than expected"),
+            Ok(Ok(reply)) => warn!(?reply, "left the ring with an unexpected reply"),
             Ok(Err(e)) => warn!("left without handing over: {e}"),
             Err(_) => {
                 let waited_s = self.settings.leave_timeout.as_secs();
-                warn!(waited_s, "handing over took too long and was given up; the replicas elsewhere go on");
+                warn!(waited_s, "handover timed out; the replicas on other nodes continue");
             }
         }
-        // What others sent before they heard of it is refused, rather than left in doubt.
+        // Reject requests that peers sent before they learned of the leave, so their outcome is not unknown.
         tokio::select! {
             () = tokio::time::sleep(LINGER) => {}
             second = signals.next() => return second.exit_code(),
@@ -463,7 +463,7 @@ fn banner(settings: &Settings, node: NodeRef, client: SocketAddr, access: &str) 
         |h: &HostPort| h.port == own.port() && h.host.parse::<IpAddr>().is_ok_and(|ip| ip == own.ip());
     let role = match settings.join.as_slice() {
         hosts if settings.create || hosts.is_empty() || hosts.iter().any(is_own) => {
-            "creates a ring unless one calls it home".to_owned()
+            "creates a ring unless its former ring reclaims it".to_owned()
         }
         hosts => {
             welcome::joining(&host_names(hosts));

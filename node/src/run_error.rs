@@ -1,61 +1,61 @@
-//! Why a node's process ends by itself: code, cause with the actual values, fix.
+//! Fatal errors of a node process, each with a code, a cause with the actual values, and a fix.
 
 use core::time::Duration;
 use ring::{NodeId, NodeRef};
 use std::net::SocketAddr;
 
-/// Why a node's process ends by itself.
+/// A fatal error of a node process.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunError {
-    /// Something listens there already.
+    /// The address is already in use.
     #[error("the {port} port {addr} is taken by another process")]
     PortTaken {
-        /// Which port.
+        /// The port's role, such as "overlay" or "client".
         port: &'static str,
         /// The address.
         addr: SocketAddr,
-        /// How it is set.
+        /// The flag and environment variable that set it.
         setting: &'static str,
     },
     /// The address is not one of this machine's.
-    #[error("{} is not an address of this machine, so that the {port} port {addr} cannot be bound", addr.ip())]
+    #[error("{} is not an address of this machine, so the {port} port {addr} cannot be bound", addr.ip())]
     NotOurs {
-        /// Which port.
+        /// The port's role, such as "overlay" or "client".
         port: &'static str,
         /// The address.
         addr: SocketAddr,
-        /// How it is set.
+        /// The flag and environment variable that set it.
         setting: &'static str,
     },
-    /// The operating system refuses it for another reason.
+    /// Binding failed for another reason.
     #[error("the {port} port {addr} cannot be bound: {cause}")]
     Bind {
-        /// Which port.
+        /// The port's role, such as "overlay" or "client".
         port: &'static str,
         /// The address.
         addr: SocketAddr,
-        /// How it is set.
+        /// The flag and environment variable that set it.
         setting: &'static str,
-        /// What the operating system said.
+        /// The operating system's error.
         cause: String,
     },
-    /// The overlay address would mean nothing to others.
-    #[error("the overlay address {addr} cannot be told to other nodes")]
+    /// The overlay address is a wildcard or multicast address, which peers cannot connect to.
+    #[error("the overlay address {addr} cannot be advertised to other nodes")]
     NotAdvertisable {
         /// The address.
         addr: SocketAddr,
     },
-    /// No ring took the node.
+    /// No ring admitted the node in time.
     #[error("could not join a ring within {} s through {}: {}", waited.as_secs(), hosts.join(", "), reasons.join("; "))]
     JoinTimeout {
         /// How long it tried.
         waited: Duration,
-        /// The known hosts.
+        /// The join addresses.
         hosts: Vec<String>,
         /// What went wrong with each.
         reasons: Vec<String>,
     },
-    /// None of the known hosts has an address.
+    /// None of the join addresses resolves.
     #[error("could not join a ring within {} s: {}", waited.as_secs(), reasons.join("; "))]
     Unresolved {
         /// How long it tried.
@@ -63,34 +63,34 @@ pub enum RunError {
         /// What went wrong with each.
         reasons: Vec<String>,
     },
-    /// The ring has another replication factor than the one insisted on.
-    #[error("the ring of {by} has replication factor {ring}, this node was told {ours}")]
+    /// The ring's replication factor differs from the one that was set explicitly.
+    #[error("the ring of {by} has replication factor {ring}, but this node is configured with {ours}")]
     ReplicationFactor {
-        /// Who said so.
+        /// The member that rejected the join.
         by: NodeRef,
-        /// The ring's.
+        /// The ring's replication factor.
         ring: u8,
-        /// This node's.
+        /// This node's replication factor.
         ours: u8,
     },
     /// A member has this node's id.
-    #[error("{by} says that a member of its ring has this node's id {id} already")]
+    #[error("{by} reports that a member of its ring already has this node's id {id}")]
     IdTaken {
-        /// Who said so.
+        /// The member that rejected the join.
         by: NodeRef,
         /// The id.
         id: NodeId,
     },
-    /// Another process has this node's address, and the ring goes on with that one.
+    /// Another process has taken over this node's address, and the ring continues with that one.
     #[error("another process, {by}, answers at this node's address")]
     Replaced {
         /// The other process.
         by: NodeRef,
     },
-    /// The certificates are of no use.
+    /// The certificates cannot be used.
     #[error(transparent)]
     Security(#[from] tls::Error),
-    /// An error of the program or the machine.
+    /// A bug, or a failure of the operating system.
     #[error("{cause}")]
     Internal {
         /// What happened.
@@ -114,36 +114,36 @@ impl RunError {
         }
     }
 
-    /// What to do about it.
+    /// The suggested fix.
     pub fn fix(&self) -> String {
         match self {
             RunError::PortTaken { addr, setting, .. } => {
-                format!("end the process that listens there (`ss -ltnp 'sport = :{}'` names it) or set another port with {setting}", addr.port())
+                format!("stop the process that listens there (`ss -ltnp 'sport = :{}'` shows it) or set another port with {setting}", addr.port())
             }
             RunError::NotOurs { setting, .. } => {
                 format!("set {setting} to an address that `ip address` shows, or --listen auto")
             }
             RunError::Bind { setting, .. } => format!("set another address or port with {setting}"),
             RunError::NotAdvertisable { .. } => {
-                "set --listen (LISTEN_ADDRESS) to the one address at which other nodes reach this one, or to auto; or tell them \
-                 another one with --advertise (KVNODE_ADVERTISE)"
+                "set --listen (LISTEN_ADDRESS) to the address at which other nodes reach this one, or to auto; or advertise \
+                 another address with --advertise (KVNODE_ADVERTISE)"
                     .to_owned()
             }
             RunError::JoinTimeout { .. } => {
                 "start a node at one of these addresses, correct --join (JOIN_IP), or wait longer with --join-timeout".to_owned()
             }
             RunError::Unresolved { .. } => {
-                "correct the names in --join (JOIN_IP) or give addresses, and check the name server".to_owned()
+                "correct the names in --join (JOIN_IP) or use IP addresses, and check the DNS server".to_owned()
             }
             RunError::ReplicationFactor { ring, .. } => {
                 format!("start with --replication-factor {ring} or without it; a ring's factor is set by its creator")
             }
-            RunError::IdTaken { .. } => "start again: an id is drawn anew at every start".to_owned(),
+            RunError::IdTaken { .. } => "restart the node: it picks a new random id at every start".to_owned(),
             RunError::Replaced { .. } => {
-                "nothing, if the other process was started in its place; else give one of them another address".to_owned()
+                "no action needed if the other process replaces this one; otherwise give one of them another address".to_owned()
             }
             RunError::Security(e) => e.fix().to_owned(),
-            RunError::Internal { .. } => "start again; if it happens again, report it with the log".to_owned(),
+            RunError::Internal { .. } => "restart the node; if the error recurs, report it with the log".to_owned(),
         }
     }
 

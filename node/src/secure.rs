@@ -1,8 +1,8 @@
-//! TLS on both ports: what the node shows and trusts, as its files are at present.
+//! TLS for the client and overlay ports, with hot reloading of the certificate files.
 //!
-//! Keeps:
-//! 1. Handshakes are calculated on the runtime that [`Secure::load`] was called in, away from the event loop.
-//! 2. Files that have become wrong change nothing: what they held before goes on, and the log says what is wrong.
+//! Invariants:
+//! 1. Handshakes run on the runtime in which [`NodeTls::load`] was called, off the event loop's thread.
+//! 2. Invalid files change nothing: the previous certificates stay in use, and the error is logged.
 
 use crate::identity::CertificateNames;
 use crate::task;
@@ -20,18 +20,18 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// How often it is looked whether the files have changed.
+/// How often the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a handshake may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// From so long before a certificate expires the log says so, once a day.
+/// Seconds before the certificate's expiry from which a warning is logged once a day.
 const RENEW_BEFORE: i64 = 14 * 86_400;
 const REMIND_INTERVAL: i64 = 86_400;
 
 /// Failed handshakes of clients are logged as a warning at most this often per error code.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What follows from the files.
+/// The TLS configurations built from the files.
 #[derive(Debug)]
 struct Configs {
     for_clients: Arc<ServerConfig>,
@@ -52,7 +52,7 @@ impl Configs {
     }
 }
 
-/// TLS as this node speaks it.
+/// This node's TLS state.
 #[derive(Debug)]
 pub struct Secure {
     security: Security,
@@ -63,7 +63,7 @@ pub struct Secure {
 }
 
 impl Secure {
-    /// Reads the files. To be called within the runtime that shall calculate, which then follows the files.
+    /// Loads the files. The calling runtime will run the handshakes and reload the files when they change.
     pub fn load(security: Security) -> Result<Arc<Secure>, tls::Error> {
         let contents = security.files.contents()?;
         let configs = Configs::new(&security.files.load_from(&contents)?, security.accepts)?;
@@ -83,8 +83,8 @@ impl Secure {
         Ok(secure)
     }
 
-    /// Reads the files anew if they have changed. `last` is the problem that was found when they were looked at last: files
-    /// that are being replaced may not fit together for a moment.
+    /// Reloads the files if they have changed. `last` is the previous check's error, so that it is logged only
+    /// once. Files may briefly be inconsistent while they are being replaced.
     fn look(&self, contents: &mut Contents, last: &mut Option<tls::Error>) {
         let files = &self.security.files;
         let read = files.contents().and_then(|new| {
@@ -98,7 +98,7 @@ impl Secure {
             Ok(None) => *last = None,
             Ok(Some((new, configs))) => {
                 let names = configs.own.as_ref().map(Certificate::names_text).unwrap_or_default();
-                info!(names, "certificates were read anew");
+                info!(names, "reloaded the certificates");
                 (*contents, *last) = (new, None);
                 *self.present.write() = Arc::new(configs);
             }
@@ -109,14 +109,14 @@ impl Secure {
                 warn!(
                     code = e.code(),
                     fix = e.fix(),
-                    "new certificates cannot be used, the old ones go on: {e}"
+                    "cannot use the new certificates, keeping the old ones: {e}"
                 );
                 *last = Some(e);
             }
         }
     }
 
-    /// Tells the log that the certificate expires soon.
+    /// Logs a warning if the certificate expires soon.
     fn remind(&self, reminded: &mut i64) {
         let (now, present) = (tls::now(), self.present());
         let Some(own) = present.own.as_ref().filter(|c| c.not_after - now < RENEW_BEFORE) else { return };
@@ -125,7 +125,7 @@ impl Secure {
             let hours_left = (own.not_after - now) / 3600;
             warn!(
                 hours_left,
-                fix = "renew it; the new files are read by themselves",
+                fix = "renew it; the new files are reloaded automatically",
                 "the certificate of this node expires soon"
             );
         }
@@ -135,12 +135,12 @@ impl Secure {
         Arc::clone(&self.present.read())
     }
 
-    /// Whether those that do not speak TLS are served, too.
+    /// Whether plaintext connections are accepted too.
     pub(crate) fn accepts_plain(&self) -> bool {
         self.security.accepts == Accepts::Both
     }
 
-    /// Calculates away from the event loop, for as long as somebody waits for it: a handshake has a socket.
+    /// Runs a handshake off the event loop's thread. Dropping the future aborts it, which frees its socket.
     async fn elsewhere<T: Send + 'static>(
         &self,
         handshake: impl Future<Output = T> + Send + 'static,
@@ -153,11 +153,11 @@ impl Secure {
 
     async fn accept(&self, config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Stream> {
         let handshake = async { timeout(HANDSHAKE_MAX, tls::accept(config, socket)).await };
-        // The socket stays with the event loop, which goes on with it.
+        // The socket stays registered with the event loop, which serves it afterwards.
         self.elsewhere(handshake).await?.map_err(io::Error::other)?
     }
 
-    /// Begins TLS with a client, and tells the names in its certificate.
+    /// Performs the TLS handshake with a client, and returns the names in its certificate.
     pub(crate) async fn accept_client(
         &self,
         socket: TcpStream,
@@ -182,24 +182,24 @@ impl Secure {
         warn!(%from, code = cause.code(), fix = cause.fix(), "TLS handshake with a client failed: {cause}");
     }
 
-    /// Begins TLS with a node that has connected.
+    /// Performs the TLS handshake on an inbound peer connection.
     pub(crate) async fn accept_node(&self, socket: TcpStream) -> io::Result<Stream> {
         self.accept(Arc::clone(&self.present().for_nodes), socket).await
     }
 
-    /// Begins TLS with a node to which this one has connected.
+    /// Performs the TLS handshake on an outbound peer connection.
     pub(crate) async fn connect(&self, addr: SocketAddr, socket: TcpStream) -> io::Result<Stream> {
         let config = Arc::clone(&self.present().to_nodes);
         let handshake = async move { tls::connect(config, &addr.ip().to_string(), socket).await };
         self.elsewhere(handshake).await?
     }
 
-    /// What went wrong with a node, if it had to do with TLS.
+    /// The TLS error behind `e`, if there is one.
     pub(crate) fn explain(&self, e: &io::Error) -> Option<tls::Error> {
         tls::explain(e, || self.present().own.clone(), "its certificate")
     }
 
-    /// Has a client of other nodes speak as this one does.
+    /// Configures a client for other nodes with this node's TLS settings.
     pub(crate) fn configure(&self, builder: client::Builder) -> client::Builder {
         let builder = builder.files(self.security.files.clone());
         builder.takes_any_name(true).falls_back_to_plain(self.accepts_plain())

@@ -1,4 +1,4 @@
-//! The known hosts: resolved at the start, and again for as long as they are needed.
+//! Seed hosts (`--join`): resolved at start-up, and again periodically.
 
 use crate::handle::NodeHandle;
 use core::fmt;
@@ -14,15 +14,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-/// The overlay port of a node that says nothing else.
+/// The default overlay port.
 pub const OVERLAY_PORT: u16 = 14195;
 
 const RESOLVE_INTERVAL_JOINING: Duration = Duration::from_secs(1);
 const RESOLVE_INTERVAL_JOINED: Duration = Duration::from_secs(30);
-/// How often a member looks whether all known hosts are members. One that restarts at another address, and names itself,
-/// founds a ring of its own unless it is called home within its probation.
+/// How often a member checks that all seed hosts are still members. A seed that restarts at another address
+/// and lists itself bootstraps its own ring, unless its former ring reclaims it during probation.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// After a known host was lost it is resolved at every look for so long, then more seldom.
+/// After a seed host is lost, names are resolved at every check for this long, then less often.
 const SOON: Duration = Duration::from_secs(600);
 const RESOLVE_INTERVAL_LOST: Duration = Duration::from_secs(1);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// Why a text is not a host with or without a port.
+/// A string that is not a valid host with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not HOST or HOST:PORT (an IPv6 address with a port is [ADDR]:PORT)")]
 pub struct HostPortError(String);
@@ -73,7 +73,7 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// The addresses of `hosts`, and a sentence for each that has none.
+/// Resolves `hosts`. Returns the addresses, and an error message for each host that failed.
 pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
     let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
     for h in hosts {
@@ -90,26 +90,26 @@ pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
     (found.into_iter().collect(), failed)
 }
 
-/// What the start asks of the core once a host is known.
+/// The parameters with which the core is started once a host resolves.
 #[derive(Clone, Debug)]
 pub struct StartRequest {
-    /// The known hosts.
+    /// The seed hosts.
     pub hosts: Vec<HostPort>,
     /// Creates a ring unless an existing one admits or reclaims the node during its probation.
     pub may_create: bool,
-    /// The replication factor it insists on.
+    /// The replication factor that the ring must have, if it was set explicitly.
     pub replication_factor: Option<u8>,
-    /// Where this node is bound, and the address that others are told: a host that is the first is the second.
+    /// This node's bound and advertised address. A seed equal to the first is replaced by the second.
     pub own: (SocketAddr, SocketAddr),
 }
 
-/// Whether a listener that is bound at `bound` is the one at `addr`: at that address, or at all of this machine.
+/// Whether `addr` reaches a listener bound at `bound`, directly or through a wildcard address.
 fn is_bound(addr: SocketAddr, bound: SocketAddr) -> bool {
     let is_here = || UdpSocket::bind((addr.ip(), 0)).is_ok();
     addr == bound || bound.ip().is_unspecified() && addr.port() == bound.port() && is_here()
 }
 
-/// Starts the core as soon as a host resolves, and gives it the hosts' addresses again and again.
+/// Starts the core as soon as a host resolves, and keeps its seed addresses up to date.
 pub async fn start_and_resolve(
     start: StartRequest,
     handle: NodeHandle,
@@ -124,12 +124,12 @@ pub async fn start_and_resolve(
         let (mut seeds, failed) = resolve(&start.hosts).await;
         seeds.iter_mut().filter(|s| is_bound(**s, start.own.0)).for_each(|s| *s = start.own.1);
         if !failed.is_empty() {
-            // The name of a container that is down may not resolve until it is back: its address is still one to ask at.
+            // The name of a stopped container may not resolve until it is back, so keep its last address.
             let all: BTreeSet<SocketAddr> = seeds.into_iter().chain(known.iter().copied()).collect();
             seeds = all.into_iter().collect();
         }
         note(&failures, failed);
-        // Without any address the core would take itself for the first node.
+        // Without any address, the core would assume that it is the first node.
         if start.may_create || !seeds.is_empty() {
             if seeds != known {
                 info!(addresses = ?seeds, "join addresses");
@@ -161,7 +161,7 @@ pub async fn start_and_resolve(
     }
 }
 
-/// The known hosts that were members once, and since when one of them is none.
+/// The seed hosts that have been members, and since when one of them is missing.
 #[derive(Debug, Default)]
 struct Known {
     were_members: BTreeSet<SocketAddr>,
@@ -169,7 +169,7 @@ struct Known {
 }
 
 impl Known {
-    /// Waits until names are to be resolved again: soon if a host that was a member is none any more.
+    /// Waits until names should be resolved again, which is sooner if a seed host has dropped out of the ring.
     async fn wait(&mut self, handle: &NodeHandle, known: &[SocketAddr]) {
         let began = Instant::now();
         loop {
@@ -198,7 +198,7 @@ fn note(failures: &Mutex<Vec<String>>, failed: Vec<String>) {
     let mut last = failures.lock();
     for f in failed.iter().filter(|f| !last.contains(f)) {
         warn!(
-            fix = "check the name given with --join (JOIN_IP) and the name server; it is tried again",
+            fix = "check the name given with --join (JOIN_IP) and the DNS server; the lookup is retried",
             "{f}"
         );
     }

@@ -14,26 +14,26 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::Arc;
 use tracing_appender::non_blocking::WorkerGuard;
 
-/// How long the tasks of a node may take to end before it is begun anew.
+/// How long a node's tasks may take to stop before it is restarted.
 const ANEW_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the last lines of the log may take.
+/// How long flushing the log may take.
 const LOG_TIMEOUT: Duration = Duration::from_millis(1200);
 
-/// Waits for the last lines of the log, but not for a standard error that stalls.
+/// Flushes the log, with a timeout in case standard error is blocked.
 async fn write_the_last(log: WorkerGuard) {
     let written = tokio::task::spawn_blocking(move || drop(log));
     if tokio::time::timeout(LOG_TIMEOUT, written).await.is_err() {
-        tracing::debug!("the log is not read");
+        tracing::debug!("timed out flushing the log");
     }
 }
 
-/// A node has half as many open before anybody connects.
+/// Minimum open-file limit. A node uses half of this before any client connects.
 const FILES_MIN: u64 = 32;
-/// What the allocator and the fewest threads take of the addresses, whether or not they use the memory behind them.
+/// Address space that the allocator and the minimum number of threads reserve, used or not.
 const ADDRESSES_MIN_BYTES: u64 = 500 << 20;
 
-/// Takes as many files as the system allows: often 1024 are usual, and `connections-max` is more. An error if a node
-/// cannot run with what this process may have.
+/// Raises the open-file limit to its hard limit, because the common default of 1024 is below
+/// `connections-max`. Fails if a resource limit is too low for a node.
 fn take_limits() -> Result<(), Report> {
     let files = getrlimit(Resource::Nofile);
     // If it cannot be raised it stays as it is.
@@ -43,20 +43,20 @@ fn take_limits() -> Result<(), Report> {
             Resource::Nofile,
             FILES_MIN,
             "open files",
-            "raise it: 'ulimit -n 1024' in a shell, LimitNOFILE=1024 of a systemd service, --ulimit nofile=1024 of docker",
+            "raise it: 'ulimit -n 1024' in a shell, LimitNOFILE=1024 in a systemd unit, or --ulimit nofile=1024 for docker",
         ),
         (
             Resource::As,
             ADDRESSES_MIN_BYTES,
             "bytes of address space",
-            "lift it ('ulimit -v unlimited', LimitAS=infinity), and limit the data by --max-memory or the service by MemoryMax=",
+            "remove it ('ulimit -v unlimited', LimitAS=infinity), and limit the data with --max-memory or the service with MemoryMax=",
         ),
     ] {
         if let Some(limit) = getrlimit(resource).current.filter(|limit| *limit < min) {
-            let cause = format!("this process may have {limit} {what}, and a node needs at least {min}");
+            let cause = format!("this process is limited to {limit} {what}, but a node needs at least {min}");
             return Err(Report::new(
                 SETTING_INVALID,
-                "a limit of the system is too low for a node",
+                "a system resource limit is too low for a node",
                 cause,
                 fix,
             ));
@@ -72,9 +72,9 @@ pub fn serve(settings: Settings, shown: Vec<SettingShown>) -> Result<(), Report>
     let (log, written) = logging::init(LogFormat::Auto, &settings.log).map_err(|e| {
         Report::new(
             SETTING_INVALID,
-            "the log cannot be set up",
+            "cannot initialize logging",
             e.to_string(),
-            "set --log to a level, as info",
+            "set --log to a level, such as info",
         )
     })?;
     let mut settings = run::Settings { shown, log, ..process_settings(settings)? };
@@ -82,12 +82,12 @@ pub fn serve(settings: Settings, shown: Vec<SettingShown>) -> Result<(), Report>
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
             let fix =
-                "raise the limits on processes and threads ('ulimit -u', TasksMax= of a systemd service)";
-            Report::new(INTERNAL, "the runtime does not start", e.to_string(), fix)
+                "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
+            Report::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
         })?;
         let ended = runtime.block_on(run::run(settings));
         match ended {
-            // Nothing of the node may be left: ports, connections, memory.
+            // Release all of the old node's ports, connections and memory.
             Ok(End::Anew(anew)) => {
                 runtime.shutdown_timeout(ANEW_TIMEOUT);
                 settings = *anew;
@@ -95,7 +95,7 @@ pub fn serve(settings: Settings, shown: Vec<SettingShown>) -> Result<(), Report>
             Ok(End::Exit(code)) => {
                 runtime.block_on(write_the_last(written));
                 runtime.shutdown_background();
-                // A second signal: the code says which, and nothing is left to be done.
+                // A non-zero code identifies the signal that forced the exit. No cleanup remains.
                 return if code == 0 { Ok(()) } else { std::process::exit(i32::from(code)) };
             }
             Err(e) => {
@@ -136,5 +136,5 @@ fn process_settings(s: Settings) -> Result<run::Settings, Report> {
 
 fn report(e: &RunError) -> Report {
     let code = lookup(e.code()).unwrap_or(INTERNAL);
-    Report::new(code, "the node does not run", e.to_string(), e.fix())
+    Report::new(code, "the node cannot run", e.to_string(), e.fix())
 }

@@ -1,4 +1,4 @@
-//! Tasks of the runtimes, all of one type: what a runtime does with a task is compiled once, and not for each of them.
+//! Spawns boxed tasks, so that tokio's task machinery is compiled once instead of once per future type.
 
 mod seldom;
 
@@ -11,19 +11,19 @@ use tokio::task::JoinHandle;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Has a task done by the runtime that this is called in.
+/// Spawns a task on the current runtime.
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let task: Task = Box::pin(task);
     tokio::spawn(task)
 }
 
-/// Has a task done by another runtime.
+/// Spawns a task on `runtime`.
 pub(crate) fn spawn_on(runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let task: Task = Box::pin(task);
     runtime.spawn(task)
 }
 
-/// Has a task done on this thread.
+/// Spawns a task on the current thread.
 pub(crate) fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     let task: LocalTask = Box::pin(task);
     tokio::task::spawn_local(task)

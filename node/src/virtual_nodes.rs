@@ -1,13 +1,14 @@
-//! More nodes in this process: each a member of the ring of its own, with an overlay port of its own.
+//! Virtual nodes: additional ring members in this process, each with its own overlay port.
 //!
-//! The process' first node answers its clients and is not among them. A virtual node joins through the first
-//! node, owns positions and replicas like any other, and is told apart by its id alone. All of them end with the
-//! process; several replicas of a key may then be lost at once, as in Scalaris.
+//! The process's first node serves the clients and is not one of them. A virtual node joins through the first
+//! node, owns positions and replicas like any other, and differs only in its id. All of them stop with the
+//! process, so several replicas of a key may be lost at once, as in Scalaris.
 //!
-//! Keeps:
-//! 1. A node is named here only after it has joined, and until it was told to end.
-//! 2. At most `NODES_MAX` nodes, and one addition or ending at a time.
-//! 3. A node hands over before it ends, also if it is to be killed: no client can cost the ring a quorum by that.
+//! Invariants:
+//! 1. A node is listed only after it has joined, and until it is told to stop.
+//! 2. There are at most `NODES_MAX` nodes, and only one addition or removal runs at a time.
+//! 3. A node hands over its replicas before it stops, even on a kill request, so removing virtual nodes cannot
+//!    cost the ring a quorum.
 
 use crate::event_loop::{self, Begin, Clock, Running};
 use crate::handle::NodeHandle;
@@ -28,15 +29,15 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// Nodes of one process, the first one aside.
+/// Virtual nodes per process, not counting the first node.
 const NODES_MAX: usize = 32;
-/// How long one may take to join.
+/// How long a virtual node may take to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long one may take to hand over.
+/// How long it may take to hand over.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
-/// How long the last messages of one may take.
+/// How long flushing its last messages may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
-/// An answer is on its way before the process ends.
+/// Time for the response to be sent before the process stops.
 const ANSWER_TIME: Duration = Duration::from_millis(200);
 const QUEUE_MAX: usize = 256;
 
@@ -47,9 +48,9 @@ pub struct Spec {
     pub overlay: SocketAddr,
     /// Where the process answers clients.
     pub client: SocketAddr,
-    /// The core's bounds and times.
+    /// The core's limits and timeouts.
     pub core: Config,
-    /// The transport's.
+    /// The peer transport's limits and timeouts.
     pub peers: PeerOptions,
 }
 
@@ -57,35 +58,35 @@ pub struct Spec {
 #[derive(Debug)]
 pub struct VirtualNodes {
     spec: Spec,
-    /// Held for a look or an entry, never while a node joins or hands over: others ask which nodes there are.
+    /// Held only briefly, never while a node joins or hands over, so that listing the nodes does not block.
     nodes: Mutex<BTreeMap<String, VirtualNode>>,
-    /// Held by the one addition or ending that is under way.
+    /// Serializes additions and removals.
     changing: tokio::sync::Mutex<()>,
     stop: CancellationToken,
-    /// The process ends: no more are added.
+    /// Cancelled at shutdown, after which no nodes are added.
     leaving: CancellationToken,
 }
 
-/// A node that has joined. Dropping it ends it without a word.
+/// A node that has joined. Dropping it stops it without a handover.
 #[derive(Debug)]
 struct VirtualNode {
     handle: NodeHandle,
     peers: Arc<Peers>,
-    /// It hands over. It is not named any more, but holds what it has not given yet.
+    /// It is handing over: no longer listed, but it may still hold replicas.
     is_ending: bool,
     _running: Running,
     _tasks: JoinSet<()>,
 }
 
 impl VirtualNodes {
-    /// None yet.
+    /// Creates an empty set.
     pub fn new(spec: Spec) -> Arc<VirtualNodes> {
         let (stop, leaving) = (CancellationToken::new(), CancellationToken::new());
         let (nodes, changing) = (Mutex::default(), tokio::sync::Mutex::default());
         Arc::new(VirtualNodes { spec, nodes, changing, stop, leaving })
     }
 
-    /// The ways to them.
+    /// A handle to each virtual node.
     pub(crate) fn handles(&self) -> Vec<NodeHandle> {
         self.nodes.lock().values().map(|n| n.handle.clone()).collect()
     }
@@ -100,7 +101,7 @@ impl VirtualNodes {
                 break;
             }
             let started = tokio::select! {
-                () = self.leaving.cancelled() => Err("this process ends".to_owned()),
+                () = self.leaving.cancelled() => Err("this process is shutting down".to_owned()),
                 started = VirtualNode::start(&self.spec) => started,
             };
             match started {
@@ -109,8 +110,8 @@ impl VirtualNodes {
                     added.push(name);
                 }
                 Err(cause) => {
-                    // What hinders one hinders the next.
-                    warn!(cause, "a virtual node did not join; no more are tried");
+                    // The next node would fail for the same reason.
+                    warn!(cause, "a virtual node failed to join; not adding any more");
                     failed.push(cause);
                     break;
                 }
@@ -123,21 +124,21 @@ impl VirtualNodes {
         let mut ended = Vec::new();
         for name in names {
             if self.leaving.is_cancelled() {
-                // All that are left hand over at once.
+                // `leave_all` hands over the remaining nodes in parallel.
                 break;
             }
             let ending = self.nodes.lock().get_mut(&name).map(VirtualNode::hand_over);
             if let Some(ending) = ending {
                 ending.await;
                 self.nodes.lock().remove(&name);
-                info!(node = name, "virtual node ended");
+                info!(node = name, "virtual node stopped");
                 ended.push(name);
             }
         }
         ended
     }
 
-    /// All hand over at once; for the end of the process.
+    /// Hands over all virtual nodes in parallel, at shutdown.
     pub async fn leave_all(&self) {
         self.leaving.cancel();
         let _changing = self.changing.lock().await;
@@ -177,7 +178,7 @@ impl Process for VirtualNodes {
     async fn end_any(self: &Arc<Self>, n: usize) -> Vec<String> {
         let this = Arc::clone(self);
         to_the_end(async move {
-            // Chosen when nobody else adds or ends any, so that two calls end two.
+            // Choose under the lock, so that two concurrent calls do not pick the same node.
             let _changing = this.changing.lock().await;
             let mut names = this.names();
             while names.len() > n {
@@ -198,7 +199,7 @@ impl Process for VirtualNodes {
     }
 
     fn kill(&self) {
-        warn!("a client ends this process at once by kill_vm");
+        warn!("a client requested an immediate exit with kill_vm");
         task::spawn(async {
             sleep(ANSWER_TIME).await;
             std::process::exit(137);
@@ -206,7 +207,7 @@ impl Process for VirtualNodes {
     }
 }
 
-/// Does it whether or not the client that asked still waits: a node that is dropped while it hands over has crashed.
+/// Runs `f` even if the client disconnects: dropping a node during its handover would amount to a crash.
 async fn to_the_end<T: Default + Send + 'static>(f: impl Future<Output = T> + Send + 'static) -> T {
     // It fails only if the process ends meanwhile.
     tokio::spawn(f).await.unwrap_or_default()
@@ -242,7 +243,7 @@ impl VirtualNode {
             overlay: Some(listener),
             clients: None,
         });
-        let running = running.map_err(|e| format!("its thread does not begin: {e}"))?;
+        let running = running.map_err(|e| format!("cannot start its thread: {e}"))?;
         let node = VirtualNode { handle, peers, is_ending: false, _running: running, _tasks: tasks };
         let seeds = vec![spec.overlay];
         let start = Request::Start { seeds, creates_at_once: false, replication_factor: None };
@@ -257,7 +258,7 @@ impl VirtualNode {
         }
     }
 
-    /// Done when it can be dropped.
+    /// Hands over the node's replicas. The node can be dropped once this completes.
     fn hand_over(&mut self) -> impl Future<Output = ()> + Send + use<> {
         self.is_ending = true;
         let (handle, peers) = (self.handle.clone(), Arc::clone(&self.peers));
@@ -271,7 +272,7 @@ impl VirtualNode {
     }
 }
 
-/// Tells whoever waits that the node has joined.
+/// Sets `joined` when the node has joined.
 async fn follow(mut events: mpsc::Receiver<Event>, joined: watch::Sender<bool>) {
     while let Some(event) = events.recv().await {
         if let Event::Joined { .. } = event {

@@ -1,21 +1,21 @@
-//! What a person sees who starts a node in a terminal: what runs, where the dashboard is, and what to type next.
+//! The start-up screen in a terminal: what is running, the dashboard's address, and what to type next.
 //!
-//! The lines of the log that say the same for programs are not shown there ([`IN_TERMINAL_ELSEWHERE`]).
+//! Log lines with the same information are hidden in a terminal ([`HIDDEN_IN_TERMINAL`]).
 
 use crate::logging::START;
 use std::io::{self, IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// The target of the line that tells that the node is in a ring.
+/// The log target of the line that reports that the node has joined a ring.
 pub(crate) const SERVING: &str = "kvnode::serving";
-/// Lines of these targets are told by this module in a terminal.
+/// Log targets that this module's output replaces in a terminal.
 pub(crate) const IN_TERMINAL_ELSEWHERE: [&str; 2] = [START, SERVING];
 
-/// The client address that commands use where nothing else is said.
+/// The default endpoint of client commands.
 const USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8000);
 
-/// What is told of a node.
+/// The details shown on the start-up screen.
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
     pub(crate) overlay: SocketAddr,
@@ -23,24 +23,24 @@ pub(crate) struct Facts {
     pub(crate) replication_factor: u8,
     /// The hosts through which it joined a ring; none if it has created one.
     pub(crate) joined: Option<String>,
-    /// The authority that clients have to trust; none if TLS is not spoken.
+    /// The CA certificate that clients must trust; `None` without TLS.
     pub(crate) ca_file: Option<PathBuf>,
 }
 
 fn say(text: &str) {
     let mut err = io::stderr();
     if err.is_terminal() {
-        // Who closes the terminal does not read it.
+        // The terminal may have been closed.
         let _ = err.write_all(text.as_bytes());
     }
 }
 
-/// Tells that the node looks for its ring, which may take a while.
+/// Announces that the node is joining, which may take a while.
 pub(crate) fn joining(hosts: &str) {
-    say(&format!("kvnode {} joins a ring through {hosts} ...\n", env!("CARGO_PKG_VERSION")));
+    say(&format!("kvnode {} is joining a ring through {hosts} ...\n", env!("CARGO_PKG_VERSION")));
 }
 
-/// Tells that the node serves.
+/// Prints the start-up screen.
 pub(crate) fn serving(facts: &Facts) {
     say(&screen(facts));
 }
@@ -58,10 +58,10 @@ fn screen(f: &Facts) -> String {
     };
     let what = match &f.joined {
         Some(hosts) => format!("is a member of the ring that it joined through {hosts}"),
-        None => format!("runs: a new ring of one node, for {} replicas of each key", f.replication_factor),
+        None => format!("is running: a new ring of one node, replication factor {}", f.replication_factor),
     };
     let other = match f.overlay.ip() {
-        // Of IPv6 there is one address of this machine alone.
+        // IPv6 has only one loopback address, so use other ports.
         IpAddr::V6(ip) if ip.is_loopback() => {
             let next = |a: SocketAddr| SocketAddr::new(a.ip(), a.port().saturating_add(1));
             format!("{} --http-listen {}", next(f.overlay), next(f.clients))
@@ -70,11 +70,11 @@ fn screen(f: &Facts) -> String {
         IpAddr::V4(_) | IpAddr::V6(_) => "ADDRESS".to_owned(),
     };
     let end = match f.joined {
-        Some(_) => "Ctrl-C hands its data to the other nodes and ends it.",
-        None => "Ctrl-C ends it. Data live in memory only: those of the last node end with it.",
+        Some(_) => "Ctrl-C hands its data over to the other nodes and stops it.",
+        None => "Ctrl-C stops it. Data is in memory only and is lost when the last node stops.",
     };
     let build = if cfg!(debug_assertions) {
-        "This build is not optimised. For load, take 'cargo run --release'.\n"
+        "This is a debug build. For real load, use 'cargo run --release'.\n"
     } else {
         ""
     };

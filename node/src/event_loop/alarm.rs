@@ -1,7 +1,7 @@
-//! The one timer of the loop's thread.
+//! The event loop's single timer, backed by a timerfd.
 //!
-//! A timer of the runtime wakes a resting thread up to five times for each alarm: at the bounds of its wheel, and through itself
-//! whenever it is set. One of the kernel's does so once.
+//! A tokio timer wakes an idle thread up to five times per deadline: at the level boundaries of its timer
+//! wheel, and whenever it is reset. A kernel timer wakes it once.
 
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -22,15 +22,15 @@ impl Alarm {
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         #[expect(
             deprecated,
-            reason = "it is unsound for types that lend a descriptor and close it; this one owns its own"
+            reason = "unsound only for types that close a descriptor they lent out; OwnedFd does not"
         )]
         let timer = AsyncFd::with_interest(timer, Interest::READABLE)?;
         Ok(Alarm(timer))
     }
 
-    /// Rings after this time, and not when it was to before.
+    /// Arms the alarm to fire after this delay, replacing the previous deadline.
     pub(super) fn set(&self, after: Duration) -> io::Result<()> {
-        // Zero would turn it off.
+        // Zero would disarm the timer.
         let after = after.max(Duration::from_nanos(1));
         let it_value = Timespec {
             tv_sec: i64::try_from(after.as_secs()).unwrap_or(i64::MAX),
@@ -41,7 +41,7 @@ impl Alarm {
         Ok(())
     }
 
-    /// Has the task woken when it rings next. Tells whether it has rung since the last call.
+    /// Registers the task's waker, and returns whether the alarm has fired since the last call.
     pub(super) fn listen(&self, context: &mut Context<'_>) -> io::Result<bool> {
         let mut has_rung = false;
         while let Poll::Ready(ready) = self.0.poll_read_ready(context) {

@@ -1,4 +1,4 @@
-//! Who waits for a reply of the core.
+//! Callers that wait for a reply from the core.
 
 use crate::http::PROBE_KEY;
 use crate::metrics::OperationKind;
@@ -7,21 +7,21 @@ use dht::collections::Query;
 use dht::{Reply, Request};
 use ring::Time;
 
-/// Why a request has no reply.
+/// The request's deadline passed before the core replied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Late;
 
-/// What is done with the reply, on the loop's thread and between two inputs of the core.
+/// Receives the reply. Runs on the loop's thread, between two inputs to the core.
 pub(crate) type Answer = Box<dyn FnOnce(Result<Reply, Late>)>;
 
-/// The two kinds of it.
+/// A reply callback, with or without timestamps.
 pub(super) enum Answering {
     Plain(Answer),
-    /// It is told when it asked, and the time now.
+    /// Also receives the time of the request and the current time.
     Timed(Box<dyn FnOnce(Reply, Time, Time)>),
 }
 
-/// Who waits for a reply, and what is to be counted when it comes.
+/// A pending request's callback, and the data for its metrics and trace.
 pub(super) struct Asker {
     pub(super) answer: Answering,
     pub(super) began: Time,
@@ -30,7 +30,7 @@ pub(super) struct Asker {
     pub(super) span: Option<Box<Open>>,
 }
 
-/// What a request is counted as.
+/// The operation kind under which metrics count a request, if any.
 pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
     match request {
         Request::Get { key } if key.as_bytes() == PROBE_KEY => Some(OperationKind::Probe),
@@ -38,7 +38,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Change { .. } => Some(OperationKind::Change),
         Request::Transact(_) => Some(OperationKind::Transaction),
         Request::Edit { .. } => Some(OperationKind::Change),
-        // Whoever waits for changes does not wait for this node.
+        // A watch's waiting time is not this node's latency.
         Request::Look { query: Query::Changes { .. }, .. } => None,
         Request::Look { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
             Some(OperationKind::Probe)

@@ -1,32 +1,32 @@
-//! The verbs of a core, as the event loop uses them.
+//! The interface through which the event loop drives a sans-IO core.
 
 use dht::tx::report::TxReport;
 use dht::{DhtNode, Effect, Message, Request, RequestId, Trace};
 use ring::{NodeRef, RingId, Time};
 
-/// What the event loop drives: inputs go in, effects come out. [`DhtNode`] says what each verb means.
+/// A state machine that consumes inputs and emits effects. [`DhtNode`] documents each method.
 ///
-/// What a core without peers needs not do is left out by default.
+/// Methods that a core without peers does not need have default implementations.
 pub trait Core {
-    /// A request of a client or of the process.
+    /// Handles a request from a client or from the process itself.
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request);
 
-    /// The next thing to do outside.
+    /// Returns the next effect to execute.
     fn poll_effect(&mut self) -> Option<Effect>;
 
-    /// A message of another node.
+    /// Handles a message from another node.
     fn handle_message(&mut self, _now: Time, _from: NodeRef, _message: Message) {}
 
     /// The connection to a node broke or could not be made.
     fn handle_connection_lost(&mut self, _now: Time, _peer: NodeRef) {}
 
-    /// Only packets up to this size pass to a node, or all.
+    /// Reports the largest packet that reaches a peer; `None` if there is no restriction.
     fn handle_packet_size(&mut self, _peer: NodeRef, _packet_bytes: Option<u16>) {}
 
-    /// A long message of a node is on its way.
+    /// Reports that a large message from a peer is arriving, which shows that the peer is alive.
     fn handle_sign_of_life(&mut self, _now: Time, _from: NodeRef) {}
 
-    /// The moment of [`Core::next_timeout`] has come.
+    /// Handles the timers that were due at [`Core::next_timeout`].
     fn handle_timeout(&mut self, _now: Time) {}
 
     /// When [`Core::handle_timeout`] is to be called next.
@@ -34,25 +34,25 @@ pub trait Core {
         None
     }
 
-    /// Whether it takes this message of a member of `ring`.
+    /// Whether the core accepts this message from a member of `ring`.
     fn hears(&self, _ring: Option<RingId>, _message: &Message) -> bool {
         true
     }
 
-    /// The next input, and only that, is part of this trace.
+    /// Sets the trace context for the next input only.
     fn set_trace(&mut self, _trace: Option<Trace>) {}
 
-    /// What a transaction went through.
+    /// Returns the next report on a transaction's execution.
     fn poll_report(&mut self) -> Option<TxReport> {
         None
     }
 
-    /// The bytes of its data, and of what is on its way to become data.
+    /// Bytes of stored data, including writes in flight.
     fn data_bytes(&self) -> usize {
         0
     }
 
-    /// What is not for data of the memory.
+    /// Sets the bytes reserved for in-flight requests, responses and peer frames.
     fn set_bytes_elsewhere(&mut self, _bytes: usize) {}
 }
 

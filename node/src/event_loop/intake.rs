@@ -1,31 +1,32 @@
-//! How much clients give the core in one turn, and in which order they come when that is not all.
+//! Admission control: each event-loop iteration has a request budget, and clients beyond it wait in FIFO order.
 //!
-//! Keeps:
-//! 1. While anybody waits, a connection that comes waits behind: clients that were just answered do not take all room again.
-//! 2. A turn wakes no more than can have room in the next one.
+//! Invariants:
+//! 1. While any connection waits, new arrivals queue behind it. Clients that were just answered cannot take
+//!    the whole budget again.
+//! 2. An iteration wakes no more connections than the next one can admit.
 
 use core::task::{Poll, Waker};
 use core::time::Duration;
 use ring::Time;
 use std::collections::BTreeMap;
 
-/// Requests of clients taken in one turn.
+/// Client requests admitted per iteration.
 const REQUESTS_PER_TURN_MAX: usize = 512;
-/// Clients give the core nothing more after this: others wait for what it has to say, answers to their pings among it.
+/// Admission stops after this time, because the core's output, including ping replies, is waiting.
 const TURN_TIME_MAX: Duration = Duration::from_millis(5);
 
-/// Where a connection stands.
+/// A connection's position in admission control.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ticket {
     /// Its number in the queue, while it waits.
     number: Option<u64>,
-    /// The turn in which it had room last.
+    /// The iteration in which it was last admitted.
     turn: Option<u64>,
     goes_ahead: bool,
 }
 
 impl Ticket {
-    /// Of one that asks for many, one after the other: it waits only where the turn is full.
+    /// A ticket for a task that submits for many clients in sequence. It waits only if the budget is spent.
     pub(crate) fn ahead() -> Ticket {
         Ticket { goes_ahead: true, ..Ticket::default() }
     }
@@ -34,17 +35,17 @@ impl Ticket {
 #[derive(Debug, Default)]
 pub(super) struct Intake {
     turn: u64,
-    /// What clients have given in this turn, and since when.
+    /// Requests admitted in this iteration, and the time of the first.
     taken: usize,
     since: Time,
     waiting: BTreeMap<u64, Waker>,
     number_last: u64,
-    /// This turn is only for those up to this number.
+    /// If set, this iteration is reserved for queue numbers up to this one.
     called: Option<u64>,
 }
 
 impl Intake {
-    /// Ready if the core takes more of this connection now; otherwise it is woken when that may be so.
+    /// Ready if this connection may submit now. Otherwise it is queued and woken later.
     pub(super) fn poll_room(&mut self, now: Time, ticket: &mut Ticket, waker: &Waker) -> Poll<()> {
         let has_room =
             self.taken == 0 || self.taken < REQUESTS_PER_TURN_MAX && now.since(self.since) <= TURN_TIME_MAX;
@@ -61,7 +62,7 @@ impl Intake {
         Poll::Pending
     }
 
-    /// The core has taken a request.
+    /// Counts a request against this iteration's budget.
     pub(super) fn took(&mut self, now: Time) {
         if self.taken == 0 {
             self.since = now;
@@ -69,7 +70,7 @@ impl Intake {
         self.taken += 1;
     }
 
-    /// Wakes the first of those who wait. If there are any another turn has to follow, though they may ask nothing.
+    /// Wakes the head of the queue. If true, another iteration must follow even if nothing is submitted.
     #[must_use]
     pub(super) fn end_turn(&mut self) -> bool {
         (self.turn, self.taken, self.called) = (self.turn + 1, 0, None);

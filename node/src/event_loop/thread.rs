@@ -1,4 +1,4 @@
-//! The thread of the event loop, with its sockets.
+//! Starts the event loop's thread and its listeners.
 
 use super::alarm::Alarm;
 use super::{Clock, Core, EventLoop, Ticket};
@@ -18,23 +18,23 @@ use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// What a node's thread begins with.
+/// Everything needed to start an event loop.
 pub struct Begin {
-    /// The core, made with the time of `clock`.
+    /// The core, created with the time of `clock`.
     pub core: Box<dyn Core + Send>,
     /// Its clock.
     pub clock: Clock,
-    /// What its connections to peers share.
+    /// State shared by all peer connections.
     pub peers: Arc<Peers>,
-    /// The requests of other threads.
+    /// Requests from other threads.
     pub calls: mpsc::Receiver<Call>,
     /// Where the core's events go.
     pub events: mpsc::Sender<Event>,
-    /// What tells of its operations.
+    /// Records spans, if tracing is enabled.
     pub tracer: Option<Tracer>,
-    /// Where peers connect.
+    /// The peer listener.
     pub overlay: Option<TcpListener>,
-    /// Where clients connect, and what answers them.
+    /// The client listener and its server.
     pub clients: Option<(TcpListener, Clients)>,
 }
 
@@ -44,7 +44,7 @@ impl fmt::Debug for Begin {
     }
 }
 
-/// A node's thread. It ends when this is dropped, or nobody can ask the node any more.
+/// A running event loop thread. It stops when this is dropped, or when all node handles are dropped.
 #[derive(Debug)]
 pub struct Running {
     ended: oneshot::Receiver<String>,
@@ -52,21 +52,21 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until the thread has ended by itself, and says why.
+    /// Waits until the thread exits on its own, and returns the reason.
     pub async fn ended(&mut self) -> String {
-        (&mut self.ended).await.unwrap_or_else(|_| "its thread ended".to_owned())
+        (&mut self.ended).await.unwrap_or_else(|_| "the event loop thread exited".to_owned())
     }
 
-    /// Ends it, and waits until nothing of it is left.
+    /// Stops the thread and waits until its resources are released.
     pub async fn stop(self) {
         drop(self._stop);
         let _ = self.ended.await;
     }
 }
 
-/// Begins a node's thread. To be called within a runtime, which the listeners were made in.
+/// Starts the event loop's thread. Must be called in the runtime that created the listeners.
 pub fn start(mut begin: Begin) -> io::Result<Running> {
-    // A listener belongs to the runtime that it was made in.
+    // A tokio listener is tied to the runtime that created it.
     let overlay = begin.overlay.take().map(TcpListener::into_std).transpose()?;
     let clients = match begin.clients.take() {
         Some((listener, clients)) => Some((listener.into_std()?, clients)),
@@ -92,13 +92,13 @@ pub fn start(mut begin: Begin) -> io::Result<Running> {
             runtime.shutdown_background();
             ended
         });
-        // Nobody may be interested.
+        // The receiver may have been dropped.
         let _ = told.send(ended.map_or_else(|e| e.to_string(), |()| "the event loop ended".to_owned()));
     })?;
     Ok(Running { ended, _stop: stop.drop_guard() })
 }
 
-/// Runs a node within the present runtime, a local one, until it is stopped or nobody can ask it any more.
+/// Runs a node on the current local runtime until `stopped` is cancelled or all node handles are dropped.
 pub async fn run(begin: Begin, stopped: CancellationToken) -> io::Result<()> {
     let Begin { core, clock, peers, calls, events, tracer, overlay, clients } = begin;
     let event_loop = EventLoop::new(core, clock, &peers, events, tracer);
@@ -110,26 +110,26 @@ pub async fn run(begin: Begin, stopped: CancellationToken) -> io::Result<()> {
     if let Some((listener, clients)) = clients {
         task::spawn_local(clients.serve(listener, event_loop.clone()));
     }
-    // As tasks they are woken without a call to the system, and have their turn after those that were ready.
+    // As spawned tasks they are woken without a system call, and run after the tasks that were already ready.
     let (turning, alarm) = (event_loop.clone(), Alarm::new()?);
     task::spawn_local(async move { turning.turn_for_ever(alarm).await });
     let taking = task::spawn_local(take_calls(calls, event_loop));
     tokio::select! {
         () = stopped.cancelled() => {}
-        // It fails only if it panics, which has been told.
+        // It fails only on a panic, which has already been reported.
         _ = taking => {}
     }
     Ok(())
 }
 
-/// Gives the core what other threads ask, until none of them can ask any more.
+/// Forwards requests from other threads to the core until all senders are dropped.
 async fn take_calls(mut calls: mpsc::Receiver<Call>, event_loop: EventLoop) {
     let mut ticket = Ticket::ahead();
     while let Some(Call { request, parent, reply }) = calls.recv().await {
         event_loop.room(&mut ticket).await;
         let answer = move |answered| {
             if let Ok(answered) = answered {
-                // Whoever does not wait any more does not want to know.
+                // The caller may have stopped waiting.
                 let _ = reply.send(answered);
             }
         };

@@ -1,10 +1,9 @@
-//! How many connections are served, and what the others are told.
+//! Limits the number of client connections.
 //!
-//! A connection beyond the limit is served for a moment: calls on it are refused with a reason, probes and pages
-//! are answered. Beyond a few of those, connections are closed at once.
+//! A connection over the limit stays open briefly: its calls are rejected with an explanation, while probes
+//! and pages are still served. Beyond a few such connections, new ones are closed immediately.
 //!
-//! Whoever asks for nothing makes place: where all places are taken, the connection on which nothing was asked for longest ends
-//! for a new one.
+//! When all slots are taken, the connection that has been idle longest is evicted for a new one.
 
 use crate::grpc::{NoRoom, Problem};
 use crate::room::Share;
@@ -20,28 +19,28 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Connections that are told that there is no room, at once.
+/// Over-limit connections that may be open at once to receive a rejection.
 const REFUSALS_MAX: usize = 64;
 /// How long such a connection lasts.
 pub(super) const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
-/// Connections that may be silent at once where all places are taken.
+/// Connections that may be open without having sent anything while all slots are taken.
 const SILENT_MAX: usize = 1024;
-/// Files that are kept for other nodes and the node itself: half of those that it may have, up to this number.
+/// File descriptors reserved for peers and the node itself: half of the limit, up to this number.
 const FILES_KEPT_MAX: usize = 256;
 
-/// How many connections there may be of each kind.
+/// The connection limits, by kind.
 pub(super) struct Places {
-    /// Those that are served.
+    /// Connections that are served.
     pub(super) served: usize,
-    /// Those that are told that there is no room.
+    /// Over-limit connections that receive a rejection.
     pub(super) refused: usize,
-    /// Those that have said nothing yet.
+    /// Connections that have not sent anything yet.
     pub(super) silent: usize,
 }
 
 impl Places {
-    /// At most `connections_max` are served, and fewer where the process may not open so many files.
+    /// Serves up to `connections_max`, or fewer if the open-file limit requires it.
     pub(super) fn new(connections_max: usize) -> Places {
         let files = getrlimit(Resource::Nofile).current.and_then(|n| usize::try_from(n).ok());
         Places::of(connections_max, files.unwrap_or(usize::MAX))
@@ -55,16 +54,16 @@ impl Places {
     }
 }
 
-/// A connection on which nothing was asked for so long makes place for another.
+/// A connection that has been idle this long may be evicted.
 const IDLE_MIN: Duration = Duration::from_secs(5);
-/// How often it is looked for one: there may be many.
+/// Limits how often all connections are scanned for an idle one.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a connection that makes place may take to end in order.
+/// How long an evicted connection may take to close gracefully.
 const END_TIME: Duration = Duration::from_secs(1);
-/// Whoever serves a connection has its share, and so has [`Served`].
+/// Clones of an idle connection's quota: one in its task, and one in [`ServedConnections`].
 const SHARES_OF_IDLE: usize = 2;
 
-/// The room there is.
+/// Hands out connection slots.
 #[derive(Clone)]
 pub(super) struct Admission {
     room: Arc<Semaphore>,
@@ -88,7 +87,7 @@ struct One {
 }
 
 impl Served {
-    /// Has the connection end on which nothing was asked for longest; false if there is none.
+    /// Closes the connection that has been idle longest; false if there is none.
     fn make_place(&mut self) -> bool {
         let now = Instant::now();
         if self.looked.is_some_and(|l| now.duration_since(l) < LOOK_INTERVAL) {
@@ -104,9 +103,9 @@ impl Served {
     }
 }
 
-/// A connection's room, until it is dropped.
+/// A connection's slot, released on drop.
 pub(super) struct Admitted {
-    /// Whether calls are answered; else they are told that there is no room.
+    /// Whether its calls are served. If not, they are rejected because of the connection limit.
     pub(super) is_served: bool,
     number: u64,
     served: Arc<Mutex<Served>>,
@@ -130,12 +129,12 @@ impl Admission {
         self.room.available_permits()
     }
 
-    /// The limit, for the refusal.
+    /// The connection limit, for error messages.
     pub(super) fn limit(&self) -> usize {
         self.limit
     }
 
-    /// None if the connection is to be closed at once. `closing` tells it later that it is to end.
+    /// Returns `None` if the connection must be closed immediately. `closing` is cancelled to evict it.
     pub(super) async fn admit(&self, share: &Share, closing: &CancellationToken) -> Option<Admitted> {
         let of = |s: &Arc<Semaphore>| Arc::clone(s).try_acquire_owned().ok();
         let mut permit = of(&self.room);
@@ -156,7 +155,7 @@ impl Admission {
     }
 }
 
-/// What a call on a refused connection is answered.
+/// The response to a call on an over-limit connection.
 pub(super) fn refusal(limit: usize) -> Response<Body> {
     Status::from(Problem::from(NoRoom(limit).report())).into_http()
 }

@@ -1,8 +1,8 @@
-//! Connections of HTTP/2, on the thread of the event loop.
+//! HTTP/2 connections, served on the event loop's thread.
 //!
-//! A usual call has its whole message in one packet. It is read when the call is accepted, given to the core at once,
-//! and answered when the core replies, without a task or a channel. Whatever is unusual, long, compressed or of another
-//! service is answered by [`Front`] elsewhere.
+//! Fast path: a typical call's whole message arrives in one packet. It is read when the stream is accepted,
+//! submitted to the core directly, and answered when the core replies, without a task or a channel. Large or
+//! compressed messages, other services and anything irregular go to [`Router`] on another runtime.
 
 use super::drain::DrainGuard;
 use super::inbound::Inbound;
@@ -34,33 +34,33 @@ use tokio_util::sync::CancellationToken;
 
 /// Streams that one connection may have open.
 const STREAMS_MAX: u32 = 4096;
-/// What a client may send of one call, and of all together, before it is read.
+/// The flow-control window, both per stream and per connection.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// The longest list of headers that is read.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// Calls that a client may give up before they were looked at: as many as it may have begun. With fewer, one that gives
-/// up many calls at once would lose its connection, and the calls of others on it.
+/// Streams that a client may reset before they are accepted: as many as it may open. With a lower limit, a
+/// client that cancels many calls at once would lose its connection, and the other calls on it.
 const GIVEN_UP_MAX: usize = 4096;
 /// `h2` charges each buffered DATA frame up to 256 bytes, and closes the connection beyond this budget. Its default allows about 2,100
 /// frames. This allows a whole window of 12-byte frames, so that flow control slows a burst of lease renewals or watch requests first.
 const DATA_FRAME_BUDGET_BYTES: usize = (1 << 20) / 12 * 256;
-/// What stands before a message: a flag, and its length in four bytes.
+/// The gRPC message prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
-/// A call of which only a part has come takes about so much, whatever it says.
+/// Approximate memory used by a partly received call, whatever its content.
 const BEGUN_BYTES: usize = 4 << 10;
-/// Longer messages are read elsewhere.
+/// Larger messages take the slow path.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 type Lasting = Pin<Box<dyn Future<Output = ()>>>;
 
-/// What all calls of a connection are taken with.
+/// State shared by all calls on a connection.
 pub(super) struct Calls {
     clients: Rc<Clients>,
     front: Front,
     event_loop: EventLoop,
-    /// Tells that the connection is to end after its open calls.
+    /// Cancelled to close the connection after its calls in flight.
     closing: CancellationToken,
-    /// Calls that are answered for as long as their clients listen. What many of them are told at once leaves in one write.
+    /// Long-lived streams. Polling them here lets simultaneous responses share one write.
     lasting: RefCell<FuturesUnordered<Lasting>>,
     /// Set if the client should move to another node when this one leaves. Administration and health checks are meant for this node.
     drain_guard: RefCell<Option<DrainGuard>>,
@@ -87,7 +87,7 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
     let (mut is_closing, mut is_expired) = (false, false);
     poll_fn(|context| {
         loop {
-            // Under overload clients wait where they cost nothing: what they send is not even read.
+            // Backpressure: under overload the socket is not read, so waiting clients cost nothing.
             if calls.event_loop.poll_room(&mut ticket, context).is_pending() {
                 return Poll::Pending;
             }
@@ -117,21 +117,21 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
     .await
 }
 
-/// A method with one message and one answer.
+/// A unary gRPC method.
 #[derive(Clone, Copy)]
 enum Called {
     Kv(Method),
     Etcd(etcd::Method),
 }
 
-/// What is answered here.
+/// The kinds of call that the fast path serves.
 enum Usual {
     Call(Called),
-    /// A stream on which a client of etcd renews leases.
+    /// An etcd lease keep-alive stream.
     Renewals,
 }
 
-/// The method, if the call may be answered here.
+/// Classifies a request; `None` if it must take the slow path.
 fn usual(front: &Front, request: &Request<RecvStream>) -> Option<Usual> {
     let headers = request.headers();
     let is_usual = front.refused_above.is_none()
@@ -173,7 +173,7 @@ fn take(
     if let Poll::Ready(came) = coming.poll(&mut body, context) {
         return calls.answer(method, request, came, body, respond);
     }
-    // The head came alone. What comes in parts counts until it is whole.
+    // Only the headers have arrived. The message counts against the memory budget until it is complete.
     let calls = Rc::clone(calls);
     let lease = calls.front.share.lease();
     if let Err(report) = lease.grow(BEGUN_BYTES) {
@@ -271,7 +271,7 @@ impl Calls {
         Responder::new(respond, self.clients.runtime.clone(), self.front.share.of_call())
     }
 
-    /// Has a call answered elsewhere.
+    /// Passes a call to the slow path.
     fn relay(&self, request: Request<()>, first: Bytes, rest: RecvStream, respond: SendResponse<Bytes>) {
         let lease = self.front.share.lease();
         if let Err(report) = lease.grow(BEGUN_BYTES) {
@@ -289,17 +289,17 @@ impl Calls {
     }
 }
 
-/// What came of a call.
+/// The result of reading a call's message.
 enum Came {
-    /// Its message.
+    /// The complete message.
     Message(Bytes),
-    /// Something that is not read here, with what was read of it.
+    /// The fast path cannot handle it. Holds the bytes read so far.
     Unusual(Bytes),
-    /// Nothing, since there is no memory for it.
+    /// The memory budget is exhausted.
     TooMuch(Report),
 }
 
-/// A message that may come in parts.
+/// Reassembles a message from DATA frames.
 #[derive(Default)]
 struct Coming {
     bytes: Bytes,
@@ -310,10 +310,10 @@ impl Coming {
     fn poll(&mut self, body: &mut RecvStream, context: &mut Context<'_>) -> Poll<Came> {
         loop {
             let Some(Ok(data)) = ready!(body.poll_data(context)) else {
-                // It ended too early: what that is called is said elsewhere.
+                // The body ended early. The slow path reports the error.
                 return Poll::Ready(Came::Unusual(core::mem::take(&mut self.bytes)));
             };
-            // Fails only where the call has been given up.
+            // Fails only if the call was cancelled.
             let _ = body.flow_control().release_capacity(data.len());
             if let Some(Err(report)) = self.lease.as_ref().map(|lease| lease.grow(data.len())) {
                 return Poll::Ready(Came::TooMuch(report));

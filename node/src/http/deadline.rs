@@ -1,7 +1,7 @@
-//! The deadline that a client names in `grpc-timeout`.
+//! Client deadlines from the `grpc-timeout` header.
 //!
-//! When it comes the client is answered, as it would be by any gRPC server; the core finishes the operation on
-//! its own, so that the outcome is not known.
+//! When the deadline expires the client gets an error, as from any gRPC server. The core still finishes the
+//! operation, so its outcome is unknown.
 //!
 //! Source: "gRPC over HTTP2", `Timeout`: at most eight digits and a unit.
 
@@ -13,7 +13,7 @@ use http::{HeaderMap, Response};
 use tonic::Status;
 use tonic::body::Body;
 
-/// What the headers allow; none if they say nothing that can be understood.
+/// The timeout in the headers; `None` if it is absent or malformed.
 pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -32,7 +32,7 @@ pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-/// The answer, or what is said when it does not come in time.
+/// Awaits the response, or returns a deadline error after `limit`.
 pub(super) async fn within<F>(limit: Duration, answer: F) -> Result<Response<Body>, Infallible>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
@@ -43,13 +43,13 @@ where
     }
 }
 
-/// What is said when the deadline has come.
+/// The error for an expired deadline.
 pub(crate) fn late(limit: Duration) -> Problem {
     Report::new(
         error::OUTCOME_UNKNOWN,
-        "the deadline that the client named has come; a change may have been done or may still be",
-        format!("no answer within {} (grpc-timeout)", duration_text(limit)),
-        "read the key to see, before you do it again; or name a later deadline",
+        "the client's deadline expired; a write may have been applied, or may still be",
+        format!("no response within {} (grpc-timeout)", duration_text(limit)),
+        "read the key to check before you retry, or set a longer deadline",
     )
     .into()
 }

@@ -1,7 +1,7 @@
-//! What answers requests that may take long: all services and pages.
+//! The slow-path router for all gRPC services and HTTP pages.
 //!
-//! The services of `kvnode.v1` are called directly, without a router or middleware; everything else goes through a short
-//! table.
+//! The `kvnode.v1` services are called directly, without middleware. Everything else is dispatched through a
+//! short table.
 
 use super::kept::kept;
 use super::refusal::refuse;
@@ -35,17 +35,17 @@ type Handler = Box<dyn Fn(&Api, Request<ClientBody>) -> Answer + Send + Sync>;
 
 /// A gRPC service.
 struct Served {
-    /// What its paths begin with.
+    /// The path prefix of its methods.
     prefix: &'static str,
-    /// Whether it answers whoever asks, since it tells nothing of the ring or its keys.
+    /// Whether it needs no authentication, because it reveals nothing about the ring or its keys.
     is_open: bool,
     handler: Handler,
 }
 
-/// What answers requests; one per connection, all parts shared.
+/// Routes requests. Each connection has a clone, and the clones share their handlers.
 #[derive(Clone)]
 pub(super) struct Front {
-    /// For whoever is not asked for a name.
+    /// Acts as the anonymous caller.
     api: Api,
     services: Arc<[Served]>,
     pages: Arc<pages::Pages>,
@@ -54,9 +54,9 @@ pub(super) struct Front {
     pub(super) etcd: Arc<Endpoint>,
     message_bytes_max: usize,
     request_check: RequestCheck,
-    /// What this connection holds of the node's memory.
+    /// This connection's share of the memory budget.
     pub(super) share: Share,
-    /// Calls are refused: so many connections are open already.
+    /// The connection limit, if this connection exceeds it. Its calls are then rejected.
     pub(super) refused_above: Option<usize>,
     pub(super) shown: Shown,
     /// When this connection was accepted.
@@ -105,7 +105,7 @@ impl Front {
     }
 }
 
-/// A service that does what its caller may.
+/// A route to a service that runs with the caller's permissions.
 fn of_caller<S>(prefix: &'static str, service: fn(&Api) -> S) -> Served
 where
     S: Service<Request<Asked>, Response = Response<Body>, Error = Infallible> + 'static,
@@ -117,7 +117,7 @@ where
     Served { prefix, is_open: false, handler: Box::new(handler) }
 }
 
-/// A service for whoever asks.
+/// A route to a service that needs no authentication.
 fn open<S>(prefix: &'static str, service: S) -> Served
 where
     S: Service<Request<Asked>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
@@ -141,12 +141,12 @@ impl hyper::service::Service<Request<Incoming>> for Front {
 }
 
 impl Front {
-    /// Who sent a request, once it is sure that no page of another site made a browser send it. Only the content type of gRPC
-    /// cannot be sent for one without asking first, and nobody is told that it may.
+    /// Runs the CSRF check, then identifies the caller. gRPC requests must have the gRPC content type: a
+    /// browser sends that cross-site only after a CORS preflight, which this server never approves.
     fn admit(&self, request: &Request<ClientBody>) -> Result<Caller, Report> {
         if self.shown == Shown::Plaintext {
             let needed = tls::Error::OnlyTls;
-            let message = "nothing is done without TLS";
+            let message = "this node requires TLS";
             return Err(Report::new(error::TLS_REQUIRED, message, needed.to_string(), needed.fix()));
         }
         let access = &self.api.info().access;
@@ -156,9 +156,9 @@ impl Front {
         if service.is_some() && !is_grpc(request) {
             return Err(Report::new(
                 error::NOT_GRPC,
-                format!("{path} takes calls of gRPC; nothing was done"),
-                "the content type of the request is not application/grpc",
-                "use a client of gRPC; 'curl' can write by Scalaris' JSON-RPC, see docs/scalaris.md",
+                format!("{path} accepts only gRPC calls; nothing was done"),
+                "the request's content type is not application/grpc",
+                "use a gRPC client; with 'curl', use the Scalaris JSON-RPC API (see docs/scalaris.md)",
             ));
         }
         let needs_name = match service {
@@ -176,7 +176,7 @@ impl Front {
         self.services.iter().find(|s| path.starts_with(s.prefix))
     }
 
-    /// The pages of JSON-RPC for whoever sent a request that no page can have sent; none for a stranger.
+    /// The JSON-RPC handler for a request that cannot be cross-site; `None` if authentication fails.
     pub(super) fn scalaris_for(&self, headers: &[httparse::Header<'_>]) -> Option<Arc<JsonRpc>> {
         let access = &self.api.info().access;
         if let Some(pages) = self.scalaris_for_all() {
@@ -189,12 +189,12 @@ impl Front {
         Some(Arc::new(self.scalaris.on_behalf_of(caller)))
     }
 
-    /// The pages of JSON-RPC, if they are the same for whoever calls.
+    /// The shared JSON-RPC handler, if authentication is off.
     pub(super) fn scalaris_for_all(&self) -> Option<Arc<JsonRpc>> {
         (!self.api.info().access.has_users()).then(|| Arc::clone(&self.scalaris))
     }
 
-    /// Answers a request. It counts towards the node's memory until it is answered, and then its answer until that is taken.
+    /// Serves a request. It counts against the memory budget until it is answered, then its response until sent.
     pub(super) fn answer(&self, mut request: Request<ClientBody>) -> Answer {
         let (share, is_grpc) = (self.share.clone(), is_grpc(&request));
         let lease = request.body().lease().unwrap_or_else(|| share.lease());
@@ -209,7 +209,7 @@ impl Front {
             Ok(caller) => caller,
             Err(report) => return Box::pin(core::future::ready(Ok(refuse(request, report)))),
         };
-        // A commit that is repeated may have been done: that must not be answered unread.
+        // A retried commit may already have been applied, so it must not be rejected unread.
         let is_transaction = request.uri().path().starts_with("/kvnode.v1.Transactions/");
         if let Some(limit) = self.refused_above
             && is_grpc(&request)
@@ -263,7 +263,7 @@ impl Front {
     }
 }
 
-/// The answer, in time also where it waits for its turn.
+/// Applies the deadline, which also covers the wait for an offload permit.
 fn timely<F>(deadline: Option<Duration>, answer: F) -> Answer
 where
     F: Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
@@ -274,13 +274,13 @@ where
     }
 }
 
-/// Whether it has the content type of gRPC.
+/// Whether the request has the gRPC content type.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     kind.is_some_and(|t| t.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// What is said of a path at which nothing is served.
+/// The error for an unknown path.
 pub(super) fn unknown_path(path: &str) -> Report {
     let shown: String = path.chars().take(200).collect();
     Report::new(
@@ -289,11 +289,11 @@ pub(super) fn unknown_path(path: &str) -> Report {
         "this port serves gRPC (kvnode.v1.Kv, kvnode.v1.Transactions, kvnode.v1.Collections, kvnode.v1.Cluster, grpc.health.v1.Health, \
          reflection), Scalaris' JSON-RPC (/jsonrpc.yaws, /api/tx.yaws and others) and the pages /, /metrics, /livez \
          and /readyz",
-        "open / in a browser, or ask by 'grpcurl -plaintext ADDRESS list'",
+        "open / in a browser, or list the services with 'grpcurl -plaintext ADDRESS list'",
     )
 }
 
-/// Tonic refuses messages above its limit with OUT_OF_RANGE and no details; this says it as all other limits.
+/// tonic rejects oversized messages with a bare OUT_OF_RANGE. This replaces it with the standard size error.
 fn explained(response: Response<Body>, limit: usize) -> Response<Body> {
     let out_of_range = HeaderValue::from_static("11");
     let headers = response.headers();
@@ -303,7 +303,7 @@ fn explained(response: Response<Body>, limit: usize) -> Response<Body> {
     let report = Report::new(
         error::VALUE_TOO_LONG,
         "the request is too long; nothing was done",
-        format!("the longest message that is read has {limit} bytes: one largest key and value"),
+        format!("the message size limit is {limit} bytes: one key and one value of the maximum size"),
         "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
     );
     Status::from(Problem::from(report)).into_http()

@@ -42,7 +42,7 @@ pub(super) async fn serve(
             .timer(TokioTimer::new())
             .header_read_timeout(HEAD_TIMEOUT)
             .half_close(true)
-            // Scalaris' server writes the names of headers so.
+            // The Scalaris server sends header names in title case.
             .title_case_headers(true)
             .serve_connection(TokioIo::new(Shared(&stream)), service)
     );
@@ -55,7 +55,7 @@ pub(super) async fn serve(
     let mut is_closing = false;
     loop {
         tokio::select! {
-            // One that is told to end before it has read anything ends without an answer.
+            // Poll the connection first: if it is shut down before its first read, it sends no response.
             biased;
             ended = connection.as_mut() => return ended.map_err(io::Error::other),
             () = &mut abandoned => return Ok(()),

@@ -1,4 +1,4 @@
-//! Answers that count towards the node's memory until clients have taken them.
+//! Response bodies that count against the memory budget until the client has received them.
 
 use crate::grpc::Problem;
 use crate::room::{Lease, Share};
@@ -10,7 +10,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The answer to a request, of which the bytes counted until now.
+/// Wraps a response. `request` is the reservation that the call has held so far.
 pub(super) fn kept(answer: Response<Body>, request: Lease, share: Share, is_grpc: bool) -> Response<Body> {
     answer.map(|inner| Body::new(Kept { inner, request: Some(request), share, is_grpc, has_failed: false }))
 }
@@ -51,7 +51,7 @@ impl HttpBody for Kept {
                 self.has_failed = true;
                 let status = Status::from(Problem::from(report));
                 let mut trailers = http::HeaderMap::new();
-                // Its head has gone, but a call of gRPC says in the end how it went.
+                // The headers are already sent, but gRPC reports the status in trailers.
                 match status.add_header(&mut trailers) {
                     Ok(()) if self.is_grpc => Ok(Frame::trailers(trailers)),
                     _ => Err(status),
@@ -65,7 +65,7 @@ impl HttpBody for Kept {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // What may fail has no certain length, unless it is none that a client waits for.
+        // The body may fail, so gRPC promises no length. Other clients rely on one.
         if self.is_grpc { SizeHint::default() } else { self.inner.size_hint() }
     }
 }

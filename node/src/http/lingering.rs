@@ -1,8 +1,8 @@
-//! An answer that ends when the rest of its request has come.
+//! Drains an unread HTTP/1.1 request body before the response completes (a lingering close).
 //!
-//! A connection that is closed while its client still sends is reset, and the answer is lost with it: a client that sends
-//! all before it reads sees a broken pipe. So the head of the answer goes out at once, and its body after what is left
-//! of the request was read and thrown away.
+//! Closing a connection while the client is still sending resets it and loses the response: a client that
+//! sends everything before it reads sees a broken pipe. So the response headers are sent immediately, and the
+//! body only after the rest of the request has been read and discarded.
 //!
 //! Source: RFC 9112, section 9.6.
 
@@ -16,14 +16,14 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::body::Body;
 
-/// So much of a request is thrown away; whoever sends more is cut off.
+/// Draining stops after this many bytes.
 const THROWN_AWAY_MAX: usize = 256 << 20;
 /// A client that sends nothing for so long has read the answer, or will not send the rest.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// All of it takes at most so long.
+/// Upper bound on the whole drain.
 const TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The answer, which ends when the request has: `body` is what it left of that. HTTP/2 needs no such thing.
+/// Delays the response body until `body`, the unread rest of the request, ends. HTTP/2 does not need this.
 pub(crate) fn lingering(answer: Response<Body>, mut body: ClientBody) -> Response<Body> {
     if !body.is_http1() || body.is_end_stream() {
         return answer;
@@ -32,7 +32,7 @@ pub(crate) fn lingering(answer: Response<Body>, mut body: ClientBody) -> Respons
     answer.map(|a| Body::new(Lingering::new(a, body)))
 }
 
-/// The body of such an answer.
+/// A response body that first drains the request.
 struct Lingering {
     answer: Body,
     /// None once it has ended, or enough of it was read.

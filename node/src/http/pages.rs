@@ -1,4 +1,4 @@
-//! The pages for probes: `/livez`, `/readyz`.
+//! The probe endpoints `/livez` and `/readyz`.
 
 use super::front::unknown_path;
 use super::readiness::{Check, Readiness};
@@ -11,7 +11,7 @@ use tonic::body::Body;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What the pages are made from.
+/// Serves the probe endpoints.
 pub(super) struct Pages {
     readiness: Readiness,
 }
@@ -27,12 +27,12 @@ impl Pages {
         if !matches!(path, "/livez" | "/readyz") {
             return problem(&unknown_path(path));
         }
-        // Load balancers ask by OPTIONS unless they are told otherwise; what they want to know is in the status.
+        // Some load balancers probe with OPTIONS by default, and look only at the status code.
         if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
             let report = Report::new(
                 error::PATH_UNKNOWN,
-                format!("{path} cannot be asked by {}", request.method()),
-                "it is a page to read",
+                format!("{path} does not support the method {}", request.method()),
+                "this endpoint is read-only",
                 format!("use GET {path}"),
             );
             return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, format!("{report}\n"));
@@ -50,7 +50,7 @@ impl Pages {
     async fn live(&self) -> Response<Body> {
         match self.readiness.status().await {
             Some(_) => respond(StatusCode::OK, TEXT, "ok\n"),
-            None => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the event loop does not answer\n"),
+            None => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the event loop does not respond\n"),
         }
     }
 
@@ -68,7 +68,7 @@ impl Pages {
     }
 }
 
-/// The answer to OPTIONS at a page that is not one of these.
+/// The response to OPTIONS for pages other than the probes.
 pub(super) fn options() -> Response<Body> {
     let mut response = respond(StatusCode::OK, TEXT, "");
     response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD, OPTIONS"));
@@ -86,7 +86,7 @@ fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Res
     response
 }
 
-/// A refusal as text.
+/// An error as a plain-text response.
 pub(super) fn problem(report: &Report) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     respond(code, TEXT, format!("{report}\n"))

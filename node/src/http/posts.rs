@@ -1,11 +1,12 @@
-//! Connections of JSON-RPC, on the thread of the event loop.
+//! The HTTP/1.1 fast path for JSON-RPC, on the event loop's thread.
 //!
-//! A usual call is a short POST that comes at once. It costs one read and one write, and no map of headers. At the first request
-//! that is anything else the connection goes to [`Front`] for good, with all that is unanswered.
+//! A typical call is a small POST that arrives at once. It costs one read and one write, and builds no header
+//! map. At the first request of any other kind, the connection and its unanswered bytes move to [`Router`]
+//! permanently.
 //!
-//! Keeps:
-//! 1. Nothing is refused here: whatever is wrong with a request is found, and said, by [`Front`].
-//! 2. Calls are answered in their order, each before the next is begun.
+//! Invariants:
+//! 1. The fast path rejects nothing: [`Router`] detects and reports every invalid request.
+//! 2. Calls are answered in order, each before the next one starts.
 
 mod head;
 mod line;
@@ -36,39 +37,39 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// A usual call has no more headers, no longer head, and no longer body.
+/// Limits on a fast-path request: header count, head size and body size.
 const HEADERS_MAX: usize = 32;
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// All of it comes within this.
+/// The whole request must arrive within this time.
 const COMING_MAX: Duration = Duration::from_secs(1);
-/// Room for one read.
+/// Buffer space for one read.
 const READ_BYTES: usize = 4 << 10;
 
-/// What all calls of a connection are taken with.
+/// State shared by all calls on a connection.
 pub(super) struct Posts<'a> {
     pub(super) clients: &'a Clients,
     pub(super) front: &'a Front,
     pub(super) event_loop: &'a EventLoop,
-    /// Tells that the connection is to end after its open call.
+    /// Cancelled to close the connection after the call in flight.
     pub(super) closing: &'a CancellationToken,
 }
 
-/// A usual call, of which the head has come.
+/// A fast-path request whose head has been parsed.
 struct Post {
     head: Head,
     head_bytes: usize,
-    /// The pages for its caller.
+    /// The JSON-RPC handler with the caller's permissions.
     pages: Arc<JsonRpc>,
-    /// Its connection is in use, and its body counts towards the node's memory.
+    /// Marks the connection as busy, and counts the body against the memory budget.
     held: (Share, Option<Lease>),
 }
 
-/// A connection, and what came on it and is not answered.
+/// A connection and its received but unanswered bytes.
 struct Reader {
     line: Rc<Line>,
     came: BytesMut,
-    /// The latest head, as it came and as it was read: the next one is mostly the same.
+    /// The last request head, raw and parsed. The next one is usually identical.
     known: (Vec<u8>, Option<Head>),
     /// Runs from the moment the client closed its sending side.
     half_closed: Option<Pin<Box<Sleep>>>,
@@ -83,7 +84,7 @@ impl Reader {
         pin!(stream.read_buf(&mut self.came)).poll(context).map(|read| read.is_ok_and(|read| read > 0))
     }
 
-    /// Reads more of a call that has begun; none if that takes too long.
+    /// Reads more of a partly received request; `None` on timeout or end of file.
     async fn rest(&mut self, until: &mut Option<Instant>) -> Option<()> {
         let until = *until.get_or_insert_with(|| Instant::now() + COMING_MAX);
         timeout_at(until, poll_fn(|context| self.poll_more(context))).await.ok()?.then_some(())
@@ -98,15 +99,15 @@ impl Reader {
         self.half_closed.as_mut().is_some_and(|timer| timer.as_mut().poll(context).is_ready())
     }
 
-    /// What is left of the open call when it has its reply; none if the client goes before. Where the task `may_rest` and nothing
-    /// is left, that is heard only when something else wakes it.
+    /// Waits for the core's reply and returns the remaining work; `None` if the client disconnects first. If
+    /// the task `may_park` and no work remains, it learns that only when something else wakes it.
     async fn replied(&mut self, mut may_rest: bool) -> Option<Left> {
         poll_fn(|context| {
             let left = self.line.left.take();
             if left.is_some() || self.is_gone(context) {
                 return Poll::Ready(left);
             }
-            // Whatever wakes it before the reply has to be looked at after it.
+            // Input that arrives before the reply must be handled after it, so the task cannot park then.
             let awaits_more = self.came.is_empty() && self.half_closed.is_none();
             self.line.rests.set(core::mem::take(&mut may_rest) && awaits_more);
             Poll::Pending
@@ -114,7 +115,7 @@ impl Reader {
         .await
     }
 
-    /// Awaits an answer; none if the client goes before.
+    /// Awaits a response; `None` if the client disconnects first.
     async fn answered(&mut self, answer: impl Future<Output = String>) -> Option<String> {
         let mut answer = pin!(answer);
         poll_fn(|context| match answer.as_mut().poll(context) {
@@ -125,15 +126,15 @@ impl Reader {
         .await
     }
 
-    /// The stream, which gives what is unanswered again.
+    /// Returns the stream, with the unanswered bytes pushed back.
     fn into_stream(self) -> Stream {
-        let line = Rc::into_inner(self.line).expect("calls hold their line weakly");
+        let line = Rc::into_inner(self.line).expect("callbacks hold only weak references");
         line.stream.into_inner().unread(self.came)
     }
 }
 
 impl Posts<'_> {
-    /// Serves a connection until it ends, or gives it back at its first unusual request.
+    /// Serves a connection until it ends, or returns it at the first request that needs the slow path.
     pub(super) async fn serve(self, stream: Stream) -> io::Result<Option<Stream>> {
         let (line, came) = (Rc::new(Line::new(stream).await), BytesMut::with_capacity(READ_BYTES));
         let mut reader = Reader { line, came, known: (Vec::new(), None), half_closed: None };
@@ -156,7 +157,7 @@ impl Posts<'_> {
             }
             let Some(mut post) = self.whole(&mut reader).await else { return Ok(Some(reader.into_stream())) };
             used_at.set(self.event_loop.lately());
-            // Under overload clients wait where they cost little.
+            // Backpressure: under overload, clients wait here at little cost.
             self.event_loop.room(&mut Ticket::default()).await;
             post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
             post.head.is_last |= self.clients.api.info().drain.has_expired(self.front.opened_at);
@@ -167,7 +168,7 @@ impl Posts<'_> {
         reader.into_stream().shutdown().await.map(|()| None)
     }
 
-    /// Done when the connection is to close, or was not used for long.
+    /// Completes when the connection must close or has been idle too long.
     async fn ending(&self, used_at: &Cell<Time>) {
         let silence = async {
             while let Some(left) = HEAD_TIMEOUT.checked_sub(self.event_loop.now().since(used_at.get())) {
@@ -177,7 +178,7 @@ impl Posts<'_> {
         self.closing.run_until_cancelled(silence).await;
     }
 
-    /// Answers a call that is whole, and tells whether another may follow.
+    /// Answers a complete request. Returns whether the connection stays open.
     async fn answer(&self, reader: &mut Reader, post: Post, used_at: &Cell<Time>) -> io::Result<bool> {
         let (head, head_bytes, runtime) = (post.head, post.head_bytes, &self.clients.runtime);
         let end = head_bytes + head.body_bytes;
@@ -186,7 +187,7 @@ impl Posts<'_> {
         let keep = |bytes| self.front.share.reserve(bytes).map_err(|full| io::Error::other(full.message));
         let answer = match taken {
             Taken::Other(answer) => {
-                // The time that it took to read counts towards the turn.
+                // Refresh the clock, so that parsing time counts against the iteration's budget.
                 used_at.set(self.event_loop.now());
                 let _held = post.held;
                 reader.answered(answer).await
@@ -215,7 +216,7 @@ impl Posts<'_> {
         Ok(!is_last)
     }
 
-    /// Asks the core, which replies to the line.
+    /// Submits a request to the core. The reply goes to the shared socket.
     fn ask(&self, line: &Rc<Line>, post: Post, call: Simple, request: Request) {
         let (line, Post { pages, held, .. }) = (Rc::downgrade(line), post);
         self.event_loop.ask_timed(request, move |reply, began, now| {
@@ -226,7 +227,7 @@ impl Posts<'_> {
         });
     }
 
-    /// Reads until the call that has begun is whole; none if it is no usual one.
+    /// Reads until the current request is complete; `None` if it needs the slow path.
     async fn whole(&self, reader: &mut Reader) -> Option<Post> {
         let mut until = None;
         let post = loop {
@@ -241,10 +242,10 @@ impl Posts<'_> {
         Some(post)
     }
 
-    /// The call that has begun to come; none if it is no usual one.
+    /// Parses the head of the current request; `None` if it needs the slow path.
     fn begun(&self, reader: &mut Reader) -> Option<Status<Post>> {
         let Reader { came, known: (known_bytes, known), .. } = reader;
-        // Where there are users, the same head may have lost its rights.
+        // With authentication on, the same credentials may have lost their permissions.
         let repeated = known.filter(|_| came.starts_with(known_bytes)).zip(self.front.scalaris_for_all());
         let (head, pages) = if let Some(repeated) = repeated {
             repeated

@@ -1,12 +1,11 @@
-//! Whether the node serves: its phase, its members, what it took over, and a linearizable read through a quorum, tried by
-//! itself.
+//! Readiness: the node's phase, its members, its replicas, and a periodic linearizable quorum read.
 //!
-//! Keeps:
-//! 1. Ready means that the last self-probe succeeded and is not older than some intervals.
-//! 2. A node is ready no sooner than it has its part of the data: whoever replaces nodes one after the other waits for that.
-//!    Later it stays ready while it takes over more.
-//! 3. While all is well a node makes one read in five intervals, else one in each, and while it is not ready ten a second. It
-//!    looks at once when something happens in the ring.
+//! Invariants:
+//! 1. Ready implies that the last self-probe succeeded and is at most a few probe intervals old.
+//! 2. A node is not ready until it has received its replicas, so a rolling replacement can wait on readiness.
+//!    After that, it stays ready while it receives more.
+//! 3. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
+//!    second while it is not ready. It also probes immediately after a ring event.
 
 use crate::grpc::{ServerInfo, phase_text};
 use crate::handle::NodeHandle;
@@ -24,9 +23,9 @@ use tonic_health::server::HealthReporter;
 
 /// The time between probes of a node that is not ready.
 const EAGER_INTERVAL: Duration = Duration::from_millis(100);
-/// Intervals from one look to the next while nobody is missed.
+/// Probe intervals between two probes while no member is suspected and every partition has a quorum.
 const CALM_INTERVALS: u32 = 5;
-/// How long the event loop may take to say its status.
+/// How long the event loop may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The key that is read; nobody writes it.
 pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
@@ -34,7 +33,7 @@ pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 /// One condition of being ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// Its name.
+    /// The name shown by `/readyz`.
     pub name: &'static str,
     /// Whether it holds.
     pub is_ok: bool,
@@ -42,7 +41,7 @@ pub struct Check {
     pub reason: String,
 }
 
-/// What came of the last read.
+/// The result of the last self-probe.
 #[derive(Clone, Debug)]
 struct Probe {
     at: Instant,
@@ -56,17 +55,17 @@ pub struct Readiness {
     handle: NodeHandle,
     info: Arc<ServerInfo>,
     last: Arc<watch::Sender<Option<Probe>>>,
-    /// Whether the node had its part of the data once since it came into the ring.
+    /// Whether the node has had all its replicas at some point since it joined.
     is_filled: Arc<AtomicBool>,
 }
 
 impl Readiness {
-    /// Nothing was probed yet; [`Readiness::run`] probes.
+    /// Creates the state without probing; [`Readiness::run`] probes.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Readiness {
         Readiness { handle, info, last: Arc::new(watch::Sender::new(None)), is_filled: Arc::default() }
     }
 
-    /// The node's status, if the event loop turns.
+    /// The node's status; `None` if the event loop does not respond.
     pub async fn status(&self) -> Option<Status> {
         match tokio::time::timeout(STATUS_TIMEOUT, self.handle.request(Request::Status)).await {
             Ok(Ok(Reply::Status(s))) => Some(*s),
@@ -81,7 +80,7 @@ impl Readiness {
 
     fn checks_of(&self, status: Option<&Status>) -> Vec<Check> {
         let Some(s) = status else {
-            let reason = format!("the event loop did not answer within {STATUS_TIMEOUT:?}");
+            let reason = format!("the event loop did not respond within {STATUS_TIMEOUT:?}");
             return vec![Check { name: "loop", is_ok: false, reason }];
         };
         let phase =
@@ -98,16 +97,16 @@ impl Readiness {
         }
         let is_filled = self.is_filled.load(Ordering::Relaxed);
         let filled = match is_filled {
-            true => "it has taken over its part of the data".to_owned(),
+            true => "the node has received its replicas".to_owned(),
             false => {
-                format!("{} of {} partitions are still to be taken over", s.partitions_awaited, s.partitions)
+                format!("waiting for replicas of {} of {} partitions", s.partitions_awaited, s.partitions)
             }
         };
         let (probe_ok, probe) = match &*self.last.borrow() {
-            None => (false, "no read through a quorum was tried yet".to_owned()),
+            None => (false, "no quorum read has been attempted yet".to_owned()),
             Some(p) if !p.is_ok => (false, format!("the last read failed: {}", p.reason)),
             Some(p) if p.at.elapsed() > (CALM_INTERVALS + 3) * self.info.probe_interval => {
-                (false, format!("the last read that succeeded was {:?} ago", p.at.elapsed()))
+                (false, format!("the last successful read was {:?} ago", p.at.elapsed()))
             }
             Some(p) => (true, format!("a read succeeded {} ms ago", p.at.elapsed().as_millis())),
         };
@@ -138,13 +137,13 @@ impl Readiness {
             }
             Ok(Ok(other)) => (false, format!("{other:?}").chars().take(100).collect()),
             Ok(Err(closed)) => (false, closed.to_string()),
-            Err(_) => (false, "no answer in time".to_owned()),
+            Err(_) => (false, "timed out".to_owned()),
         };
         self.last.send_replace(Some(Probe { at: Instant::now(), is_ok, reason }));
         is_ok
     }
 
-    /// Probes for ever and tells `health`; `shutdown` makes the node not ready and ends it.
+    /// Probes and updates `health` until `shutdown`, then reports the node as not serving.
     pub(super) async fn run(self, health: HealthReporter, shutdown: CancellationToken) {
         let mut told = None;
         let mut events = self.info.journal.watch();
@@ -184,8 +183,8 @@ impl Readiness {
     }
 }
 
-/// Says of each service whether its calls would be answered, and of the whole, which has no name, whether keys can be
-/// read and changed. What a node is doing can be asked while it is not ready, too.
+/// Sets the gRPC health status of each service. The empty name stands for the whole server, and says whether
+/// keys can be read and written. `kvnode.v1.Cluster` is available even while the node is not ready.
 async fn tell(health: &HealthReporter, is_ready: bool, answers: bool) {
     let of = |serves| if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
     for service in ["", "kvnode.v1.Kv", "kvnode.v1.Transactions"] {

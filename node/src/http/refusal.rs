@@ -1,4 +1,4 @@
-//! A refusal in the language that the request speaks.
+//! Rejects a request in the error format of its protocol.
 
 use super::front::is_grpc;
 use super::{ClientBody, lingering, pages};
@@ -11,7 +11,7 @@ use http::Response;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Says `report` to whoever sent `request`, which is not looked at any further.
+/// Responds with `report`, without processing `request` any further.
 pub(super) fn refuse(request: Request<ClientBody>, report: Report) -> Response<Body> {
     let path = request.uri().path();
     let answer = if is_grpc(&request) {

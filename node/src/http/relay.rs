@@ -1,4 +1,4 @@
-//! Calls of HTTP/2 that are answered on another runtime than the one that has their connection.
+//! Relays HTTP/2 calls between the event loop's thread, which owns the connection, and the slow-path runtime.
 
 use super::Front;
 use crate::aside;
@@ -23,24 +23,24 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// The body of a client's request.
 pub(crate) struct ClientBody {
     source: Source,
-    /// What counts its bytes; none if they are thrown away.
+    /// Counts the body against the memory budget; `None` while it is being discarded.
     lease: Option<Lease>,
 }
 
 enum Source {
-    /// Of HTTP/1.1.
+    /// An HTTP/1.1 body.
     Http1(Incoming),
-    /// Of HTTP/2.
+    /// An HTTP/2 body.
     Http2(Received),
 }
 
 impl ClientBody {
-    /// A body of HTTP/1.1, of which the bytes count as long as a clone of `lease` is there.
+    /// An HTTP/1.1 body. Its bytes stay reserved while a clone of `reservation` exists.
     pub(super) fn http1(body: Incoming, lease: Lease) -> ClientBody {
         ClientBody { source: Source::Http1(body), lease: Some(lease) }
     }
 
-    /// The same of HTTP/2.
+    /// The same for HTTP/2.
     pub(super) fn http2(body: Received, lease: Lease) -> ClientBody {
         ClientBody { source: Source::Http2(body), lease: Some(lease) }
     }
@@ -49,22 +49,22 @@ impl ClientBody {
         matches!(self.source, Source::Http1(_))
     }
 
-    /// What counts its bytes.
+    /// The reservation that counts this body's bytes.
     pub(crate) fn lease(&self) -> Option<Lease> {
         self.lease.clone()
     }
 
-    /// What comes from now on is not kept.
+    /// Stops counting further bytes, because they will be discarded.
     pub(super) fn throw_away(&mut self) {
         self.lease = None;
     }
 }
 
-/// A body of which the beginning may have been read.
+/// An HTTP/2 body whose first bytes may already have been read.
 pub(super) struct Received {
     first: Bytes,
     rest: RecvStream,
-    /// The length that the head announced.
+    /// The `Content-Length`, if any.
     announced: Option<u64>,
 }
 
@@ -108,7 +108,7 @@ impl HttpBody for ClientBody {
             && let Some(data) = frame.data_ref()
             && let Err(report) = lease.grow(data.len())
         {
-            // gRPC answers with a status that it finds here.
+            // tonic responds with the status that it finds in a body error.
             return Poll::Ready(Some(Err(Box::new(tonic::Status::from(Problem::from(report))))));
         }
         frame
@@ -129,13 +129,13 @@ impl HttpBody for ClientBody {
     }
 }
 
-/// Answers a request; done when the whole answer is on its way, or the client does not want it any more.
+/// Serves a request. Completes when the whole response is queued, or the client has reset the stream.
 pub(super) async fn answer(front: Front, request: Request<ClientBody>, respond: SendResponse<Bytes>) {
     let is_head = request.method() == Method::HEAD;
     deliver(front.answer(request), is_head, respond).await;
 }
 
-/// The same for a request that is answered by `runtime`, with a body that costs little to ask.
+/// Like [`answer`], but only the handler runs on `runtime`. The response body must be cheap to poll.
 pub(super) async fn answer_from(
     runtime: Handle,
     front: Front,
@@ -143,7 +143,7 @@ pub(super) async fn answer_from(
     respond: SendResponse<Bytes>,
 ) {
     let answer = front.answer(request);
-    // It may go on for long, and is all that is kept.
+    // The stream may be long-lived, so keep nothing else in memory.
     drop(front);
     deliver(Box::pin(async move { aside::elsewhere(&runtime, answer).await }), false, respond).await;
 }
@@ -160,7 +160,7 @@ where
     });
     let Some(response) = response.await else { return };
     drop(answer);
-    // Whoever has gone does not want to know.
+    // Nobody is left to receive a send error.
     let _ = send(response, is_head, respond).await;
 }
 
@@ -170,7 +170,7 @@ async fn send(
     mut respond: SendResponse<Bytes>,
 ) -> Result<(), BoxError> {
     let (mut head, mut body) = response.into_parts();
-    // HTTP/2 has neither.
+    // HTTP/2 forbids both headers.
     head.headers.remove(CONNECTION);
     head.headers.remove(TRANSFER_ENCODING);
     if let Some(n) = body.size_hint().exact().filter(|n| *n > 0) {
@@ -219,18 +219,18 @@ async fn send(
     }
 }
 
-/// Waits until the client takes more: what it does not take is not made.
+/// Waits for send capacity. This is the backpressure: nothing is produced that the client does not read.
 pub(crate) async fn has_room(stream: &mut SendStream<Bytes>, bytes: usize) -> Result<(), BoxError> {
     if bytes == 0 {
         return Ok(());
     }
-    // What is reserved wakes whoever waits for the stream. That is this task, which need not be told.
+    // Reserving capacity wakes the stream's last waker, which is this task. Avoid that spurious wakeup.
     let _ = stream.poll_reset(&mut Context::from_waker(Waker::noop()));
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         match poll_fn(|context| stream.poll_capacity(context)).await {
             Some(room) => room?,
-            None => return Err("the client does not take the answer any more".into()),
+            None => return Err("the client has closed the stream".into()),
         };
     }
     Ok(())

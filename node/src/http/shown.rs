@@ -1,21 +1,21 @@
-//! What a client has shown of itself by the way it connected.
+//! The client identity that the transport layer has established.
 
 use crate::identity::CertificateNames;
 use http::Request;
 
-/// What holds for all requests of a connection.
+/// The identity that applies to all requests on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Shown {
-    /// Nothing, and nothing had to be.
+    /// No certificate was presented, and none was required.
     Nothing,
-    /// A certificate with these names, which was verified.
+    /// A verified certificate with these names.
     Certificate(CertificateNames),
-    /// That it does not speak TLS, where nothing else is taken.
+    /// A plaintext connection to a port that requires TLS.
     Plaintext,
 }
 
 impl Shown {
-    /// Tells the names to whoever answers a request.
+    /// Adds the certificate's names to the request's extensions.
     pub(super) fn introduce<B>(&self, request: &mut Request<B>) {
         if let Shown::Certificate(names) = self {
             request.extensions_mut().insert(names.clone());

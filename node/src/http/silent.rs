@@ -1,13 +1,13 @@
-//! Connections on which nothing was said yet.
+//! Connections that have not sent their first bytes yet.
 //!
-//! They take no place of those who speak, but use those that are free: thousands connect at once when another node has gone.
-//! The one that has been silent for longest goes when there are too many.
+//! They take no slots from active connections, but may use free ones: thousands of clients connect at once
+//! when another node fails. If there are too many, the oldest is closed.
 
 use core::cell::RefCell;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
-/// Those that there are, the oldest first. Some may have spoken meanwhile.
+/// Idle connections, oldest first. Some may have become active since.
 #[derive(Debug)]
 pub(super) struct Silent {
     all: RefCell<VecDeque<oneshot::Sender<()>>>,
@@ -19,7 +19,8 @@ impl Silent {
         Silent { all: RefCell::default(), max }
     }
 
-    /// Another one, while so many places are `free`. What it gets is ready when it has to go, and is dropped when it speaks.
+    /// Registers a connection while `free` slots are unused. The receiver completes when the connection must
+    /// close; drop it when the connection becomes active.
     pub(super) fn enter(&self, free: usize) -> oneshot::Receiver<()> {
         let (all, max) = (&mut *self.all.borrow_mut(), self.max.saturating_add(free));
         if all.len() >= max {

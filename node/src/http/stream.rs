@@ -1,4 +1,4 @@
-//! A client's socket, of which the first bytes were read to tell the protocol.
+//! A client socket whose first bytes were read to detect the protocol.
 
 use super::frames::{self, PREFACE};
 use bytes::{Buf, Bytes, BytesMut};
@@ -12,31 +12,30 @@ use tokio::net::TcpStream;
 /// The preface and the frames that precede a client's first request are far shorter than this.
 const OPENING_BYTES_MAX: usize = 4 << 10;
 
-/// What a client speaks.
+/// The detected protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     /// HTTP/1.1, or something that is no HTTP at all.
     Http1,
-    /// The same, beginning with a call of JSON-RPC.
+    /// HTTP/1.1 whose first request is a JSON-RPC call.
     JsonRpc,
     /// HTTP/2.
     Http2,
 }
 
-/// Whether a request begins as those to the pages of JSON-RPC do. One that comes in small parts is not known by it, and
-/// is answered all the same.
+/// Whether the bytes start a JSON-RPC request. A fragmented request may be missed; the slow path serves it.
 fn is_json_rpc(first: &[u8]) -> bool {
     first.starts_with(b"POST /api/") || first.starts_with(b"POST /jsonrpc.yaws")
 }
 
-/// The socket, which gives what was read already before it reads on.
+/// A socket that replays the bytes already read before it reads more.
 #[derive(Debug)]
 pub(super) struct Stream {
     first: Bytes,
     socket: Socket,
 }
 
-/// A stream on its way to another runtime.
+/// A stream in transit to another runtime.
 pub(super) struct Parts {
     first: Bytes,
     socket: Moved,
@@ -44,13 +43,13 @@ pub(super) struct Parts {
 
 enum Moved {
     Plain(std::net::TcpStream),
-    /// The socket cannot be taken out. It is still the first runtime that is told when there is something to read, and
-    /// wakes whoever reads it.
+    /// The TCP socket cannot be extracted from a TLS stream. It stays registered with the original runtime,
+    /// which wakes the reader.
     Tls(Socket),
 }
 
 impl Stream {
-    /// Reads until the first bytes say what the client speaks; none if it ends before.
+    /// Reads until the protocol is known; `None` if the connection closes first.
     pub(super) async fn begin(mut socket: Socket) -> Option<(Protocol, Stream)> {
         let mut first = BytesMut::with_capacity(PREFACE.len());
         loop {
@@ -71,7 +70,7 @@ impl Stream {
         }
     }
 
-    /// The same stream, of which these bytes are read again.
+    /// Pushes `bytes` back, so that they are read again.
     pub(super) fn unread(self, mut bytes: BytesMut) -> Stream {
         bytes.extend_from_slice(&self.first);
         Stream { first: bytes.freeze(), ..self }
@@ -102,7 +101,7 @@ impl Stream {
         self.socket.socket().take_error().unwrap_or_else(Some)
     }
 
-    /// To be made anew by another runtime.
+    /// Detaches the stream from the current runtime.
     pub(super) fn into_parts(self) -> io::Result<Parts> {
         let socket = match self.socket {
             Socket::Plain(socket) => Moved::Plain(socket.into_std()?),
@@ -111,7 +110,7 @@ impl Stream {
         Ok(Parts { first: self.first, socket })
     }
 
-    /// Made anew in the present runtime, for HTTP/1.1.
+    /// Attaches the stream to the current runtime, for HTTP/1.1.
     pub(super) fn from_parts(Parts { first, socket }: Parts) -> io::Result<Stream> {
         let socket = match socket {
             Moved::Plain(socket) => Socket::Plain(TcpStream::from_std(socket)?),

@@ -1,8 +1,8 @@
-//! The same complaint again and again fills disks and hides what else is said: of each kind of line so many are
-//! logged, then one in a while, and how many were left out.
+//! Log rate limiting. A repeated message fills disks and hides other lines, so each call site may log only a
+//! fixed number of lines per window. A summary then reports how many were suppressed.
 //!
-//! Keeps:
-//! 1. A kind of line is one place in the code. What was asked for by `debug` or `trace` is not held back.
+//! Invariants:
+//! 1. Limits apply per call site. `debug` and `trace` lines are never suppressed.
 
 use super::tail::Text;
 use core::time::Duration;
@@ -13,12 +13,12 @@ use tracing::{Event, Level, Subscriber, warn};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// Lines of a kind that are logged in one [`PAUSE`].
+/// Lines logged per call site in one [`WINDOW`].
 const WARNINGS_MAX: u32 = 8;
 const NEWS_MAX: u32 = 200;
-/// After it the count begins anew, and what was left out is told.
+/// After this time the count resets and suppressed lines are reported.
 const PAUSE: Duration = Duration::from_secs(30);
-/// The target of the line that tells it.
+/// The log target of the summary line.
 const TARGET: &str = "kvnode::log";
 
 /// A file and a line.
@@ -29,16 +29,16 @@ struct Kind {
     since: Instant,
     count: u32,
     left_out: u64,
-    /// One of those that were left out.
+    /// The first suppressed line.
     example: String,
 }
 
-/// Holds back lines of a kind of which there are too many.
+/// A layer that suppresses lines from call sites that log too often.
 #[derive(Debug, Default)]
 pub(super) struct Flood(Mutex<HashMap<Place, Kind>>);
 
 impl Flood {
-    /// Whether one more line of this kind is logged.
+    /// Whether this call site may log another line.
     fn lets_through(&self, place: Place, most: u32, now: Instant, text: impl FnOnce() -> String) -> bool {
         let mut kinds = self.0.lock();
         let new = || Kind { since: now, count: 0, left_out: 0, example: String::new() };
@@ -54,7 +54,7 @@ impl Flood {
         false
     }
 
-    /// What was left out and is to be told now.
+    /// Ends expired windows, and returns the count and an example of their suppressed lines.
     fn due(&self, now: Instant) -> Vec<(u64, String)> {
         let mut due = Vec::new();
         self.0.lock().retain(|_, kind| {
@@ -79,7 +79,7 @@ impl<S: Subscriber> Layer<S> for Flood {
         };
         let now = Instant::now();
         for (left_out, example) in self.due(now) {
-            warn!(target: TARGET, left_out, example, "there were more lines of a kind than are logged");
+            warn!(target: TARGET, left_out, example, "suppressed repeated log lines");
         }
         let place = (metadata.file().unwrap_or_default(), metadata.line().unwrap_or_default());
         self.lets_through(place, most, now, || Text::of(event))

@@ -1,9 +1,9 @@
-//! The latest lines of the log, to be looked at on the dashboard.
+//! A ring buffer of recent log lines for the dashboard.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. At most [`LINES_MAX`] lines of at most [`LINE_BYTES_MAX`] bytes.
-//! 2. Only what this program's own code says and the filter lets through. Libraries may write out what they carry,
-//!    keys and values too; our own lines name neither.
+//! 2. Only kvnode's own lines that pass the filter are kept. Libraries may log payloads, including keys and
+//!    values; kvnode's own lines contain neither.
 
 use super::OWN;
 use crate::moment::Moment;
@@ -20,7 +20,6 @@ use tracing_subscriber::layer::Context;
 const LINES_MAX: usize = 300;
 const LINE_BYTES_MAX: usize = 1000;
 
-/// A line.
 #[derive(Clone, Debug)]
 struct Line {
     number: u64,
@@ -43,7 +42,7 @@ impl Tail {
         lines.push_back(Line { number, at: Moment::now(), level, text });
     }
 
-    /// The lines after a number, the oldest first.
+    /// The lines numbered above `after`, oldest first.
     pub(crate) fn json(&self, after: u64) -> Json {
         let one =
             |l: &Line| json!({ "number": l.number, "at": l.at.time(), "level": l.level, "text": l.text });
@@ -61,7 +60,7 @@ impl<S: Subscriber> Layer<S> for Tail {
     }
 }
 
-/// What an event says: its message, then its fields.
+/// An event's message followed by its fields.
 #[derive(Default)]
 pub(super) struct Text {
     message: Short,
@@ -69,7 +68,7 @@ pub(super) struct Text {
 }
 
 impl Text {
-    /// All of it in one line.
+    /// Formats an event as one line.
     pub(super) fn of(event: &Event<'_>) -> String {
         let mut text = Text::default();
         event.record(&mut text);
@@ -93,7 +92,7 @@ impl Visit for Text {
     }
 }
 
-/// A text that stops growing.
+/// A string that is truncated at [`LINE_BYTES_MAX`].
 #[derive(Default)]
 struct Short(String);
 

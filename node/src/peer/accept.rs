@@ -1,4 +1,4 @@
-//! The hearing half: connections that peers opened.
+//! The receiving half of the transport: connections that peers opened.
 
 use super::connect::take_and_send;
 use super::handshake::{GreetingError, ONLY_TLS, read_greeting, shown, write_greeting};
@@ -24,24 +24,24 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 const READ_BYTES_MIN: usize = 64 << 10;
-/// How often a peer counts as heard while a long message of it comes in.
+/// How often activity is reported while a large message from a peer is arriving.
 const HEARD_INTERVAL: Duration = Duration::from_millis(100);
-/// A long frame of which nothing comes for so long is given up: others wait for its memory.
+/// A large frame that stalls for this long is abandoned, because other frames wait for its memory.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// What a browser or a client of the other port is told.
+/// The response to an HTTP client that connects to the overlay port.
 const HTTP_ANSWER: &[u8] =
     b"HTTP/1.1 421 Misdirected Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
-This port is for kvnode's nodes among themselves. Clients use the client port, 8000 unless set otherwise.\n";
+This is kvnode's overlay port, for traffic between nodes. Clients use the client port, 8000 by default.\n";
 
-/// Takes connections of peers for as long as it is polled, on the thread of the event loop.
+/// Accepts peer connections on the event loop's thread. Never returns.
 pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, hear: Hear) {
     let room = Arc::new(Semaphore::new(peers.options.connections_max));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(e) => {
-                warn!("a connection of a peer could not be taken: {e}");
+                warn!("cannot accept a peer connection: {e}");
                 sleep(Duration::from_millis(50)).await;
                 continue;
             }
@@ -50,7 +50,7 @@ pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, hear: Hear) {
         let (peers, hear) = (Arc::clone(&peers), Rc::clone(&hear));
         task::spawn_local(async move {
             if let Err(e) = listen(stream, from, &peers, &hear, permit.is_ok()).await {
-                debug!(%from, "connection of a peer ended: {e}");
+                debug!(%from, "peer connection closed: {e}");
             }
             drop(permit);
         });
@@ -79,11 +79,11 @@ async fn listen(
         Ok(Ok(Some((stream, sender)))) => frames(stream, sender, peers, hear).await,
         Ok(Ok(None)) => Ok(()),
         Ok(Err(e)) => Err(e),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no greeting came")),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out")),
     }
 }
 
-/// Begins TLS if this node speaks it; none if the other side does not, and has to.
+/// Performs the TLS handshake if TLS is configured; `None` if TLS is required and the peer does not use it.
 async fn secured(mut socket: TcpStream, from: SocketAddr, peers: &Peers) -> io::Result<Option<Stream>> {
     let Some(secure) = peers.secure() else { return Ok(Some(Stream::Plain(socket))) };
     if tls::speaks_tls(&socket).await? {
@@ -91,7 +91,7 @@ async fn secured(mut socket: TcpStream, from: SocketAddr, peers: &Peers) -> io::
         if let Some(cause) = accepted.as_ref().err().and_then(|e| secure.explain(e))
             && peers.may_complain(from.ip(), "security")
         {
-            warn!(%from, code = cause.code(), fix = cause.fix(), "no secure connection with a node: {cause}");
+            warn!(%from, code = cause.code(), fix = cause.fix(), "TLS handshake with a peer failed: {cause}");
         }
         return accepted.map(Some);
     }
@@ -100,16 +100,16 @@ async fn secured(mut socket: TcpStream, from: SocketAddr, peers: &Peers) -> io::
     }
     if peers.may_complain(from.ip(), "plain") {
         let fix = "give that node a certificate (--cert-file), or start this one with --tls optional";
-        warn!(%from, fix, "who does not speak TLS is not let in");
+        warn!(%from, fix, "rejected a peer that does not use TLS");
     }
     socket.write_all(ONLY_TLS).await?;
     socket.shutdown().await?;
-    // What is still unread when the socket is closed would make the system throw away the answer.
+    // Closing with unread data would reset the connection and discard the response.
     let _ = socket.read(&mut [0u8; 1024]).await;
     Ok(None)
 }
 
-/// Hears who connects and answers; gives the sender if it is let in.
+/// Reads and answers the peer's handshake. Returns the peer if it is accepted.
 async fn welcome(
     stream: &mut Stream,
     from: SocketAddr,
@@ -128,15 +128,15 @@ async fn welcome(
         Err(GreetingError::Malformed(e)) => Err(e),
         Err(GreetingError::Foreign(said)) if said.first() == Some(&tls::FIRST_BYTE) => {
             if peers.may_complain(from.ip(), "tls") {
-                let fix = "give this node a certificate of the same authority (--cert-file)";
-                warn!(%from, fix, "a node speaks TLS, and this one has no certificate");
+                let fix = "give this node a certificate from the same CA (--cert-file)";
+                warn!(%from, fix, "a peer uses TLS, but this node has no certificate");
             }
             return Ok(None);
         }
         Err(GreetingError::Foreign(said)) => {
             if !said.is_empty() {
                 if peers.may_complain(from.ip(), "foreign") {
-                    warn!(%from, "something that is not a kvnode connected to the overlay port and said {}", shown(&said));
+                    warn!(%from, "a client that is not a kvnode connected to the overlay port and sent {}", shown(&said));
                 }
                 let is_http =
                     [&b"GET "[..], b"POST", b"HEAD", b"PUT ", b"PRI "].iter().any(|m| said.starts_with(m));
@@ -152,7 +152,7 @@ async fn welcome(
         Ok(hello) => hello,
         Err(e) => {
             if peers.may_complain(from.ip(), "greeting") {
-                warn!(%from, "a peer's greeting cannot be read: {e}");
+                warn!(%from, "malformed peer handshake: {e}");
             }
             write_greeting(stream, &refusal(Refusal::Malformed).encode()).await?;
             return Ok(None);
@@ -173,7 +173,7 @@ async fn welcome(
     }
 }
 
-/// Reads frames; all that came at once is heard at once.
+/// Reads frames. Messages that arrive together are delivered as one batch.
 async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     let mut heard = Instant::now();
@@ -185,7 +185,7 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
             if size > peers.options.frame_bytes_max {
                 let limit_bytes = peers.options.frame_bytes_max;
                 if peers.may_complain(sender.addr.ip(), "frame too long") {
-                    warn!(peer = %sender, size_bytes = size, limit_bytes, "a peer sends a frame that is too long");
+                    warn!(peer = %sender, size_bytes = size, limit_bytes, "peer sent an oversized frame");
                 }
                 return Ok(());
             }
@@ -200,7 +200,7 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
                 Ok(taken) => {
                     if taken.unknown > 0 {
                         let unknown = taken.unknown;
-                        debug!(peer = %sender, unknown, "messages of a later version were passed over");
+                        debug!(peer = %sender, unknown, "skipped messages from a newer protocol version");
                     }
                     ring = taken.ring;
                     let before = messages.len();
@@ -213,13 +213,13 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
                 }
                 Err(e) => {
                     if peers.may_complain(sender.addr.ip(), "unreadable") {
-                        warn!(peer = %sender, "a peer sends what cannot be read: {e}");
+                        warn!(peer = %sender, "peer sent a malformed frame: {e}");
                     }
                     return Ok(());
                 }
             }
             if is_large(size) {
-                // What is left of the buffer would keep all of it.
+                // The remainder would otherwise keep the whole large allocation alive.
                 (turn, buffer) = (None, BytesMut::from(&buffer[..]));
             }
         }
@@ -227,12 +227,12 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
             hear(PeerInput::Messages { from: sender, ring, messages, traces });
             heard = Instant::now();
         } else if buffer.len() > READ_BYTES_MIN && heard.elapsed() > HEARD_INTERVAL {
-            // Its pings wait behind what is coming in.
+            // The peer's pings are queued behind the large message.
             heard = Instant::now();
             hear(PeerInput::Heard(sender));
         }
         if came >= READ_BYTES_MIN {
-            // There is more, and others have something to say as well.
+            // More data is probably waiting. Yield, so that other connections are not starved.
             tokio::task::yield_now().await;
         }
         let size = frame::size(&buffer).unwrap_or(0);
@@ -240,7 +240,7 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
             turn = Some(in_turn(size, sender, peers, hear).await);
         }
         rewind(&mut buffer);
-        // Once, and not by growing: a buffer that grows is there twice. What is not written to takes no memory.
+        // Reserve once: a growing buffer briefly exists twice. Untouched pages use no memory.
         buffer.reserve((size + frame::HEAD_BYTES).saturating_sub(buffer.len()).max(READ_BYTES_MIN));
         let read = stream.read_buf(&mut buffer);
         let read = if turn.is_some() { timeout(SILENCE_MAX, read).await? } else { read.await };
@@ -250,9 +250,9 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
     }
 }
 
-/// Waits until there is memory for a long frame. Its sender is heard meanwhile: it has begun to send it.
+/// Waits for memory for a large frame. The sender is reported as active meanwhile, since it has started sending.
 async fn in_turn<'a>(size: usize, sender: NodeRef, peers: &'a Peers, hear: &Hear) -> Turn<'a> {
-    // It is there twice while it is converted.
+    // The frame exists twice while it is decoded.
     let mut turn = core::pin::pin!(peers.coming.take(2 * size));
     loop {
         tokio::select! {

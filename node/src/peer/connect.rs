@@ -1,11 +1,12 @@
-//! Making a connection to a peer, with packets that come through.
+//! Opens connections to peers and probes the path MTU.
 //!
-//! The commonest fault of overlay networks lets small packets pass and drops large ones without a word. A connection is made over
-//! such a path, and stands still for ever at the first full packet. So a full packet goes to and fro before a connection is
-//! used. Where that does not come back, the connection is made anew with the largest packets that do, and it is said what is to be set.
+//! The most common fault in overlay networks is an MTU black hole: small packets pass, and large ones are
+//! dropped silently. A connection over such a path opens, then hangs at the first full-size packet. So a
+//! full-size packet is echoed before a connection is used. If the echo fails, the node reconnects with the
+//! largest packet size that works, and logs which setting to change.
 //!
-//! Keeps:
-//! 1. A connection that is used has passed a full packet in either direction.
+//! Invariants:
+//! 1. A connection in use has carried a full-size packet in each direction.
 
 use super::handshake::greet;
 use super::{PeerError, Peers};
@@ -23,34 +24,34 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-/// A full packet is no longer than this where the network takes longer ones, as the loopback interface does.
+/// Caps the probe size on networks with a larger MTU, such as the loopback interface.
 pub(super) const PACKET_BYTES_MAX: usize = 9000;
-/// What is tried where full packets do not pass: what common tunnels leave, and less.
+/// MTUs to try if full-size packets are lost: those of common tunnels, and smaller ones.
 const SIZES: [u16; 10] = [1500, 1450, 1420, 1380, 1280, 1000, 900, 700, 576, 400];
-/// A full packet is answered within this, even if it was lost once by chance.
+/// Timeout for the probe's echo. It allows for one random packet loss.
 const PACKET_WAIT: Duration = Duration::from_millis(600);
-/// How long larger packets may take longer than smaller ones.
+/// After the first successful probe, how long to wait for one with a larger size.
 const LARGER_WAIT: Duration = Duration::from_millis(100);
-/// How often it is looked whether full packets pass again.
+/// How often a restricted path is checked for full-size packets again.
 const WIDER_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A connection whose greeting is over.
+/// A connection that has completed its handshake.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) stream: Stream,
     pub(super) peer: NodeRef,
-    /// What a full packet holds.
+    /// The payload of a full-size packet.
     pub(super) packet_bytes: usize,
-    /// The largest packets that pass, where that is not all of them.
+    /// The largest packet size that passes, if the path drops full-size packets.
     pub(super) narrow: Option<u16>,
 }
 
-/// Bytes of a packet before its data, options not counted.
+/// IP and TCP header bytes, without options.
 fn head_bytes(addr: SocketAddr) -> u16 {
     if addr.is_ipv4() { 40 } else { 60 }
 }
 
-/// Connects to whoever is expected at an address. `narrow` is what was found there before.
+/// Connects to the node `expected` at `addr`. `mtu_limit` is the limit previously found for that path.
 pub(super) async fn connect(
     addr: SocketAddr,
     peers: &Arc<Peers>,
@@ -68,7 +69,7 @@ pub(super) async fn connect(
     }
 }
 
-/// Waits until full packets pass to a peer that took only small ones.
+/// Waits until full-size packets reach a peer whose path was restricted.
 pub(super) async fn until_wider(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) {
     loop {
         sleep(WIDER_INTERVAL).await;
@@ -78,7 +79,7 @@ pub(super) async fn until_wider(addr: SocketAddr, peers: &Arc<Peers>, expected: 
     }
 }
 
-/// Tries all sizes at once.
+/// Probes all candidate MTUs in parallel, and returns the connection with the largest.
 async fn widest(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) -> Result<Connection, PeerError> {
     let mut tries = JoinSet::new();
     for size in core::iter::once(None).chain(SIZES.map(Some)) {
@@ -104,7 +105,7 @@ async fn widest(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) -> Resul
     }
 }
 
-/// A socket with a connection to an address.
+/// Opens and configures a TCP connection.
 async fn socket(addr: SocketAddr, peers: &Peers, narrow: Option<u16>) -> Result<TcpStream, PeerError> {
     let options = &peers.options;
     let failed = |cause: String| PeerError::Connect { addr, cause };
@@ -116,12 +117,12 @@ async fn socket(addr: SocketAddr, peers: &Peers, narrow: Option<u16>) -> Result<
         .set_nodelay(true)
         .and_then(|()| SockRef::from(&stream).set_tcp_user_timeout(Some(options.unacknowledged_max)));
     if let Err(e) = prepared {
-        debug!(peer = %addr, "a socket option could not be set: {e}");
+        debug!(peer = %addr, "cannot set a socket option: {e}");
     }
     Ok(stream)
 }
 
-/// Begins TLS if this node speaks it. While a ring is being switched over, the other side may not.
+/// Performs the TLS handshake if TLS is configured. During a migration to TLS, the peer may not support it.
 async fn secured(
     socket_there: TcpStream,
     addr: SocketAddr,
@@ -138,7 +139,7 @@ async fn secured(
             tls::Error::NoTls
         }
         Ok(Err(e)) => secure.explain(&e).unwrap_or_else(|| tls::Error::Other(e.to_string())),
-        Err(_) => tls::Error::Other("its handshake took too long".to_owned()),
+        Err(_) => tls::Error::Other("the handshake timed out".to_owned()),
     };
     Err(PeerError::Security { addr, cause })
 }
@@ -151,7 +152,7 @@ async fn attempt(
 ) -> Result<Connection, PeerError> {
     let options = &peers.options;
     let stream = socket(addr, peers, narrow).await?;
-    // Without it nothing is measured.
+    // If the MSS is unavailable, the probe is empty and tests nothing.
     let segment = SockRef::from(&stream).tcp_mss().unwrap_or(0);
     let packet_bytes = usize::try_from(segment).unwrap_or(0).min(PACKET_BYTES_MAX);
     let mut stream = secured(stream, addr, peers, narrow).await?;
@@ -164,7 +165,7 @@ async fn attempt(
     };
     let greeting = timeout(options.handshake_timeout, greet(&mut stream, &hello, addr, peers.secure())).await;
     let welcome = greeting.map_err(|_| {
-        let cause = format!("nothing came within {} ms", options.handshake_timeout.as_millis());
+        let cause = format!("no response within {} ms", options.handshake_timeout.as_millis());
         PeerError::Silent { addr, cause }
     })??;
     if welcome.sender.id == peers.me.id && addr != peers.me.addr {
@@ -178,7 +179,7 @@ async fn attempt(
     Ok(Connection { stream, peer: NodeRef { id: welcome.sender.id, addr }, packet_bytes, narrow })
 }
 
-/// Connects, with packets that are no longer than this in either direction.
+/// Connects, clamping the MSS in both directions if `mtu_limit` is set.
 async fn open(addr: SocketAddr, narrow: Option<u16>) -> io::Result<TcpStream> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if let Some(size) = narrow {
@@ -193,11 +194,11 @@ async fn send_and_take(stream: &mut Stream, packet_bytes: usize) -> io::Result<(
     stream.read_exact(&mut packet).await.map(|_| ())
 }
 
-/// The other side of it.
+/// Echoes the probe that [`send_mtu_probe`] sends.
 pub(super) async fn take_and_send(stream: &mut Stream, packet_bytes: u32) -> io::Result<()> {
     let size = usize::try_from(packet_bytes).unwrap_or(usize::MAX);
     if size > PACKET_BYTES_MAX {
-        return Err(io::Error::other("a packet that is longer than any"));
+        return Err(io::Error::other("oversized MTU probe"));
     }
     let mut packet = vec![0u8; size];
     stream.read_exact(&mut packet).await?;

@@ -1,6 +1,6 @@
-//! Messages as bytes: the one place where the transport knows how a message is encoded.
+//! Framing: the only place where the transport knows how messages are encoded.
 //!
-//! A frame is a length in four bytes, and the messages that went out together, as `proto::peer` writes them.
+//! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`.
 
 use super::Peers;
 use crate::buffer::rewind;
@@ -11,16 +11,16 @@ use proto::peer::{Taken, WireError, put_padding, put_ring, put_traced_message, t
 use ring::NodeRef;
 use tracing::warn;
 
-/// The bytes before a frame that say its length.
+/// The size of a frame's length prefix.
 pub(super) const HEAD_BYTES: usize = 4;
 /// A longer write buffer is not kept for the next batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
-/// Frames that are put together for one write.
+/// Frames that are being assembled for one write.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
     buffer: BytesMut,
-    /// Where the frame begins that is not ended yet.
+    /// The offset of the unfinished frame.
     open: Option<usize>,
     /// Messages in the buffer.
     messages: usize,
@@ -35,12 +35,12 @@ impl Frames {
         self.messages
     }
 
-    /// Makes room for messages of about so many bytes at once: a long buffer that grows is there twice.
+    /// Reserves space for about `bytes` up front, because a growing buffer briefly exists twice.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.buffer.reserve(bytes + (64 << 10));
     }
 
-    /// Appends one message: to the frame that is open, or to another one where that would become too long.
+    /// Appends a message to the open frame, or to a new one if that would exceed the size limit.
     pub(super) fn put(&mut self, message: &Message, trace: Option<Trace>, peers: &Peers, peer: NodeRef) {
         let frame_bytes_max = peers.options.frame_bytes_max;
         let begin = self.open.unwrap_or_else(|| self.begin(peers));
@@ -57,14 +57,14 @@ impl Frames {
                 self.buffer.unsplit(last);
             } else {
                 // Rare: the core bounds what it puts into one message.
-                warn!(peer = %peer, size_bytes = size, limit_bytes = frame_bytes_max, "a message is too long and was not sent");
+                warn!(peer = %peer, size_bytes = size, limit_bytes = frame_bytes_max, "dropped an oversized peer message");
             }
         } else if self.buffer.len() - begin > peers.options.batch_bytes_max {
             self.end();
         }
     }
 
-    /// Makes what is to be written as long as a full packet.
+    /// Pads the pending bytes to a full-size packet.
     pub(super) fn fill_packet(&mut self, packet_bytes: usize) {
         let lacking = packet_bytes.saturating_sub(self.buffer.len());
         if self.open.is_some() {
@@ -90,16 +90,16 @@ impl Frames {
         self.buffer[begin..begin + HEAD_BYTES].copy_from_slice(&size.to_le_bytes());
     }
 
-    /// All that is to be written; what is written is to be taken off it.
+    /// Finishes the open frame and returns the buffer. The caller advances it past the bytes it writes.
     pub(super) fn ended(&mut self) -> &mut BytesMut {
         self.end();
         &mut self.buffer
     }
 
-    /// All of it is written: gives the number of its messages, and keeps the memory.
+    /// Resets the buffer after a complete write, keeping a small allocation. Returns the number of messages.
     pub(super) fn clear(&mut self) -> usize {
         self.buffer.clear();
-        // Its capacity is only what lies behind that which was written.
+        // `capacity()` covers only the space after the written bytes, so test the allocation's size this way.
         if self.buffer.try_reclaim(BUFFER_KEPT_BYTES + 1) {
             self.buffer = BytesMut::new();
         }
@@ -109,13 +109,13 @@ impl Frames {
     }
 }
 
-/// The length of the frame at the beginning of `buffer`, once its head is there.
+/// The length of the first frame in `buffer`, once its prefix has arrived.
 pub(super) fn size(buffer: &[u8]) -> Option<usize> {
     let head: [u8; HEAD_BYTES] = buffer.get(..HEAD_BYTES)?.try_into().ok()?;
     Some(usize::try_from(u32::from_le_bytes(head)).unwrap_or(usize::MAX))
 }
 
-/// The messages of a frame without its head.
+/// Decodes a frame without its length prefix.
 pub(super) fn take(frame: Bytes, decoded_bytes_max: usize) -> Result<Taken, WireError> {
     take_frame_within(frame, decoded_bytes_max)
 }

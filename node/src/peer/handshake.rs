@@ -1,4 +1,4 @@
-//! Greetings on a socket: magic, length, [`Hello`] or [`Welcome`].
+//! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
 
 use crate::secure::Secure;
 use bytes::Bytes;
@@ -9,96 +9,96 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// A greeting is a few dozen bytes; a longer one is something else.
+/// A handshake message is a few dozen bytes, so anything longer than this is invalid.
 const GREETING_BYTES_MAX: usize = 4096;
-/// How much of what something else said is shown.
+/// How many bytes of a foreign protocol are shown in errors.
 const SHOWN_BYTES_MAX: usize = 64;
 
-/// What a node without TLS is told where only TLS is taken; it shows this in its log.
+/// Sent to a plaintext peer if TLS is required. Peers match on these exact bytes.
 pub(super) const ONLY_TLS: &[u8] = b"only nodes with a certificate are let in here";
 
-/// What to do about packets that are lost for their size.
-pub const PACKETS_FIX: &str = "set the MTU of the overlay network, or of that host's interface, to what passes; with Docker: \
+/// The suggested fix for an MTU black hole.
+pub const PACKETS_FIX: &str = "set the MTU of the overlay network, or of that host's interface, to a size that passes; with Docker: \
      docker network create --opt com.docker.network.driver.mtu=SIZE";
 
 /// Why there is no connection to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// No connection.
+    /// The TCP connection could not be established.
     #[error("cannot connect to {addr}: {cause}")]
     Connect {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// What the operating system said.
+        /// The operating system's error.
         cause: String,
     },
-    /// The connection ended or nothing came for too long.
-    #[error("{addr} took the connection and did not answer as a kvnode does: {cause}")]
+    /// The connection closed or timed out during the handshake.
+    #[error("{addr} accepted the connection but did not complete the kvnode handshake: {cause}")]
     Silent {
         /// The peer's overlay address.
         addr: SocketAddr,
         /// What happened instead.
         cause: String,
     },
-    /// Something else answered.
+    /// The port speaks another protocol.
     #[error("{addr} is not the overlay port of a kvnode; it answered {answered}")]
     NotKvnode {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// The first bytes of it.
+        /// The first bytes of its response.
         answered: String,
     },
-    /// A kvnode said something that could not be read.
-    #[error("{addr} answered with a greeting that cannot be read: {cause}")]
+    /// A kvnode sent a handshake that cannot be decoded.
+    #[error("{addr} sent a malformed handshake: {cause}")]
     Malformed {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// Why.
+        /// The decoding error.
         cause: WireError,
     },
     /// No common protocol version.
     #[error(
-        "{addr} speaks versions {} to {} of the protocol between nodes, this program {PROTOCOL_MIN} to {PROTOCOL_MAX}",
+        "{addr} supports peer protocol versions {} to {}, but this node supports {PROTOCOL_MIN} to {PROTOCOL_MAX}",
         theirs.0, theirs.1
     )]
     Version {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// Its versions.
+        /// The lowest and highest version that the peer supports.
         theirs: (u32, u32),
     },
-    /// Another process than the one that was meant.
+    /// A different node now listens at the address.
     #[error("{addr} is now {real}, not {expected}")]
     WrongNode {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// Who was meant.
+        /// The expected node.
         expected: NodeId,
-        /// Who listens there.
+        /// The node that listens there.
         real: NodeId,
     },
-    /// Full packets do not pass.
+    /// The path drops full-size packets.
     #[error("{}", packets_text(.addr, *.passing))]
     Packets {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// The largest that do, if any was found.
+        /// The largest packet size that passes, if one was found.
         passing: Option<u16>,
     },
-    /// The two do not trust each other, or do not both speak TLS.
+    /// Certificate verification failed, or only one side uses TLS.
     #[error("no secure connection to {addr}: {cause}")]
     Security {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// Why.
+        /// The TLS error.
         cause: tls::Error,
     },
-    /// It is a kvnode, and takes no connection.
+    /// The peer is a kvnode and refused the connection.
     #[error("{addr} refused the connection: {why}")]
     Refused {
         /// The peer's overlay address.
         addr: SocketAddr,
-        /// Why.
+        /// The reason.
         why: &'static str,
     },
 }
@@ -106,14 +106,14 @@ pub enum PeerError {
 fn packets_text(addr: &SocketAddr, passing: Option<u16>) -> String {
     match passing {
         Some(size) => format!(
-            "only packets up to {size} bytes pass between here and {addr}: larger ones are lost on the way"
+            "only packets up to {size} bytes pass between here and {addr}: the network drops larger ones"
         ),
-        None => format!("{addr} answers, but full packets are lost on the way"),
+        None => format!("{addr} responds, but the network drops full-size packets"),
     }
 }
 
 impl PeerError {
-    /// One word for the log to tell kinds apart.
+    /// A short label by which log lines are rate-limited.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             PeerError::Connect { .. } => "connect",
@@ -128,18 +128,18 @@ impl PeerError {
         }
     }
 
-    /// What to do about it.
+    /// The suggested fix.
     pub fn fix(&self) -> &'static str {
         match self {
             PeerError::Connect { .. } => {
                 "check that a node runs there and that the address and port are right"
             }
             PeerError::Silent { .. } => {
-                "see that a node runs there, and that it is its overlay address (port 14195 unless set otherwise); a published port \
-                 takes connections also while the node behind it does not run"
+                "check that a node runs there and that this is its overlay address (port 14195 by default); a published \
+                 container port accepts connections even while the node behind it is down"
             }
             PeerError::NotKvnode { .. } => {
-                "give the overlay address of a node (port 14195 unless set otherwise), not its client port"
+                "use a node's overlay address (port 14195 by default), not its client port"
             }
             PeerError::Malformed { .. } | PeerError::Version { .. } => "run the same version on every node",
             PeerError::Packets { .. } => PACKETS_FIX,
@@ -147,23 +147,23 @@ impl PeerError {
                 "give that node a certificate (--cert-file), or start this one with --tls optional"
             }
             PeerError::Security { cause: tls::Error::OnlyTls, .. } => {
-                "give this node a certificate of the ring's authority (--cert-file)"
+                "give this node a certificate from the ring's CA (--cert-file)"
             }
             PeerError::Security { cause, .. } => cause.fix(),
-            PeerError::WrongNode { .. } => "nothing: the other process has taken the address",
-            PeerError::Refused { .. } => "wait, or look into that node's log",
+            PeerError::WrongNode { .. } => "no action needed: another process has taken over the address",
+            PeerError::Refused { .. } => "wait, or check that node's log",
         }
     }
 }
 
-/// Why no greeting could be read.
+/// Why a handshake message could not be read.
 #[derive(Debug)]
 pub(super) enum GreetingError {
     /// The connection broke.
     Io(io::Error),
-    /// Something else speaks there; here is what it said.
+    /// The other side speaks another protocol. Holds the first bytes that it sent.
     Foreign(Vec<u8>),
-    /// Magic, but no greeting.
+    /// The magic bytes were right, but the rest is invalid.
     Malformed(WireError),
 }
 
@@ -173,7 +173,7 @@ impl From<io::Error> for GreetingError {
     }
 }
 
-/// Bytes of something else as one line of text.
+/// Formats foreign bytes as one escaped line.
 pub(super) fn shown(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "nothing".to_owned();
@@ -181,7 +181,7 @@ pub(super) fn shown(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii())
 }
 
-/// Sends a greeting.
+/// Sends a handshake message.
 pub(super) async fn write_greeting(stream: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::Result<()> {
     let size = u32::try_from(body.len()).map_err(io::Error::other)?;
     let mut out = Vec::with_capacity(body.len() + 12);
@@ -191,10 +191,10 @@ pub(super) async fn write_greeting(stream: &mut (impl AsyncWrite + Unpin), body:
     stream.write_all(&out).await
 }
 
-/// Reads a greeting: its body after magic and length.
+/// Reads a handshake message and returns its body, without the magic bytes and the length.
 pub(super) async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, GreetingError> {
     let mut head = Vec::with_capacity(SHOWN_BYTES_MAX);
-    // As soon as a byte differs, it is something else, and may not send eight of them.
+    // Fail at the first wrong byte: another protocol may never send eight.
     while head.len() < Hello::MAGIC.len() {
         let mut byte = [0u8; 8];
         let room = Hello::MAGIC.len() - head.len();
@@ -215,7 +215,7 @@ pub(super) async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> Resu
     Ok(body.into())
 }
 
-/// A little more of what something else says, to show it. Whoever speaks TLS waits for an answer.
+/// Reads a little more of a foreign protocol for the error message. A TLS client sends no more until answered.
 async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> GreetingError {
     if head.first() == Some(&tls::FIRST_BYTE) {
         return GreetingError::Foreign(head);
@@ -228,14 +228,14 @@ async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> Gr
     GreetingError::Foreign(head)
 }
 
-/// Greets a node at `addr` and hears who it is.
+/// Performs the connecting side of the handshake, and returns the peer's response.
 pub(super) async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &Hello,
     addr: SocketAddr,
     secure: Option<&Arc<Secure>>,
 ) -> Result<Welcome, PeerError> {
-    // That its certificate is refused is told to a node only after the handshake.
+    // A rejected client certificate is reported only after the TLS handshake.
     let silent = |e: io::Error| match secure.and_then(|s| s.explain(&e)) {
         Some(cause) => PeerError::Security { addr, cause },
         None => PeerError::Silent { addr, cause: e.to_string() },
@@ -259,7 +259,7 @@ pub(super) async fn greet(
         Err(Refusal::WrongNode) => {
             Err(PeerError::WrongNode { addr, expected: hello.expected, real: welcome.sender.id })
         }
-        Err(Refusal::Malformed) => Err(PeerError::Refused { addr, why: "it could not read the greeting" }),
+        Err(Refusal::Malformed) => Err(PeerError::Refused { addr, why: "it could not parse the handshake" }),
         Err(Refusal::Busy) => Err(PeerError::Refused { addr, why: "it has too many connections" }),
     }
 }

@@ -1,7 +1,8 @@
-//! One peer's connection, what waits for it, and the task that connects.
+//! The outbound link to one peer: its connection, its send queue, and the task that reconnects.
 //!
-//! While a connection is open and nothing waits, a turn's messages are encoded into its buffer and written at once. What
-//! the peer does not take is left to the task, and so is what is long: it is encoded on another thread.
+//! While the connection is open and the queue is empty, an iteration's messages are encoded into the buffer
+//! and written directly. The task writes what the socket does not accept immediately. It also handles large
+//! messages, which are encoded on another thread.
 
 use super::connect::{Connection, connect, until_wider};
 use super::frame::Frames;
@@ -26,14 +27,14 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// Ids remembered that are not, and never will be, at this address.
+/// How many ids are remembered of nodes that are permanently gone from this address.
 const GONE_MAX: usize = 64;
-/// A full packet is written at least so often, so that a path that does not let it through any more is noticed.
+/// A full-size packet is sent at least this often, to detect a path that has started to drop them.
 const FULL_PACKET_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection that lasted this long was a good one.
+/// A connection that lasted this long resets the reconnect backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// A message that waits, and whom it is for.
+/// A queued message and its recipient.
 #[derive(Debug)]
 struct Item {
     to: NodeId,
@@ -42,20 +43,20 @@ struct Item {
     trace: Option<Trace>,
 }
 
-/// A connection to which everything was written that is not in its frames.
+/// An established connection. All its unwritten messages are in `frames`.
 #[derive(Debug)]
 struct Open {
     peer: NodeRef,
     writer: Writer,
     frames: Frames,
     has_sent: bool,
-    /// What a full packet holds, and when one was written last.
+    /// The payload of a full-size packet, and when the last one was written.
     packet_bytes: usize,
     packet_at: Instant,
 }
 
 impl Open {
-    /// Adds what a full packet lacks, if there was none for long.
+    /// Pads the pending write to a full-size packet if none was sent recently.
     fn fill_packet(&mut self) {
         let is_full = self.frames.len() >= self.packet_bytes;
         if is_full || self.packet_at.elapsed() >= FULL_PACKET_INTERVAL {
@@ -78,7 +79,7 @@ struct State {
     is_closed: bool,
 }
 
-/// What leads to the processes at one address.
+/// The link to whichever process listens at one address.
 #[derive(Debug)]
 pub(super) struct Link {
     addr: SocketAddr,
@@ -86,7 +87,7 @@ pub(super) struct Link {
     wake: Notify,
 }
 
-/// Begins a link: its task connects when there is something to send, and ends when there was nothing for long.
+/// Starts a link. Its task connects on demand, and exits after the idle timeout.
 pub(super) fn start(addr: SocketAddr, peers: &Arc<Peers>, hear: &Hear) -> Rc<Link> {
     let link = Rc::new(Link { addr, state: RefCell::default(), wake: Notify::new() });
     task::spawn_local(run(Rc::clone(&link), Arc::clone(peers), Rc::clone(hear)));
@@ -94,7 +95,7 @@ pub(super) fn start(addr: SocketAddr, peers: &Arc<Peers>, hear: &Hear) -> Rc<Lin
 }
 
 impl Link {
-    /// Takes a message; tells whether it is the first one since the last flush.
+    /// Stages a message. Returns whether it is the first since the last flush.
     pub(super) fn stage(&self, to: NodeId, message: Message, trace: Option<Trace>, peers: &Peers) -> bool {
         let state = &mut *self.state.borrow_mut();
         peers.add_waiting(1);
@@ -116,14 +117,14 @@ impl Link {
         !core::mem::replace(&mut state.is_staged, true)
     }
 
-    /// Where too much waits, drops what is long: a few values are not to push out what keeps the ring together.
+    /// Trims an overfull queue, large messages first, so that a few values cannot displace control traffic.
     fn drop_some(&self, state: &mut State, peers: &Peers) {
         while state.bytes > peers.options.queue_bytes_max && state.queue.len() > 1 {
             let long = state.queue.iter().position(|i| aside::is_large(i.size));
             let Some(dropped) = state.queue.remove(long.unwrap_or(0)) else { break };
             state.bytes -= dropped.size;
             peers.sub_waiting(1);
-            debug!(peer = %self.addr, "a message was dropped: the peer takes them too slowly");
+            debug!(peer = %self.addr, "dropped a message: the peer's send queue is full");
         }
     }
 
@@ -138,7 +139,7 @@ impl Link {
             open.has_sent = true;
             open.fill_packet();
             let bytes = open.frames.ended();
-            // That the connection broke is seen by the task.
+            // The task detects a broken connection.
             let written = open.writer.try_write(bytes).unwrap_or(0);
             bytes.advance(written);
             if bytes.is_empty() && !open.writer.has_unsent() {
@@ -156,7 +157,7 @@ impl Link {
         self.state.borrow().is_closed
     }
 
-    /// Ends the link; what waits is dropped.
+    /// Closes the link and drops its queued messages.
     pub(super) fn close(&self, peers: &Peers) {
         let state = &mut *self.state.borrow_mut();
         state.is_closed = true;
@@ -166,7 +167,7 @@ impl Link {
         self.wake.notify_one();
     }
 
-    /// Drops what `is_wanted` does not want and gives back for whom it was.
+    /// Drops the messages whose recipient fails `is_wanted`, and returns those recipients.
     fn retain(&self, peers: &Peers, is_wanted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut gone = Vec::new();
         let state = &mut *self.state.borrow_mut();
@@ -183,7 +184,7 @@ impl Link {
         gone
     }
 
-    /// Whom the first message is for, once there is one; none if the link has ended.
+    /// Waits for a queued message and returns its recipient; `None` if the link has closed.
     async fn next_receiver(&self, idle_after: Duration) -> Option<NodeId> {
         loop {
             {
@@ -202,7 +203,7 @@ impl Link {
         }
     }
 
-    /// The next messages for `peer`, about `bytes_max` of them, and whom the first message after them is for.
+    /// Dequeues about `bytes_max` of messages for `peer`. Also returns the next recipient if it is another node.
     fn take(&self, peer: NodeId, bytes_max: usize) -> (Vec<Item>, Option<NodeId>) {
         let state = &mut *self.state.borrow_mut();
         let (mut taken, mut size) = (Vec::new(), 0);
@@ -226,11 +227,11 @@ impl Link {
 enum End {
     /// It broke.
     Broken(String),
-    /// Nothing was sent for long, or the link was closed.
+    /// The idle timeout expired, or the link was closed.
     Idle,
     /// A message waits for another process at this address.
     OtherReceiver,
-    /// Full packets pass again.
+    /// Full-size packets pass again.
     Wider,
 }
 
@@ -266,7 +267,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, hear: Hear) {
                     End::Broken(cause) => {
                         debug!(peer = %peer, cause, "connection lost");
                         lost(&link, &hear, &[peer.id]);
-                        // One that breaks as soon as it is made is not to be made in a hurry.
+                        // Keep backing off if connections break right after they open.
                         if since.elapsed() > STABLE_AFTER {
                             backoff = options.backoff_min;
                         }
@@ -300,7 +301,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, hear: Hear) {
     }
 }
 
-/// Tells the log what is wrong with an address: when that is news, and at most once a minute of each kind.
+/// Logs a problem with an address if it has changed, at most once a minute per kind.
 fn report(link: &Link, peers: &Peers, problem: &PeerError) {
     if !peers.note(link.addr, Some(problem)) || !peers.may_complain(link.addr.ip(), problem.kind()) {
         return;
@@ -317,21 +318,21 @@ fn report(link: &Link, peers: &Peers, problem: &PeerError) {
     }
 }
 
-/// Hints to the core; a message by address has nobody to name.
+/// Reports the lost connection to the core. Messages sent to an address alone have no node to report.
 fn lost(link: &Link, hear: &Hear, ids: &[NodeId]) {
     for id in ids.iter().filter(|id| **id != NodeId::ANY) {
         hear(PeerInput::Lost(NodeRef { id: *id, addr: link.addr }));
     }
 }
 
-/// Between half of `pause` and all of it, so that nodes that lost the same peer do not return in step.
+/// A random time between half of `pause` and all of it, so that nodes do not reconnect in lockstep.
 fn jittered(pause: Duration) -> Duration {
     let half = pause / 2;
     let random = getrandom::u32().unwrap_or(u32::MAX / 2);
     half + half.mul_f64(f64::from(random) / f64::from(u32::MAX))
 }
 
-/// Writes what comes until the connection ends.
+/// Writes queued messages until the connection ends.
 async fn write_all_messages(
     link: &Link,
     peers: &Arc<Peers>,
@@ -381,7 +382,7 @@ async fn write_all_messages(
             continue;
         }
         if other.is_some_and(|id| gone.contains(&id)) {
-            // Members ask for a process that is gone now and then; its successor must not suffer for it.
+            // Members occasionally still address a dead process. Keep the connection to its successor.
             let dropped = link.retain(peers, |id| !gone.contains(&id));
             lost(link, hear, &dropped);
             continue;
@@ -400,7 +401,7 @@ async fn write_all_messages(
             end = &mut ended => cause = Some(end),
             () = &mut idle => is_idle = true,
         }
-        // Nobody else takes it.
+        // Only this task ever takes the connection.
         let Some(back) = link.state.borrow_mut().open.take() else { return End::Idle };
         open = back;
         if let Some(cause) = cause {
@@ -421,7 +422,7 @@ async fn write_all_messages(
     }
 }
 
-/// The frames with all items, encoded on another thread if they are long.
+/// Appends `items` to `frames`, on a blocking thread if they are large.
 async fn encoded(
     mut frames: Frames,
     items: Vec<Item>,
@@ -440,7 +441,7 @@ async fn encoded(
     aside::convert_at_once(size, encode).await
 }
 
-/// The other side says nothing after its welcome; it is read to notice that it goes.
+/// The peer sends nothing after the handshake. Reading only detects that the connection has closed.
 async fn wait_for_end(reader: &mut OwnedReadHalf) -> String {
     let mut ignored = [0u8; 64];
     loop {

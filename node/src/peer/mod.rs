@@ -1,18 +1,20 @@
-//! The transport between nodes: who is connected to whom, and what waits to be sent.
+//! The peer transport: TCP connections between nodes and their send queues.
 //!
-//! Every node sends to a peer over a connection that it opens itself, and hears a peer over the connection that
-//! the peer opened: one connection per ordered pair, so that what is sent to a peer arrives in order while the
-//! connection lasts. Whatever waits for a peer goes out in one write.
+//! A node sends to a peer over a connection that it opens, and receives over the connection that the peer
+//! opens. With one connection per ordered pair, messages to a peer arrive in order while the connection
+//! lasts. All messages pending for a peer go out in one write.
 //!
-//! All of it runs on the thread of the event loop; only long messages are encoded and decoded beside it.
+//! The transport runs on the event loop's thread. Only the encoding and decoding of large messages is
+//! offloaded.
 //!
-//! Keeps:
-//! 1. A message for a node id is written only to a process that said in the handshake that it has this id.
-//! 2. What waits for a peer is bounded in bytes; what is long goes first, and then the oldest. The protocol above tolerates loss.
-//! 3. Sending never waits: what a peer does not take at once waits in its link.
-//! 4. Long frames take a bounded part of the node's memory ([`turns`]).
+//! Invariants:
+//! 1. A message for a node id is written only to a process that claimed that id in the handshake.
+//! 2. Each send queue is bounded in bytes. Large messages are dropped first, then the oldest. The protocols
+//!    above tolerate loss.
+//! 3. Sending never blocks: what the socket does not accept immediately is queued in the link.
+//! 4. Large frames use a bounded share of the node's memory ([`frame_budget`]).
 //!
-//! Relies on: node ids never being used again (`ring::ident`).
+//! Assumes: node ids are never reused (`ring::ident`).
 
 mod accept;
 mod connect;
@@ -37,63 +39,63 @@ use std::sync::Arc;
 /// However small a node is, it decodes the largest transaction that a client can send through another node.
 const DECODED_BYTES_MIN: usize = 64 << 20;
 
-/// What the transport tells the event loop.
+/// Input from the transport to the event loop.
 #[derive(Debug)]
 pub enum PeerInput {
     /// Messages of a node, in the order in which it sent them.
     Messages {
-        /// The sender, as it said in the handshake.
+        /// The sender, as identified in the handshake.
         from: NodeRef,
-        /// The ring of which it was a member.
+        /// The sender's ring at the time of sending.
         ring: Option<RingId>,
-        /// What it said.
+        /// The messages.
         messages: Vec<Message>,
-        /// The traces of those that are part of one, by their place.
+        /// The trace contexts of traced messages, by index in `messages`.
         traces: Vec<(usize, Trace)>,
     },
-    /// A node is there: a long message of it is coming in.
+    /// A large message from this node is arriving, so it is alive.
     Heard(NodeRef),
     /// The connection to a node broke or could not be made.
     Lost(NodeRef),
-    /// A connection to a node was made, over which only packets up to this size pass, or all.
+    /// The largest packet size that reaches this node has changed; `None` if there is no restriction.
     PacketSize(NodeRef, Option<u16>),
 }
 
-/// Whoever is told what the transport hears, on its thread.
+/// Receives the transport's input, on the transport's thread.
 pub type Hear = Rc<dyn Fn(PeerInput)>;
 
-/// The bounds and times of the transport.
+/// The transport's limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct PeerOptions {
-    /// A longer frame is not written, and ends the connection that brings it.
+    /// A larger frame is never sent, and receiving one closes the connection.
     pub frame_bytes_max: usize,
-    /// A frame whose messages and lists take more memory when decoded ends the connection that brings it.
+    /// Receiving a frame that needs more memory than this when decoded closes the connection.
     pub decoded_bytes_max: usize,
-    /// Messages are put together into frames of about this size.
+    /// Messages are batched into frames of about this size.
     pub batch_bytes_max: usize,
-    /// What waits for one peer.
+    /// The size limit of one peer's send queue.
     pub queue_bytes_max: usize,
-    /// Long frames that are being read at once, in bytes.
+    /// The total size of large frames being read at once.
     pub coming_bytes_max: usize,
-    /// Long frames that are being written at once, in bytes.
+    /// The total size of large frames being written at once.
     pub going_bytes_max: usize,
-    /// How long a connection may take to be made.
+    /// The TCP connect timeout.
     pub connect_timeout: Duration,
-    /// How long the other side may take to greet.
+    /// The handshake timeout.
     pub handshake_timeout: Duration,
-    /// The pause after a failed attempt, doubled each time, with jitter.
+    /// The initial reconnect backoff. It doubles after each failure, with jitter.
     pub backoff_min: Duration,
-    /// The longest pause.
+    /// The maximum reconnect backoff.
     pub backoff_max: Duration,
     /// Messages that could not be sent for this long are dropped.
     pub unreachable_after: Duration,
     /// A connection over which nothing was sent for this long is closed.
     pub idle_after: Duration,
-    /// A connection whose data were not acknowledged for this long is given up.
+    /// A connection whose data stays unacknowledged for this long is closed (`TCP_USER_TIMEOUT`).
     pub unacknowledged_max: Duration,
     /// Incoming connections open at once.
     pub connections_max: usize,
-    /// How TLS is spoken; none speaks none.
+    /// The TLS configuration; `None` for plaintext.
     pub secure: Option<Arc<Secure>>,
 }
 
@@ -120,7 +122,7 @@ impl Default for PeerOptions {
 }
 
 impl PeerOptions {
-    /// The same for a node that may use so much memory.
+    /// Scales the limits to a node with this memory limit.
     #[must_use]
     pub fn within(self, memory_bytes: usize) -> PeerOptions {
         PeerOptions {

@@ -1,4 +1,4 @@
-//! The sending half as the event loop sees it, and what all connections share.
+//! The sending half of the transport, and the state that all peer connections share.
 
 use super::link::{self, Link};
 use super::turns::Turns;
@@ -19,14 +19,14 @@ use tokio::time::Instant;
 
 /// Problems remembered, one per address.
 const PROBLEMS_MAX: usize = 64;
-/// A complaint about an address is logged again after this.
+/// Minimum time between two warnings of one kind about one address.
 const COMPLAINT_PAUSE: Duration = Duration::from_secs(60);
-/// Complaints remembered; beyond them the log may repeat itself.
+/// Warnings tracked for rate limiting. Beyond this, the log may repeat itself.
 const COMPLAINTS_MAX: usize = 1024;
-/// How often links that have ended are looked for.
+/// Closed links are removed once in this many flushes.
 const FLUSHES_PER_CLEANUP: u32 = 1024;
 
-/// What all connections of a node share.
+/// State shared by all of a node's peer connections.
 #[derive(Debug)]
 pub struct Peers {
     pub(super) me: NodeRef,
@@ -35,14 +35,14 @@ pub struct Peers {
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
     traffic: Arc<Traffic>,
-    /// Long frames that are being read, and written.
+    /// Memory budgets for large inbound and outbound frames.
     pub(super) coming: Turns,
     pub(super) going: Turns,
     complaints: Mutex<BTreeMap<(IpAddr, &'static str), Instant>>,
 }
 
 impl Peers {
-    /// The shared part of a transport.
+    /// Creates the shared state for the node `me`.
     pub fn new(me: NodeRef, options: PeerOptions) -> Arc<Peers> {
         let traffic: Arc<Traffic> = Arc::default();
         Arc::new(Peers {
@@ -63,17 +63,17 @@ impl Peers {
         self.me
     }
 
-    /// How TLS is spoken, if it is.
+    /// The TLS configuration, if any.
     pub(crate) fn secure(&self) -> Option<&Arc<Secure>> {
         self.options.secure.as_ref()
     }
 
-    /// What is counted on the way to and from peers.
+    /// The traffic counters.
     pub fn traffic(&self) -> &Arc<Traffic> {
         &self.traffic
     }
 
-    /// The ring that is named in handshakes, for the other side's log.
+    /// Sets the ring id that is sent in handshakes and frames.
     pub fn set_ring(&self, ring: Option<RingId>) {
         self.ring.store(ring.map_or(0, |r| r.0), Ordering::Relaxed);
     }
@@ -82,12 +82,12 @@ impl Peers {
         Some(self.ring.load(Ordering::Relaxed)).filter(|r| *r != 0).map(RingId)
     }
 
-    /// What is wrong with which address at present.
+    /// The current connection problems, one per address.
     pub fn problems(&self) -> Vec<PeerError> {
         self.problems.lock().values().cloned().collect()
     }
 
-    /// Notes what is wrong with an address, or that nothing is; tells whether this is news.
+    /// Records or clears the problem with an address. Returns whether that changed anything.
     pub(super) fn note(&self, addr: SocketAddr, problem: Option<&PeerError>) -> bool {
         let mut problems = self.problems.lock();
         match problem {
@@ -103,7 +103,7 @@ impl Peers {
         }
     }
 
-    /// Whether a complaint of this kind about `ip` may be logged: the log gets one a minute of each.
+    /// Rate-limits log lines about `ip` to one a minute per kind.
     pub(super) fn may_complain(&self, ip: IpAddr, kind: &'static str) -> bool {
         let now = Instant::now();
         let mut complaints = self.complaints.lock();
@@ -120,7 +120,7 @@ impl Peers {
         true
     }
 
-    /// Messages that wait or are being written.
+    /// The number of messages queued or being written.
     pub fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
@@ -133,7 +133,7 @@ impl Peers {
         self.waiting.fetch_sub(n, Ordering::Relaxed);
     }
 
-    /// Waits until everything is written or dropped, or for `limit`; tells which.
+    /// Waits until all messages are written or dropped. Returns false if `limit` expires first.
     pub async fn flushed(&self, limit: Duration) -> bool {
         let until = Instant::now() + limit;
         while self.waiting() > 0 {
@@ -146,7 +146,7 @@ impl Peers {
     }
 }
 
-/// The sending half, on the thread of the event loop. Messages are staged during a turn and go out with
+/// The sending half, on the event loop's thread. Messages are staged during an iteration and sent by
 /// [`Transport::flush`].
 pub struct Transport {
     peers: Arc<Peers>,
@@ -166,13 +166,13 @@ impl Transport {
         self.peers.me
     }
 
-    /// From now on this node speaks as a member of this ring, or of none.
+    /// Sets the ring as whose member this node sends from now on.
     pub fn set_ring(&self, ring: Option<RingId>) {
         self.peers.set_ring(ring);
     }
 
-    /// Puts a message beside the others for the same peer. A message to [`NodeId::ANY`] is for whoever listens
-    /// at the address.
+    /// Stages a message for the next flush. A message to [`NodeId::ANY`] goes to whichever node listens at the
+    /// address.
     pub fn stage(&mut self, to: NodeRef, message: Message) {
         self.stage_traced(to, message, None);
     }
@@ -180,7 +180,7 @@ impl Transport {
     /// The same for a message that may be part of a trace.
     pub fn stage_traced(&mut self, to: NodeRef, message: Message, trace: Option<Trace>) {
         debug_assert!(to.id != self.peers.me.id, "a node does not send to itself");
-        // Only that question is for this node itself: whether it can be reached at its address.
+        // Only `WhoIsThere` is sent to the node's own address, to check that it is reachable there.
         let is_own = to.id == NodeId::ANY && to.addr == self.peers.me.addr;
         if is_own && !matches!(message, Message::WhoIsThere { .. }) {
             return;
@@ -188,7 +188,7 @@ impl Transport {
         let begin = || link::start(to.addr, &self.peers, &self.hear);
         let link = self.links.entry(to.addr).or_insert_with(begin);
         if link.is_closed() {
-            // It had nothing to do for long and ended; another begins.
+            // The link closed after its idle timeout.
             *link = begin();
         }
         if link.stage(to.id, message, trace, &self.peers) {
@@ -201,7 +201,7 @@ impl Transport {
         !self.staged.is_empty()
     }
 
-    /// Writes everything staged as far as the peers take it; the rest goes when they take more. Never waits.
+    /// Writes the staged messages as far as the sockets accept them; link tasks write the rest. Never blocks.
     pub fn flush(&mut self) {
         for link in self.staged.drain(..) {
             link.flush(&self.peers);

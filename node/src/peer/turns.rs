@@ -1,13 +1,13 @@
-//! Long frames: only so many bytes of them are in memory at once, and they count towards the node's memory.
+//! Bounds the memory used by large peer frames, and counts it against the node's memory budget.
 
 use crate::room::{Lease, Room, Share};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Memory is given out in such pieces.
+/// The bytes that one semaphore permit stands for.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The memory for long frames of one direction.
+/// The memory budget for large frames in one direction.
 #[derive(Debug)]
 pub(super) struct Turns {
     free: Semaphore,
@@ -15,7 +15,7 @@ pub(super) struct Turns {
     share: Share,
 }
 
-/// A long frame's turn to be in memory.
+/// The memory held by one large frame, released on drop.
 #[derive(Debug)]
 pub(super) struct Turn<'a> {
     _pieces: SemaphorePermit<'a>,
@@ -29,10 +29,10 @@ impl Turns {
         Turns { free, all, share: Share::new(room) }
     }
 
-    /// Waits until so many bytes fit; what is longer than all waits until it is alone.
+    /// Waits until `bytes` fit. A frame larger than the whole budget waits until it is the only one.
     pub(super) async fn take(&self, bytes: usize) -> Turn<'_> {
         let pieces = u32::try_from(bytes / PIECE_BYTES).unwrap_or(u32::MAX).clamp(1, self.all);
-        let pieces = self.free.acquire_many(pieces).await.expect("nobody closes it");
+        let pieces = self.free.acquire_many(pieces).await.expect("the semaphore is never closed");
         Turn { _pieces: pieces, _lease: self.share.hold(bytes) }
     }
 }

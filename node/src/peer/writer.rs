@@ -1,7 +1,7 @@
 //! The sending side of a connection, with or without TLS.
 //!
-//! What is written over TLS is kept by its session until the socket takes it, so a writer may have something left although it
-//! took all that it was given.
+//! A TLS session buffers ciphertext until the socket accepts it, so a writer may have unsent data even after
+//! it has consumed all its input.
 
 use bytes::Buf;
 use std::io::{self, IoSlice, Write};
@@ -9,7 +9,7 @@ use tls::{Connection, Stream};
 use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// So much is encrypted before others have their turn.
+/// Bytes encrypted before yielding to other tasks.
 const ENCRYPTED_AT_ONCE_MAX: usize = 256 << 10;
 
 /// The sending side of a connection.
@@ -19,7 +19,7 @@ pub(super) struct Writer {
     session: Option<Box<Connection>>,
 }
 
-/// Takes a connection apart. The other side says nothing more, so nobody has to decrypt what it says.
+/// Splits a connection. The peer sends nothing more, so the read half needs no decryption.
 pub(super) fn split(stream: Stream) -> (OwnedReadHalf, Writer) {
     let (socket, session) = stream.into_parts();
     let (reader, socket) = socket.into_split();
@@ -27,12 +27,12 @@ pub(super) fn split(stream: Stream) -> (OwnedReadHalf, Writer) {
 }
 
 impl Writer {
-    /// Whether the session has something left for the socket.
+    /// Whether the TLS session has buffered data for the socket.
     pub(super) fn has_unsent(&self) -> bool {
         self.session.as_ref().is_some_and(|s| s.wants_write())
     }
 
-    /// Takes as much as it can without waiting.
+    /// Consumes as many bytes as possible without blocking.
     pub(super) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(session) = &mut self.session else { return self.socket.try_write(bytes) };
         let mut taken = 0;
@@ -53,7 +53,7 @@ impl Writer {
         }
     }
 
-    /// Writes all of it, and what was left.
+    /// Writes all of `bytes`, and any buffered data.
     pub(super) async fn write_all(&mut self, bytes: &mut impl Buf) -> io::Result<()> {
         if self.session.is_none() {
             return self.socket.write_all_buf(bytes).await;
@@ -73,7 +73,7 @@ impl Writer {
     }
 }
 
-/// A socket that takes what it can at once.
+/// Adapts the socket's non-blocking writes to [`Write`].
 struct AtOnce<'a>(&'a OwnedWriteHalf);
 
 impl Write for AtOnce<'_> {

@@ -1,4 +1,4 @@
-//! Everything that a node's process is told.
+//! The settings of a node process.
 
 use crate::access::Access;
 use crate::config::SettingShown;
@@ -15,16 +15,16 @@ use std::sync::Arc;
 /// Where a node listens for peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listen {
-    /// At this address, which it tells others; port 0 takes any.
+    /// At this address, which is also advertised. Port 0 picks a free port.
     At(SocketAddr),
-    /// At the source address towards the first join address.
+    /// At the local address of the route to the first join address.
     Auto {
         /// The port.
         port: u16,
     },
 }
 
-/// Everything that a node's process is told.
+/// The settings of a node process.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The overlay address.
@@ -33,39 +33,39 @@ pub struct Settings {
     pub join: Vec<HostPort>,
     /// The client port's address; none takes the overlay address and [`super::CLIENT_PORT`].
     pub http_listen: Option<SocketAddr>,
-    /// The addresses that others are told instead of the bound ones; port 0 stands for the bound port.
+    /// The overlay address to advertise instead of the bound one; port 0 stands for the bound port.
     pub advertise: Option<SocketAddr>,
     /// The same for clients.
     pub http_advertise: Option<SocketAddr>,
-    /// Where services are found by DNS, if anywhere.
+    /// The address of the DNS server for service discovery, if enabled.
     pub dns_listen: Option<SocketAddr>,
-    /// Who may ask for what at the client port.
+    /// Authentication and authorization for the client port.
     pub access: Arc<Access>,
-    /// A second address for clients: where those of etcd look.
+    /// A second client address, for etcd clients.
     pub etcd_listen: Option<SocketAddr>,
-    /// The collection that they see.
+    /// The collection that the etcd API exposes.
     pub etcd_collection: String,
-    /// Creates a ring at once though hosts are named.
+    /// Allows creating a ring even though join addresses are given.
     pub create: bool,
-    /// The replication factor it insists on, if it was set.
+    /// The replication factor that the ring must have, if it was set explicitly.
     pub replication_factor: Option<u8>,
-    /// The core's bounds and times, the default replication factor among them.
+    /// The core's limits and timeouts, including the default replication factor.
     pub core: Config,
-    /// Longer bodies of JSON-RPC are refused.
+    /// The size limit of a JSON-RPC request body.
     pub jsonrpc_bytes_max: usize,
-    /// The transport's bounds and times.
+    /// The peer transport's limits and timeouts.
     pub peers: PeerOptions,
-    /// How TLS is spoken; none speaks none.
+    /// The TLS settings; `None` for plaintext.
     pub security: Option<Security>,
-    /// Connections of clients open at once.
+    /// The maximum number of client connections.
     pub connections_max: usize,
-    /// How long joining may take; none tries for ever.
+    /// How long joining may take; `None` retries forever.
     pub join_timeout: Option<Duration>,
-    /// How long handing over may take at the end.
+    /// How long the handover may take at shutdown.
     pub leave_timeout: Duration,
     /// Where spans go, if operations are traced.
     pub traces: Option<TraceSettings>,
-    /// The settings as they are shown.
+    /// The settings as displayed to users.
     pub shown: Vec<SettingShown>,
     /// The latest lines of the log.
     pub log: Tail,

@@ -1,4 +1,4 @@
-//! What a busy task awaits beside its work, such as the end of its connection.
+//! Avoids needless polls of futures that a busy task awaits on the side, such as a shutdown signal.
 
 use core::future::poll_fn;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use core::task::{Context, Poll, Waker};
 use std::sync::Arc;
 use std::task::Wake;
 
-/// Wakes a task, and remembers that.
+/// A waker that records that it was woken.
 struct Bell {
     has_rung: AtomicBool,
     task: Waker,
@@ -19,7 +19,7 @@ impl Wake for Bell {
     }
 }
 
-/// The same future, polled only when it has woken its task. Tokens and timers take locks whenever they are polled.
+/// Wraps `future` so that it is polled only after it has woken its task. Tokens and timers lock on every poll.
 pub(crate) fn seldom<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
     let mut future = Box::pin(future);
     let mut bell: Option<Arc<Bell>> = None;

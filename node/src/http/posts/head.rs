@@ -1,7 +1,7 @@
-//! The heads of a usual call of JSON-RPC and of its answer.
+//! Request and response heads for the JSON-RPC fast path.
 //!
-//! Keeps: a head is usual only if there is one way to read it. It has one length, in digits, and nothing else that says where
-//! its body ends.
+//! Invariant: a request takes the fast path only if its framing is unambiguous. It has exactly one
+//! `Content-Length`, all digits, and no other header that determines where the body ends.
 //!
 //! Source: RFC 9112, sections 6.3 and 9.3.
 
@@ -13,10 +13,10 @@ use scalaris::Page;
 use scalaris::body::Kind;
 use std::time::UNIX_EPOCH;
 
-/// Headers that ask for more of HTTP than is spoken here.
+/// Headers that need HTTP features which the fast path lacks.
 const UNUSUAL: [&str; 3] = ["transfer-encoding", "expect", "upgrade"];
 
-/// What the head of a usual call says.
+/// The parsed head of a fast-path request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) page: Page,
@@ -27,7 +27,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// None if anything of it is unusual.
+    /// `None` if the request needs the slow path.
     pub(super) fn of(request: &httparse::Request<'_, '_>) -> Option<Head> {
         if request.method != Some("POST") || request.version != Some(1) {
             return None;
@@ -61,17 +61,17 @@ impl Head {
     }
 }
 
-/// Writes the heads of answers.
+/// Writes response heads.
 #[derive(Debug, Default)]
 pub(super) struct Heads {
-    /// How they end: the date, and an empty line.
+    /// The cached end of a head: the `Date` header and the empty line.
     end: String,
-    /// When the date is to be written anew.
+    /// When the cached date expires.
     until: Time,
 }
 
 impl Heads {
-    /// Makes `answer` the head for so many bytes.
+    /// Overwrites `answer` with the head for a body of `body_bytes`.
     pub(super) fn begin(&mut self, answer: &mut Vec<u8>, now: Time, body_bytes: usize, is_last: bool) {
         if now >= self.until {
             let milliseconds = Moment::now().time();

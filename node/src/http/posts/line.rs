@@ -1,11 +1,11 @@
-//! The socket of a connection, shared by its task and whoever has the reply to its open call.
+//! A connection's socket, shared by its task and the reply callback of its call in flight.
 //!
-//! A short reply is written where it comes, out of buffers that all connections use in turn. The task is not woken for that: it waits for
-//! the next call already.
+//! The callback writes a small reply directly, from thread-local buffers that all connections share. The task
+//! is not woken for that, because it is already waiting for the next request.
 //!
-//! Keeps:
-//! 1. A reply is written here only while the task rests; all else is left to the task, which is woken.
-//! 2. Nothing here waits: what the socket does not take at once is left, too.
+//! Invariants:
+//! 1. The callback writes a reply only while the task is parked. Otherwise it wakes the task to do so.
+//! 2. The callback never blocks: bytes that the socket does not accept immediately are left to the task.
 
 use super::head::Heads;
 use crate::http::stream::Stream;
@@ -19,17 +19,17 @@ use std::io;
 use std::sync::Arc;
 use tokio::io::AsyncWrite;
 
-/// A longer value is told by the task, so that a turn of the loop stays short.
+/// The task encodes larger values, so that event-loop iterations stay short.
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
 thread_local! {
     static BUFFERS: RefCell<(Heads, String, Vec<u8>)> = RefCell::default();
 }
 
-/// What is left to the task of a call that has its reply.
+/// What the task still has to do after the core has replied.
 pub(super) enum Left {
     Nothing,
-    /// The end of its answer.
+    /// Write the rest of the response.
     Bytes(Vec<u8>),
     All(Box<(Arc<JsonRpc>, Replied)>),
 }
@@ -37,19 +37,19 @@ pub(super) enum Left {
 pub(super) struct Line {
     pub(super) stream: RefCell<Stream>,
     task: Waker,
-    /// The task has nothing to do until the next call comes, and is woken by that.
+    /// The task has nothing to do until the next request arrives and wakes it.
     pub(super) rests: Cell<bool>,
     pub(super) left: Cell<Option<Left>>,
 }
 
 impl Line {
-    /// The line of the task that awaits this.
+    /// Creates the shared socket for the calling task.
     pub(super) async fn new(stream: Stream) -> Line {
         let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         Line { stream: RefCell::new(stream), task, rests: Cell::new(false), left: Cell::new(None) }
     }
 
-    /// The open call has its reply.
+    /// Handles the core's reply to the call in flight.
     pub(super) fn on_reply(&self, now: Time, pages: Arc<JsonRpc>, replied: Replied) {
         let left = if self.rests.get() && replied.value_bytes() <= VALUE_BYTES_MAX {
             BUFFERS.with_borrow_mut(|(heads, body, answer)| {
@@ -70,7 +70,7 @@ impl Line {
     fn try_write(&self, mut bytes: &[u8]) -> Left {
         match self.poll_write(&mut Context::from_waker(&self.task), &mut bytes) {
             Poll::Ready(Ok(())) => Left::Nothing,
-            // The task meets the same error.
+            // The task will get the same error when it writes.
             Poll::Ready(Err(_)) | Poll::Pending => Left::Bytes(bytes.to_vec()),
         }
     }
@@ -92,7 +92,7 @@ impl Line {
 
     /// Writes an answer with this body.
     pub(super) async fn answer(&self, now: Time, body: &[u8], is_last: bool) -> io::Result<()> {
-        /// So much of a body leaves in one write with its head.
+        /// This much of the body is sent in one write with the head.
         const COPIED_BYTES_MAX: usize = 4 << 10;
         let (first, rest) = body.split_at(body.len().min(COPIED_BYTES_MAX));
         let left = BUFFERS.with_borrow_mut(|(heads, _, answer)| {
