@@ -1,8 +1,8 @@
-//! Collections, for whatever speaks to clients: etcd's API, the native one, the dashboard.
+//! Protocol-neutral access to collections, used by the etcd API, the native API and the dashboard.
 //!
-//! Keeps:
-//! 1. A range is of one revision, however many pages it takes.
-//! 2. *Not done* and *unknown* are told apart: see [`Trouble`].
+//! Invariants:
+//! 1. A range is read at a single revision, however many pages it takes.
+//! 2. "Not applied" and "outcome unknown" are kept apart: see [`CollectionError`].
 
 mod changes;
 mod hub;
@@ -26,13 +26,13 @@ use store::collection::{Budget, Page, Range, Shows, Span, Txn};
 use store::{Edit, Edited, Fault, Key, LeaseId};
 use tokio::sync::Semaphore;
 
-/// What one page of a range may cost its leader.
+/// The most work that one page of a range may cause at the leader.
 const PAGE: Budget = Budget { keys_max: 10_000, bytes_max: 1 << 20 };
 /// The largest page of a range with a limit. A range without a limit may always be this large.
 pub const RANGE_BYTES_MAX: usize = 64 << 20;
 /// How many large responses are assembled at once. Others wait for a permit.
 const LARGE_RANGES_MAX: usize = 2;
-/// A range that is compacted while it is read is begun anew so often.
+/// Attempts to read a range whose revision is compacted during the read.
 const TRIES_MAX: usize = 3;
 /// A watch may start at most this many revisions in the future.
 const FUTURE_REVISIONS_MAX: u64 = 100;
@@ -47,18 +47,18 @@ pub(crate) fn is_from_earlier_ring(from: u64, now: u64) -> bool {
     from > now + if is_unwritten { 1 } else { FUTURE_REVISIONS_MAX }
 }
 
-/// Why there is no answer.
+/// Why an operation on a collection failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The collection does not do it, or show it. Nothing was done.
+    /// The store rejected the operation. It was not applied.
     Fault(Fault),
-    /// The ring gives no answer; it says itself whether something may have been done.
+    /// The ring could not serve the operation. The failure says whether it may have been applied.
     Failure(Failure),
-    /// This node stopped.
+    /// This node has stopped, or the caller lacks the permission.
     Closed(Closed),
     /// The response to a range without a limit is too large.
     TooMuch,
-    /// The core gave an answer that does not belong to the question.
+    /// The core's reply does not match the request.
     Unexpected,
 }
 
@@ -68,7 +68,7 @@ impl Trouble {
     }
 }
 
-/// What the core has replied to a change.
+/// Extracts the result of an edit from the core's reply.
 pub(crate) fn edited(reply: Reply) -> Result<Edited, Trouble> {
     if let Reply::Edited(edited) = reply { Ok((*edited)?) } else { Err(Trouble::of(reply)) }
 }
@@ -78,24 +78,25 @@ pub(crate) fn read_only_txn(edit: &Edit) -> Option<&Txn> {
     if let Edit::Txn(txn) = edit { txn.only_reads().then_some(txn) } else { None }
 }
 
-/// What the core has replied to a question.
+/// Extracts the result of a query from the core's reply.
 fn looked(reply: Reply) -> Result<Looked, Trouble> {
     if let Reply::Looked(looked) = reply { Ok((*looked)?) } else { Err(Trouble::of(reply)) }
 }
 
-/// What the core has replied to who renews one lease: the revision from before that, and how many seconds it lasts, if it is there.
+/// Extracts the result of renewing one lease: the revision before the renewal, and the TTL in seconds if
+/// the lease exists.
 pub(crate) fn renewed(reply: Reply) -> Result<(u64, Option<u64>), Trouble> {
     let looked = looked(reply)?;
     let View::Renewed(renewed) = looked.view else { return Err(Trouble::Unexpected) };
     Ok((looked.revision, renewed.first().and_then(|r| r.1)))
 }
 
-/// Asks for a range, or for the first part of a long one.
+/// The query for a range, or for the first page of a large one.
 pub(crate) fn first_page(range: Range) -> Query {
     Query::Page(range, PAGE)
 }
 
-/// What the core has replied to that.
+/// Extracts a page from the core's reply.
 pub(crate) fn page(reply: Reply) -> Result<Page, Trouble> {
     if let View::Page(page) = looked(reply)?.view { Ok(page) } else { Err(Trouble::Unexpected) }
 }
@@ -112,7 +113,7 @@ impl From<Fault> for Trouble {
     }
 }
 
-/// All collections of the ring. Cloning shares it.
+/// A handle to all collections of the ring. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Collections {
     handle: NodeHandle,
@@ -126,12 +127,12 @@ pub struct Collections {
 }
 
 impl Collections {
-    /// Those of the ring in which this node is.
+    /// The collections of the ring that this node belongs to.
     pub fn new(handle: NodeHandle) -> Collections {
         Collections::with_memory(handle, Arc::default())
     }
 
-    /// The same, with responses sized to fit a memory budget.
+    /// Like `new`, with responses sized to fit a memory budget.
     pub(crate) fn with_memory(handle: NodeHandle, memory: Arc<Room>) -> Collections {
         Collections {
             handle,
@@ -143,22 +144,22 @@ impl Collections {
         }
     }
 
-    /// The same with reads that this node's replica serves without a quorum. They may be stale.
+    /// A handle whose reads are served by this node's replica, without a quorum. They may be stale.
     pub(crate) fn local(self) -> Collections {
         Collections { is_local: true, ..self }
     }
 
-    /// The same for responses that are converted to JSON, which takes several times their size.
+    /// A handle for responses that are converted to JSON, which takes several times their size.
     pub(crate) fn for_json(self) -> Collections {
         Collections { unlimited_bytes_max: RANGE_BYTES_MAX, ..self }
     }
 
-    /// The same for what `caller` asks.
+    /// A handle that acts with the permissions of `caller`.
     pub fn on_behalf_of(&self, caller: Caller) -> Collections {
         Collections { handle: self.handle.on_behalf_of(caller), ..self.clone() }
     }
 
-    /// Whether the caller may read a collection, still.
+    /// Checks that the caller still has permission to read a collection.
     pub(crate) fn check(&self, collection: &Key) -> Result<(), Closed> {
         let may = self.handle.caller().may(Right::Read(collection.as_bytes()));
         may.map_err(|report| Closed::Refused(Box::new(report)))
@@ -178,7 +179,7 @@ impl Collections {
         edited(self.handle.request(Request::Edit { collection, edit }).await?)
     }
 
-    /// Makes a lease, under that name or one that is drawn.
+    /// Grants a lease with the given ID, or with a random one.
     pub async fn grant(
         &self,
         collection: &Key,
@@ -190,14 +191,14 @@ impl Collections {
             let lease = name.unwrap_or(LeaseId(i64::try_from(drawn).unwrap_or(0)));
             match self.edit(collection, Edit::Grant { lease, ttl_s }).await {
                 Err(Trouble::Fault(Fault::LeaseExists)) if name.is_none() => {}
-                // Clients take 0 for no lease.
+                // Clients treat ID 0 as "no lease".
                 Ok(_) if lease == LeaseId::NONE && name.is_none() => {}
                 edited => return Ok((lease, edited?)),
             }
         }
     }
 
-    /// Asks once.
+    /// Runs a single query, without paging.
     pub async fn look(&self, collection: &Key, query: Query) -> Result<Looked, Trouble> {
         let collection = collection.clone();
         let request = match self.is_local {
@@ -207,13 +208,14 @@ impl Collections {
         looked(self.handle.request(request).await?)
     }
 
-    /// The revision that the collection has now.
+    /// The collection's current revision.
     pub async fn revision(&self, collection: &Key) -> Result<u64, Trouble> {
         let range = Range { shows: Shows::Count, ..Range::of(Span::one(Key::new(b"\0"))) };
         Ok(self.look(collection, Query::Page(range, PAGE)).await?.revision)
     }
 
-    /// Lets a lease last as long as at first. Gives the revision from before that, and how many seconds it lasts, if it is there.
+    /// Resets a lease to its full TTL. Returns the revision before the renewal, and the TTL in seconds if the
+    /// lease exists.
     pub async fn renew(&self, collection: &Key, lease: LeaseId) -> Result<(u64, Option<u64>), Trouble> {
         let (collection, query) = (collection.clone(), Query::Renew(vec![lease]));
         renewed(self.handle.request(Request::Look { collection, query }).await?)
@@ -233,7 +235,7 @@ impl Collections {
         Ok((looked.revision, leases))
     }
 
-    /// Watches a span from a revision on, or from now on. The watch has begun when this returns: what is written later is told.
+    /// Watches a key range from a revision, or from now. Every write made after this returns is delivered.
     pub async fn watch(
         &self,
         collection: &Key,
@@ -249,7 +251,8 @@ impl Collections {
         Ok(Watch::begin(self.clone(), (collection.clone(), hub), span, (now, after), shows_before))
     }
 
-    /// What follows a collection here, and its revision: who listens there is told what is written after this has returned.
+    /// Returns this node's hub for a collection, and the current revision. The hub's listeners get every write
+    /// made after this returns.
     pub(crate) async fn follow(&self, collection: &Key) -> Result<(Arc<Hub>, u64), Trouble> {
         let now = self.revision(collection).await?;
         // The hub serves all watchers, so it inherits neither this caller's permissions nor its limits.
@@ -258,7 +261,7 @@ impl Collections {
         Ok((self.hubs.of(&shared, collection, now), now))
     }
 
-    /// The pause before something is tried again.
+    /// Waits before a retry.
     async fn pause() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -63,7 +63,7 @@ impl Collections {
         Ok(())
     }
 
-    /// The first changes after a revision, or none if the ring cannot answer at present.
+    /// The first changes after a revision, or an empty batch if the ring is unavailable.
     pub(crate) async fn history(
         &self,
         collection: &Key,

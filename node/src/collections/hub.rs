@@ -1,13 +1,13 @@
-//! One place in a node that follows a collection, for all who watch it here.
+//! The watch hub: one subscription per node and collection, shared by all local watchers.
 //!
-//! A single task asks the leader what has changed, and gives each revision to those whose keys are in it. They share the
-//! revision; who has no room for it falls behind, and reads the collection's history.
+//! A single task long-polls the leader for changes and fans each revision out to the listeners whose keys it
+//! touches. Listeners share the revision. One whose buffer is full falls behind and catches up from history.
 //!
-//! Keeps:
-//! 1. Who listens was given everything that has changed in its span up to the hub's revision.
-//! 2. The task ends when nobody watches.
-//! 3. A change costs those who wait for it, and not all who wait for some single key.
-//! 4. Those whom a revision concerns are woken when all of them have it, so that it can leave in few writes.
+//! Invariants:
+//! 1. A listener has received every change in its key range up to the hub's revision.
+//! 2. The task ends when no watcher is left.
+//! 3. Single-key watchers are indexed by key, so a change costs nothing for those of other keys.
+//! 4. Listeners are woken only after all of them have the revision, so that it goes out in few writes.
 
 use super::{Collections, News, Trouble};
 use crate::task;
@@ -21,16 +21,16 @@ use store::collection::{Revision, Span, Until};
 use store::{Fault, Key};
 use tokio::time::Instant;
 
-/// Who is given changes as they come. It is called while others wait, and does not call the hub.
+/// Receives live changes. Its methods run under the hub's lock and must not call the hub.
 pub(crate) trait Listener: Debug + Send + Sync {
-    /// Takes a revision that changes something in its span, if it has room. What it makes of it for others of its kind, too,
-    /// is left in `made`.
+    /// Offers a revision that touches the listener's key range. Returns false if there is no space for it.
+    /// `cache` holds work, such as encoding, that other listeners can reuse for this revision.
     fn hear(&self, revision: &Arc<Revision>, made: &mut Extensions) -> bool;
 
-    /// It is given nothing any more, and has everything up to this revision.
+    /// The listener has been unsubscribed. It has received everything up to this revision.
     fn fall_behind(&self, up_to: u64);
 
-    /// What it heard is to be taken.
+    /// Wakes the consumer of the revisions that were accepted.
     fn wake(&self);
 }
 
@@ -39,7 +39,7 @@ pub(crate) trait Listener: Debug + Send + Sync {
 pub(super) struct Hubs(Mutex<HashMap<Key, Weak<Hub>>>);
 
 impl Hubs {
-    /// The one of a collection. A new one follows it from that revision on.
+    /// Returns a collection's hub. If there is none, starts one at revision `from`.
     pub(super) fn of(&self, collections: &Collections, name: &Key, from: u64) -> Arc<Hub> {
         let mut all = self.0.lock();
         if let Some(hub) = all.get(name).and_then(Weak::upgrade) {
@@ -53,19 +53,19 @@ impl Hubs {
     }
 }
 
-/// Who listens to what.
+/// A listener and the key range that it watches.
 #[derive(Debug)]
 struct Live {
     span: Span,
-    /// It has everything up to here already.
+    /// The listener already has everything up to this revision.
     after: u64,
     listener: Arc<dyn Listener>,
 }
 
-/// Who waits for what.
+/// Subscription IDs, indexed by key range.
 #[derive(Debug, Default)]
 struct Spans {
-    /// Those of one key.
+    /// Subscriptions to a single key.
     single: HashMap<Key, BTreeSet<u64>>,
     others: BTreeMap<u64, Span>,
 }
@@ -89,7 +89,7 @@ impl Spans {
         }
     }
 
-    /// Each of them once, since a revision changes no key twice.
+    /// The subscriptions that a revision touches. Each occurs once, since a revision changes no key twice.
     fn concerned(&self, revision: &Revision) -> Vec<u64> {
         let keys = || revision.events.iter().map(|e| &e.now.key);
         let others = self.others.iter().filter(|(_, span)| keys().any(|key| span.contains(key)));
@@ -100,12 +100,12 @@ impl Spans {
 
 #[derive(Debug)]
 struct State {
-    /// Everything up to here was given to those who listen.
+    /// Everything up to this revision has been delivered.
     up_to: u64,
     live: BTreeMap<u64, Live>,
     spans: Spans,
     last: u64,
-    /// When the leader has said something last.
+    /// When the leader last responded.
     heard: Instant,
 }
 
@@ -116,7 +116,7 @@ impl State {
         }
     }
 
-    /// Gives a revision to those whom it concerns.
+    /// Delivers a revision to the listeners whose keys it touches.
     fn tell(&mut self, revision: Revision) {
         let (revision, mut made, mut told) = (Arc::new(revision), Extensions::new(), Vec::new());
         for name in self.spans.concerned(&revision) {
@@ -133,7 +133,7 @@ impl State {
     }
 }
 
-/// What follows one collection.
+/// The shared subscription to one collection.
 #[derive(Debug)]
 pub(crate) struct Hub(Mutex<State>);
 
@@ -143,12 +143,13 @@ impl Hub {
         Hub(Mutex::new(State { up_to, live, spans, last: 0, heard: Instant::now() }))
     }
 
-    /// How long the leader has said nothing.
+    /// The time since the leader last responded.
     pub(crate) fn silence(&self) -> Duration {
         self.0.lock().heard.elapsed()
     }
 
-    /// Who has everything up to `after` goes on here, if the hub is no further. Its name, if so.
+    /// Subscribes a listener that has everything up to `after`, and returns the subscription's ID. Returns
+    /// `None` if the hub is already past `after`.
     pub(crate) fn join(&self, span: &Span, after: u64, listener: Arc<dyn Listener>) -> Option<u64> {
         let state = &mut *self.0.lock();
         if state.up_to > after {
@@ -160,14 +161,14 @@ impl Hub {
         Some(state.last)
     }
 
-    /// Somebody listens no more, and was given everything up to this revision.
+    /// Ends a subscription. Returns the revision up to which everything was delivered.
     pub(crate) fn leave(&self, name: u64) -> u64 {
         let state = &mut *self.0.lock();
         state.remove(name);
         state.up_to
     }
 
-    /// Does something while nobody is given anything. Everything up to the revision was.
+    /// Runs `act` with delivery paused, passing the revision up to which everything was delivered.
     pub(crate) fn at_rest<T>(&self, act: impl FnOnce(u64) -> T) -> T {
         let state = self.0.lock();
         act(state.up_to)
@@ -181,7 +182,7 @@ impl Hub {
         state.heard = Instant::now();
     }
 
-    /// The hub lacks something that was forgotten: each watcher is to see for itself.
+    /// Revisions that the hub needs were compacted, so every listener has to catch up on its own.
     fn lose_all(&self, first: u64) {
         let state = &mut *self.0.lock();
         for live in core::mem::take(&mut state.live).into_values() {
@@ -195,7 +196,7 @@ impl Hub {
 async fn follow(collections: Collections, name: Key, hub: Weak<Hub>) {
     loop {
         let Some(after) = hub.upgrade().map(|hub| hub.0.lock().up_to) else { return };
-        // Watchers that do not want to see keys as they were leave that out.
+        // Previous values are always fetched. Watchers that do not want them drop them.
         let changes = collections.changes(&name, after, true).await;
         let Some(now) = hub.upgrade() else { return };
         match changes {
@@ -216,7 +217,7 @@ mod tests {
     use store::collection::{Event, Item};
     use store::{LeaseId, Value};
 
-    /// Hears so many revisions, and no more.
+    /// A listener that accepts a limited number of revisions.
     #[derive(Debug)]
     struct Ear {
         room: usize,
@@ -246,7 +247,7 @@ mod tests {
     fn join(hub: &Hub, span: &Span, after: u64, room: usize) -> (Arc<Ear>, u64) {
         let (heard, woken_after, behind) = Default::default();
         let ear = Arc::new(Ear { room, heard, woken_after, behind });
-        let name = hub.join(span, after, ear.clone()).expect("the hub is no further");
+        let name = hub.join(span, after, ear.clone()).expect("the hub is not ahead");
         (ear, name)
     }
 
@@ -266,9 +267,9 @@ mod tests {
         hub.give(vec![revision(6, b"a"), revision(7, b"ab")], 7);
         let told = all.each_ref().map(|(ear, _)| ear.heard.lock().clone());
         assert_eq!(told, [vec![6], vec![6], vec![], vec![6, 7], vec![6, 7]]);
-        assert_eq!(*late.heard.lock(), [7], "it had the other one");
+        assert_eq!(*late.heard.lock(), [7], "it already had revision 6");
         assert_eq!(*all[3].0.woken_after.lock(), [1, 2]);
-        assert!(hub.join(&Span::all(), 6, late).is_none(), "it would miss one");
+        assert!(hub.join(&Span::all(), 6, late).is_none(), "it would miss revision 7");
         assert!(all.into_iter().all(|(_, name)| hub.leave(name) == 7));
         let state = hub.0.lock();
         assert!(state.live.len() == 1 && state.spans.single.is_empty() && state.spans.others.len() == 1);
@@ -283,7 +284,7 @@ mod tests {
         assert_eq!(
             (ear.heard.lock().len(), *ear.behind.lock()),
             (2, Some(5002)),
-            "what was before may be forgotten"
+            "catching up must not need earlier revisions, which may be compacted"
         );
         assert!(hub.0.lock().live.is_empty() && hub.0.lock().spans.others.is_empty());
     }

@@ -1,4 +1,4 @@
-//! Keys page by page, for whoever does not need to know how many there are.
+//! Paged key listing for callers that do not need the total count.
 
 use super::range::{fitting, size_bytes};
 use super::{Collections, PAGE, RANGE_BYTES_MAX, TRIES_MAX, Trouble};
@@ -6,21 +6,21 @@ use dht::collections::{Query, View};
 use store::collection::{Budget, Item, Range, Shows};
 use store::{Fault, Key};
 
-/// A range that was read no further than was asked for.
+/// A range that was read only up to its limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listed {
-    /// The keys, in their order.
+    /// The items, in key order.
     pub items: Vec<Item>,
-    /// How many were gone through: all of the range, unless there are more.
+    /// The number of keys read. This is the size of the whole range unless more keys follow.
     pub count: u64,
     /// Whether more keys follow. A page that would be too large ends before the limit.
     pub is_more: bool,
-    /// The revision that is shown.
+    /// The revision at which the keys were read.
     pub revision: u64,
 }
 
 impl Collections {
-    /// Reads a range in the order of keys up to its limit, if it has one. What is behind that costs nothing.
+    /// Reads a range in key order, up to its limit if it has one. Keys beyond the limit are not scanned.
     pub async fn list(&self, collection: &Key, range: &Range) -> Result<Listed, Trouble> {
         let mut tries = 0;
         loop {
@@ -39,7 +39,7 @@ impl Collections {
         next.limit = 0;
         let (mut listed, mut bytes) = (Listed::default(), 0);
         loop {
-            // One more tells whether there are more. Keys that were deleted count, too.
+            // One extra key shows whether more follow. Tombstones also count towards the page's budget.
             let wanted = limit.saturating_add(1).saturating_sub(listed.count);
             let budget = Budget { keys_max: wanted.clamp(100, PAGE.keys_max), ..PAGE };
             let View::Page(page) = self.look(collection, Query::Page(next.clone(), budget)).await?.view

@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. All pages of one response are read at the same revision.
 //! 2. A range with a limit is never refused for its size. It returns a prefix of the full result, at least one key long,
-//!    with `is_more` set and the full count.
-//! 3. A range without a limit is complete or refused, because its client does not look at `is_more`.
+//!    with `has_more` set and the full count.
+//! 3. A range without a limit is complete or refused, because its client does not look at `has_more`.
 
 use super::{Collections, RANGE_BYTES_MAX, TRIES_MAX, Trouble, first_page};
 use dht::collections::View;
@@ -177,7 +177,7 @@ fn without_ranges(txn: &Txn) -> Txn {
     }
 }
 
-/// The ranges in the branches that were taken, each with the place of its result.
+/// The ranges in the branches that were taken, each with the slot for its result.
 fn chosen_ranges<'a>(txn: &'a Txn, done: &'a mut TxnDone) -> Vec<(&'a Range, &'a mut Ranged)> {
     let ops = if done.succeeded { &txn.success } else { &txn.failure };
     let mut ranges = Vec::new();

@@ -1,7 +1,7 @@
-//! One watch of a span of keys.
+//! A watch on a key range.
 //!
-//! Keeps: every revision that changed something in the span is told whole, once and in order, whoever leads and however slow the
-//! watcher is; or the watch ends, and says what was forgotten.
+//! Invariant: every revision that changes the range is delivered completely, exactly once and in order,
+//! across leader changes and however slow the watcher is. Otherwise the watch ends with a compaction error.
 
 use super::hub::{Hub, Listener};
 use super::{Collections, Trouble};
@@ -13,30 +13,30 @@ use std::sync::Arc;
 use store::collection::{Event, Revision, Span};
 use tokio::sync::Notify;
 
-/// Revisions that wait for a watcher before it has fallen behind.
+/// A watcher with this many buffered revisions falls behind.
 const WAITING_MAX: usize = 1000;
-/// And their bytes, about; one revision may have more.
+/// The approximate limit on their size. A single revision may exceed it.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
-/// What a watch tells.
+/// A batch of changes that a watch delivers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct News {
-    /// Revisions in their order, with what they changed in the span.
+    /// Revisions in order, each with its events in the watched range.
     pub revisions: Vec<Revision>,
-    /// Nothing else has changed there up to this one.
+    /// The range has no other changes up to this revision.
     pub up_to: u64,
 }
 
-/// What waits for a watch.
+/// The revisions buffered for a watch.
 #[derive(Debug, Default)]
 struct Waiting {
     revisions: VecDeque<Arc<Revision>>,
     bytes: usize,
-    /// It has fallen behind: everything up to here was taken, or does not concern it.
+    /// Set when the watch has fallen behind: everything up to this revision was consumed or is irrelevant.
     behind: Option<u64>,
 }
 
-/// Where its hub leaves what it hears.
+/// The listener through which the hub delivers to a watch.
 #[derive(Debug, Default)]
 struct Mailbox {
     waiting: Mutex<Waiting>,
@@ -58,7 +58,7 @@ impl Listener for Mailbox {
 
     fn fall_behind(&self, up_to: u64) {
         let waiting = &mut *self.waiting.lock();
-        // What waits is read again with what has no room.
+        // The buffer is dropped. Its revisions and the one that did not fit are read again from history.
         let up_to = waiting.revisions.front().map_or(up_to, |first| first.revision - 1);
         *waiting = Waiting { behind: Some(up_to), ..Waiting::default() };
         self.wake.notify_one();
@@ -69,17 +69,17 @@ impl Listener for Mailbox {
     }
 }
 
-/// A watch. Dropping it ends it.
+/// A watch. Dropping it cancels it.
 #[derive(Debug)]
 pub struct Watch {
     collections: Collections,
     hub: Arc<Hub>,
     span: Span,
     shows_before: bool,
-    /// What has changed up to here is not told, though it may not have come yet.
+    /// Changes up to this revision are skipped. It may be a future revision.
     skips_to: u64,
     after: u64,
-    /// Its name at the hub, while it keeps up.
+    /// The ID of the hub subscription, while the watch keeps up.
     live: Option<u64>,
     mailbox: Arc<Mailbox>,
     name: store::Key,
@@ -97,7 +97,7 @@ impl Watch {
         Watch { collections, hub, span, shows_before, skips_to, after, live: None, mailbox, name }
     }
 
-    /// Everything up to here was told, or did not concern the span.
+    /// The revision up to which every change in the range has been delivered.
     pub fn told_up_to(&self) -> u64 {
         let now = self.live.and_then(|_| {
             self.hub.at_rest(|up_to| {
@@ -108,16 +108,16 @@ impl Watch {
         now.map_or(self.after, |up_to| up_to.max(self.after))
     }
 
-    /// How long this node has heard nothing of the collection, not even that nothing has changed.
+    /// The time since the collection's leader last responded to this node, with or without changes.
     pub fn silence(&self) -> Duration {
         self.hub.silence()
     }
 
-    /// Waits for changes in the span. It can be dropped and asked again: nothing is lost.
+    /// Waits for changes in the range. Cancel-safe: dropping the future loses no event.
     ///
     /// # Errors
     ///
-    /// What it had not told yet was compacted, or this node stops. The watch is over then.
+    /// Undelivered revisions were compacted, or this node is stopping. Either ends the watch.
     pub async fn next(&mut self) -> Result<News, Trouble> {
         loop {
             let news = match self.take() {
@@ -137,7 +137,7 @@ impl Watch {
         }
     }
 
-    /// What has come, if it keeps up or can go on at the hub.
+    /// Drains the buffer, subscribing to the hub if necessary. Returns `None` if the watch is behind the hub.
     fn take(&mut self) -> Option<News> {
         let (Waiting { revisions, behind, .. }, up_to) = match self.live {
             Some(_) => self.hub.at_rest(|up_to| (core::mem::take(&mut *self.mailbox.waiting.lock()), up_to)),
@@ -159,7 +159,7 @@ impl Watch {
         Ok(News { revisions: read.revisions.iter().filter_map(|r| self.cut(r)).collect(), ..read })
     }
 
-    /// What of a revision concerns this watch.
+    /// The part of a revision that this watch delivers.
     fn cut(&self, revision: &Revision) -> Option<Revision> {
         if revision.revision <= self.after.max(self.skips_to) {
             return None;
