@@ -1,10 +1,10 @@
-//! etcd's own API, version 3, over one collection of the ring.
+//! The etcd v3 API, served from one collection of the ring.
 //!
-//! Keeps:
-//! 1. Errors have etcd's texts and codes, by which clients decide what to do.
-//! 2. Each answer names the revision that it is of; a write that of its change.
+//! Invariants:
+//! 1. Errors have etcd's texts and codes, because clients match on them.
+//! 2. Each response carries the revision at which it was read. A write carries the revision that it created.
 //!
-//! Source: the field numbers and texts of etcd 3.5; `docs/etcd.md` says what is different here.
+//! Source: the field numbers and texts of etcd 3.5. `docs/etcd.md` lists the differences.
 
 mod answer;
 mod auth;
@@ -58,12 +58,12 @@ use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// The longest message that is read, as with etcd.
+/// The largest request message, as in etcd.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
-/// Clients want a term above 0 that never falls.
+/// The reported Raft term. Clients expect one that is above 0 and never decreases.
 const TERM: u64 = 1;
 
-/// Who answers, in numbers.
+/// The cluster ID and member ID for response headers.
 #[derive(Clone, Copy, Debug)]
 struct Identity {
     ring: u64,
@@ -77,22 +77,22 @@ impl Identity {
     }
 }
 
-/// All services of the API. Cloning shares them.
+/// Implements all etcd services. Clones share their state.
 #[derive(Clone, Debug)]
 struct Etcd {
-    /// For whoever asks.
+    /// Acts with the caller's permissions.
     api: Api,
     collections: Collections,
-    /// For what everybody is told who is let in: which nodes there are, and who answers.
+    /// Acts with the node's permissions, for what every admitted client may see: members and IDs.
     node: NodeHandle,
     collection: Key,
     identity: Arc<OnceCell<Identity>>,
-    /// Whoever waits for something is told when the node ends.
+    /// Interrupts streams and waiting calls when the node stops.
     shutdown: CancellationToken,
     leadership: Arc<Leadership>,
     /// The request has `hasleader` metadata: it must fail rather than wait if the node has no leader.
     requires_leader: bool,
-    /// What all clients that watch have still to take.
+    /// The bytes queued for all watch streams of this node.
     untaken_bytes: Arc<AtomicUsize>,
 }
 
@@ -115,7 +115,7 @@ impl Etcd {
         }
     }
 
-    /// The same for what `caller` asks.
+    /// A handle that acts with the permissions of `caller`.
     fn on_behalf_of(&self, caller: Caller) -> Etcd {
         let api = self.api.on_behalf_of(caller);
         Etcd { collections: api.collections().clone(), api, ..self.clone() }
@@ -125,11 +125,11 @@ impl Etcd {
         &self.collections
     }
 
-    /// What the node and its ring are called.
+    /// The IDs of this node and its ring.
     async fn identity(&self) -> Result<Identity, Status> {
         let ask = || async {
             match self.node.request(Ask::Status).await {
-                // A ring on probation may still be given up for the one that this node belonged to.
+                // A ring on probation may still be abandoned for the one that this node belonged to.
                 Ok(Reply::Status(s)) if s.ring.is_some() && s.phase != Phase::Probation => {
                     Ok(Identity { ring: s.ring.map_or(0, |r| r.0), node: s.node.id.0 })
                 }

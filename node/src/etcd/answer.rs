@@ -1,4 +1,4 @@
-//! What the collection answers, as clients take it.
+//! Converts collection results to etcd responses.
 
 use base::json::to_text;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use proto::etcd::mvccpb::{Event, KeyValue};
 use store::Value;
 use store::collection::{self as c, Done, Item, Ranged, TxnDone};
 
-/// Revisions and counts have room.
+/// Converts a revision or count to etcd's signed type. They never come near its limit.
 pub(super) fn number(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
@@ -28,7 +28,7 @@ impl AsRef<[u8]> for Content {
     }
 }
 
-/// Texts and bytes are shown as they are, everything else as JSON.
+/// Strings and bytes are returned as they are, and all other types as JSON.
 fn bytes(value: &Value) -> Bytes {
     match value.type_name() {
         "string" | "bytes" if value.as_bytes().len() > COPIED_BYTES_MAX => {
@@ -73,7 +73,7 @@ pub(super) fn deleted(header: Option<ResponseHeader>, count: u64, before: &[Item
     DeleteRangeResponse { header, deleted: number(count), prev_kvs }
 }
 
-/// The parts of a transaction name nothing but a revision, and nested ones not even that.
+/// The header of each operation's response has only a revision. That of a nested transaction is empty.
 pub(super) fn txn(header: Option<ResponseHeader>, revision: u64, done: &TxnDone) -> TxnResponse {
     let of = |revision| Some(ResponseHeader { revision: number(revision), ..ResponseHeader::default() });
     let part = |done: &Done| match done {

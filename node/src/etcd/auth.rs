@@ -1,5 +1,7 @@
-//! Users: `etcdserverpb.Auth`. They are those of the node's users' file, and a user's token is its password. Without that file
-//! clients that name a user are told so, and go on without. Nobody is made here, and there are no roles.
+//! `etcdserverpb.Auth`. Users come from the node's users file, and a user's token is its password.
+//!
+//! Without that file, `Authenticate` reports that authentication is not enabled, and clients continue without
+//! it. Users cannot be managed through this API, and there are no roles.
 
 use super::Etcd;
 use super::problem::missing;

@@ -1,4 +1,4 @@
-//! The nodes of the ring: `etcdserverpb.Cluster`. They come and go by themselves.
+//! `etcdserverpb.Cluster`. It is read-only, since nodes join and leave the ring on their own.
 
 use super::Etcd;
 use super::problem::{NOT_SERVING, TIMED_OUT, missing};
@@ -63,7 +63,7 @@ impl Cluster for Etcd {
         }
         let mut all: Vec<&MemberView> = known.iter().filter(|m| is_listed(m, &known)).collect();
         all.sort_by_key(|m| m.info.node.id);
-        // Clients replace the addresses that they were given by these.
+        // Clients replace their configured endpoints with these URLs.
         let scheme = if self.api.info().secure().is_some() { "https" } else { "http" };
         let url = |a: std::net::SocketAddr| format!("{scheme}://{a}");
         let member = |m: &MemberView| Member {

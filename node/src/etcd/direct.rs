@@ -1,6 +1,6 @@
-//! The usual calls of `etcdserverpb.KV` on the thread of the event loop: from a message's bytes to the core, and back.
+//! The fast path for `etcdserverpb.KV`: calls are decoded, submitted and answered on the event loop's thread.
 //!
-//! What they mean is said in [`super::kv`]; here nothing waits, and a long answer is made on another runtime.
+//! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
 use super::endpoint::Endpoint;
 use super::kv::{self, Change};
@@ -23,7 +23,7 @@ use store::Fault;
 use store::collection::Item;
 use tonic::Status;
 
-/// A method that is answered here.
+/// A method that has a fast path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
     Range,
@@ -45,7 +45,7 @@ impl Method {
     }
 }
 
-/// What bytes count that are no text, and have to be taken apart.
+/// How much more a byte of a structured value costs to convert than a byte of a string.
 const TAKEN_APART: usize = 16;
 
 impl Endpoint {
@@ -58,7 +58,7 @@ impl Endpoint {
         }
     }
 
-    /// Gives the core what `message` asks, and the client what comes of it.
+    /// Submits the request in `message` to the core, and sends the result to the client.
     pub(crate) fn answer_directly(
         self: &Arc<Endpoint>,
         event_loop: &EventLoop,
@@ -185,7 +185,7 @@ impl Call<'_> {
     }
 }
 
-/// Whether keys are too much to be converted on the thread of the event loop.
+/// Whether items are too expensive to convert on the event loop's thread.
 fn is_much(items: &[Item]) -> bool {
     let weight = |item: &Item| {
         let is_plain = item.value.as_ref().is_none_or(|v| matches!(v.type_name(), "string" | "bytes"));

@@ -1,4 +1,4 @@
-//! All keys of one revision, page by page: for copies and sums.
+//! Reads all keys at one revision, page by page, for `Snapshot` and `HashKV`.
 
 use super::Etcd;
 use super::problem::trouble;
@@ -9,22 +9,22 @@ use store::Fault;
 use store::collection::{Budget, Item, Range, Shows, Span};
 use tonic::Status;
 
-/// What one page may cost the collection's leader.
+/// The most work that one page may cause at the collection's leader.
 const PAGE: Budget = Budget { keys_max: 10_000, bytes_max: 1 << 20 };
 
-/// Where a dump is.
+/// A cursor over all keys.
 pub(super) struct Dump {
     etcd: Etcd,
     next: Option<Range>,
 }
 
 impl Dump {
-    /// Of a revision; 0 is the present, whatever changes while it is read.
+    /// Dumps a revision. 0 means the current one, which is then fixed for all pages.
     pub(super) fn new(etcd: Etcd, revision: u64) -> Dump {
         Dump { etcd, next: Some(Range { revision, ..Range::of(Span::all()) }) }
     }
 
-    /// The next keys and the collection's revision; none after the last.
+    /// The next page of keys and the collection's revision, or `None` after the last page.
     pub(super) async fn next(&mut self) -> Result<Option<(Vec<Item>, u64)>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
         let looked = self.etcd.look_serializable(&Query::Page(range.clone(), PAGE)).await?;
@@ -43,7 +43,7 @@ impl Etcd {
         self.read_serializable(|c| async move { c.look(&self.collection, query.clone()).await }).await
     }
 
-    /// The collection's revision, and a sum over all keys of the one that is asked for, which is the same at all nodes.
+    /// Returns the current revision, and a hash of all keys at `revision` that is the same on every node.
     pub(super) async fn sum(&self, revision: u64) -> Result<(u64, u32), Status> {
         let (mut dump, mut sum, mut now) = (Dump::new(self.clone(), revision), Sha256::new(), 0);
         while let Some((items, revision)) = dump.next().await? {
@@ -58,11 +58,11 @@ impl Etcd {
             }
         }
         let [a, b, c, d, ..] = <[u8; 32]>::from(sum.finalize());
-        // Clients take 0 for none.
+        // Clients treat 0 as "no hash".
         Ok((now, u32::from_be_bytes([a, b, c, d]).max(1)))
     }
 
-    /// The first revision that is known, if any was forgotten.
+    /// The oldest readable revision, if the collection has been compacted.
     pub(super) async fn compacted(&self) -> Result<Option<u64>, Status> {
         let range =
             Range { revision: 1, shows: Shows::Count, ..Range::of(Span::one(store::Key::new(b"\0"))) };

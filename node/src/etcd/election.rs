@@ -1,4 +1,4 @@
-//! Elections that the server waits for: `v3electionpb.Election`.
+//! Server-side elections: `v3electionpb.Election`.
 
 use super::answer::{key_value, number};
 use super::problem::trouble;
@@ -20,12 +20,12 @@ use tonic::{Request, Response, Status, async_trait};
 const NO_LEADER: &str = "election: no leader";
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER_KEY: &str = "\"leader\" field must be provided";
-/// Answers that wait for a client to take them.
+/// Responses buffered for a slow client.
 const ANSWERS_WAITING_MAX: usize = 16;
 
 type Answers = mpsc::Sender<Result<LeaderResponse, Status>>;
 
-/// The place that a leader says it has.
+/// The queue entry that a `LeaderKey` refers to.
 fn place(leader: Option<LeaderKey>) -> Result<Place, Status> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(|| Status::unknown(NO_LEADER_KEY))?;
     let created = u64::try_from(rev).unwrap_or(0);
@@ -35,10 +35,10 @@ fn place(leader: Option<LeaderKey>) -> Result<Place, Status> {
 impl Etcd {
     async fn tell_leader(&self, item: &Item, revision: u64, answers: &Answers) -> Result<(), Status> {
         let answer = LeaderResponse { header: self.header(revision).await?, kv: Some(key_value(item)) };
-        answers.send(Ok(answer)).await.map_err(|_| Status::cancelled("the client has gone"))
+        answers.send(Ok(answer)).await.map_err(|_| Status::cancelled("the client disconnected"))
     }
 
-    /// Tells each owner, and each value of one.
+    /// Streams each new leader, and each value that a leader proclaims.
     async fn observe_into(&self, name: &Bytes, answers: &Answers) -> Result<(), Status> {
         let (mut owner, began) = self.owner(name, 0).await?;
         if let Some(item) = &owner {
@@ -104,7 +104,7 @@ impl Election for Etcd {
                 () = answers.closed() => return,
             };
             if let Err(status) = ended {
-                // This fails only if the client has gone.
+                // This fails only if the client has disconnected.
                 let _ = answers.send(Err(status)).await;
             }
         });

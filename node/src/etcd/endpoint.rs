@@ -1,4 +1,4 @@
-//! Where requests of etcd's clients come in: whoever asks is looked for, and the service or page that answers.
+//! Authenticates etcd requests, and routes each to a gRPC service or the JSON gateway.
 
 use super::gateway::{self, Gateway};
 use super::problem::{INVALID_TOKEN, NO_NAME};
@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-/// What all paths of the services begin with.
+/// The path prefixes of etcd's gRPC services.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
 /// Paths that need no login. Clients such as Patroni list the members before they authenticate.
 const OPEN: [&str; 6] = [
@@ -26,7 +26,7 @@ const OPEN: [&str; 6] = [
     "/etcdserverpb.Cluster/MemberList",
 ];
 
-/// etcd's API at a node's port.
+/// The etcd API on a node's client port.
 pub(crate) struct Endpoint {
     pub(super) etcd: Etcd,
     gateway: Gateway,
@@ -41,7 +41,7 @@ impl Endpoint {
         Ok(Endpoint { etcd: Etcd::new(api), gateway: Gateway::new(readiness)? })
     }
 
-    /// Whether a path is one of this API.
+    /// Whether a path belongs to this API.
     pub(crate) fn serves(path: &str) -> bool {
         is_service(path) || Gateway::serves(path)
     }
@@ -52,7 +52,7 @@ impl Endpoint {
         self.etcd.identity.initialized() && self.etcd.leadership.is_present()
     }
 
-    /// Answers a request for which [`Endpoint::serves`] holds.
+    /// Handles a request whose path this API serves.
     pub(crate) async fn answer(&self, mut request: Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
         let is_open = OPEN.iter().any(|p| path.ends_with(p));
@@ -72,7 +72,7 @@ impl Endpoint {
             return lingering(answer, request.into_body());
         }
         let kind = request.headers().get(CONTENT_TYPE);
-        // A browser sends nothing of this type for the page of another site.
+        // CSRF protection: browsers do not send this content type cross-site.
         if !kind.is_some_and(|t| t.as_bytes().starts_with(b"application/grpc")) {
             let status = Status::invalid_argument("the content type of the request is not application/grpc");
             return lingering(gateway::refusal(&status), request.into_body());
@@ -80,7 +80,8 @@ impl Endpoint {
         etcd.call(request.map(|body| Body::new(Asked::new(body)))).await
     }
 
-    /// Who sent a request: clients of etcd have their token in a header of its own, or alone where others say its kind.
+    /// Authenticates a request. etcd clients send their token in a `token` header, or in `Authorization`
+    /// without a scheme.
     pub(crate) fn caller(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Status> {
         let access = &self.etcd.api.info().access;
         let alone = |v: &&HeaderValue| !v.as_bytes().contains(&b' ');
@@ -95,9 +96,9 @@ impl Endpoint {
 }
 
 impl Etcd {
-    /// Answers a call of gRPC.
+    /// Dispatches a gRPC call to its service.
     pub(super) async fn call(&self, request: Request<Body>) -> Response<Body> {
-        // The identity is resolved first: failing to get it after a write would invite the client to repeat that write.
+        // The identity is resolved first: failing to get it after a write would make the client retry it.
         if let Err(status) = self.identity().await {
             return status.into_http();
         }
@@ -125,7 +126,7 @@ impl Etcd {
     }
 }
 
-/// Refuses a long message as etcd does.
+/// Replaces tonic's error for an oversized message with etcd's.
 fn explained(response: Response<Body>) -> Response<Body> {
     let status = Status::from_header_map(response.headers()).filter(|s| s.code() == Code::OutOfRange);
     let found = status.as_ref().and_then(|s| s.message().split_once("message length too large: found "));

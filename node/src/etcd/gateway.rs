@@ -1,7 +1,7 @@
-//! The API as JSON over HTTP/1.1: `/v3/...`, `/version` and `/health`.
+//! etcd's JSON gateway over HTTP/1.1: `/v3/...`, `/version` and `/health`.
 //!
-//! A request is turned into the message that it stands for and given to the service of gRPC; so is each answer back. The
-//! descriptors of the messages say how.
+//! Requests are transcoded to protobuf and passed to the gRPC service, and responses are transcoded back.
+//! The message descriptors drive both conversions.
 //!
 //! Source: etcd 3.5's gateway, for paths, codes and the shape of errors.
 
@@ -30,7 +30,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// The longest body that is read: the longest message in base64.
+/// The largest request body: the largest message, in base64.
 const BODY_BYTES_MAX: usize = 3 << 20;
 /// A response becomes a dynamic message and then a JSON tree. Each takes about twice the memory of the generated types.
 const DYNAMIC_TREE_FACTOR: usize = 4;
@@ -136,7 +136,7 @@ impl Gateway {
         let mut add = |path: String, service: &str, name: &str| {
             let service = pool.get_service_by_name(service);
             let method = service.and_then(|s| s.methods().find(|m| m.name() == name));
-            methods.insert(path, method.ok_or_else(|| io::Error::other(format!("there is no {name}")))?);
+            methods.insert(path, method.ok_or_else(|| io::Error::other(format!("no method {name}")))?);
             io::Result::Ok(())
         };
         add("watch".to_owned(), "etcdserverpb.Watch", "Watch")?;
@@ -154,7 +154,7 @@ impl Gateway {
             || ["/v3/", "/v3alpha/", "/v3beta/"].iter().any(|p| path.starts_with(p))
     }
 
-    /// Answers a request for which [`Gateway::serves`] holds.
+    /// Handles a request whose path the gateway serves.
     pub(super) async fn answer(&self, etcd: &Etcd, request: &mut Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -195,7 +195,7 @@ impl Gateway {
     }
 }
 
-/// Gives a call to its service, and the answer back as JSON.
+/// Passes a call to its gRPC service, and converts the response to JSON.
 async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result<Response<Body>, Status> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
@@ -239,10 +239,10 @@ async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result
     Ok(response)
 }
 
-/// The objects of a body as messages of gRPC, one after another. An empty body is one message without fields.
+/// Reads a body's JSON objects as consecutive gRPC messages. An empty body is one empty message.
 async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, Status> {
     let body = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
-    let body = body.map_err(|_| Status::deadline_exceeded("the body of the request does not come"))?;
+    let body = body.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?.to_bytes();
     aside::convert(body.len()).await;
     encode(&body, kind)
@@ -277,7 +277,8 @@ pub(crate) fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Sta
     Ok(messages.freeze())
 }
 
-/// The same with numbers as such: JSON values keep theirs as texts here, so that none is rounded.
+/// Converts JSON to a tree with native numbers. This build of `serde_json` keeps numbers as text to avoid
+/// rounding.
 fn plain(json: Json) -> Plain {
     match json {
         Json::Null => Plain::Unit,

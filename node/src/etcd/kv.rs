@@ -12,14 +12,14 @@ use store::collection::{Done, Op, Txn, TxnDone};
 use store::{Edit, Edited};
 use tonic::{Request, Response, Status, async_trait};
 
-/// A call that changes keys.
+/// A write call, converted to an edit of the collection.
 pub(super) struct Change<T> {
     pub(super) edit: Edit,
-    /// What is answered when it is done.
+    /// Builds the response from the edit's result.
     pub(super) answer: fn(Option<ResponseHeader>, Edited) -> Result<T, Status>,
 }
 
-/// What came of a transaction, or of its only operation.
+/// Extracts the transaction's result from the result of an edit.
 fn txn_done(edited: Edited) -> Result<TxnDone, Status> {
     edited.txn.ok_or_else(|| trouble(Trouble::Unexpected))
 }
@@ -63,7 +63,7 @@ impl Etcd {
         self.collections().edit(&self.collection, edit).await.map_err(trouble)
     }
 
-    /// Does a transaction. Gives the revision after it.
+    /// Runs a transaction. Returns the revision after it, and its result.
     pub(super) async fn transact(&self, txn: Txn) -> Result<(u64, TxnDone), Status> {
         let edited = self.edit(Edit::Txn(txn)).await?;
         Ok((edited.revision, txn_done(edited)?))

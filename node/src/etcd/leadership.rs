@@ -6,7 +6,7 @@
 //! Invariants:
 //! 1. Waiting is counted in ticks that pass through the event loop's queue, so a paused or overloaded node does not mistake its
 //!    own delay for the loss of the leader.
-//! 2. A node that is joining or stopping never reports "no leader", on which clientv3 ends a watch for good.
+//! 2. A node that is joining or stopping never reports "no leader", on which clientv3 abandons a watch.
 //!
 //! Source: `monitorLeader` in etcd's `api/v3rpc/interceptor.go`.
 

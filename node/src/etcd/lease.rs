@@ -16,10 +16,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-/// Seconds of the shortest and the longest lease, as with etcd.
+/// The minimum and maximum TTL in seconds, as in etcd.
 const TTL_MIN: u64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
-/// Answers that wait for a client to take them.
+/// Responses buffered for a slow client.
 const ANSWERS_WAITING_MAX: usize = 16;
 
 impl Etcd {
@@ -85,7 +85,7 @@ impl Lease for Etcd {
                 () = sender.closed() => return,
             };
             if let Err(status) = ended {
-                // This fails only if the client has gone.
+                // This fails only if the client has disconnected.
                 let _ = sender.send(Err(status)).await;
             }
         });

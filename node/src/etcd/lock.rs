@@ -1,4 +1,4 @@
-//! Locks that the server waits for: `v3lockpb.Lock`.
+//! Server-side locks: `v3lockpb.Lock`.
 
 use super::queue::{bytes, uncoded};
 use super::{Etcd, request};

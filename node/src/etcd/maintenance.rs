@@ -1,4 +1,4 @@
-//! What operators ask of a node: `etcdserverpb.Maintenance`.
+//! Status, alarms, hashes and snapshots: `etcdserverpb.Maintenance`.
 
 use super::answer::{key_value, number};
 use super::dump::Dump;
@@ -25,15 +25,15 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-/// The version of etcd whose API this is. Clients leave out what older ones lack.
+/// The etcd version that this API reports. Clients disable features that older versions lack.
 pub(super) const VERSION: &str = "3.5.13";
-/// Clients take a snapshot for whole if a sum follows on so many bytes, or a multiple of them.
+/// Clients accept a snapshot as complete if it is a multiple of this size, followed by a checksum.
 const SNAPSHOT_BLOCK: usize = 512;
 const SUM_BYTES: u64 = 32;
 
 type Parts = mpsc::Sender<Result<SnapshotResponse, Status>>;
 
-/// A key as a line of JSON, with the names of the gateway.
+/// A key as a line of JSON, with the JSON gateway's field names.
 fn line(item: &Item) -> String {
     let kv = key_value(item);
     let mut line = json!({
@@ -95,15 +95,15 @@ impl Etcd {
         let (mut dump, mut sum, mut length) = (Dump::new(self.clone(), 0), Sha256::new(), 0);
         let send = async |blob: Vec<u8>, remaining_bytes| {
             let part = SnapshotResponse { header: self.header(0).await?, remaining_bytes, blob: blob.into() };
-            // A client that has gone ends the dump.
-            parts.send(Ok(part)).await.map_err(|_| Status::cancelled("the client has gone"))
+            // A disconnect ends the dump.
+            parts.send(Ok(part)).await.map_err(|_| Status::cancelled("the client disconnected"))
         };
         while let Some((items, _)) = dump.next().await? {
             let text: String = items.iter().map(line).collect();
             if !text.is_empty() {
                 sum.update(&text);
                 length += text.len();
-                // How much follows is not known before it was read: the sum, at least.
+                // The remaining size is not known in advance, but at least the checksum follows.
                 send(text.into(), SUM_BYTES).await?;
             }
         }
@@ -118,7 +118,7 @@ impl Etcd {
 impl Maintenance for Etcd {
     type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
 
-    /// There is one alarm, for full memory, and it ends by itself.
+    /// The only alarm is NOSPACE, for full memory, and it clears itself.
     async fn alarm(&self, r: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         if r.get_ref().action == i32::from(AlarmAction::Activate) {
             return missing("Alarm with ACTIVATE");
@@ -172,14 +172,14 @@ impl Maintenance for Etcd {
         let etcd = self.clone();
         task::spawn(async move {
             if let Err(status) = etcd.snapshot_into(&parts).await {
-                // Whoever has gone does not want to know.
+                // This fails only if the client has disconnected.
                 let _ = parts.send(Err(status)).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
-    /// Each partition has its leader, by itself.
+    /// Partitions choose their leaders automatically, so only a move to the current leader succeeds.
     async fn move_leader(
         &self,
         r: Request<MoveLeaderRequest>,

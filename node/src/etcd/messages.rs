@@ -1,4 +1,4 @@
-//! The messages in an answer of gRPC, one after another.
+//! Splits a gRPC response body into messages.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::Response;
@@ -6,12 +6,12 @@ use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// What stands before a message: a flag, and its length in four bytes.
+/// The gRPC frame prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 
-/// An answer that is read.
+/// Reads the messages of one response.
 pub(super) struct Messages {
-    /// An answer that has only a head may be a refusal.
+    /// The final status. A trailers-only response has it in its headers.
     status: Option<Status>,
     body: Body,
     came: BytesMut,
@@ -23,7 +23,7 @@ impl Messages {
         Messages { status, body: answer.into_body(), came: BytesMut::new() }
     }
 
-    /// The next one; none after the last. Nothing is lost if it is dropped.
+    /// The next message, or `None` after the last. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(&[_, a, b, c, d]) = self.came.first_chunk::<PREFIX_BYTES>() {

@@ -1,9 +1,9 @@
-//! What a client that watches has still to take.
+//! The send queue of one watch stream.
 //!
-//! Keeps:
-//! 1. Messages leave in the order in which they came, and the end behind all of them.
-//! 2. What waits is bounded, for each client and for all of a node together.
-//! 3. Long changes are not copied, however many clients are told of them.
+//! Invariants:
+//! 1. Messages are sent in FIFO order, and the final status after all of them.
+//! 2. Queued bytes are bounded, per stream and per node.
+//! 3. Large events are shared, not copied, however many clients receive them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use core::pin::Pin;
@@ -20,16 +20,16 @@ use tokio::sync::Notify;
 use tokio::task::coop::poll_proceed;
 use tonic::Status;
 
-/// A client for whom so much waits is told of no other revision.
+/// A stream with this much queued accepts no further revision.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// Nor is one for whom anything waits, while so much waits for all clients of the node.
+/// While this much is queued for all streams of the node, only an empty queue accepts a revision.
 const ALL_BYTES_MAX: usize = 64 << 20;
-/// Longer changes are shared until they are sent.
+/// Encoded events above this size are shared instead of copied.
 const COPIED_BYTES_MAX: usize = 4 << 10;
-/// What leaves at once, about.
+/// The approximate size of one body frame.
 const FRAME_BYTES: usize = 32 << 10;
 
-/// A message in two parts: its changes may be those of many others.
+/// A response in two parts, so that its encoded events can be shared with other streams.
 #[derive(Debug)]
 struct Message {
     head: WatchResponse,
@@ -46,20 +46,20 @@ impl Message {
 struct Waiting {
     messages: VecDeque<Message>,
     bytes: usize,
-    /// The changes of a message of which the head has left.
+    /// The events of a message whose head has already been sent.
     rest: Bytes,
-    /// The revision that is told, and whether there was room for it.
+    /// The revision being offered, and whether there was space for it.
     revision: (u64, bool),
     end: Option<Status>,
-    /// Nobody takes anything any more.
+    /// The stream has ended, or the client has disconnected.
     is_over: bool,
     taker: Option<Waker>,
-    /// Somebody waits for room.
+    /// The stream's task is waiting for space.
     is_short: bool,
 }
 
 impl Waiting {
-    /// The next bytes to send: many short messages, or one that is long.
+    /// The next bytes to send: many small messages, or a large one.
     fn take(&mut self) -> Option<Bytes> {
         if !self.rest.is_empty() {
             return Some(core::mem::take(&mut self.rest));
@@ -72,7 +72,7 @@ impl Waiting {
             let Message { head, events } = message;
             frame.put_u8(0);
             frame.put_u32(u32::try_from(head.encoded_len() + events.len()).unwrap_or(u32::MAX));
-            // There is room for any length.
+            // `BytesMut` grows as needed.
             let _ = head.encode(&mut frame);
             if events.len() > COPIED_BYTES_MAX {
                 self.rest = events;
@@ -84,11 +84,11 @@ impl Waiting {
     }
 }
 
-/// What waits for one client.
+/// The send queue of one stream.
 #[derive(Debug)]
 pub(super) struct Outbox {
     waiting: Mutex<Waiting>,
-    /// What waits for all clients of the node.
+    /// The bytes queued for all streams of the node.
     all_bytes: Arc<AtomicUsize>,
     changed: Notify,
 }
@@ -112,13 +112,14 @@ impl Outbox {
         }
     }
 
-    /// Adds a message, of which `events` is a part that is encoded.
+    /// Queues a message regardless of the limits. `events` is its already encoded `events` field.
     pub(super) fn push(&self, head: WatchResponse, events: Bytes) {
         self.add(&mut self.waiting.lock(), head, events);
         self.wake();
     }
 
-    /// Adds the changes of a revision, if there was room when the first ones of it came. [`Outbox::wake`] is to follow.
+    /// Queues a revision's events if there was space when that revision was first offered. The caller must
+    /// call [`Outbox::wake`] afterwards.
     pub(super) fn offer(&self, revision: u64, head: WatchResponse, events: Bytes) -> bool {
         let waiting = &mut *self.waiting.lock();
         if waiting.revision.0 != revision {
@@ -131,20 +132,20 @@ impl Outbox {
         has_room
     }
 
-    /// Has the client take what is there.
+    /// Wakes the response body, so that it sends what is queued.
     pub(super) fn wake(&self) {
         if let Some(taker) = self.waiting.lock().taker.take() {
             taker.wake();
         }
     }
 
-    /// Says behind everything else how it ended.
+    /// Ends the stream with `status` after everything that is queued.
     pub(super) fn end(&self, status: Status) {
         self.waiting.lock().end = Some(status);
         self.wake();
     }
 
-    /// Whether there is room. Who hears that there is none is told by [`Outbox::changed`] when everything was taken.
+    /// Whether there is space. If there is none, [`Outbox::changed`] completes once the queue has drained.
     pub(super) fn has_room(&self) -> bool {
         let waiting = &mut *self.waiting.lock();
         waiting.is_short = self.is_full(waiting);
@@ -155,23 +156,23 @@ impl Outbox {
         self.waiting.lock().messages.is_empty()
     }
 
-    /// Whether the client has gone.
+    /// Whether the stream has ended or the client has disconnected.
     pub(super) fn is_over(&self) -> bool {
         self.waiting.lock().is_over
     }
 
-    /// Ends the next [`Outbox::changed`], or the present one.
+    /// Completes the current or next call of [`Outbox::changed`].
     pub(super) fn note(&self) {
         self.changed.notify_one();
     }
 
-    /// Waits for room, for the client to go, or for [`Outbox::note`].
+    /// Waits for space, for a disconnect, or for an explicit notification.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
     }
 }
 
-/// The body of the answer. Dropping it ends what fills the outbox.
+/// The response body that drains an outbox. Dropping it ends the stream's task.
 #[derive(Debug)]
 pub(super) struct Taken(pub(super) Arc<Outbox>);
 
@@ -183,7 +184,7 @@ impl Body for Taken {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        // Of many clients on one connection only some have their turn at once: the thread has others to answer.
+        // Yield cooperatively, so that many streams on one connection do not starve the thread's other tasks.
         let turn = ready!(poll_proceed(context));
         let outbox = &*self.0;
         let waiting = &mut *outbox.waiting.lock();
@@ -251,8 +252,8 @@ mod tests {
         outbox.end(Status::unavailable("over"));
         let mut messages = Messages::new(Response::new(tonic::body::Body::new(taken)));
         for (id, value_bytes) in sent {
-            let message = messages.next().await.expect("it has not ended").expect("there is one more");
-            let message = WatchResponse::decode(message).expect("it is whole");
+            let message = messages.next().await.expect("the stream is open").expect("a message");
+            let message = WatchResponse::decode(message).expect("a complete message");
             let value = message.events[0].kv.as_ref().map(|kv| kv.value.len());
             assert_eq!((message.watch_id, value), (id, Some(value_bytes)));
         }
@@ -267,19 +268,19 @@ mod tests {
         let shared = events(100 << 10);
         let offer = |outbox: &Outbox, revision| outbox.offer(revision, head(1), shared.clone());
         let told = (1..100).take_while(|revision| offer(&outbox, *revision)).count();
-        assert_eq!(told, 11, "one more than there is room for");
+        assert_eq!(told, 11, "the limit is exceeded by one revision");
         assert!(!outbox.has_room() && !offer(&outbox, 12));
         let (other, other_taken) = self::outbox(&all);
-        assert!((0..1000).all(|_| offer(&other, 12)), "all of one revision");
+        assert!((0..1000).all(|_| offer(&other, 12)), "a revision is never split");
         assert!(all.load(Ordering::Relaxed) > ALL_BYTES_MAX);
         let (third, _third_taken) = self::outbox(&all);
-        assert!(offer(&third, 12) && !offer(&third, 13), "there is always room for one");
+        assert!(offer(&third, 12) && !offer(&third, 13), "an empty queue accepts one revision");
         drop((taken, other_taken));
-        assert!(outbox.is_over() && offer(&third, 14), "who has gone leaves its room to others");
+        assert!(outbox.is_over() && offer(&third, 14), "a disconnect frees space for others");
         drop(third);
         assert!(
             offer(&outbox, 15) && all.load(Ordering::Relaxed) < WAITING_BYTES_MAX,
-            "nothing is kept for it"
+            "a closed outbox queues nothing"
         );
     }
 }

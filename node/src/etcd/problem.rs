@@ -1,6 +1,7 @@
-//! Why something is not answered, in etcd's words.
+//! Maps errors to etcd's status codes and texts.
 //!
-//! Keeps: a change that may have been done is UNAVAILABLE with a text of a timeout; clients do not repeat it by themselves.
+//! Invariant: a write whose outcome is unknown is UNAVAILABLE with a timeout text, which clients do not retry
+//! automatically.
 
 use crate::collections::Trouble;
 use crate::error::NOT_KNOWN;
@@ -13,7 +14,7 @@ use tonic::Status;
 /// Only for requests with `hasleader` metadata, and for `Status`: clientv3 does not resume a watch after this error.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 pub(super) const STOPPED: &str = "etcdserver: server stopped";
-/// The node is joining or has left, and has certainly done nothing. This exact text is what makes clientv3 retry even a write
+/// The node is joining or has left, so the request was not applied. This exact text makes clientv3 retry even a write
 /// at its next endpoint (`isSafeRetryMutableRPC`), so it must never be used for a request that may have been applied.
 pub(super) const NOT_SERVING: &str = "there is no connection available";
 pub(super) const EMPTY_KEY: &str = "etcdserver: key is not provided";
@@ -37,7 +38,7 @@ const FULL: &str = "etcdserver: mvcc: database space exceeded";
 pub(super) const TIMED_OUT: &str = "etcdserver: request timed out";
 const LOST: &str = "etcdserver: request timed out, possibly due to connection lost";
 
-/// A method that is not there. Clients go on without some of them.
+/// The error for an unimplemented method. Clients tolerate it for some methods.
 pub(super) fn missing<T>(method: &str) -> Result<T, Status> {
     Err(Status::unimplemented(format!("method {method} not implemented")))
 }
@@ -72,12 +73,12 @@ fn of_failure(failure: &Failure) -> Status {
     }
 }
 
-/// What clients are told of it.
+/// The status that an etcd client gets for an error.
 pub(super) fn trouble(trouble: Trouble) -> Status {
     match trouble {
         Trouble::Fault(fault) => of_fault(fault),
         Trouble::Failure(failure) => of_failure(&failure),
-        // Whoever was let in and is not known any more logs in again.
+        // This makes a client whose credentials are no longer valid authenticate again.
         Trouble::Closed(Closed::Refused(r)) if r.code == NOT_KNOWN => Status::unauthenticated(INVALID_TOKEN),
         Trouble::Closed(Closed::Refused(_)) => Status::permission_denied(DENIED),
         Trouble::Closed(Closed::NotTaken) => Status::unavailable(NOT_SERVING),
@@ -85,6 +86,6 @@ pub(super) fn trouble(trouble: Trouble) -> Status {
         Trouble::TooMuch => Status::resource_exhausted(
             "etcdserver: the response is too large for this node's memory; set a limit and read the range in pages",
         ),
-        Trouble::Unexpected => Status::internal("the core gave an answer to another question"),
+        Trouble::Unexpected => Status::internal("the core's reply does not match the request"),
     }
 }

@@ -1,5 +1,5 @@
-//! Whose turn it is: of the keys under a name, the one that was made first is the owner's. Clients that build their locks and
-//! elections themselves do the same, and wait in the same queue.
+//! The queue behind locks and elections: of the keys under a name, the one with the lowest create revision
+//! is the owner. Client-side locks and elections use the same recipe, so they share the queue.
 //!
 //! Source: etcd's `client/v3/concurrency`.
 
@@ -14,21 +14,21 @@ use store::{Edit, Key, LeaseId, Value};
 use tokio::runtime::Handle;
 use tonic::Status;
 
-/// Seconds of the lease of those who bring none. Nobody renews it.
+/// The TTL in seconds of the lease that is granted when a request has none. It is never renewed.
 const TTL: u64 = 60;
 const EXPIRED: &str = "mutex: session is expired";
 
-/// A place in a queue.
+/// A waiter's key in a queue.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
     pub(super) key: Key,
     pub(super) lease: LeaseId,
-    /// The revision that made the key.
+    /// The key's create revision.
     pub(super) created: u64,
 }
 
 impl Place {
-    /// Something that is done only while the place is held.
+    /// A transaction that runs `op` only if this entry still exists.
     pub(super) fn guarded(&self, op: Op) -> Txn {
         let target = Target::Created(number(self.created));
         let compare = Compare { span: Span::one(self.key.clone()), relation: Relation::Equal, target };
@@ -45,12 +45,12 @@ impl Place {
     }
 }
 
-/// All that wait under a name.
+/// The key range of the queue with this name.
 pub(super) fn queue(name: &[u8]) -> Span {
     Span::prefix(&[name, b"/"].concat())
 }
 
-/// Gives the place up if whoever waits for its turn has gone.
+/// Deletes the queue entry if the wait is canceled or fails.
 struct Waiting<'a> {
     etcd: &'a Etcd,
     place: &'a Place,
@@ -61,14 +61,14 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if let (false, Ok(runtime)) = (self.is_over, Handle::try_current()) {
             let (etcd, txn) = (self.etcd.clone(), self.place.delete());
-            // If it fails, the key ends with its lease.
+            // If this fails, the key expires with its lease.
             runtime.spawn(async move { etcd.edit(Edit::Txn(txn)).await });
         }
     }
 }
 
 impl Etcd {
-    /// Takes the place of a lease, which has one under a name.
+    /// Adds a lease to a queue. A lease has one entry per queue, so an existing entry is reused.
     pub(super) async fn queue_up(&self, name: &[u8], lease: i64, value: &Value) -> Result<Place, Status> {
         let lease = match lease {
             0 => self.collections().grant(&self.collection, None, TTL).await.map_err(trouble)?.0,
@@ -92,7 +92,7 @@ impl Etcd {
         Ok(place)
     }
 
-    /// Waits until all that came before have gone. Gives the revision at which that was seen.
+    /// Waits until all earlier entries are gone. Returns the revision at which that was observed.
     pub(super) async fn await_turn(&self, name: &[u8], place: &Place) -> Result<u64, Status> {
         let mut waiting = Waiting { etcd: self, place, is_over: false };
         let before = Range {
@@ -115,7 +115,7 @@ impl Etcd {
         }
     }
 
-    /// Waits until a key is deleted that was there at a revision.
+    /// Waits for the deletion of a key that existed at `revision`.
     async fn await_end(&self, key: Key, revision: u64) -> Result<(), Status> {
         let span = Span::one(key);
         let watch = self.collections().watch(&self.collection, span, Some(revision + 1), false).await;
@@ -133,14 +133,14 @@ impl Etcd {
                         return Ok(());
                     }
                 }
-                // It is looked at again.
+                // The caller reads the queue again.
                 Err(Trouble::Fault(_)) => return Ok(()),
                 Err(e) => return Err(trouble(e)),
             }
         }
     }
 
-    /// The owner under a name at a revision, and the present revision.
+    /// The owner of a queue at `revision`, and the current revision.
     pub(super) async fn owner(&self, name: &[u8], revision: u64) -> Result<(Option<Item>, u64), Status> {
         let order = Order { by: By::Created, is_descending: false };
         let range = Range { limit: 1, order, revision, ..Range::of(queue(name)) };
@@ -154,7 +154,7 @@ pub(super) fn bytes(key: &Key) -> Bytes {
     Bytes::copy_from_slice(key.as_bytes())
 }
 
-/// Errors of locks and elections have no code of their own.
+/// etcd reports lock and election errors with the code UNKNOWN.
 pub(super) fn uncoded(status: Status) -> Status {
     Status::unknown(status.message())
 }

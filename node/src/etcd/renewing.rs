@@ -1,4 +1,4 @@
-//! `LeaseKeepAlive` on the thread of the event loop: one answer after another, for as long as the client asks.
+//! The fast path for `LeaseKeepAlive`: a stream's renewals are answered in order on the event loop's thread.
 
 use super::Etcd;
 use super::answer::number;
@@ -26,19 +26,19 @@ use store::LeaseId;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
-/// Where leases are renewed.
+/// The path of the `LeaseKeepAlive` method.
 pub(crate) const RENEWALS: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-/// What stands before a message: a flag, and its length in four bytes.
+/// The gRPC frame prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
-/// No client has more to say of a lease.
+/// No valid keep-alive request is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 10;
 
-/// The next whole message of what has come.
+/// Decodes the next request, if the buffer holds a complete one.
 fn next(came: &mut BytesMut) -> Result<Option<LeaseKeepAliveRequest>, Status> {
     let Some(&[flag, a, b, c, d]) = came.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let size = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
     if flag != 0 {
-        return Err(Status::unimplemented("the message is compressed"));
+        return Err(Status::unimplemented("compressed messages are not supported"));
     } else if size > REQUEST_BYTES_MAX {
         return Err(Status::invalid_argument(TOO_LARGE));
     } else if came.len() - PREFIX_BYTES < size {
@@ -49,7 +49,7 @@ fn next(came: &mut BytesMut) -> Result<Option<LeaseKeepAliveRequest>, Status> {
 }
 
 impl Endpoint {
-    /// Renews leases until the client has no more to ask.
+    /// Renews leases until the client closes its side of the stream.
     pub(crate) async fn renew_directly(
         self: Arc<Endpoint>,
         event_loop: EventLoop,
@@ -69,7 +69,7 @@ impl Endpoint {
         };
         let status = ended.err().unwrap_or_else(|| Status::new(Code::Ok, ""));
         let mut trailers = HeaderMap::new();
-        // Whoever has gone does not want to know.
+        // This fails only if the client has disconnected.
         let _ = status.add_header(&mut trailers).map(|()| answers.send_trailers(trailers));
     }
 
@@ -84,12 +84,12 @@ impl Endpoint {
         loop {
             while let Some(LeaseKeepAliveRequest { id }) = next(&mut came)? {
                 let answer = framed(&self.renew_one(event_loop, caller, id).await?);
-                let gone = |_| Status::cancelled("the client has gone");
+                let gone = |_| Status::cancelled("the client disconnected");
                 has_room(answers, answer.len()).await.map_err(gone)?;
                 answers.send_data(answer, false).map_err(|e| gone(e.into()))?;
             }
             let Some(Ok(data)) = requests.data().await else { return Ok(()) };
-            // Fails only where the call has been given up.
+            // This fails only if the call was canceled.
             let _ = requests.flow_control().release_capacity(data.len());
             came.extend_from_slice(&data);
         }
@@ -105,11 +105,11 @@ impl Endpoint {
         let look = Ask::Look { collection, query };
         let refused = |report| trouble(Trouble::Closed(Closed::Refused(Box::new(report))));
         caller.may_ask(&look).map_err(refused)?;
-        // All leases of a client are behind this one, and end if it waits for long.
+        // Renewals get priority: all of a client's leases queue behind this one, and expire if it is delayed.
         event_loop.room(&mut Ticket::ahead()).await;
         let (told, reply) = oneshot::channel();
         let answer = move |reply| {
-            // Whoever has gone does not want to know.
+            // This fails only if the stream has ended.
             let _ = told.send(reply);
         };
         event_loop.ask(look, None, None, Box::new(answer));

@@ -1,6 +1,6 @@
-//! What clients ask for, as the collection takes it.
+//! Validates etcd requests and converts them to collection operations.
 //!
-//! Source: etcd's `api/v3rpc/key.go`, for what is refused and in which order.
+//! Source: etcd's `api/v3rpc/key.go`, for the checks and their order.
 
 use super::problem::{
     EMPTY_KEY, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_LARGE, TOO_MANY_OPERATIONS, VALUE_PROVIDED,
@@ -16,17 +16,17 @@ use store::collection::{self as c, By, Op, Order, Range, Relation, Shows, Span, 
 use store::{Key, LeaseId, Value};
 use tonic::Status;
 
-/// Operations that one transaction may have, in each of its lists.
+/// The most entries in each of a transaction's three lists.
 pub(super) const OPERATIONS_MAX: usize = 128;
-/// Longer changes are refused.
+/// The largest write request.
 const CHANGE_BYTES_MAX: usize = 3 << 19;
 
-/// Refuses a change that is too long.
+/// Rejects a write request that is too large.
 pub(super) fn check_length(message: &impl prost::Message) -> Result<(), Status> {
     if message.encoded_len() > CHANGE_BYTES_MAX { Err(Status::invalid_argument(TOO_LARGE)) } else { Ok(()) }
 }
 
-/// Texts are kept as such, so that other interfaces show them so.
+/// Valid UTF-8 is stored as a string, so that other protocols show it as text.
 pub(super) fn value(bytes: &Bytes) -> Value {
     core::str::from_utf8(bytes).map_or_else(|_| Value::bytes(bytes), Value::string)
 }
@@ -35,7 +35,7 @@ pub(super) fn key(bytes: &Bytes) -> Result<Key, Status> {
     if bytes.is_empty() { Err(Status::invalid_argument(EMPTY_KEY)) } else { Ok(Key::new(bytes)) }
 }
 
-/// The keys from one to an end: empty means that key alone, one zero byte all that follow.
+/// Converts `key` and `range_end`. An empty end means the single key, and a zero byte means no upper bound.
 pub(super) fn span(from: Key, end: &Bytes) -> Span {
     let until = match end.as_ref() {
         [] => Until::Itself,
@@ -45,7 +45,7 @@ pub(super) fn span(from: Key, end: &Bytes) -> Span {
     Span { from, until }
 }
 
-/// Numbers below 0 mean the same as 0.
+/// Negative numbers are treated as 0.
 fn number(n: i64) -> u64 {
     u64::try_from(n).unwrap_or(0)
 }
@@ -94,7 +94,7 @@ pub(super) fn delete(r: &DeleteRangeRequest) -> Result<Op, Status> {
     Ok(Op::Delete { span: span(key(&r.key)?, &r.range_end), shows_before: r.prev_kv })
 }
 
-/// A nested transaction may have as many operations as the one around it has left.
+/// A nested transaction may use what its parent leaves of `operations_max`.
 pub(super) fn txn(r: &TxnRequest, operations_max: usize) -> Result<Txn, Status> {
     let longest = r.compare.len().max(r.success.len()).max(r.failure.len());
     let Some(left) = operations_max.checked_sub(longest) else {

@@ -1,16 +1,16 @@
-//! Changes as they come: `etcdserverpb.Watch`.
+//! `etcdserverpb.Watch`.
 //!
-//! A client's stream has one task, which takes what the client asks for and reads the history for watchers that are behind. Those
-//! that keep up cost no task: the collection's hub leaves what they are shown in the stream's outbox. A client that does not
-//! read has that filled, and holds up nobody else: its watchers fall behind, and read the history later.
+//! Each stream has one task, which handles its requests and reads history for watchers that are behind.
+//! Watchers that keep up need no task: the collection's hub puts their events into the stream's outbox. A slow
+//! client fills its own outbox and blocks no other client. Its watchers fall behind and catch up from history.
 //!
-//! Keeps:
-//! 1. A watcher's creation is answered before its first change, and nothing follows the answer to its end.
-//! 2. All changes of one revision come in one message, or in fragments if the client takes them. Several short revisions may
-//!    come together.
-//! 3. A progress notification names a revision up to which every event was sent. None is sent while the node cannot confirm
-//!    that its view is current.
-//! 4. Changes are encoded once for all watchers of a node that are shown the same ones as they come.
+//! Invariants:
+//! 1. A watcher's `created` response precedes its first event, and nothing follows its `canceled` response.
+//! 2. All events of a revision are in one message, or in fragments if the client accepts them. A message may
+//!    hold several small revisions.
+//! 3. A progress notification names a revision up to which every event was sent. None is sent while the node
+//!    cannot confirm that its view is current.
+//! 4. Live events are encoded once for all watchers of a node that receive the same ones.
 
 use super::answer::{event, number};
 use super::outbox::{Outbox, Taken};
@@ -41,17 +41,18 @@ use tonic::body::Body;
 use tonic::codec::Codec as _;
 use tonic::{Code, Status, Streaming};
 
-/// Where clients watch.
+/// The path of the `Watch` method.
 pub(crate) const WATCHES: &str = "/etcdserverpb.Watch/Watch";
-/// A watcher that wants to know is told this often that nothing has changed.
+/// How often an idle watcher with `progress_notify` gets a progress notification.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The leader responds to the hub every three seconds even if nothing changes. After this silence the hub may be stale.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The longest message, about, if no single revision is longer, or no change where a revision may come in parts.
+/// The approximate size limit of a response. A single revision may exceed it, or a single event if the
+/// client accepts fragments.
 const MESSAGE_BYTES_MAX: usize = 3 << 19;
 /// The approximate memory that a watcher uses, apart from its keys.
 const WATCHER_BYTES: usize = 512;
-/// The watcher of messages that concern none, or all.
+/// The watch ID of a response that is for no watcher, or for all of them.
 const NO_WATCHER: i64 = -1;
 
 /// What the watchers of a stream share.
@@ -59,11 +60,11 @@ const NO_WATCHER: i64 = -1;
 struct Client {
     etcd: Etcd,
     outbox: Arc<Outbox>,
-    /// Watchers that did not keep up, and up to where each was told everything.
+    /// Watchers that have fallen behind, each with the revision up to which it has everything.
     fallen: Mutex<Vec<(i64, u64)>>,
 }
 
-/// What a watcher is shown.
+/// A watcher's options, which select and shape its events.
 #[derive(Debug)]
 struct Watcher {
     client: Arc<Client>,
@@ -77,7 +78,7 @@ struct Watcher {
     wants_progress: bool,
 }
 
-/// Changes of one revision, encoded for all who are shown these, with or without what was there before.
+/// The encoded events of one revision, keyed by their indexes and by whether they include previous values.
 #[derive(Clone, Default)]
 struct Encoded(BTreeMap<(Vec<usize>, bool), Bytes>);
 
@@ -97,7 +98,7 @@ impl Watcher {
         WatchResponse { header, watch_id: self.id, ..WatchResponse::default() }
     }
 
-    /// Tells several revisions at once, as long as they are short.
+    /// Sends revisions, batching small ones into one message.
     fn tell<'a>(&self, revisions: impl Iterator<Item = &'a Revision>) {
         let (mut events, mut bytes, mut last) = (Vec::new(), 0, 0);
         for revision in revisions {
@@ -127,7 +128,7 @@ impl Listener for Watcher {
     fn hear(&self, revision: &Arc<Revision>, made: &mut Extensions) -> bool {
         let Client { etcd, outbox, .. } = &*self.client;
         if etcd.collections().check(&etcd.collection).is_err() || revision.size_bytes() > MESSAGE_BYTES_MAX {
-            // The stream's task says why it ends, or takes the revision apart.
+            // The stream's task reports the permission error, or fragments the revision.
             return false;
         }
         let events = revision.events.iter().enumerate();
@@ -153,17 +154,17 @@ impl Listener for Watcher {
     }
 }
 
-/// A watcher as its stream knows it. It ends when this is dropped.
+/// A stream's state for one watcher. Dropping it unsubscribes the watcher.
 struct Watched {
     watcher: Arc<Watcher>,
     hub: Arc<Hub>,
-    /// Its name at the hub, while it keeps up.
+    /// The ID of the hub subscription, while the watcher keeps up.
     live: Option<u64>,
-    /// The revision of the answer to its creation.
+    /// The revision in its `created` response.
     began: u64,
-    /// It was told everything up to here, and after that what the hub has told.
+    /// Everything up to this revision was sent, not counting what the hub has delivered since.
     told: u64,
-    /// What has changed up to here is not told.
+    /// Changes up to this revision are skipped.
     skips_to: u64,
     /// Counts the watcher towards the memory budget.
     _memory: Lease,
@@ -175,7 +176,7 @@ impl Watched {
         self.told.max(self.skips_to)
     }
 
-    /// It is told nothing any more. Gives the revision up to which it was told everything.
+    /// Unsubscribes from the hub. Returns the revision up to which everything was sent.
     fn leave(&mut self) -> u64 {
         let up_to = self.live.take().map_or(0, |live| self.hub.leave(live));
         self.told.max(up_to)
@@ -188,19 +189,19 @@ impl Drop for Watched {
     }
 }
 
-/// What is read of the history, and after which revision.
+/// A history read in progress. It yields the revision after which it read, and the result.
 type Reading = Pin<Box<dyn Future<Output = (u64, Result<News, Trouble>)> + Send>>;
 
 /// A client's stream.
 struct Stream {
     client: Arc<Client>,
     watchers: BTreeMap<i64, Watched>,
-    /// Those that have to read the history.
+    /// The watchers that must catch up from history.
     behind: BTreeSet<i64>,
     id_next: i64,
     /// The part of the memory budget that the watchers use.
     memory: Share,
-    /// Some want to know when nothing has changed.
+    /// Whether any watcher has asked for progress notifications.
     tells_progress: bool,
 }
 
@@ -214,7 +215,7 @@ impl Stream {
         };
         match ended {
             Ok(()) => {}
-            // clientv3 resumes a watch after UNAVAILABLE, and gives it up after RESOURCE_EXHAUSTED.
+            // clientv3 resumes a watch after UNAVAILABLE, but not after RESOURCE_EXHAUSTED.
             Err(status) if status.code() == Code::ResourceExhausted => {
                 client.outbox.end(Status::unavailable(status.message()));
             }
@@ -222,7 +223,7 @@ impl Stream {
         }
     }
 
-    /// Serves the stream until the client has gone.
+    /// Serves the stream until the client disconnects.
     async fn serve(&mut self, mut requests: Streaming<WatchRequest>) -> Result<(), Status> {
         let client = Arc::clone(&self.client);
         let outbox = &client.outbox;
@@ -242,7 +243,7 @@ impl Stream {
                 biased;
                 request = requests.message(), if is_asking && outbox.has_room() => match request {
                     Ok(Some(WatchRequest { request_union })) => self.take(request_union).await,
-                    // It goes on to listen.
+                    // The client has half-closed the stream and still receives events.
                     Ok(None) => {
                         is_asking = false;
                         Ok(())
@@ -363,7 +364,7 @@ impl Stream {
         self.answer(WatchResponse { canceled: true, ..watched.watcher.answer(told) });
     }
 
-    /// Has those that are not behind told by the hub.
+    /// Marks the watchers that have fallen behind, and subscribes those that have caught up to the hub.
     fn keep_up(&mut self) {
         for (id, up_to) in core::mem::take(&mut *self.client.fallen.lock()) {
             if let Some(watched) = self.watchers.get_mut(&id) {
@@ -379,12 +380,12 @@ impl Stream {
         });
     }
 
-    /// Those that are behind.
+    /// The watchers that are behind.
     fn late(&self) -> impl Iterator<Item = &Watched> {
         self.behind.iter().filter_map(|id| self.watchers.get(id))
     }
 
-    /// Reads what the first of those that are behind lacks. What a client does not take is not read.
+    /// Starts a history read for the watcher that is furthest behind. A full outbox applies backpressure.
     fn read_history(&self) -> Option<Reading> {
         let after = self.late().map(Watched::after).min()?;
         if !self.client.outbox.has_room() {
@@ -398,7 +399,7 @@ impl Stream {
         }))
     }
 
-    /// Tells what was read to those that lack it, as long as there is room. Who is left out reads it again.
+    /// Sends history to the watchers that need it, until the outbox is full. The rest get a later read.
     fn tell_history(&mut self, read_after: u64, read: Result<News, Trouble>) -> Result<(), Status> {
         let lacks = |w: &Watched| w.after() >= read_after;
         match read {
@@ -428,13 +429,13 @@ impl Stream {
                 }
                 Ok(())
             }
-            // Clients open the stream again, here or elsewhere, and go on where they were.
+            // Clients reopen the stream, here or on another node, and resume where they were.
             Err(why) => Err(trouble(why)),
         }
     }
 
-    /// Calls `tell` with each watcher and the revision up to which it was told everything, while none of them is told anything. It
-    /// is not called while one has not caught up.
+    /// Calls `notify`, with delivery paused, with each watcher and the revision up to which it has everything.
+    /// Does nothing while a watcher is behind or this node's view may be stale.
     fn at_rest(&self, tell: impl FnOnce(&mut dyn Iterator<Item = (&Watched, u64)>)) {
         let Some(any) = self.watchers.values().next().filter(|_| self.behind.is_empty()) else { return };
         if self.client.etcd.leadership.is_missing() || any.hub.silence() > SILENCE_MAX {
@@ -449,10 +450,10 @@ impl Stream {
         });
     }
 
-    /// Says up to where every watcher of the stream was told everything.
+    /// Answers a progress request with the revision up to which all watchers of the stream have everything.
     fn tell_progress(&self) {
         self.at_rest(|all| {
-            // A client resumes after the revision that it is told, so that must not lie before a watcher's start.
+            // A client resumes after the reported revision, so that must not be before a watcher's start.
             let all: Vec<_> = all.collect();
             if let Some(&(watched, told)) = all.iter().min_by_key(|(_, told)| *told)
                 && all.iter().all(|(w, _)| told >= w.skips_to)
@@ -462,7 +463,7 @@ impl Stream {
         });
     }
 
-    /// Says the same to each watcher that wants to know. Nobody needs to hear it who has still something to take.
+    /// Sends the periodic progress notifications. They are unnecessary while the outbox has messages.
     fn tell_idle(&self) {
         if self.client.outbox.is_empty() {
             self.at_rest(|all| {
@@ -473,7 +474,7 @@ impl Stream {
     }
 }
 
-/// Parts of bounded length, of at least one change each.
+/// Splits events into fragments of bounded size, with at least one event each.
 fn fragments<'a, 'e>(mut events: &'a [&'e Event]) -> Vec<&'a [&'e Event]> {
     let mut parts = Vec::new();
     while !events.is_empty() {
@@ -490,7 +491,7 @@ fn fragments<'a, 'e>(mut events: &'a [&'e Event]) -> Vec<&'a [&'e Event]> {
 }
 
 impl Etcd {
-    /// Answers a client that watches.
+    /// Opens a watch stream.
     pub(super) fn watch(&self, request: Request<Body>) -> Response<Body> {
         let decoder = Codec::<WatchResponse, WatchRequest>::default().decoder();
         let requests = Streaming::new_request(decoder, request.into_body(), None, Some(REQUEST_BYTES_MAX));
