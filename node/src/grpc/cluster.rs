@@ -42,10 +42,10 @@ fn phase(p: Phase) -> v1::Phase {
 
 fn not_done(what: &str, reply: &Reply) -> Report {
     let cause: String = format!("the core replied {reply:?}").chars().take(200).collect();
-    Report::new(error::INTERNAL, what, cause, "report it, with the node's log; SIGTERM makes the node leave")
+    Report::new(error::INTERNAL, what, cause, "report this with the node's log; SIGTERM makes the node leave")
 }
 
-/// Whether a member can be handed data.
+/// Whether a member can take over data.
 fn takes_data(m: &MemberView) -> bool {
     m.info.state == MemberState::Alive && !m.is_suspected
 }
@@ -53,51 +53,51 @@ fn takes_data(m: &MemberView) -> bool {
 fn last_of_ring(own: &NodeStatus) -> Report {
     Report::new(
         error::LEAVE_REFUSED,
-        "the node did not leave: nobody would have its data",
-        format!("no other member of its ring is there to take its {}", contents(own.keys, own.leases)),
+        "the node did not leave: its data would be lost",
+        format!("the ring has no other live member to take over its {}", contents(own.keys, own.leases)),
         format!(
-            "start another node with '--join {}' first; to give the data up end the process with SIGTERM",
+            "start another node with '--join {}' first; to discard the data, stop the process with SIGTERM",
             own.node.addr
         ),
     )
 }
 
-/// What an operator should look at, a sentence each.
+/// Problems that an operator should look at, one sentence each.
 fn findings(s: &NodeStatus) -> Vec<String> {
     let mut out = Vec::new();
     if s.phase != Phase::Member {
         out.push(format!("the node is {}", phase_text(s.phase)));
     }
-    // Where every replica has a live owner, whoever died has been replaced, and is remembered for a while.
+    // A dead member stays in the table for a while, but is no problem once its replicas are replaced.
     if s.members_suspected > 0 || s.members_lost > 0 && !s.is_fully_replicated {
         let verb = if s.members_lost == 1 { "does" } else { "do" };
-        // The suspected count as alive until they are dead.
+        // Suspected members are counted both as alive and as lost.
         let all = s.members_lost + s.members_alive - s.members_suspected;
-        out.push(format!("{} of {all} members {verb} not answer", s.members_lost));
+        out.push(format!("{} of {all} members {verb} not respond", s.members_lost));
     }
     if s.phase == Phase::Member && !s.is_fully_replicated {
-        out.push(format!("not every key has all its {} replicas", s.replication_factor));
+        out.push(format!("some keys have fewer than {} replicas", s.replication_factor));
     }
     if s.phase == Phase::Member && s.partitions_without_quorum > 0 {
         out.push(format!(
-            "{} of {} partitions have no quorum: their keys can be neither read nor changed",
+            "{} of {} partitions have no quorum: their keys cannot be read or written",
             s.partitions_without_quorum, s.partitions
         ));
     }
     for (n, why) in &s.weak {
         out.push(match why {
             Weakness::Slow => format!(
-                "{} is much slower than the other members and leads nothing: give it more of a processor",
+                "{} is much slower than the other members and leads no partitions: give it more CPU",
                 n.addr
             ),
             Weakness::SmallPackets(size) => format!(
-                "only packets up to {size} bytes pass to {}, which leads nothing: {PACKETS_FIX}",
+                "only packets up to {size} bytes reach {}, so it leads no partitions: {PACKETS_FIX}",
                 n.addr
             ),
         });
     }
     if let Some(ring) = s.foreign_ring {
-        out.push(format!("another ring with data, {ring}, answers at an address of this ring"));
+        out.push(format!("split brain: another ring with data, {ring}, answers at an address of this ring"));
     }
     if s.bytes > s.bytes_max {
         out.push(format!("memory is full: {} of {} bytes; writes are refused", s.bytes, s.bytes_max));
@@ -168,8 +168,9 @@ impl Api {
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(unexpected(&reply)) }
     }
 
-    /// Makes the node hand over everything and leave; whether all of it found a new owner. The last node of a ring
-    /// stays, since its process would go on without the data. A signal, which ends the process, is not refused.
+    /// Hands over all data and leaves the ring. Returns whether the handover was complete. The last node of a
+    /// ring refuses, since its process would keep running without the data. A signal ends the process, and is
+    /// not refused.
     pub(crate) async fn leave_ring(&self) -> Result<bool, Problem> {
         let own = self.node_status().await?;
         if own.phase == Phase::Member {
@@ -197,7 +198,7 @@ impl Cluster for Api {
         findings.extend(full_members(&members, s.node));
         findings.extend(self.info.access.finding());
         if s.weak.is_empty() {
-            // Where no full packet passes to anybody, no member is weaker than the others.
+            // If the MTU problem affects all members equally, none is degraded, so the transport reports it.
             let problems = self.info.peers.iter().flat_map(|p| p.problems());
             let narrow = problems.filter(|p| matches!(p, PeerError::Packets { .. }));
             findings.extend(narrow.map(|p| format!("{p}: {PACKETS_FIX}")));
@@ -232,7 +233,7 @@ impl Cluster for Api {
         let Reply::Members(mut views) = reply else { return Err(unexpected(&reply).into()) };
         views.sort_by_key(|v| v.info.node.id);
         let mut members: Vec<v1::Member> = views.iter().map(|v| member(v, me)).collect();
-        // Members tell each other of large changes only; what was asked of them for the history is newer.
+        // Gossip carries only large changes of load. The figures polled for the history are more recent.
         let loads = self.info.history.loads();
         for m in members.iter_mut().filter(|m| !m.is_self) {
             if let Some(load) = m.node.as_ref().and_then(|n| loads.get(&n.id)) {
@@ -289,8 +290,8 @@ impl Cluster for Api {
             let report = Report::new(
                 error::SALVAGE_REFUSED,
                 "nothing was salvaged",
-                "the node is not a member of a ring, or salvages already",
-                "wait until the first command has been answered, or ask another node: 'kvnode members'",
+                "the node is not a member of a ring, or is already running a salvage",
+                "wait for the running command to finish, or use another node; 'kvnode members' lists them",
             );
             return Err(Problem::from(report).into());
         }
@@ -316,35 +317,35 @@ impl Cluster for Api {
             Ok(ring) => Some(ring),
             Err(_) if name.is_empty() => None,
             Err(_) => {
-                let cause = format!("{name:?} is not the name of a ring");
-                let fix = "write it as 'kvnode status' does: r- and sixteen hexadecimal digits";
+                let cause = format!("{name:?} is not a ring ID");
+                let fix = "use the form that 'kvnode status' shows: r- and sixteen hexadecimal digits";
                 return Err(
-                    Problem::from(Report::new(error::USAGE, "nothing was given up", &cause, fix)).into()
+                    Problem::from(Report::new(error::USAGE, "no ring was dissolved", &cause, fix)).into()
                 );
             }
         };
         let reply = self.ask(Ask::Dissolve { ring: named }).await?;
         let Reply::Dissolved(r) = reply else {
-            return Err(Problem::from(not_done("nothing was given up", &reply)).into());
+            return Err(Problem::from(not_done("no ring was dissolved", &reply)).into());
         };
         let refused = |cause: &str, fix: &str| {
-            let report = Report::new(error::DISSOLVE_REFUSED, "nothing was given up", cause, fix);
+            let report = Report::new(error::DISSOLVE_REFUSED, "no ring was dissolved", cause, fix);
             Err(Problem::from(report).into())
         };
         let Some(ring) = r.ring else {
-            return refused("the node is not a member of a ring", "ask one that is: 'kvnode members'");
+            return refused("the node is not a member of a ring", "use a member; 'kvnode members' lists them");
         };
         if let Some(named) = named.filter(|n| *n != ring) {
             return refused(
                 &format!("the node is a member of ring {ring}, not of {named}"),
-                "ask a member of the ring that is to be given up: 'kvnode status' names a node's ring",
+                "run this against a member of the ring to dissolve; 'kvnode status' shows a node's ring",
             );
         }
         let Some((other, at)) = r.other else {
             return refused(
-                &format!("the node heard of no other ring than its own, {ring}, in the last 10 s"),
-                "ask a node that tells of another ring in 'kvnode status'; a ring knocks at the addresses of its lost \
-                 members and at its join addresses",
+                &format!("the node has seen no ring other than its own, {ring}, in the last 10 s"),
+                "use a node whose 'kvnode status' reports another ring; a ring probes the addresses of its lost \
+                 members and its join addresses",
             );
         };
         Ok(Response::new(v1::DissolveResponse {
@@ -397,8 +398,8 @@ mod tests {
 
     #[test]
     fn a_lost_member_is_a_finding_until_all_that_it_had_is_replaced() {
-        assert_eq!(findings(&status(1, 1, true)), ["1 of 4 members does not answer"]);
-        let of_loss = ["1 of 5 members does not answer", "not every key has all its 3 replicas"];
+        assert_eq!(findings(&status(1, 1, true)), ["1 of 4 members does not respond"]);
+        let of_loss = ["1 of 5 members does not respond", "some keys have fewer than 3 replicas"];
         assert_eq!(findings(&status(1, 0, false)), of_loss);
         assert!(findings(&status(1, 0, true)).is_empty());
     }

@@ -1,7 +1,7 @@
 //! `kvnode.v1.Collections`.
 //!
-//! Keeps: a watch ends with an error that says where to go on: here after a pause, at another node, or nowhere, since what it had
-//! still to tell was compacted.
+//! Invariant: a watch ends with an error that tells the client how to resume: on this node after a pause, on
+//! another node, or not at all, because undelivered revisions were compacted.
 
 use super::kv::malformed;
 use super::problem::failure;
@@ -33,12 +33,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// leader answers every three seconds even if nothing changes.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
-/// The name of a collection.
+/// Validates a collection's name.
 fn named(collection: &str) -> Result<Key, Problem> {
     if collection.is_empty() {
-        let cause = "the field collection is empty";
-        let fix = "name one; it is there as soon as something is in it";
-        return Err(Report::new(error::REQUEST_MALFORMED, "no collection is named", cause, fix).into());
+        let cause = "the field 'collection' is empty";
+        let fix = "name a collection; it is created by the first write";
+        return Err(Report::new(error::REQUEST_MALFORMED, "no collection was given", cause, fix).into());
     }
     Ok(Key::new(collection.as_bytes()))
 }
@@ -49,40 +49,40 @@ fn fault(fault: Fault) -> Report {
     match fault {
         Fault::Compacted(first) => r(
             error::REVISION_COMPACTED,
-            "the revision is forgotten",
-            "read what is there now, and go on from the revision of that answer",
+            "the revision has been compacted",
+            "read the current state, and continue from the revision of that response",
         )
         .with("first", first),
         Fault::Future(revision) => r(
             error::REVISION_FUTURE,
-            "the revision has not come yet",
-            "name one that an answer of this collection has told, or none for what is there now",
+            "the revision is in the future",
+            "use a revision that this collection has returned, or omit it for the current state",
         )
         .with("revision", revision),
         Fault::NoLease => r(
             error::LEASE_NOT_FOUND,
-            "there is no such lease; nothing was done",
-            "it was revoked, or not renewed in time, and its keys are gone: make another, and write them again",
+            "lease not found; nothing was done",
+            "it was revoked or has expired, and its keys were deleted: grant a new lease and write them again",
         ),
         Fault::LeaseExists => r(
             error::LEASE_EXISTS,
-            "there is a lease of that name; nothing was done",
-            "choose another name, or none: one is drawn then",
+            "a lease with that ID already exists; nothing was done",
+            "choose another ID, or omit it to get a random one",
         ),
         Fault::NoKey => r(
             error::KEY_NOT_FOUND,
-            "a key that was to keep its value or lease is not there; nothing was done",
+            "a key that should keep its value or lease does not exist; nothing was done",
             "write it with a value and a lease",
         ),
         Fault::TooMuch => r(
             error::CHANGE_TOO_LARGE,
-            "the change goes through too much at once; nothing was done",
-            "split it into several changes of smaller spans, or do not have the keys shown",
+            "the change touches or returns too much data; nothing was done",
+            "split it into several changes of smaller key ranges, or do not ask for the keys in the response",
         ),
     }
 }
 
-/// What is said of a collection that gives no answer.
+/// Converts a collection's error to the error that clients get.
 pub(crate) fn trouble(collection: &Key, trouble: Trouble) -> Problem {
     let name = || String::from_utf8_lossy(collection.as_bytes()).into_owned();
     match trouble {
@@ -93,15 +93,15 @@ pub(crate) fn trouble(collection: &Key, trouble: Trouble) -> Problem {
             let limit = u64::try_from(crate::collections::RANGE_BYTES_MAX).unwrap_or(u64::MAX);
             Report::new(
                 error::TOO_MANY_OPERATIONS,
-                "the answer would be too long",
-                format!("the keys of one answer have together at most {}", size_text(limit)),
-                "ask for pages with a limit, or for keys without their values",
+                "the response would be too large",
+                format!("the keys and values of one response are limited to {}", size_text(limit)),
+                "set a limit and read the range in pages, or ask for keys only",
             )
             .into()
         }
         Trouble::Unexpected => {
             let fix = "please report this with the node's log";
-            let cause = "the core gave an answer to another question";
+            let cause = "the core's reply does not match the request";
             Report::new(error::INTERNAL, "internal error", cause, fix).into()
         }
     }
@@ -169,9 +169,9 @@ impl Service for Api {
         let r = r.into_inner();
         let name = named(&r.collection)?;
         if r.ttl_seconds == 0 {
-            let fix = "let it last a second at least";
-            let cause = "the field ttl_seconds is 0";
-            let report = Report::new(error::REQUEST_MALFORMED, "a lease needs a time", cause, fix);
+            let fix = "set a TTL of at least one second";
+            let cause = "the field 'ttl_seconds' is 0";
+            let report = Report::new(error::REQUEST_MALFORMED, "a lease needs a TTL", cause, fix);
             return Err(Problem::from(report).into());
         }
         let wanted = (r.lease != 0).then_some(LeaseId(r.lease));
@@ -223,7 +223,7 @@ impl Service for Api {
         let ring = self.current_ring();
         let watch = self.collections.watch(&name, span_from_wire(r.span), from, r.shows_before).await;
         let watch = watch.map_err(|t| trouble(&name, t))?;
-        // What a client does not take is not made.
+        // Backpressure: responses are built only as fast as the client reads them.
         let (news, stream) = mpsc::channel(1);
         let api = self.clone();
         task::spawn(async move {
@@ -232,7 +232,7 @@ impl Service for Api {
                 () = news.closed() => return,
                 end = api.stream_watch(watch, &name, ring, &news) => end,
             };
-            // Who has not taken what was before it sees the end without the reason.
+            // If the client has not read the previous response, its stream ends without the error.
             let _ = news.try_send(Err(end.into()));
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -321,6 +321,6 @@ impl Api {
 fn ring_changed(old: RingId, new: RingId) -> Problem {
     let message = "the watch cannot continue: this node has joined another ring";
     let cause = format!("the watch began in ring {old}, and this is ring {new}");
-    let fix = "read the keys again, and watch from the revision of that answer";
+    let fix = "read the keys again, and watch from the revision of that response";
     Report::new(error::REVISION_COMPACTED, message, cause, fix).into()
 }

@@ -1,6 +1,6 @@
-//! The calls of `kvnode.v1.Kv` on the thread of the event loop: from a message's bytes to the core, and back.
+//! The fast path for `kvnode.v1.Kv`: calls are decoded, submitted and answered on the event loop's thread.
 //!
-//! What they mean is said in [`super::kv`]; here nothing waits, and a long answer is made on another runtime.
+//! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
 use super::found::{found, found_nested};
 use super::kv::{Finisher, InList, Prepared, Results, VALUES_BYTES_MAX, fits};
@@ -33,7 +33,7 @@ use tonic::Status;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const OK: HeaderValue = HeaderValue::from_static("0");
-/// What stands before a message: a flag, and its length in four bytes.
+/// The gRPC frame prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 
 /// A method of `kvnode.v1.Kv`.
@@ -64,38 +64,38 @@ impl Method {
     }
 }
 
-/// What a call's head says.
+/// What a call's headers say about it.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
-    /// Who asks.
+    /// The authenticated caller.
     pub(crate) caller: Caller,
-    /// The client's span.
+    /// The client's trace span.
     pub(crate) parent: Option<Parent>,
-    /// How long the client waits.
+    /// The client's timeout.
     pub(crate) within: Option<Duration>,
 }
 
-/// A message as it stands in an answer.
+/// Encodes a message with its gRPC frame prefix.
 pub(crate) fn framed<T: Message>(message: &T) -> Bytes {
     let size = message.encoded_len();
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + size);
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
-    // Its room was measured.
+    // The buffer was sized for the message.
     let _ = message.encode(&mut bytes);
     bytes.freeze()
 }
 
-/// The way back to the client.
+/// Sends the response to one call.
 pub(crate) struct Responder {
     respond: SendResponse<Bytes>,
-    /// Where long answers are made.
+    /// The runtime on which large responses are built.
     runtime: Handle,
-    /// Where answers count until they are taken.
+    /// The quota that responses are charged to until the client has read them.
     share: Share,
-    /// What the answer has of it already.
+    /// The memory already reserved for the response.
     lease: Option<Lease>,
-    /// What the decoded request holds until it is answered.
+    /// The memory reserved for the decoded request until it is answered.
     request: Option<Lease>,
 }
 
@@ -112,7 +112,7 @@ impl Responder {
         Ok(())
     }
 
-    /// Sends a large list or object as the answer to a get. It is encoded on another thread.
+    /// Sends a large list or object as the response to a get. It is encoded on another thread.
     fn send_nested(mut self, value: Value, version: u64) {
         self.runtime.clone().spawn_blocking(move || {
             reclaim_freed_blocks();
@@ -126,8 +126,8 @@ impl Responder {
         });
     }
 
-    /// Sends what `make` makes, which is made elsewhere if it is much. Of values of `value_bytes` nothing is made if there is no
-    /// memory for them.
+    /// Reserves `value_bytes`, then builds and sends a response. An expensive one is built on another thread.
+    /// If the reservation fails, the call is refused and nothing is built.
     pub(crate) fn send_made<T: Message, E: Into<Status>>(
         mut self,
         is_much: bool,
@@ -159,7 +159,7 @@ impl Responder {
         self.send_parts([framed(message)]);
     }
 
-    /// Sends a message that is in parts, of which the longest counts until it is taken.
+    /// Sends a message that consists of several buffers. The largest is charged until the client has read it.
     fn send_parts<const N: usize>(mut self, mut parts: [Bytes; N]) {
         if let Some(longest) = parts.iter_mut().max_by_key(|p| p.len()) {
             let bytes = core::mem::take(longest);
@@ -176,26 +176,26 @@ impl Responder {
         head.headers_mut().insert(CONTENT_TYPE, GRPC);
         let mut trailers = HeaderMap::with_capacity(1);
         trailers.insert(STATUS, OK);
-        // Whoever has gone does not want to know.
+        // This fails only if the client has disconnected.
         let _ = self.respond.send_response(head, false).and_then(|mut stream| {
             parts.into_iter().try_for_each(|part| stream.send_data(part, false))?;
             stream.send_trailers(trailers)
         });
     }
 
-    /// Answers that nothing is done.
+    /// Responds with an error.
     pub(crate) fn refuse(self, report: Report) {
         self.send_status(Problem::from(report).into());
     }
 
-    /// Where an answer is made that takes long.
+    /// The runtime on which large responses are built.
     pub(crate) fn runtime(&self) -> &Handle {
         &self.runtime
     }
 
-    /// Waits until the client does not want the answer any more.
+    /// Waits until the client cancels the call.
     pub(crate) async fn given_up(&mut self) {
-        // Whatever the reason is, or that the connection has ended.
+        // Any reset counts, and so does a closed connection.
         let _ = core::future::poll_fn(|context| self.respond.poll_reset(context)).await;
     }
 
@@ -205,7 +205,7 @@ impl Responder {
     }
 }
 
-/// What all methods are answered with.
+/// The state that every method needs to handle one call.
 struct Call<'a> {
     api: &'a Api,
     event_loop: &'a EventLoop,
@@ -214,7 +214,7 @@ struct Call<'a> {
 }
 
 impl Api {
-    /// Gives the core what `message` asks, and the client what comes of it.
+    /// Submits the request in `message` to the core, and sends the result to the client.
     pub(crate) fn answer_directly(
         &self,
         event_loop: &EventLoop,
@@ -243,7 +243,7 @@ impl Api {
 }
 
 impl Api {
-    /// What the operations of a batch ask.
+    /// Decodes a batch and prepares each of its operations.
     fn operations(&self, message: Bytes) -> Result<Vec<Result<InList, Problem>>, Status> {
         let Some(parts) = direct::batch(&message) else {
             check_counts("/kvnode.v1.Kv/Batch", &message, self.info.batch_operations_max)?;
@@ -309,7 +309,7 @@ impl Call<'_> {
 
     fn batch(self, message: Bytes) {
         let Call { api, event_loop, asked, responder } = self;
-        // All of it is read before the first operation is begun.
+        // The whole batch is decoded before the first operation starts.
         let operations = match api.operations(message) {
             Ok(operations) => operations,
             Err(e) => return responder.send_status(e),
@@ -336,16 +336,16 @@ impl Call<'_> {
     }
 }
 
-/// What is known of one operation of a batch.
+/// The state of one operation of a batch.
 enum Part {
     Waiting,
     Reply(Finisher, Reply),
     Problem(Problem),
-    /// A value that does not fit into the answer.
+    /// The value does not fit into the response.
     LeftOut,
 }
 
-/// A batch whose operations are under way.
+/// A batch whose operations are in flight.
 struct Batch {
     parts: Vec<Part>,
     waiting: usize,
@@ -353,7 +353,7 @@ struct Batch {
     value_bytes: usize,
     /// The length of those that are neither strings nor bytes.
     nested_bytes: usize,
-    /// Whether its answer is to be made elsewhere.
+    /// Whether the response must be built on another thread.
     is_much: bool,
     /// None once it is answered.
     responder: Option<Responder>,
@@ -399,7 +399,7 @@ impl Batch {
         }
     }
 
-    /// Lets go of the values that will not fit into the answer.
+    /// Drops the values that will not fit into the response.
     fn let_go(&mut self) {
         let mut room = Some(VALUES_BYTES_MAX);
         self.value_bytes = 0;
@@ -425,7 +425,7 @@ fn value_bytes(reply: &Reply) -> usize {
     if let Reply::Value { value: Some(value), .. } = reply { value.as_bytes().len() } else { 0 }
 }
 
-/// `trees` counts the lists and objects of the response. A value for which it has no room is left out.
+/// Builds a batch's response. Its lists and objects are charged to `trees`, and omitted if they do not fit.
 fn response(parts: Vec<Part>, trees: Option<&Lease>) -> Result<BatchResponse, Problem> {
     let mut results = Results::new(parts.len());
     for part in parts {
@@ -438,7 +438,7 @@ fn response(parts: Vec<Part>, trees: Option<&Lease>) -> Result<BatchResponse, Pr
             }
             Part::Problem(problem) => results.add(Err(problem))?,
             Part::LeftOut => results.leave_out()?,
-            // All have come.
+            // Unreachable: every operation has completed.
             Part::Waiting => {}
         }
     }

@@ -1,7 +1,7 @@
-//! The answer to a get of a large value, without a protobuf tree: a string or bytes go out from where they are stored, and a
-//! list or object is encoded straight from its stored form.
+//! Encodes the response to a get of a large value without building a protobuf tree. Strings and bytes are sent
+//! without a copy, and lists and objects are encoded directly from their stored form.
 //!
-//! Source: the encoding of Protocol Buffers; `proto/kvnode/v1/kv.proto` and `value.proto` for the numbers of fields.
+//! Source: the Protocol Buffers encoding, and `proto/kvnode/v1/kv.proto` and `value.proto` for field numbers.
 
 use super::framed;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,7 +12,7 @@ use proto::v1::GetResponse;
 use store::Value;
 use store::value::{Elements, Members, View};
 
-/// What its bytes begin with says of which type the value is.
+/// The length of the type tag at the start of a stored value.
 const TYPE_BYTES: usize = 1;
 /// A gRPC message is preceded by a flag and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
@@ -25,8 +25,8 @@ impl AsRef<[u8]> for Kept {
     }
 }
 
-/// A `GetResponse` as it stands in an answer of gRPC, in three parts of which the second is the value; none for one that has to be
-/// taken apart.
+/// A framed `GetResponse` in three buffers, of which the second is the stored value. Returns `None` unless
+/// the value is a string or bytes.
 pub(super) fn found(value: &Value, version: u64) -> Option<[Bytes; 3]> {
     let kind = match value.type_name() {
         "string" => 1,
@@ -201,7 +201,7 @@ mod tests {
         #[test]
         fn lists_and_objects_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
             let value = Value::encode(&data);
-            let (message, _) = found_nested(&value, version, Ok::<_, ()>).expect("nothing refuses it");
+            let (message, _) = found_nested(&value, version, Ok::<_, ()>).expect("the reservation succeeds");
             prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version }));
         }
 
@@ -209,7 +209,7 @@ mod tests {
         fn it_is_what_the_generated_code_writes(text in ".{0,300}", bytes: Vec<u8>, version: u64) {
             for (value, version) in [(Value::string(&text), version), (Value::bytes(&bytes), 0)] {
                 let answer = GetResponse { value: Some(value_to_wire(&value)), version };
-                let parts = found(&value, version).expect("it needs not be taken apart");
+                let parts = found(&value, version).expect("a string or bytes");
                 prop_assert_eq!(parts.concat(), framed(&answer));
             }
             prop_assert!(found(&Value::int(5), version).is_none());

@@ -1,7 +1,7 @@
-//! `kvnode.v1.Cluster/Held`: names of keys in the memory of this process, below replication.
+//! `kvnode.v1.Cluster/Held`: lists the keys in this process's local replicas, without a quorum.
 //!
-//! Keeps:
-//! 1. One answer looks at a bounded number of keys and has a bounded length; it says where to go on.
+//! Invariant: each call scans a bounded number of keys and returns a response of bounded size, with a cursor
+//! for the next call.
 
 use super::problem::{closed, unexpected};
 use super::{Api, Problem};
@@ -14,13 +14,13 @@ use proto::v1::{HeldKey, HeldRequest, HeldResponse};
 use ring::Position;
 use std::collections::BTreeMap;
 
-/// Keys that are looked at for one answer, but for the last page of the core.
+/// The most keys scanned for one response. The core's last page may exceed it.
 const LOOKED_MAX: usize = 20_000;
-/// Keys of one answer, and the bytes of their names, the last one aside.
+/// The most keys in one response, and their total length. The last key may exceed that.
 const KEYS_MAX: usize = 1000;
 const BYTES_MAX: usize = 256 << 10;
 
-/// What is looked for.
+/// The keys that a request asks for.
 struct Wanted {
     prefix: String,
     first: Position,
@@ -28,7 +28,7 @@ struct Wanted {
     keys_max: usize,
 }
 
-/// What one node had, and where it was left, if it was.
+/// The keys found on one node, and the position at which to resume if the scan is incomplete.
 struct Found {
     keys: Vec<(Position, HeldKey)>,
     next: Option<Position>,
@@ -37,12 +37,12 @@ struct Found {
 fn position(text: &str) -> Result<Position, Problem> {
     Position::from_str_radix(text, 16).map_err(|e| {
         let cause = format!("\"{text}\" is not a position: {e}");
-        let fix = "send 32 hexadecimal digits, as kvnode.v1.Cluster/Locate gives them";
-        Problem::from(Report::new(error::VALUE_MALFORMED, "the keys cannot be told", cause, fix))
+        let fix = "send 32 hexadecimal digits, as kvnode.v1.Cluster/Locate returns them";
+        Problem::from(Report::new(error::VALUE_MALFORMED, "the keys cannot be listed", cause, fix))
     })
 }
 
-/// A key that clients can name and that begins as wanted.
+/// Converts a scanned key, if it is valid UTF-8 and has the prefix.
 fn named(h: &Held, prefix: &str) -> Option<HeldKey> {
     let key = core::str::from_utf8(h.key.as_bytes()).ok().filter(|k| k.starts_with(prefix))?;
     let value_bytes = u64::try_from(h.value.as_bytes().len()).unwrap_or(u64::MAX);
@@ -51,7 +51,7 @@ fn named(h: &Held, prefix: &str) -> Option<HeldKey> {
     Some(HeldKey { key: key.to_owned(), version: h.version, value_bytes, ttl_milliseconds })
 }
 
-/// Looks through one node's memory, page by page; `is_added` if the process has it beside its own.
+/// Scans one node's replicas, page by page. `is_virtual` is set for all but the process's first node.
 async fn look(handle: &NodeHandle, wanted: &Wanted, is_added: bool) -> Result<Found, Problem> {
     let mut found = Found { keys: Vec::new(), next: None };
     let (mut looked, mut bytes, mut after) = (0, 0, None);
@@ -60,7 +60,7 @@ async fn look(handle: &NodeHandle, wanted: &Wanted, is_added: bool) -> Result<Fo
         let ask = Ask::Scan { from: wanted.first, to: wanted.last, after: after.take() };
         let reply = match handle.request(ask).await {
             Ok(reply) => reply,
-            // It has just ended, and given away what it had.
+            // The virtual node has just stopped, after handing over its data.
             Err(_) if is_added => return Ok(found),
             Err(e) => return Err(closed(e)),
         };
@@ -87,7 +87,7 @@ async fn look(handle: &NodeHandle, wanted: &Wanted, is_added: bool) -> Result<Fo
 }
 
 impl Api {
-    /// What all nodes of this process hold.
+    /// Lists the keys of all nodes of this process.
     pub(super) async fn keys_held(&self, request: HeldRequest) -> Result<HeldResponse, Problem> {
         let wanted = Wanted {
             prefix: request.prefix,
@@ -106,7 +106,7 @@ impl Api {
             keys.extend(found.keys);
             next = next.into_iter().chain(found.next).min();
         }
-        // Behind the point where one node was left, the others' keys come again with the next answer.
+        // Keys beyond the earliest resume position are dropped, since the next call returns them again.
         let keys = keys.into_iter().filter(|(p, _)| next.is_none_or(|n| *p < n)).map(|(_, k)| k).collect();
         let next_position = next.map_or_else(String::new, |p| format!("{p:032x}"));
         Ok(HeldResponse { keys, next_position, reports_ttls: true })

@@ -1,7 +1,7 @@
 //! `kvnode.v1.Kv`.
 //!
-//! Each operation has a `prepare` that makes the core's request and a `finish` that makes the answer; the unary
-//! methods and Batch share both.
+//! Each operation has a `prepare` step that builds the core's request, and a `finish` step that builds the
+//! response. The unary methods and `Batch` share both.
 
 use super::problem::{closed, failure, not_found, refusal, unexpected, value_too_long, version_of_nothing};
 use super::{Api, Problem};
@@ -16,16 +16,16 @@ use proto::v1::{self, BatchRequest, BatchResponse};
 use store::{Change, Condition, Key, Refusal, Value};
 use tonic::{Request, Response, Status, async_trait};
 
-/// The values that the gets of one call are answered with have together at most so many bytes.
+/// The limit on the total size of the values that one call returns.
 pub(crate) const VALUES_BYTES_MAX: usize = 64 << 20;
 
-/// What is asked, and what is needed to understand the reply.
+/// A request to the core, and the means to convert its reply.
 pub(super) struct Prepared<T> {
     pub(super) ask: Ask,
     pub(super) finish: Finish<T>,
 }
 
-/// What makes an answer of the core's reply.
+/// Converts the core's reply to a response.
 pub(super) struct Finish<T> {
     key: Key,
     make: fn(&str, Reply) -> Result<T, Problem>,
@@ -33,14 +33,14 @@ pub(super) struct Finish<T> {
 
 impl<T> Finish<T> {
     pub(super) fn answer(self, reply: Reply) -> Result<T, Problem> {
-        // Clients' keys are texts.
+        // Keys of the native API are always UTF-8.
         (self.make)(core::str::from_utf8(self.key.as_bytes()).unwrap_or_default(), reply)
     }
 }
 
 pub(super) fn malformed(e: WireError) -> Problem {
     let fix = "send the fields as proto/kvnode/v1 describes them";
-    Report::new(error::VALUE_MALFORMED, "the request has no usable value", e.to_string(), fix).into()
+    Report::new(error::VALUE_MALFORMED, "the request has no valid value", e.to_string(), fix).into()
 }
 
 impl Api {
@@ -74,13 +74,13 @@ impl Api {
         Ok(Prepared { ask: Ask::Change { key: key.clone(), change }, finish: Finish { key, make } })
     }
 
-    /// A get of a key.
+    /// Prepares a get.
     pub(super) fn get_of(&self, key: &str) -> Result<Prepared<v1::GetResponse>, Problem> {
         let key = self.keyed(key)?;
         Ok(Prepared { ask: Ask::Get { key: key.clone() }, finish: Finish { key, make: finish_get } })
     }
 
-    /// A put of a value.
+    /// Prepares a put.
     pub(super) fn put_of(
         &self,
         key: &str,
@@ -100,7 +100,7 @@ impl Api {
         self.put_of(&r.key, value, condition)
     }
 
-    /// Writes a key that goes after a time.
+    /// Writes a key with a TTL.
     pub(super) async fn put_for_time(
         &self,
         r: Request<v1::PutForRequest>,
@@ -179,7 +179,7 @@ impl Api {
         Ok(Response::new(p.finish.answer(reply)?))
     }
 
-    /// What an operation of a list asks, and what makes its result of the core's reply.
+    /// Prepares one operation of a batch or transaction.
     pub(super) fn operation(&self, op: v1::Operation) -> Result<InList, Problem> {
         fn of<T: 'static>(p: Prepared<T>, wrap: fn(T) -> Done) -> InList {
             let finish = p.finish;
@@ -199,7 +199,7 @@ impl Api {
     }
 }
 
-/// Makes the result of an operation of the core's reply.
+/// Converts the core's reply to the result of one operation of a batch or transaction.
 pub(super) enum Finisher {
     Get(Finish<v1::GetResponse>),
     Put(Finish<v1::PutResponse>),
@@ -216,7 +216,7 @@ impl Finisher {
     }
 }
 
-/// An operation of a list.
+/// A prepared operation of a batch or transaction.
 pub(super) struct InList {
     pub(super) ask: Ask,
     pub(super) finish: Finisher,
@@ -235,12 +235,12 @@ impl From<Prepared<v1::PutResponse>> for InList {
 }
 
 impl Api {
-    /// Refuses a batch that is too long.
+    /// Rejects a batch with too many operations.
     pub(super) fn check_batch(&self, n: usize) -> Result<(), Problem> {
         self.check_length(n, "send it as several batches")
     }
 
-    /// Refuses a list of operations that is too long.
+    /// Rejects a request with too many operations.
     pub(super) fn check_length(&self, n: usize, fix: &str) -> Result<(), Problem> {
         check_operations(n, self.info.batch_operations_max, fix)
     }
@@ -252,15 +252,15 @@ pub(super) fn check_operations(n: usize, limit: usize, fix: &str) -> Result<(), 
         return Ok(());
     }
     let cause = format!("it has {n} operations, the limit is {limit}");
-    let message = "the list of operations is too long; nothing was done";
+    let message = "the request has too many operations; nothing was done";
     Err(Report::new(error::TOO_MANY_OPERATIONS, message, cause, fix).into())
 }
 
-/// The results of a batch, in its order.
+/// The results of a batch, in request order.
 pub(super) struct Results {
     operations: usize,
     refused: usize,
-    /// What is left for values; none once one did not fit.
+    /// The bytes left for values, or `None` once a value did not fit.
     room: Option<usize>,
     results: Vec<v1::OperationResult>,
 }
@@ -271,7 +271,7 @@ impl Results {
         Results { operations, refused: 0, room: Some(VALUES_BYTES_MAX), results }
     }
 
-    /// Whether the values of further gets are left out.
+    /// Whether the values of further gets are omitted.
     pub(super) fn is_full(&self) -> bool {
         self.room.is_none()
     }
@@ -282,13 +282,14 @@ impl Results {
         self.add(done)
     }
 
-    /// Adds the result of a get whose value was let go, and leaves out those after it.
+    /// Adds the error for a get whose value was dropped. Later values are omitted too.
     pub(super) fn leave_out(&mut self) -> Result<(), Problem> {
         self.room = None;
         self.add(Err(answer_too_long()))
     }
 
-    /// Adds a result; fails if the call itself has failed, so that clients turn to another node.
+    /// Adds a result. If the node refused every operation because it is not a member, fails the whole call,
+    /// so that the client fails over.
     pub(super) fn add(&mut self, done: Result<Done, Problem>) -> Result<(), Problem> {
         if let Err(p) = &done
             && p.is_of_no_member()
@@ -308,30 +309,30 @@ impl Results {
     }
 }
 
-/// Whether the value of a reply fits into what is left for values: none once one did not.
+/// Subtracts a reply's value from the bytes left, and returns whether it fits. Once one does not, none does.
 pub(super) fn fits(room: &mut Option<usize>, reply: &Reply) -> bool {
     let Reply::Value { value: Some(value), .. } = reply else { return true };
     *room = room.and_then(|r| r.checked_sub(value.as_bytes().len()));
     room.is_some()
 }
 
-/// The values before this one are as much as one answer may have.
+/// The error for a value that is omitted because earlier values have filled the response.
 pub(super) fn answer_too_long() -> Problem {
     let limit = size_text(u64::try_from(VALUES_BYTES_MAX).unwrap_or(u64::MAX));
     Report::new(
         error::TOO_MANY_OPERATIONS,
-        "the answer would be too long; the value of this key is left out",
-        format!("the values of one call have together at most {limit}"),
-        "ask for fewer keys at once",
+        "the response would be too large; the value of this key is omitted",
+        format!("the values of one call are limited to {limit} in total"),
+        "read fewer keys per call",
     )
     .into()
 }
 
-/// No answer about a change.
+/// Why a change did not succeed.
 enum Missing {
-    /// The key is not there; its version as far as remembered.
+    /// The key does not exist. Holds its last version, as far as that is remembered.
     Key(u64),
-    /// Another reason.
+    /// Any other error.
     Answer(Problem),
 }
 
@@ -386,7 +387,7 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, Problem> {
         }
         Reply::Value { value: None, version } => Err(not_found(key, version).into()),
         Reply::Failed(f) => Err(failure(&f, key)),
-        // A transaction has held it for long.
+        // A transaction held the key's lock for too long.
         Reply::Refused { refusal: r, version, value } => Err(refusal(&r, key, version, value.as_ref())),
         other @ (Reply::Ok
         | Reply::Changed { .. }
@@ -447,7 +448,7 @@ impl Kv for Api {
         let operations = r.into_inner().operations;
         let n = operations.len();
         self.check_batch(n)?;
-        // All of them are handed over before the first answer is waited for.
+        // All operations are submitted before the first reply is awaited.
         let mut waiting = Vec::with_capacity(n);
         for op in operations {
             waiting.push(match self.operation(op) {
@@ -471,7 +472,7 @@ impl Kv for Api {
                 Err(p) => results.add(Err(p))?,
             }
             if results.is_full() && !was_full {
-                // What was read for the others is let go now, not when it is their turn.
+                // Free the values of the remaining gets now, not when the loop reaches them.
                 let gets = waiting.as_mut_slice().iter_mut().filter(|w| matches!(w, Ok((true, ..))));
                 gets.for_each(|w| *w = Err(answer_too_long()));
             }

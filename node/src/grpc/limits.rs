@@ -22,7 +22,7 @@ pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) ->
     }
     let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
     let fix = match path {
-        EXECUTE => "send them in several calls, with the log of the one before",
+        EXECUTE => "send them in several calls, passing the log from call to call",
         "/kvnode.v1.Collections/Edit" => "send it as several changes",
         _ => "send it as several batches",
     };

@@ -1,7 +1,8 @@
-//! The gRPC services of package `kvnode.v1` over the event loop.
+//! The gRPC services of package `kvnode.v1`.
 //!
-//! A call is turned into a request of the core, handed to the event loop, and its reply into an answer or a
-//! status. If the client goes away the future is dropped and the core finishes the operation on its own.
+//! A call is converted to a core request and submitted to the event loop, and the reply is converted to a
+//! response or a status. If the client disconnects, the future is dropped and the core still completes the
+//! operation.
 
 mod cluster;
 mod collections;
@@ -43,16 +44,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// What the client interfaces know of the process they belong to.
+/// The settings and shared state of the process that the client protocols need.
 #[derive(Clone, Debug)]
 pub struct ServerInfo {
     /// The program's version.
     pub version: &'static str,
-    /// Where the node talks to other nodes.
+    /// The address for peer traffic.
     pub overlay_addr: SocketAddr,
-    /// Where it answers clients.
+    /// The advertised address for clients.
     pub client_addr: SocketAddr,
-    /// Where that is bound.
+    /// The address to which the client port is bound.
     pub client_bound: SocketAddr,
     /// When the process started.
     pub started: Instant,
@@ -60,37 +61,37 @@ pub struct ServerInfo {
     pub key_bytes_max: usize,
     /// Values longer than this are refused.
     pub value_bytes_max: usize,
-    /// Longer lists of operations are refused.
+    /// The most operations in one batch or transaction call.
     pub batch_operations_max: usize,
-    /// The memory for data, and for what clients hold.
+    /// The memory limit for data, requests and responses.
     pub memory_bytes_max: usize,
-    /// Connections open at once; further ones are told so.
+    /// The most open client connections. Calls on further connections get an error.
     pub connections_max: usize,
-    /// Longer bodies of JSON-RPC are refused.
+    /// The largest JSON-RPC request body.
     pub jsonrpc_bytes_max: usize,
-    /// The nodes that the process has besides its first; none if it cannot have any.
+    /// The nodes that the process runs besides its first, or `None` if it cannot run any.
     pub virtual_nodes: Option<Arc<VirtualNodes>>,
-    /// A read through a quorum is tried once in this time, for readiness.
+    /// The interval between the quorum reads of the readiness probe.
     pub probe_interval: Duration,
-    /// What the event loop and the transport count.
+    /// The counters of the event loop and the transport.
     pub traffic: Arc<Traffic>,
     /// The transport, if there is one.
     pub peers: Option<Arc<Peers>>,
-    /// What happened lately.
+    /// Recent cluster events.
     pub journal: Journal,
-    /// The last hour in numbers.
+    /// Metric samples of the last hour.
     pub history: History,
-    /// Whether operations may be traced, and clients' spans are looked for.
+    /// Whether tracing is enabled, in which case clients' trace contexts are extracted.
     pub is_tracing: bool,
-    /// The settings, to be shown.
+    /// The effective settings, for display.
     pub settings: Vec<SettingShown>,
-    /// The latest lines of the log.
+    /// The most recent log lines.
     pub log: Tail,
     /// Whether the dashboard may start benchmarks.
     pub allows_bench: bool,
-    /// The collection that clients of etcd see.
+    /// The collection that the etcd API serves.
     pub etcd_collection: String,
-    /// Who may ask for what.
+    /// Authentication and authorization.
     pub access: Arc<Access>,
     /// Ends watches and other long-lived calls: the process is about to exit, or the node has left its ring.
     pub shutdown: CancellationToken,
@@ -131,12 +132,12 @@ impl ServerInfo {
         }
     }
 
-    /// Messages that wait to be written to peers.
+    /// The number of messages queued for peers.
     pub fn messages_waiting(&self) -> usize {
         self.peers.as_ref().map_or(0, |p| p.waiting())
     }
 
-    /// How TLS is spoken, if it is.
+    /// The TLS configuration, if TLS is enabled.
     pub(crate) fn secure(&self) -> Option<&Arc<Secure>> {
         self.peers.as_ref().and_then(|p| p.secure())
     }
@@ -150,13 +151,13 @@ impl ServerInfo {
         }
     }
 
-    /// The longest gRPC message that is read: the largest key and value, and a little around them.
+    /// The largest gRPC request: the largest key and value, plus some overhead.
     pub fn message_bytes_max(&self) -> usize {
         self.key_bytes_max + self.value_bytes_max + (64 << 10)
     }
 }
 
-/// The implementation of all services. Cloning shares it.
+/// Implements all `kvnode.v1` services. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Api {
     handle: NodeHandle,
@@ -176,7 +177,7 @@ impl Api {
         &self.collections
     }
 
-    /// The same for what `caller` asks.
+    /// A handle that acts with the permissions of `caller`.
     pub fn on_behalf_of(&self, caller: Caller) -> Api {
         Api {
             handle: self.handle.on_behalf_of(caller.clone()),
@@ -185,22 +186,22 @@ impl Api {
         }
     }
 
-    /// The event loop behind them.
+    /// The handle to the node's event loop.
     pub fn handle(&self) -> &NodeHandle {
         &self.handle
     }
 
-    /// The client's span that a call is part of.
+    /// The client's trace span, if the call has one and tracing is enabled.
     fn parent<T>(&self, call: &tonic::Request<T>) -> Option<Parent> {
         self.info.is_tracing.then(|| parent_of(call.metadata())).flatten()
     }
 
-    /// What they know of the process.
+    /// The settings and shared state of the process.
     pub fn info(&self) -> &ServerInfo {
         &self.info
     }
 
-    /// The same, shared.
+    /// Like `info`, as a shared pointer.
     pub fn info_shared(&self) -> Arc<ServerInfo> {
         Arc::clone(&self.info)
     }

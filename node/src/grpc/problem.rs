@@ -1,4 +1,4 @@
-//! What went wrong with an operation, from the core's words to a report, a gRPC status and a batch result.
+//! Converts the core's errors to diagnostics, gRPC statuses and batch results.
 //!
 //! Source: `google/rpc/error_details.proto` (ErrorInfo) and the comment of service Kv in `proto/kvnode/v1/kv.proto`.
 
@@ -19,14 +19,14 @@ use tonic_types::pb;
 /// A conflicting value longer than this is not part of the error.
 pub(crate) const CONFLICT_VALUE_BYTES_MAX: usize = 1024;
 
-/// The details of an error have at most so many bytes. They travel in the trailers of the answer, a third longer, and
-/// clients refuse trailers of more than 8 KiB: the answer, and that nothing was done, would be lost with them.
+/// The size limit of an error's details. They are sent in the trailers, where base64 adds a third. Clients
+/// reject trailers above 8 KiB, and would then not learn that the operation was not applied.
 const DETAILS_BYTES_MAX: usize = 4096;
 
-/// More keys are not named in an error.
+/// The most conflicting keys that an error lists.
 const CONFLICT_KEYS_MAX: usize = 16;
 
-/// A report, and the state of the key that was in the way.
+/// An error for a client: a diagnostic, and the state of any conflicting keys.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem(Box<Inner>);
 
@@ -37,12 +37,12 @@ struct Inner {
 }
 
 impl Problem {
-    /// Whether another node, with higher limits, may do it.
+    /// Whether a limit was exceeded, so that a node with higher limits might accept the request.
     pub(super) fn is_of_limits(&self) -> bool {
         self.0.report.code.grpc == tonic::Code::ResourceExhausted
     }
 
-    /// Whether the node refuses everything: it is no member.
+    /// Whether the node refuses all requests because it is not a member.
     pub(super) fn is_of_no_member(&self) -> bool {
         self.0.report.code == error::NODE_NOT_READY || self.0.report.code == error::NODE_STOPPED
     }
@@ -55,7 +55,7 @@ impl From<Report> for Problem {
 }
 
 impl Problem {
-    /// The report.
+    /// The diagnostic: code, message, cause and fix.
     pub fn report(&self) -> &Report {
         &self.0.report
     }
@@ -75,7 +75,7 @@ impl Problem {
         format!("{}: {}: {}", r.code.code, r.message, r.cause)
     }
 
-    /// The same as part of an answer.
+    /// Converts the error to the result of one operation of a batch or transaction.
     pub fn into_result(self) -> v1::OperationError {
         v1::OperationError {
             code: i32::from(self.0.report.code.grpc),
@@ -104,7 +104,7 @@ impl From<Problem> for Status {
         for c in &p.0.conflicts {
             status.details.push(any("kvnode.v1.Conflict", c.encode_to_vec()));
             if status.encoded_len() > DETAILS_BYTES_MAX {
-                // A shorter one may have room.
+                // A later, smaller conflict may still fit.
                 status.details.pop();
             }
         }
@@ -112,27 +112,27 @@ impl From<Problem> for Status {
     }
 }
 
-/// The event loop does not answer.
+/// The error for a request that the event loop did not accept or did not answer.
 pub fn closed(c: Closed) -> Problem {
     let cause = c.to_string();
-    let fix = "use another node; all of them serve every key";
+    let fix = "use another node; every node serves every key";
     let (code, message) = match c {
         Closed::Refused(report) => return (*report).into(),
         Closed::NotTaken => (error::NODE_STOPPED, "this node has stopped; nothing was done"),
         Closed::NotAnswered => {
-            (error::NODE_LOST, "this node stopped before it answered; it may have been done")
+            (error::NODE_LOST, "this node stopped before it responded; the outcome is unknown")
         }
     };
     Report::new(code, message, cause, fix).into()
 }
 
-/// A reply that does not belong to its request.
+/// The error for a reply that does not match its request.
 pub fn unexpected(reply: &Reply) -> Problem {
     let cause = format!("the core replied {reply:?}").chars().take(200).collect::<String>();
     Report::new(error::INTERNAL, "internal error", cause, "please report this with the node's log").into()
 }
 
-/// The core gives no answer about the key.
+/// The error for an operation on `key` that the core could not complete.
 pub fn failure(f: &Failure, key: &str) -> Problem {
     let r = |code: &'static Code, message: String, cause: String, fix: String| {
         Report::new(code, message, cause, fix)
@@ -140,27 +140,27 @@ pub fn failure(f: &Failure, key: &str) -> Problem {
     let report = match f {
         Failure::NotReady { phase } => r(
             error::NODE_NOT_READY,
-            "this node does not serve now; nothing was done".into(),
+            "this node is not ready; nothing was done".into(),
             format!("the node is {}", phase_text(*phase)),
-            "try again, or use another node; 'curl http://NODE:8000/readyz?verbose' says what it waits for"
+            "retry, or use another node; 'curl http://NODE:8000/readyz?verbose' shows what it is waiting for"
                 .into(),
         ),
         Failure::Unavailable { waited } => r(
             error::NO_QUORUM,
             format!("no quorum for key \"{}\"; nothing was done", key_text(key)),
-            format!("too few replicas answered within {}", duration_text(*waited)),
-            "try again; 'kvnode status' and 'kvnode locate KEY' show which nodes are missing".into(),
+            format!("too few replicas responded within {}", duration_text(*waited)),
+            "retry; 'kvnode status' and 'kvnode locate KEY' show which nodes are missing".into(),
         ),
         Failure::Busy => r(
             error::NODE_BUSY,
-            "too many operations are waiting; nothing was done".into(),
-            "a queue of this node or of the key's home is full".into(),
-            "try again after a pause with fewer operations at once, or raise --requests-max (KVNODE_REQUESTS_MAX)".into(),
+            "too many operations are in flight; nothing was done".into(),
+            "a request queue on this node or on the key's leader is full".into(),
+            "retry with backoff and less concurrency, or raise --requests-max (KVNODE_REQUESTS_MAX)".into(),
         ),
         Failure::Full => r(
             error::MEMORY_FULL,
-            "the memory for data is full; nothing was done".into(),
-            "the node that serves the key is over its --max-memory".into(),
+            "memory is full; nothing was done".into(),
+            "a node that stores the key has reached its --max-memory".into(),
             "add nodes, raise --max-memory (KVNODE_MAX_MEMORY), or delete keys".into(),
         ),
         Failure::KeyTooLong { size_bytes, limit_bytes } => r(
@@ -171,34 +171,34 @@ pub fn failure(f: &Failure, key: &str) -> Problem {
         ),
         Failure::KeyReserved => r(
             error::KEY_RESERVED,
-            "there is no such key".into(),
-            "keys are UTF-8 texts".into(),
-            "use a text as the key".into(),
+            "the key is not valid".into(),
+            "keys must be valid UTF-8".into(),
+            "use a UTF-8 string as the key".into(),
         ),
         Failure::KeyTwice => r(
             error::KEY_TWICE,
-            "two operations change the same key at once; nothing was done".into(),
-            "a collection has one change of a key in a revision".into(),
-            "leave one of the operations out, or send them one after the other".into(),
+            "two operations change the same key; nothing was done".into(),
+            "a key of a collection can change only once per revision".into(),
+            "remove one of the operations, or send them as separate requests".into(),
         ),
         Failure::KeyNotInLog => r(
             error::LOG_MALFORMED,
             "a commit with a commit_id may use only keys of its log; nothing was done".into(),
             "an operation names a key that is not in the log".into(),
-            "send the operations without commit first, then commit with the log of that answer".into(),
+            "send the operations without commit first, then commit with the log of that response".into(),
         ),
         Failure::TooMuchEdited { edited_bytes_max } => r(
             error::TOO_MANY_OPERATIONS,
-            "the transaction edits long lists too often; nothing was done".into(),
+            "the transaction edits large lists too often; nothing was done".into(),
             format!(
-                "a call may edit lists of {} altogether, each counted as often as it is edited",
+                "one call may edit {} of lists in total, and a list counts each time it is edited",
                 size_of(*edited_bytes_max)
             ),
             "add and remove all items of a list in one operation".into(),
         ),
         Failure::TooManyRemoved { items, items_max } => r(
             error::TOO_MANY_OPERATIONS,
-            "too many items are to be removed from a list; nothing was done".into(),
+            "too many items to remove from a list; nothing was done".into(),
             format!("there are {items}, the limit is {items_max}"),
             "remove them in several operations, or write the new list".into(),
         ),
@@ -211,9 +211,9 @@ pub fn failure(f: &Failure, key: &str) -> Problem {
         Failure::ValueTooLong { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
         Failure::Unknown { waited } => r(
             error::OUTCOME_UNKNOWN,
-            format!("it is not known whether the operation on key \"{}\" was done", key_text(key)),
-            format!("no node could tell within {}", duration_text(*waited)),
-            "read the key to see, before you do it again; 'kvnode status' shows missing nodes".into(),
+            format!("the outcome of the operation on key \"{}\" is unknown", key_text(key)),
+            format!("no node confirmed or rejected it within {}", duration_text(*waited)),
+            "read the key before you retry; 'kvnode status' shows missing nodes".into(),
         ),
     };
     report.with("key", key_text(key)).into()
@@ -223,70 +223,70 @@ fn size_of(bytes: usize) -> String {
     size_text(u64::try_from(bytes).unwrap_or(u64::MAX))
 }
 
-/// A value above the limit.
+/// The error for a value above the size limit.
 pub(super) fn value_too_long(size_bytes: usize, limit_bytes: usize) -> Report {
     let fix = if limit_bytes == NUMBER_BYTES_MAX {
-        "no number that is added to may be longer; read it, and put the sum"
+        "this limit applies only to additions; read the number, add to it in the client, and put the sum"
     } else {
         "split the value over several keys, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes"
     };
     Report::new(
         error::VALUE_TOO_LONG,
-        "the value is too long",
+        "the value is too large",
         format!("it has {size_bytes} bytes encoded, the limit is {}", size_of(limit_bytes)),
         fix,
     )
 }
 
-/// Where the node is, for a sentence that begins "the node is".
+/// Describes a phase, to complete a sentence that begins with "the node is".
 pub(crate) fn phase_text(phase: Phase) -> &'static str {
     match phase {
         Phase::Idle => "not started",
         Phase::Joining => "joining a ring",
-        Phase::Probation => "waiting whether an older ring calls it home",
+        Phase::Probation => "on probation, waiting for an existing ring to reclaim it",
         Phase::Member => "a member",
-        Phase::Leaving => "leaving and hands over its data",
-        Phase::Left => "no member any more: it has left",
+        Phase::Leaving => "leaving and handing over its data",
+        Phase::Left => "no longer a member: it has left the ring",
     }
 }
 
-/// The key's state does not allow the change.
+/// The error for a change that the key's state does not allow.
 pub fn refusal(r: &Refusal, key: &str, version: u64, value: Option<&Value>) -> Problem {
     let name = key_text(key);
     let there = match value {
         Some(v) => format!("it has version {version} and is of type {}", v.type_name()),
-        None => "it is not there".to_owned(),
+        None => "it does not exist".to_owned(),
     };
-    let reread = "read the key again and repeat with its present version or value";
+    let reread = "read the key again and retry with its current version or value";
     let report = match r {
         Refusal::NotFound if value.is_none() => not_found(key, version),
         Refusal::Exists => Report::new(
             error::KEY_EXISTS,
-            format!("key \"{name}\" is already there"),
-            format!("it was to be absent; {there}"),
-            "put without a condition to replace it, or with its version",
+            format!("key \"{name}\" already exists"),
+            format!("the condition requires it to be absent; {there}"),
+            "to replace it, put without a condition or with its version",
         ),
         Refusal::VersionDiffers | Refusal::NotFound => {
-            Report::new(error::VERSION_DIFFERS, format!("key \"{name}\" has another version"), there, reread)
+            Report::new(error::VERSION_DIFFERS, format!("key \"{name}\" has a different version"), there, reread)
         }
         Refusal::ValueDiffers => {
-            Report::new(error::VALUE_DIFFERS, format!("key \"{name}\" has another value"), there, reread)
+            Report::new(error::VALUE_DIFFERS, format!("key \"{name}\" has a different value"), there, reread)
         }
         Refusal::WrongType { found, needed } => Report::new(
             error::VALUE_WRONG_TYPE,
             format!("key \"{name}\" or the operand has the wrong type"),
-            format!("found {found}, needed {needed}"),
-            "use the operation that fits the type, or put another value first",
+            format!("found {found}, expected {needed}"),
+            "use an operation that fits the type, or put a value of the right type first",
         ),
         Refusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
         Refusal::Locked => Report::new(
             error::KEY_LOCKED,
-            format!("a transaction holds key \"{name}\""),
-            "one transaction after the other held it while this operation waited",
-            "try again",
+            format!("key \"{name}\" is locked by a transaction"),
+            "transactions held its lock for as long as this operation waited",
+            "retry",
         ),
     };
-    // Of a key that is locked nothing was read.
+    // A locked key was not read, so there is no state to report.
     let is_conflict = report.code.grpc == tonic::Code::Aborted && *r != Refusal::Locked;
     let report = report.with("key", name);
     let report = if *r == Refusal::Locked { report } else { report.with("version", version) };
@@ -300,7 +300,7 @@ pub fn refusal(r: &Refusal, key: &str, version: u64, value: Option<&Value>) -> P
     Problem(Box::new(Inner { report, conflicts }))
 }
 
-/// A transaction was not committed because of others.
+/// The error for a transaction that was aborted by a conflict.
 pub(super) fn transaction_conflict(keys: &[Key]) -> Problem {
     let names: Vec<String> = keys
         .iter()
@@ -308,17 +308,17 @@ pub(super) fn transaction_conflict(keys: &[Key]) -> Problem {
         .map(|k| String::from_utf8_lossy(k.as_bytes()).into_owned())
         .collect();
     let cause = match names.as_slice() {
-        [] => "its coordinator was taken for dead while it ran".to_owned(),
-        [one] => format!("key \"{}\" was changed or held by another one", key_text(one)),
+        [] => "its coordinator was presumed dead while it ran".to_owned(),
+        [one] => format!("key \"{}\" was changed or locked by another transaction", key_text(one)),
         [one, ..] => {
-            format!("{} keys were changed or held by others, \"{}\" among them", keys.len(), key_text(one))
+            format!("{} keys were changed or locked by others, including \"{}\"", keys.len(), key_text(one))
         }
     };
     let report = Report::new(
         error::TRANSACTION_CONFLICT,
         "the transaction was not committed",
         cause,
-        "begin it anew with the number of conflicts it has met",
+        "retry it from the start, with the number of conflicts so far in the field 'conflicts'",
     );
     let of = |key: String| v1::Conflict { key, version: 0, value: None, exists: false };
     let is_short = |n: &String| n.len() <= CONFLICT_VALUE_BYTES_MAX;
@@ -326,14 +326,14 @@ pub(super) fn transaction_conflict(keys: &[Key]) -> Problem {
     Problem(Box::new(Inner { report, conflicts }))
 }
 
-/// The condition names a version of a key that is not there.
+/// The error for a version condition on a key that does not exist.
 pub(super) fn version_of_nothing(key: &str, version: u64) -> Problem {
     let name = key_text(key);
     let report = Report::new(
         error::VERSION_DIFFERS,
-        format!("key \"{name}\" has another version"),
-        "it is not there",
-        "read the key again; put it with the condition that it is absent",
+        format!("key \"{name}\" has a different version"),
+        "it does not exist",
+        "read the key again, or put it with the condition that it is absent",
     )
     .with("key", &name)
     .with("version", version);
@@ -342,7 +342,7 @@ pub(super) fn version_of_nothing(key: &str, version: u64) -> Problem {
     Problem(Box::new(Inner { report, conflicts }))
 }
 
-/// The key is not there.
+/// The error for a key that does not exist.
 pub(super) fn not_found(key: &str, version: u64) -> Report {
     let name = key_text(key);
     Report::new(
@@ -359,7 +359,7 @@ pub(super) fn not_found(key: &str, version: u64) -> Report {
 mod tests {
     use super::*;
 
-    /// What the headers of an answer count for, as HTTP/2 has it.
+    /// The size of an error's trailers, as HTTP/2 counts it.
     fn trailers_size(problem: Problem) -> usize {
         let response = Status::from(problem).into_http::<()>();
         response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()

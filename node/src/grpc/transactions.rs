@@ -1,7 +1,6 @@
 //! `kvnode.v1.Transactions`.
 //!
-//! The log that the client carries is all there is of a transaction between two calls, so any node takes any
-//! call.
+//! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
 use super::kv::{InList, VALUES_BYTES_MAX, answer_too_long, fits, malformed};
 use super::problem::{closed, failure, transaction_conflict, unexpected};
@@ -29,18 +28,18 @@ use tonic::{Request, Response, Status, async_trait};
 
 /// The path of the service's only method.
 pub(super) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
-/// A decoded entry of a log in a half-full node of its map.
+/// The memory of a decoded log entry, assuming that the nodes of its map are half full.
 const LOG_ENTRY_BYTES: usize = 192;
 const COMMIT_ID_BYTES: usize = 16;
 
-/// An operation of a transaction, and what makes its result of the core's reply.
+/// An operation of a transaction, and the function that converts the core's reply to its result.
 struct InTransaction {
     step: Step,
     finish: Box<dyn FnOnce(Reply) -> Done + Send>,
 }
 
 impl Api {
-    /// What an operation is in a transaction.
+    /// Converts an operation to a transaction step.
     fn step(&self, op: v1::Operation) -> Result<InTransaction, Problem> {
         let InList { ask, finish } = self.operation(op)?;
         let step = match ask {
@@ -70,8 +69,8 @@ impl Api {
     }
 }
 
-/// The commit's id that 16 bytes of a client are. All of them count, also where a client has a number of its own in the
-/// first half: of a session only the last commit is remembered, so each commit is one.
+/// Derives the commit ID from a client's 16 bytes. All of them are hashed, since a client may put a fixed
+/// number into the first half. Only a session's last commit is remembered, so each commit is its own session.
 fn commit_id(bytes: &[u8]) -> Result<Option<OpId>, Problem> {
     if bytes.is_empty() {
         return Ok(None);
@@ -79,9 +78,9 @@ fn commit_id(bytes: &[u8]) -> Result<Option<OpId>, Problem> {
     if bytes.len() != COMMIT_ID_BYTES {
         return Err(Report::new(
             REQUEST_MALFORMED,
-            "the commit_id is not one",
+            "the commit_id is malformed",
             format!("it has {} bytes", bytes.len()),
-            "draw 16 random bytes for each commit, or leave it out",
+            "generate 16 random bytes for each commit, or omit it",
         )
         .into());
     }
@@ -89,11 +88,11 @@ fn commit_id(bytes: &[u8]) -> Result<Option<OpId>, Problem> {
     Ok(Some(OpId { session: SessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
 }
 
-/// The longest call that is read. It does not depend on the limits that a node is set to: a commit may be sent again to
-/// another one, and must be read to be told from a first one.
+/// The largest request. It does not depend on a node's settings: a commit may be retried on another node,
+/// which must decode it to recognize the retry.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = VALUE_BYTES_TOP + (2 << 20);
 
-/// The node serves as many connections as this already: so a call on a further one is refused.
+/// Marks a call on a connection beyond the limit, which is refused. Holds the limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoRoom(pub(crate) usize);
 
@@ -101,9 +100,9 @@ impl NoRoom {
     pub(crate) fn report(self) -> Report {
         Report::new(
             TOO_MANY_CONNECTIONS,
-            "the node serves as many connections as it may; nothing was done",
-            format!("{} connections of clients are open, which is the limit", self.0),
-            "ask another node, share connections, or raise --connections-max (KVNODE_CONNECTIONS_MAX)",
+            "the node has too many connections; nothing was done",
+            format!("{} client connections are open, which is the limit", self.0),
+            "use another node, share connections, or raise --connections-max (KVNODE_CONNECTIONS_MAX)",
         )
     }
 
@@ -144,16 +143,16 @@ fn decode_log(r: &ExecuteRequest) -> Result<TxLog, Problem> {
         return Err(if r.repeated_commit { failure(&unknown, "") } else { refused });
     }
     transaction_log::decode(&r.log).map_err(|e| {
-        let fix = "send the bytes that the last answer had as its log, or none to begin";
-        Report::new(LOG_MALFORMED, "the log is not one of a transaction", e.to_string(), fix).into()
+        let fix = "send the log of the previous response unchanged, or an empty log to begin";
+        Report::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix).into()
     })
 }
 
 impl Api {
     async fn transact(&self, parent: Option<Parent>, r: ExecuteRequest) -> Result<ExecuteResponse, Problem> {
-        self.check_length(r.operations.len(), "send them in several calls, with the log of the one before")?;
+        self.check_length(r.operations.len(), "send them in several calls, passing the log from call to call")?;
         let log = decode_log(&r)?;
-        // With an empty log and operations the id is refused: what is read anew cannot be told from a repetition.
+        // An ID with operations but an empty log is refused: fresh reads cannot be told apart from a retry.
         let is_nothing = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_nothing { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
@@ -168,7 +167,7 @@ impl Api {
         let key = steps.first().map(|s| String::from_utf8_lossy(s.key.as_bytes()).into_owned());
         let writes = log.writes().next().is_some() || steps.iter().any(|s| s.change.is_some());
         if r.repeated_commit && op.is_none() && writes {
-            // Nothing tells whether the first one was committed, and another one would come on top of it.
+            // Without an ID the outcome of the first attempt is unknown, and a retry could apply it twice.
             let unknown = Failure::Unknown { waited: Duration::ZERO };
             return Err(failure(&unknown, key.as_deref().unwrap_or_default()));
         }
@@ -185,7 +184,7 @@ impl Api {
         let ask = Ask::Transact(Box::new(asked));
         let stopped = |c| {
             if r.repeated_commit {
-                // That this node did nothing says nothing of the first time.
+                // This attempt was not applied, but the first one may have been.
                 let unknown = Failure::Unknown { waited: began.elapsed() };
                 return failure(&unknown, key.as_deref().unwrap_or_default());
             }
@@ -196,9 +195,9 @@ impl Api {
         let done = match reply {
             Reply::Transacted(done) => done,
             Reply::Failed(f) => {
-                // Every node would say so, and would have said so the first time.
+                // Every node rejects such a request, so the first attempt was rejected too.
                 let is_of_request = matches!(f, Failure::KeyReserved | Failure::KeyNotInLog);
-                // That it could not be asked for again, by the limits of this node or its state, says nothing of the first time.
+                // A retry that fails on this node's limits or state says nothing about the first attempt.
                 let f = if r.repeated_commit && !is_of_request {
                     Failure::Unknown { waited: began.elapsed() }
                 } else {
@@ -232,7 +231,7 @@ impl Api {
         };
         let mut room = Some(VALUES_BYTES_MAX);
         let result = |(finish, reply): (Box<dyn FnOnce(Reply) -> _ + Send>, Reply)| {
-            // Whether it is committed is said nevertheless.
+            // An oversized value is omitted, so that the client still learns the outcome.
             let is_short = fits(&mut room, &reply);
             let kind = if is_short { finish(reply) } else { Done::Error(answer_too_long().into_result()) };
             OperationResult { kind: Some(kind) }
