@@ -1,4 +1,5 @@
-//! This node as the crate `scalaris` needs it to answer JSON-RPC: its core, its process, and what a caller may.
+//! Adapts this node to the `scalaris` crate, which serves JSON-RPC: core requests, virtual nodes and
+//! permissions.
 
 use crate::access::{Caller, Right};
 use crate::aside;
@@ -29,19 +30,19 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 
-/// Room for what stands around a value in a usual answer.
+/// The space reserved for the JSON-RPC envelope around a value.
 const ENVELOPE_BYTES: usize = 128;
 
-/// What is to be done for a body.
+/// How a request body is handled.
 #[allow(clippy::large_enum_variant, reason = "boxing would add an allocation to every fast-path call")]
 pub(crate) enum Taken<'a> {
-    /// The core is asked this, which the caller may.
+    /// The fast path: a single core request that the caller is authorized to make.
     Simple(Simple, Ask),
-    /// This makes the answer.
+    /// A future that produces the response.
     Other(LocalBoxFuture<'a, String>),
 }
 
-/// A simple call with the core's reply.
+/// A fast-path call with the core's reply.
 pub(crate) struct Replied {
     pub(crate) call: Simple,
     pub(crate) reply: Reply,
@@ -54,11 +55,11 @@ impl Replied {
     }
 }
 
-/// The pages of JSON-RPC.
+/// The JSON-RPC endpoints.
 #[derive(Debug)]
 pub(crate) struct JsonRpc(Server<Node>);
 
-/// The node behind them, for one caller.
+/// The node behind the endpoints, acting for one caller.
 #[derive(Clone, Debug)]
 struct Node {
     handle: NodeHandle,
@@ -66,7 +67,7 @@ struct Node {
 }
 
 impl JsonRpc {
-    /// The pages of the node behind `api`.
+    /// The endpoints of the node behind `api`.
     pub(crate) fn new(api: &Api) -> JsonRpc {
         let info = api.info_shared();
         let facts = Facts {
@@ -83,13 +84,13 @@ impl JsonRpc {
         JsonRpc(Server::new(Node { handle: api.handle().clone(), info }, facts))
     }
 
-    /// The same for what `caller` asks.
+    /// A handle that acts with the permissions of `caller`.
     pub(crate) fn on_behalf_of(&self, caller: Caller) -> JsonRpc {
         let Node { handle, info } = self.0.node();
         JsonRpc(self.0.with(Node { handle: handle.on_behalf_of(caller), info: Arc::clone(info) }))
     }
 
-    /// Takes a body that was posted to `page`, on the thread of the event loop. What is much goes on on `runtime`.
+    /// Parses a body posted to `page`, on the event loop's thread. Expensive work moves to `runtime`.
     pub(crate) fn take<'a>(
         self: &Arc<Self>,
         runtime: &'a Handle,
@@ -105,7 +106,7 @@ impl JsonRpc {
             Some(Asked::Other(calls)) => calls,
             Some(Asked::Simple(..)) | None => {
                 let (this, body) = (Arc::clone(self), body.to_vec());
-                // The connection has one call at a time, so a share for this call equals the connection's.
+                // The connection has one call at a time, so a quota for this call equals the connection's.
                 let lease = Share::new(&self.0.node().info.traffic.room).lease();
                 let answer = async move { this.0.answer_body(page, kind, &body).await };
                 return Taken::Other(here(runtime, budget::scope(lease, false, answer)));
@@ -118,12 +119,12 @@ impl JsonRpc {
         }))
     }
 
-    /// Makes `out` the JSON that tells of a short reply.
+    /// Writes the JSON response for a small reply to `out`.
     pub(crate) fn tell(&self, replied: Replied, out: &mut String) {
         self.0.answer_simple(replied.call, replied.reply, replied.took, out);
     }
 
-    /// The JSON that tells of any reply. A long value is converted on `runtime`.
+    /// Returns the JSON response for any reply. A large value is converted on `runtime`.
     pub(crate) async fn told(self: Arc<Self>, runtime: &Handle, replied: Replied) -> String {
         let bytes = replied.value_bytes();
         let tell = move || {
@@ -152,7 +153,7 @@ fn here(
     Box::pin(aside::answered_here(runtime, Box::pin(answer)))
 }
 
-/// What whoever may not ask is answered.
+/// The response to a caller that is not authorized.
 pub(crate) fn refused(report: &Report) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::FORBIDDEN);
     whole(scalaris::server::refusal(code, explained(report)))
@@ -195,12 +196,12 @@ impl scalaris::Node for Node {
             Call::Nop
             | Call::Unknown
             | Call::Autoscale(_)
-            // The core is asked for each key of these.
+            // These are authorized key by key, when they are submitted to the core.
             | Call::Single(..)
             | Call::ReqList(..)
             | Call::Delete { .. }
             | Call::RbrWrite(..) => Ok(()),
-            // These begin one after another.
+            // These commit one by one, so all of them are authorized before the first.
             Call::ReqListCommitEach(operations) => operations.iter().try_for_each(|(key, operation)| {
                 may(match operation {
                     Operation::Read => Right::Read(key.as_bytes()),
@@ -215,8 +216,8 @@ impl scalaris::Node for Node {
                 | VmCall::GetNodes
                 | VmCall::GetOtherVms(_) => Right::Watch,
                 VmCall::AddNodes(_) => Right::Administer("add nodes"),
-                VmCall::ShutdownNodes(_) | VmCall::KillNodes(_) => Right::Administer("end nodes"),
-                VmCall::ShutdownVm | VmCall::KillVm => Right::Administer("end the process"),
+                VmCall::ShutdownNodes(_) | VmCall::KillNodes(_) => Right::Administer("stop nodes"),
+                VmCall::ShutdownVm | VmCall::KillVm => Right::Administer("stop the process"),
             }),
             Call::GetReplicationFactor
             | Call::Monitor(_)
@@ -256,7 +257,7 @@ impl scalaris::Node for Node {
         core::iter::once(self.clone()).chain(others.into_iter().map(node)).collect()
     }
 
-    /// Where this node speaks TLS, the caller's token is never sent without.
+    /// If this node uses TLS, the caller's token is never sent in plaintext.
     fn ask_process(
         &self,
         client_addr: SocketAddr,

@@ -1,9 +1,10 @@
-//! The ring as clients see it: for each slot, who holds which part of it. Neighbouring partitions with the same owner are one piece.
+//! The ring as clients see it: the owners of each replica slot. Adjacent partitions with the same owner are
+//! merged into one range, which the API calls a piece.
 
 use dht::api::PartitionView;
 use ring::{Extent, NodeRef, Slot};
 
-/// A part of a slot, and who holds its replicas.
+/// A range of partitions in one replica slot, and the node that holds their replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
     pub(crate) slot: Slot,
@@ -12,7 +13,7 @@ pub(crate) struct Piece {
     pub(crate) is_live: bool,
 }
 
-/// The pieces of a ring, by slot and extent; `partitions` in their order.
+/// Merges `partitions`, which must be in order, into ranges sorted by slot and extent.
 pub(crate) fn of(partitions: &[PartitionView]) -> Vec<Piece> {
     let slots = partitions.iter().map(|p| p.members.len()).max().unwrap_or(0);
     let mut out: Vec<Piece> = Vec::new();
