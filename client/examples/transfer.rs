@@ -8,7 +8,7 @@ async fn main() -> Result<(), Error> {
     let kv = Client::connect([endpoint]).await?;
     kv.put("savings", Value::int(100)).await?;
     kv.put("cash", Value::int(0)).await?;
-    // If somebody else changes one of them meanwhile, nothing is moved and the closure runs anew.
+    // If another client changes either key concurrently, nothing is committed and the closure is retried.
     kv.transaction(|tx| async move {
         tx.add_on_number("savings", &Value::int(-10)).await?;
         tx.add_on_number("cash", &Value::int(10)).await

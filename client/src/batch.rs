@@ -17,7 +17,7 @@ impl Operation {
         Operation(v1::Operation { kind: Some(kind) })
     }
 
-    /// Whether a missing key is an answer to it, not a failure.
+    /// Whether this is a get or a delete, for which a missing key is a result rather than a failure.
     pub fn is_read_or_delete(&self) -> bool {
         matches!(self.0.kind, Some(Op::Get(_) | Op::Delete(_)))
     }
@@ -59,14 +59,14 @@ impl Operation {
     }
 }
 
-/// The answer to one operation of a batch.
+/// The result of one operation of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The key's version.
     pub version: u64,
-    /// The value: of a get, or the sum of an addition where the node still knows it.
+    /// The value that a get read, or the sum of an addition if the node still has it.
     pub value: Option<Value>,
-    /// Whether the key was there before a deletion; true for everything else.
+    /// For a delete, whether the key existed. True for every other operation.
     pub existed: bool,
 }
 
@@ -84,14 +84,14 @@ impl Client {
     }
 }
 
-/// The results of `wanted` operations.
+/// Converts the wire results, of which there must be exactly `wanted`.
 pub(crate) fn answers_of(
     results: Vec<v1::OperationResult>,
     wanted: usize,
     endpoint: &str,
 ) -> Result<Vec<Result<Answer, Error>>, Error> {
     if results.len() != wanted {
-        return Err(Error::nonsense(endpoint, "another number of results than of operations"));
+        return Err(Error::nonsense(endpoint, "the number of results differs from the number of operations"));
     }
     Ok(results.into_iter().map(|r| answer_of(r.kind, endpoint)).collect())
 }

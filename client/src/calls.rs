@@ -20,7 +20,7 @@ fn list(values: &[Value]) -> Vec<v1::Value> {
 }
 
 impl Client {
-    /// The value of `key` and its version, or nothing if it is not there. Linearizable.
+    /// Returns the value and version of `key`, or `None` if it does not exist. Linearizable.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         let request = v1::GetRequest { key: key.to_owned() };
         let call = |c| {
@@ -39,12 +39,12 @@ impl Client {
         }
     }
 
-    /// Writes `value` to `key`; the version of it.
+    /// Writes `value` to `key` and returns the new version.
     pub async fn put(&self, key: &str, value: Value) -> Result<u64, Error> {
         self.put_if(key, value, Condition::Always).await
     }
 
-    /// Writes `value` to `key` if `condition` holds; the version of it. [`Error::Conflict`] if it does not.
+    /// Writes `value` to `key` and returns the new version, or [`Error::Conflict`] if `condition` does not hold.
     pub async fn put_if(&self, key: &str, value: Value, condition: Condition) -> Result<u64, Error> {
         let (value, condition) = (Some(value_to_wire(&value)), condition_to_wire(condition));
         let request = v1::PutRequest { key: key.to_owned(), value, condition };
@@ -55,8 +55,8 @@ impl Client {
         Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
     }
 
-    /// Writes `value` to `key` for a time, if `condition` holds; the version of it. The key goes within a second after that time,
-    /// unless something else is written before.
+    /// Writes `value` to `key` with a time to live, if `condition` holds, and returns the new version. The key is
+    /// deleted within a second after `ttl` has passed, unless it is overwritten first.
     pub async fn put_for(
         &self,
         key: &str,
@@ -75,7 +75,7 @@ impl Client {
         Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
     }
 
-    /// Removes `key`. That it was not there is no error.
+    /// Removes `key`. A missing key is not an error.
     pub async fn delete(&self, key: &str) -> Result<Deleted, Error> {
         self.delete_if(key, Condition::Always).await
     }
@@ -91,8 +91,8 @@ impl Client {
         Ok(Deleted { existed: answer.existed, version: answer.version })
     }
 
-    /// Writes `new` to `key` if its value is `old`; the new version. [`Error::Conflict`] with the present value
-    /// if it is another, [`Error::NotFound`] if the key is not there.
+    /// Compare-and-swap: writes `new` to `key` if its value is `old`, and returns the new version. Fails with
+    /// [`Error::Conflict`], which has the current value, or with [`Error::NotFound`] if the key does not exist.
     pub async fn test_and_set(&self, key: &str, old: Value, new: Value) -> Result<u64, Error> {
         let (old, new) = (Some(value_to_wire(&old)), Some(value_to_wire(&new)));
         let request = v1::TestAndSetRequest { key: key.to_owned(), old, new };
@@ -103,8 +103,8 @@ impl Client {
         Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
     }
 
-    /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. The version, and
-    /// the sum where the node still knows it.
+    /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the new
+    /// version, and the sum if the node still has it.
     pub async fn add_on_number(&self, key: &str, by: Value) -> Result<(u64, Option<Value>), Error> {
         let request = v1::AddOnNumberRequest { key: key.to_owned(), by: Some(value_to_wire(&by)) };
         let call = |c| {
@@ -115,8 +115,8 @@ impl Client {
         Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
     }
 
-    /// Puts `add` before the list at `key`, then removes the first occurrence of each of `remove`; a missing key
-    /// counts as the empty list. The version.
+    /// Prepends `add` to the list at `key`, then removes the first occurrence of each of `remove`; a missing key
+    /// counts as the empty list. Returns the new version.
     pub async fn add_del_on_list(&self, key: &str, add: &[Value], remove: &[Value]) -> Result<u64, Error> {
         let request = v1::AddDelOnListRequest { key: key.to_owned(), add: list(add), remove: list(remove) };
         let call = |c| {
@@ -126,19 +126,19 @@ impl Client {
         Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
     }
 
-    /// What a node knows of itself and its ring.
+    /// Returns one node's status and its view of the ring.
     pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
         let call = |c| async move { ClusterClient::new(c).status(v1::StatusRequest {}).await };
         Ok(self.run(None, true, call).await?.0.into_inner())
     }
 
-    /// The members.
+    /// Lists the members of the ring.
     pub async fn members(&self) -> Result<Vec<v1::Member>, Error> {
         let call = |c| async move { ClusterClient::new(c).members(v1::MembersRequest {}).await };
         Ok(self.run(None, true, call).await?.0.into_inner().members)
     }
 
-    /// Who owns what.
+    /// Returns the ranges of the key space and the node that owns each.
     pub async fn ring(&self) -> Result<v1::RingResponse, Error> {
         let call = |c| async move {
             ClusterClient::new(c).max_decoding_message_size(usize::MAX).ring(v1::RingRequest {}).await
@@ -146,7 +146,7 @@ impl Client {
         Ok(self.run(None, true, call).await?.0.into_inner())
     }
 
-    /// Where the replicas of `key` are, whether it is there or not.
+    /// Returns the location of the replicas of `key`, whether or not the key exists.
     pub async fn locate(&self, key: &str) -> Result<v1::LocateResponse, Error> {
         let request = v1::LocateRequest { key: key.to_owned() };
         let call = |c| {
@@ -156,41 +156,41 @@ impl Client {
         Ok(self.run(None, true, call).await?.0.into_inner())
     }
 
-    /// What a node did lately, after a time in milliseconds since 1970.
+    /// Returns a node's recent activity after a Unix time in milliseconds.
     pub async fn history(&self, after_milliseconds: u64) -> Result<v1::HistoryResponse, Error> {
         let request = v1::HistoryRequest { after_milliseconds };
         let call = |c| async move { ClusterClient::new(c).history(request).await };
         Ok(self.run(None, true, call).await?.0.into_inner())
     }
 
-    /// Keys in the memory of the process at the first endpoint, and no other, as its replicas are at that moment.
+    /// Lists the keys in the local replicas of the node at the first endpoint. Never fails over.
     pub async fn held(&self, request: v1::HeldRequest) -> Result<v1::HeldResponse, Error> {
         self.at_first(async move |mut node: ClusterClient<_>| node.held(request).await).await
     }
 
-    /// Makes the node at the first endpoint, and no other, decide anew from what is left whatever has lost its quorum;
-    /// with `execute` off it only tells what that would mean.
+    /// Runs forced recovery on the node at the first endpoint: whatever has lost its quorum is rebuilt from the
+    /// surviving replicas. With `execute` false, it is a dry run. Never fails over.
     pub async fn salvage(&self, execute: bool) -> Result<v1::SalvageResponse, Error> {
         let request = v1::SalvageRequest { execute };
         self.at_first(async move |mut node: ClusterClient<_>| node.salvage(request).await).await
     }
 
-    /// Makes the node at the first endpoint, and no other, give up the data of `ring`, which must be its own, for those of
-    /// another ring that it meets, its members joining that one; without a ring it only tells what that would mean.
+    /// Makes the node at the first endpoint discard the data of `ring`, which must be its own ring, in favour of
+    /// another ring that it meets; the members join that ring. With `None`, it is a dry run. Never fails over.
     pub async fn dissolve(&self, ring: Option<&str>) -> Result<v1::DissolveResponse, Error> {
         let request = v1::DissolveRequest { ring: ring.unwrap_or_default().to_owned() };
         self.at_first(async move |mut node: ClusterClient<_>| node.dissolve(request).await).await
     }
 
-    /// Makes the node at the first endpoint, and no other, hand over everything and leave; whether all of it
-    /// found a new owner.
+    /// Makes the node at the first endpoint hand over its replicas and leave the ring. Returns whether all of
+    /// them found a new owner. Never fails over.
     pub async fn leave(&self) -> Result<bool, Error> {
         let request = v1::LeaveRequest {};
         let left = self.at_first(async move |mut node: ClusterClient<_>| node.leave(request).await).await?;
         Ok(left.clean)
     }
 
-    /// A command to one node, which is sent once.
+    /// Sends a command to the first endpoint, without retries.
     async fn at_first<T>(
         &self,
         call: impl AsyncFnOnce(ClusterClient<Channel>) -> Result<Response<T>, Status>,

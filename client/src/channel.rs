@@ -1,4 +1,4 @@
-//! A connection that says with each call who is there.
+//! A gRPC channel that adds the `Authorization` header to each call.
 
 use core::task::{Context, Poll};
 use http::header::AUTHORIZATION;
@@ -7,7 +7,7 @@ use tonic::body::Body;
 use tonic::transport::Error;
 use tower_service::Service;
 
-/// A connection to a node, and what its calls say of their sender.
+/// A connection to a node, with the credentials for its calls.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     inner: tonic::transport::Channel,

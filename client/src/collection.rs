@@ -1,4 +1,4 @@
-//! Collections: keys that have an order, leases and a history.
+//! Collections: ordered keys with leases and an MVCC history.
 
 mod edit;
 mod lease;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 
-/// Keys that are read at once where all are wanted.
+/// The page size of [`Collection::list`].
 const PAGE_KEYS: u64 = 1000;
 
 /// Makes a call of `kvnode.v1.Collections`.
@@ -39,9 +39,10 @@ macro_rules! call {
     }};
 }
 
-/// A named collection of keys, which are apart from all others.
+/// A named collection of keys, with its own key space.
 ///
-/// It has one revision, which rises with each change, and shows what it was at earlier ones for a while.
+/// A collection has one revision, which increases with each change. Earlier revisions can be read until they
+/// are compacted.
 ///
 /// ```no_run
 /// use client::{Client, Span, Value};
@@ -51,7 +52,7 @@ macro_rules! call {
 /// let jobs = kv.collection("jobs");
 /// let revision = jobs.put("mail/1", &Value::string("to ann")).await?;
 ///
-/// // Everything that changes after that, over any node, each revision whole and once.
+/// // Delivers each later revision whole and exactly once, even across a failover.
 /// let mut watch = jobs.watch(Span::prefix("mail/"), Some(revision + 1)).await?;
 ///
 /// let lock = jobs.lock("mail", Duration::from_secs(10)).await?;
@@ -71,12 +72,12 @@ pub struct Collection {
 }
 
 impl Client {
-    /// The collection of that name. It is there as soon as something is in it.
+    /// Returns a handle to the named collection. A collection is created implicitly by its first write.
     pub fn collection(&self, name: &str) -> Collection {
         Collection { client: self.clone(), name: name.into(), hedge_delay: None }
     }
 
-    /// The collections in which there is something, and whether these are all.
+    /// Lists the non-empty collections. The flag says whether the list is complete.
     pub async fn collections(&self) -> Result<(Vec<Summary>, bool), Error> {
         let call = |channel| async move {
             CollectionsClient::new(channel)
@@ -93,51 +94,51 @@ impl Client {
     }
 }
 
-/// A collection in short.
+/// Statistics of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// Its name.
+    /// The collection's name.
     pub name: String,
-    /// Its revision.
+    /// The current revision.
     pub revision: u64,
-    /// How many keys it has.
+    /// The number of keys.
     pub keys: u64,
-    /// How many leases.
+    /// The number of leases.
     pub leases: u64,
-    /// The memory that it takes with its history, about.
+    /// Approximate memory use, including history.
     pub bytes: u64,
 }
 
 impl Collection {
-    /// Its name.
+    /// The collection's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// A key, if it is there.
+    /// Reads a key, or returns `None` if it does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Item>, Error> {
         Ok(self.range(Range::of(Span::key(key))).await?.items.pop())
     }
 
-    /// Writes a key, which has no lease then; the revision.
+    /// Writes a key, detaching it from any lease, and returns the new revision.
     pub async fn put(&self, key: &str, value: &Value) -> Result<u64, Error> {
         Ok(self.edit(Edit::new().put(key, value)).await?.revision)
     }
 
-    /// Deletes keys; how many were there.
+    /// Deletes the keys in `span` and returns how many existed.
     pub async fn delete(&self, span: Span) -> Result<u64, Error> {
         let edited = self.edit(Edit::new().delete(span)).await?;
         Ok(edited.results.iter().map(|r| if let Outcome::Deleted(n) = r { *n } else { 0 }).sum())
     }
 
-    /// Reads keys at one moment.
+    /// Reads keys at a single revision.
     pub async fn range(&self, range: Range) -> Result<Page, Error> {
         let request = v1::RangeRequest { collection: self.name.to_string(), ..range.0 };
         let (answer, node) = call!(self, true, range, request)?;
         Page::of(answer, &node.address)
     }
 
-    /// Reads all keys of a span at one moment, however many there are.
+    /// Reads all keys in `span` at a single revision, paginating as needed.
     pub async fn list(&self, span: Span) -> Result<Page, Error> {
         let range = Range::of(span).limit(PAGE_KEYS);
         let mut all = self.range(range.clone()).await?;
@@ -152,40 +153,42 @@ impl Collection {
         Ok(all)
     }
 
-    /// Changes any number of keys in one revision, if conditions hold.
+    /// Applies a conditional change to any number of keys atomically, in one revision, like etcd's `Txn`.
     pub async fn edit(&self, edit: Edit) -> Result<Edited, Error> {
         self.edit_as(edit, false).await
     }
 
-    /// The same; `is_repeatable` if doing it twice does what doing it once does.
+    /// Like [`Collection::edit`]. Set `is_repeatable` if the edit is idempotent and may be retried.
     async fn edit_as(&self, edit: Edit, is_repeatable: bool) -> Result<Edited, Error> {
         let request = v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
         let (answer, node) = call!(self, is_repeatable, edit, request)?;
         Edited::of(answer, &node.address)
     }
 
-    /// Watches keys: from a revision on, which may be past, or from now on. It has begun when this returns.
+    /// Watches `span` from revision `from`, which may be in the past, or from now if it is `None`. The watch is
+    /// established when this returns.
     pub async fn watch(&self, span: Span, from: Option<u64>) -> Result<Watch, Error> {
         Watch::begin(self.clone(), span, from).await
     }
 
-    /// Makes a lease, which is renewed until it is dropped. Keys that are put with it end with it: at once when it is dropped, and
-    /// within `ttl`, of a second at least, when this process dies.
+    /// Grants a lease that is renewed until it is dropped. Its keys are deleted immediately when it is dropped,
+    /// and within `ttl` (at least one second) if this process dies.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         Lease::grant(self.clone(), ttl).await
     }
 
-    /// Forgets what was before a revision.
+    /// Discards the history before `revision`.
     pub async fn compact(&self, revision: u64) -> Result<(), Error> {
         let request = v1::CompactRequest { collection: self.name.to_string(), revision };
         call!(self, false, compact, request).map(|_| ())
     }
 
-    /// Makes a lease that nobody renews: what is put with it goes after `ttl`, of a second at least. Its name.
+    /// Grants a lease that is not renewed, and returns its ID. Its keys are deleted after `ttl` (at least one
+    /// second).
     pub async fn grant(&self, ttl: Duration) -> Result<i64, Error> {
         let ttl_seconds = u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         let request = v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, lease: 0 };
-        // One too many ends by itself.
+        // Safe to retry: a surplus lease expires.
         Ok(call!(self, true, grant, request)?.0.lease)
     }
 
@@ -203,7 +206,7 @@ impl Collection {
     async fn revoke(&self, lease: i64) -> Result<(), Error> {
         let request = v1::RevokeRequest { collection: self.name.to_string(), lease };
         match call!(self, true, revoke, request) {
-            // It is over, which is what was wanted.
+            // A lease that has already ended counts as revoked.
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),
             Err(e) => Err(e),
         }

@@ -1,4 +1,4 @@
-//! What went wrong, and what became of the operation.
+//! Client errors, and whether the failed operation may have been applied.
 
 use core::fmt;
 use proto::client_api::value_from_wire;
@@ -11,31 +11,31 @@ use store::Value;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-/// What became of an operation that has no answer. The two are never mixed up.
+/// Whether a failed operation may have taken effect. The two cases are never confused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was not done and will not be.
+    /// The operation was not applied and never will be.
     NotDone,
-    /// It may have been done, or may still be.
+    /// The operation may have been applied, or may still be.
     Unknown,
 }
 
-/// The server's words, or the transport's where no server spoke.
+/// The details of an error, from the server or, if no server responded, from the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detail {
-    /// The stable code, as KV-OP-001; empty if no kvnode spoke.
+    /// The stable error code, such as `KV-OP-001`. Empty if no kvnode responded.
     pub code: String,
-    /// One sentence.
+    /// What went wrong, in one sentence.
     pub message: String,
-    /// Why, with the actual values.
+    /// Why it went wrong, with the actual values.
     pub cause: String,
-    /// What to do.
+    /// How to fix it.
     pub fix: String,
-    /// All metadata of the answer.
+    /// All error metadata of the response.
     pub metadata: BTreeMap<String, String>,
     /// The gRPC status code.
     pub status: Code,
-    /// Who answered, or should have.
+    /// The endpoint that the request was sent to.
     pub endpoint: String,
 }
 
@@ -45,44 +45,44 @@ impl fmt::Display for Detail {
     }
 }
 
-/// Why an operation has no answer.
+/// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// Not done: the key is not there.
+    /// Not applied: the key does not exist.
     #[error("{0}")]
     NotFound(Box<Detail>),
-    /// Not done: the key's version or value is another than required.
+    /// Not applied: the key's version or value does not match the condition.
     #[error("{detail}")]
     Conflict {
-        /// The server's words.
+        /// The server's error details.
         detail: Box<Detail>,
-        /// The present version; 0 if the key is not there.
+        /// The current version, or 0 if the key does not exist.
         version: u64,
-        /// The present value, if the key is there and the value is short.
+        /// The current value, if the key exists and the value is small.
         value: Option<Value>,
     },
-    /// Not done: the value has a type with which the operation can do nothing.
+    /// Not applied: the operation does not support the value's type.
     #[error("{0}")]
     WrongType(Box<Detail>),
-    /// Not done, and in vain to repeat as it is: malformed, too large, not implemented.
+    /// Not applied, and a retry would fail too: the request is malformed, too large or not implemented.
     #[error("{0}")]
     Rejected(Box<Detail>),
-    /// Not done: no quorum, not ready, too busy, or full, at every endpoint until the deadline.
+    /// Not applied: until the deadline, every endpoint had no quorum or was not ready, overloaded or full.
     #[error("{0}")]
     Unavailable(Box<Detail>),
-    /// Not done: no endpoint could be connected to.
+    /// Not applied: no endpoint was reachable.
     #[error("cannot connect to any of {}", tried.iter().map(|(e, why)| format!("{e} ({why})")).collect::<Vec<_>>().join(", "))]
     CannotConnect {
-        /// The endpoints and what each said.
+        /// Each endpoint that was tried, with its error.
         tried: Vec<(String, String)>,
     },
-    /// It is not known whether it was done. Read the key before you do it again.
+    /// Outcome unknown: the operation may have been applied. Read the key before retrying.
     #[error("{0}")]
     Unknown(Box<Detail>),
 }
 
 impl Error {
-    /// What became of the operation.
+    /// Whether the operation may have taken effect.
     pub fn outcome(&self) -> Outcome {
         match self {
             Error::Unknown(_) => Outcome::Unknown,
@@ -95,7 +95,7 @@ impl Error {
         }
     }
 
-    /// The server's words, if there are any.
+    /// The error's details, if it has any.
     pub fn detail(&self) -> Option<&Detail> {
         match self {
             Error::NotFound(d)
@@ -108,7 +108,7 @@ impl Error {
         }
     }
 
-    /// The endpoint and this client do not trust each other, or do not both speak TLS.
+    /// A TLS failure: one side does not trust the other, or only one side uses TLS.
     pub(crate) fn insecure(endpoint: &str, problem: &tls::Error) -> Error {
         Error::Rejected(Box::new(Detail {
             code: problem.code().into(),
@@ -121,29 +121,29 @@ impl Error {
         }))
     }
 
-    /// Whether it is one of those.
+    /// Whether this is a TLS failure.
     pub(crate) fn is_insecure(&self) -> bool {
         self.detail().is_some_and(|d| d.code.starts_with("KV-TLS-"))
     }
 
-    /// No answer until the deadline, from a connection that was there.
+    /// The deadline passed without a response on an established connection.
     pub(crate) fn timed_out(endpoint: &str, waited: core::time::Duration) -> Error {
         Error::Unknown(Box::new(Detail {
             code: "KV-OP-002".into(),
-            message: "no answer came in time; it is not known whether the operation was done".into(),
+            message: "the request timed out; the operation may or may not have been applied".into(),
             cause: format!("{endpoint} did not answer within {waited:?}"),
-            fix: "read the key to see, before you do it again; a longer deadline waits longer".into(),
+            fix: "read the key before retrying; consider a longer deadline".into(),
             metadata: BTreeMap::new(),
             status: Code::DeadlineExceeded,
             endpoint: endpoint.to_owned(),
         }))
     }
 
-    /// An answer that is not what the method answers.
+    /// A response that is not valid for the method.
     pub(crate) fn nonsense(endpoint: &str, what: &str) -> Error {
         Error::Unknown(Box::new(Detail {
             code: "KV-CONN-002".into(),
-            message: "the answer cannot be understood".into(),
+            message: "the response is malformed".into(),
             cause: what.to_owned(),
             fix: "check that client and server have the same version".into(),
             metadata: BTreeMap::new(),
@@ -174,19 +174,19 @@ impl Error {
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) error: Error,
-    /// Whether the same may be tried again, here or elsewhere, without the risk of doing it twice.
+    /// Whether the request can be retried, at any node, without the risk of applying it twice.
     pub(crate) is_safe_to_retry: bool,
     /// Whether the connection could not be made or broke.
     pub(crate) is_connection: bool,
 }
 
-/// A message without the code before it and the cause after it, which are told apart.
+/// Strips the code prefix and the cause suffix from a message; both have their own fields.
 fn bare(message: &str, code: &str, cause: &str) -> String {
     let message = message.strip_prefix(&format!("{code}: ")).unwrap_or(message);
     message.strip_suffix(&format!(": {cause}")).unwrap_or(message).to_owned()
 }
 
-/// What a status means for an operation that only reads, or one that writes.
+/// Classifies a gRPC status. `is_read` says that the operation is safe to repeat.
 pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
     if let Some(info) = status.get_details_error_info().filter(|i| i.domain == ERROR_DOMAIN) {
         let get = |name: &str| info.metadata.get(name).cloned().unwrap_or_default();
@@ -203,7 +203,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
             endpoint: endpoint.to_owned(),
             code,
         });
-        // Another node may have room for a connection.
+        // Another node may be below its connection limit.
         let may_pass = matches!(status.code(), Code::Unavailable)
             || matches!(detail.code.as_str(), "KV-OP-003" | "KV-REQ-005" | "KV-CON-004");
         return Failed {
@@ -214,10 +214,10 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
     }
     if is_no_grpc(status) {
         let cause =
-            "it does not speak gRPC, as the client port of a kvnode does (8000, not 14195)".to_owned();
+            "it does not speak gRPC; use the client port of a kvnode (8000, not 14195)".to_owned();
         return Failed {
             error: Error::CannotConnect { tried: vec![(endpoint.to_owned(), cause)] },
-            // It will not learn it meanwhile.
+            // A retry would reach the same wrong server.
             is_safe_to_retry: false,
             is_connection: true,
         };
@@ -242,9 +242,9 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
     }
     let detail = Box::new(Detail {
         code: "KV-CONN-003".into(),
-        message: "the connection broke before the answer came".into(),
+        message: "the connection broke before the response arrived".into(),
         cause,
-        fix: "read the key to see, before you do it again".into(),
+        fix: "read the key before retrying: the operation may have been applied".into(),
         metadata: BTreeMap::new(),
         status: status.code(),
         endpoint: endpoint.to_owned(),
@@ -254,7 +254,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
     if is_foreign {
         let detail = Box::new(Detail {
             code: if status.code() == Code::Unimplemented { "KV-CONN-002" } else { "KV-CONN-004" }.into(),
-            message: "the endpoint refuses the call".into(),
+            message: "the endpoint rejected the call".into(),
             fix: "check that the endpoint is the client port (8000) of a kvnode of this version".into(),
             ..*detail
         });
@@ -292,8 +292,8 @@ fn conflict(status: &Status) -> Option<v1::Conflict> {
     prost::Message::decode(any.value.as_slice()).ok()
 }
 
-/// Whether the server certainly did nothing: no connection could be made, or it ended before the request was sent, or
-/// the server said with its GOAWAY, as when it stops in an orderly way, that it did not look at the request.
+/// Whether the server certainly did nothing: connecting failed, the connection closed before the request was
+/// sent, or the server's GOAWAY (as in a graceful shutdown) says that it did not process the request.
 fn is_never_sent(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(e) = next {
@@ -311,12 +311,12 @@ fn is_never_sent(status: &Status) -> bool {
     false
 }
 
-/// Whether no connection was made in time. That a connection which was there has ended so is an error of the system's.
+/// Whether connecting timed out. A timeout on an established connection is an OS error instead.
 fn is_connection_late(e: &io::Error) -> bool {
     e.get_ref().is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
 }
 
-/// Whether what answered has no idea of HTTP/2: the text of an HTTP/1.1 answer, read as a frame, is far too long.
+/// Whether the peer does not speak HTTP/2: an HTTP/1.1 response, parsed as a frame, has an excessive length.
 fn is_no_grpc(status: &Status) -> bool {
     let is_text =
         |e: &h2::Error| e.is_go_away() && !e.is_remote() && e.reason() == Some(h2::Reason::FRAME_SIZE_ERROR);
@@ -330,7 +330,7 @@ fn is_no_grpc(status: &Status) -> bool {
     false
 }
 
-/// A GOAWAY ends only those streams with its own error that come after the last one that the server took.
+/// A GOAWAY's error is reported only for streams after the last one that the server accepted.
 fn is_left_undone(e: &h2::Error) -> bool {
     e.is_go_away() && e.is_remote() && e.reason() == Some(h2::Reason::NO_ERROR)
 }

@@ -75,7 +75,7 @@ impl Client {
             if failed.is_connection {
                 node.rest();
             }
-            // A wrong certificate or port does not get better by waiting.
+            // Retrying cannot fix a wrong certificate or port.
             if failed.is_safe_to_retry && !failed.error.is_insecure() {
                 idle.push_back(node);
             }
@@ -113,7 +113,7 @@ impl Client {
         }
     }
 
-    /// Whether there is, or may come to be, more than one node to choose from.
+    /// Whether there is more than one node to choose from, or routing may discover more.
     pub(crate) fn can_fail_over(&self) -> bool {
         self.0.given.len() > 1 || self.0.config.is_routing
     }

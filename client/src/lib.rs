@@ -1,8 +1,8 @@
 //! The Rust client of kvnode, a peer-to-peer strongly consistent key-value store.
 //!
-//! A [`Client`] keeps connections to several nodes, fails over between them, asks the node that serves a key
-//! directly where it can, and repeats what is safe to repeat within a deadline. It never repeats a write of
-//! which the outcome is not known: that is [`Error::Unknown`], and everything else was definitely not done.
+//! A [`Client`] keeps connections to several nodes, fails over between them, routes requests directly to the
+//! node that serves a key where it can, and retries within a deadline when that is safe. It never retries a
+//! write whose outcome is unknown: that is [`Error::Unknown`]. Every other error means "not applied".
 //!
 //! ```no_run
 //! use client::{Client, Condition, Value};
@@ -61,11 +61,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// The pause after the first failed attempt; it doubles with each further one.
+/// The backoff after the first failed attempt. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest pause between attempts.
+/// The maximum backoff between attempts.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// The members and the ring are asked for again after this, when the client is used.
+/// The members and routes are refreshed on the first call after they reach this age.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A key's value and its version.
@@ -73,20 +73,20 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 pub struct Entry {
     /// The value.
     pub value: Value,
-    /// Its version; it grows with each change of the key.
+    /// The version, which increases with each change to the key.
     pub version: u64,
 }
 
-/// What came of a deletion.
+/// The result of a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// Whether the key was there.
+    /// Whether the key existed.
     pub existed: bool,
-    /// The version of the deletion, or the one remembered.
+    /// The version of the deletion or, if the key did not exist, the last version that the ring remembers.
     pub version: u64,
 }
 
-/// How a client is to behave; see [`Client::builder`].
+/// Configures a client; see [`Client::builder`].
 #[derive(Clone, Debug)]
 pub struct Builder {
     endpoints: Vec<String>,
@@ -98,7 +98,7 @@ pub struct Builder {
     token: Option<Token>,
 }
 
-/// A user's token, which is not printed.
+/// A bearer token, redacted in `Debug` output.
 #[derive(Clone)]
 struct Token(String);
 
@@ -109,66 +109,66 @@ impl fmt::Debug for Token {
 }
 
 impl Builder {
-    /// Says with each call who is there, to nodes that have a users' file: a token that `kvnode user` made.
+    /// Sets the bearer token, created by `kvnode user`, for nodes that have a users file.
     pub fn token(mut self, token: impl Into<String>) -> Builder {
         self.token = Some(Token(token.into()));
         self
     }
 
-    /// How long an operation may take with all its attempts. Default: 10 s.
+    /// Sets the deadline for an operation, including all retries. Default: 10 s.
     pub fn deadline(mut self, deadline: Duration) -> Builder {
         self.deadline = deadline;
         self
     }
 
-    /// How long a connection may take to be made. Default: 1 s.
+    /// Sets the timeout for establishing a connection. Default: 1 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Builder {
         self.connect_timeout = timeout;
         self
     }
 
-    /// Connections to each node, used in turn. Default: 1.
+    /// Sets the number of connections to each node, used round-robin. Default: 1.
     pub fn connections(mut self, connections: usize) -> Builder {
         self.connections = connections;
         self
     }
 
-    /// Whether to learn the members and ask the node that serves a key first. Default: yes. Nodes that cannot
-    /// be reached under the address they advertise are left out.
+    /// Whether to discover the members and send each request first to the node that serves its key. Nodes that
+    /// are unreachable at their advertised address are skipped. Default: true.
     pub fn routes_to_home(mut self, is_routing: bool) -> Builder {
         self.is_routing = is_routing;
         self
     }
 
-    /// The certificate of the authority that the servers' certificates are of, in PEM. Endpoints without a scheme are then
-    /// spoken to over TLS, as those with `https://` are. The files are read anew at each connection.
+    /// Sets the CA certificate (PEM) used to verify servers. Endpoints without a scheme then use TLS, like those
+    /// with `https://`. The TLS files are reloaded for each connection.
     pub fn ca_file(mut self, ca: impl Into<PathBuf>) -> Builder {
         self.security.files.ca = Some(ca.into());
         self
     }
 
-    /// The certificate that is shown to servers, and its key, in PEM.
+    /// Sets the client certificate and its private key (PEM), for mutual TLS.
     pub fn cert_files(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Builder {
         self.security.files.certificate = Some(certificate.into());
         self.security.files.key = Some(key.into());
         self
     }
 
-    /// The same files together, as settings name them.
+    /// Sets the CA certificate, client certificate and key at once.
     pub fn files(mut self, files: Files) -> Builder {
         self.security.files = files;
         self
     }
 
-    /// Takes every server that has a certificate of the authority, whatever its name is: for an authority that issues
-    /// servers' certificates to the nodes of the ring alone, which may then be at any address. Default: no.
+    /// Whether to skip host name verification and accept any server certificate signed by the CA. Use it only if
+    /// the CA issues server certificates to this ring's nodes alone; they can then have any address. Default: false.
     pub fn takes_any_name(mut self, takes_any_name: bool) -> Builder {
         self.security.takes_any_name = takes_any_name;
         self
     }
 
-    /// Whether endpoints without a scheme that do not speak TLS are spoken to without it, while a ring is being switched
-    /// over. Default: no.
+    /// Whether endpoints without a scheme fall back to plaintext if the server does not speak TLS. Use it while
+    /// migrating a ring to TLS. Default: false.
     pub fn falls_back_to_plain(mut self, falls_back: bool) -> Builder {
         self.security.falls_back_to_plain = falls_back;
         self
@@ -196,7 +196,7 @@ impl Builder {
             match node.channel().await {
                 Ok(_) => return Ok(client),
                 Err(Error::CannotConnect { tried: why }) => tried.extend(why),
-                // Another one may have a better certificate.
+                // Another endpoint may have a valid certificate.
                 Err(other) => refused = refused.or(Some(other)),
             }
             node.rest();
@@ -212,18 +212,18 @@ pub struct Client(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     given: Vec<Arc<Node>>,
-    /// Members that answered under their advertised address, by node id.
+    /// Members that are reachable at their advertised address, by node ID.
     learned: RwLock<BTreeMap<String, Arc<Node>>>,
     routes: RwLock<Option<Arc<Routes>>>,
     refreshed: RwLock<Option<Instant>>,
     turn: AtomicUsize,
     config: Builder,
-    /// What each call says of its sender.
+    /// The `Authorization` header of each call.
     authorization: Option<HeaderValue>,
 }
 
 impl Inner {
-    /// A member that is spoken to as the endpoints are.
+    /// Creates a node for a discovered member, with the scheme of the first configured endpoint.
     fn given_like(&self, address: &str) -> Node {
         let new = |endpoint: &str| Node::new(endpoint, &self.config, self.authorization.clone());
         match self.given.first().map(|n| n.scheme) {
@@ -240,7 +240,7 @@ impl Client {
         Client::builder(endpoints).connect().await
     }
 
-    /// A client to be configured before it connects.
+    /// Returns a builder for configuring a client before it connects.
     pub fn builder<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Builder {
         Builder {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -253,7 +253,7 @@ impl Client {
         }
     }
 
-    /// How long a transaction may take with everything that it is begun anew for.
+    /// The deadline for a transaction, including all retries.
     pub(crate) fn transaction_deadline(&self) -> Duration {
         self.0.config.deadline
     }
@@ -269,7 +269,7 @@ impl Client {
         }
         let learned = inner.learned.read();
         let all = || inner.given.iter().chain(learned.values());
-        // The endpoints in the order given, from the one that answered last; those that rest come last.
+        // Try the endpoints in order, starting at the current one. Those that failed recently come last.
         let turn = inner.turn.load(Ordering::Relaxed);
         let n = inner.given.len() + learned.len();
         let rotated = || all().cycle().skip(turn % n.max(1)).take(n);
@@ -277,7 +277,7 @@ impl Client {
         fit.or_else(|| rotated().next()).cloned()
     }
 
-    /// Runs `call` until it has an answer, a failure that must not be repeated, or the deadline passes.
+    /// Retries `call` until it succeeds, fails in a way that is not safe to retry, or the deadline passes.
     async fn run<T, F, A>(&self, key: Option<&str>, is_read: bool, call: F) -> Result<(T, Arc<Node>), Error>
     where
         F: Fn(Channel) -> A,
@@ -288,12 +288,12 @@ impl Client {
         self.run_within(attempt_max, key, is_read, call).await
     }
 
-    /// What can be asked for again has no more time than this at one node: that one may be silent, and others there.
+    /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node.
     pub(crate) fn attempt_max(&self) -> Duration {
         self.0.config.deadline / 2
     }
 
-    /// The same; a node that has not answered after `attempt_max` is left.
+    /// Like [`Client::run`], but abandons an attempt after `attempt_max`.
     pub(crate) async fn run_within<T, F, A>(
         &self,
         attempt_max: Duration,
@@ -339,7 +339,7 @@ impl Client {
             attempt += 1;
             let is_untried = failed.is_connection && attempt <= self.0.given.len();
             let wait = if is_untried { Duration::ZERO } else { jittered(pause) };
-            // Certificates do not get better by waiting, but another node may take them.
+            // Waiting cannot fix a certificate error, but an untried node may accept the connection.
             let is_hopeless = !is_untried && failed.error.is_insecure();
             if !failed.is_safe_to_retry || is_hopeless || Instant::now() + wait >= deadline {
                 return Err(failed.error);
@@ -351,7 +351,7 @@ impl Client {
         }
     }
 
-    /// Learns members and ring anew if that was long ago, beside the operation that is going on.
+    /// Refreshes the members and routes in a background task if they are stale.
     fn refresh_in_background(&self) {
         if !self.0.config.is_routing {
             return;
@@ -401,7 +401,7 @@ impl Client {
         *self.0.routes.write() = routes;
     }
 
-    /// Connects to a member under its advertised address and makes sure that it is the one.
+    /// Connects to a member at its advertised address and verifies its node ID.
     async fn meet(&self, id: &str, address: &str) -> Option<Arc<Node>> {
         let config = &self.0.config;
         let given = self.0.given.iter().find(|n| n.address == address).cloned();

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-/// An endpoint that could not be connected to is not tried first again for this long.
+/// How long an unreachable endpoint is tried only as a last resort.
 const REST: Duration = Duration::from_secs(2);
 
 /// One server and the connections to it.
@@ -26,11 +26,11 @@ pub(crate) struct Node {
     channels: Mutex<Vec<Channel>>,
     next: AtomicUsize,
     rests_until: Mutex<Option<Instant>>,
-    /// Held while connections are made: whoever waits for them meanwhile takes the same.
+    /// Held while connecting, so that concurrent callers share the new connections.
     connecting: tokio::sync::Mutex<()>,
     connections: usize,
     connect_timeout: Duration,
-    /// What each call says of its sender.
+    /// The `Authorization` header of each call.
     authorization: Option<HeaderValue>,
     pub(crate) scheme: Scheme,
     security: Security,
@@ -43,7 +43,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// An endpoint `HOST:PORT`, perhaps with a scheme before it, not connected yet.
+    /// Creates an unconnected node for `HOST:PORT`, which may have a scheme.
     pub(crate) fn new(address: &str, config: &Builder, authorization: Option<HeaderValue>) -> Node {
         let (scheme, address) = Scheme::of(address, &config.security);
         Node {
@@ -64,12 +64,12 @@ impl Node {
         }
     }
 
-    /// Whether it may be tried first.
+    /// Whether the node may be tried first, because it has not failed recently.
     pub(crate) fn is_fit(&self) -> bool {
         self.rests_until.lock().is_none_or(|t| t <= Instant::now())
     }
 
-    /// It could not be reached.
+    /// Deprioritizes the node after a failure.
     pub(crate) fn rest(&self) {
         *self.rests_until.lock() = Some(Instant::now() + REST);
     }
@@ -108,7 +108,7 @@ impl Node {
         })
     }
 
-    /// One of its connections; makes them if there are none.
+    /// Returns one of the node's connections, connecting first if there are none.
     pub(crate) async fn channel(&self) -> Result<Channel, Error> {
         if let Some(channel) = self.ready() {
             return Ok(channel);
@@ -166,11 +166,11 @@ impl Node {
         Ok(first)
     }
 
-    /// What a status means for an operation that only reads, or one that writes.
+    /// Classifies a gRPC status, recognizing TLS failures. `is_read` says that the operation is safe to repeat.
     pub(crate) fn failed(&self, status: &Status, is_read: bool) -> Failed {
-        // Anything else may have happened in the middle of a call.
+        // The excluded errors can also occur mid-call, when the outcome is unknown.
         let is_refused = |p: &tls::Error| !matches!(p, tls::Error::NoTls | tls::Error::Other(_));
-        // What a server answers has no source.
+        // Only transport errors have a source; a status sent by the server has none.
         let broke = status.source().is_some();
         let problem = || self.security.problem(status).or_else(|| self.refusal.get()).filter(is_refused);
         match broke.then(problem).flatten() {

@@ -1,6 +1,6 @@
-//! Which node serves a key: the owner of the key's home, as some node saw the ring lately.
+//! Client-side routing: maps a key to the node that serves it, from one node's recent view of the ring.
 //!
-//! All of it is a hint. A wrong one costs a hop, since every node serves every key.
+//! Routes are only hints. A stale one costs an extra hop, since any node can serve any key.
 
 use crate::pool::Node;
 use proto::v1;
@@ -8,16 +8,16 @@ use ring::Space;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The owners of the home slots.
+/// The owner of each range of the key space.
 #[derive(Debug)]
 pub(crate) struct Routes {
     space: Space,
-    /// By slot and first offset: the last offset and the owner.
+    /// Maps (slot, first offset) to (last offset, owner).
     pieces: BTreeMap<(u8, u128), (u128, Arc<Node>)>,
 }
 
 impl Routes {
-    /// From a node's view of the ring and the nodes that can be reached, by id.
+    /// Builds routes from a node's view of the ring and the reachable nodes, keyed by ID.
     pub(crate) fn new(ring: &v1::RingResponse, nodes: &BTreeMap<String, Arc<Node>>) -> Option<Routes> {
         let space = Space::new(u8::try_from(ring.replication_factor).ok()?)?;
         let mut pieces = BTreeMap::new();

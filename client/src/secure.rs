@@ -1,4 +1,4 @@
-//! Connections over TLS, and those that may be.
+//! TLS connections, with an optional fallback to plaintext.
 
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tonic::transport::Uri;
 use tower_service::Service;
 
-/// Whom a client trusts, and who it is.
+/// The client's TLS settings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
     pub(crate) files: Files,
@@ -21,14 +21,14 @@ pub(crate) struct Security {
     pub(crate) falls_back_to_plain: bool,
 }
 
-/// How an endpoint is spoken to.
+/// Whether an endpoint uses TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scheme {
     /// Without TLS.
     Http,
     /// Over TLS.
     Https,
-    /// Over TLS if it speaks that.
+    /// Over TLS if the server supports it, otherwise plaintext.
     Either,
 }
 
@@ -69,7 +69,7 @@ impl Security {
         }
     }
 
-    /// What is wrong with TLS, if that is why something failed.
+    /// Finds the TLS error, if any, in the source chain of `e`.
     pub(crate) fn problem(&self, e: &(dyn StdError + 'static)) -> Option<tls::Error> {
         let mut next = Some(e);
         while let Some(e) = next {
@@ -85,8 +85,8 @@ impl Security {
     }
 }
 
-/// Why the last connection to a server ended, if that had to do with TLS. With TLS 1.3 a client hears only after the handshake
-/// that its certificate is refused, and what HTTP/2 makes of that error is a text.
+/// The TLS error, if any, that closed the last connection to a server. With TLS 1.3, a client learns only after
+/// the handshake that its certificate was rejected, and the HTTP/2 layer reduces that error to a string.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Refusal(Arc<Mutex<Arc<OnceLock<tls::Error>>>>);
 
@@ -96,7 +96,7 @@ impl Refusal {
     }
 }
 
-/// Makes connections for a channel, the first one and those after it.
+/// Establishes a channel's connections, including reconnects.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     pub(crate) security: Security,
@@ -124,7 +124,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A connection that remembers why the server ended it.
+/// A connection that records the TLS error that closed it.
 #[derive(Debug)]
 pub(crate) struct Watched {
     stream: Stream,
@@ -142,7 +142,7 @@ impl AsyncRead for Watched {
         if let Err(e) = &read
             && let Some(problem) = self.security.problem(e)
         {
-            // The first one is the cause of the others.
+            // Keep the first error, which causes the later ones.
             let _ = self.ended.set(problem);
         }
         Poll::Ready(read)

@@ -1,4 +1,4 @@
-//! Transactions from a closure.
+//! Optimistic transactions, written as closures and retried on conflict.
 
 use crate::batch::{Answer, Operation, answers_of};
 use crate::channel::Channel;
@@ -16,17 +16,17 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
 
-/// The code of a transaction that met others.
+/// The error code for a transaction conflict.
 const CONFLICT: &str = "KV-TX-001";
-/// The pause after the first conflict; it grows with their number.
+/// The backoff after the first conflict. It grows linearly with the number of conflicts.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(3);
 
-/// A transaction under way, in the closure of [`Client::transaction`].
+/// A transaction in progress, passed to the closure of [`Client::transaction`].
 ///
-/// Its operations see its own writes. What it reads may be of different moments until it commits; a transaction
-/// that saw what never was together does not commit.
+/// Its operations see its own writes. Reads are validated at commit, so until then they may be mutually
+/// inconsistent; a transaction that read an inconsistent state does not commit.
 ///
-/// Cloning it gives another hand on the same transaction; its operations are executed one after the other.
+/// Clones are handles to the same transaction. Its operations execute sequentially.
 #[derive(Clone, Debug)]
 pub struct Transaction(Arc<Inner>);
 
@@ -35,7 +35,7 @@ struct Inner {
     client: Client,
     log: Mutex<bytes::Bytes>,
     conflicts: u32,
-    /// Whether it only read when it was tried before.
+    /// Whether the previous attempt was read-only.
     only_reads: bool,
     has_written: AtomicBool,
 }
@@ -49,7 +49,7 @@ fn is_conflict(e: &Error) -> bool {
 }
 
 impl Transaction {
-    /// The value of `key` and its version, or nothing if it is not there. Version 0 is that of an own write.
+    /// Returns the value and version of `key`, or `None`. The transaction's own writes have version 0.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         match self.one(Operation::get(key)).await {
             Ok(a) => Ok(a.value.map(|value| Entry { value, version: a.version })),
@@ -63,27 +63,27 @@ impl Transaction {
         self.one(Operation::put(key, value, Condition::Always)).await.map(drop)
     }
 
-    /// Removes `key` when the transaction commits; whether it is there.
+    /// Removes `key` when the transaction commits. Returns whether it exists.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
         Ok(self.one(Operation::delete(key, Condition::Always)).await?.existed)
     }
 
-    /// Writes `new` to `key` if its value is `old`; if not, the transaction cannot commit any more.
+    /// Writes `new` to `key` if its value is `old`. Otherwise the transaction can no longer commit.
     pub async fn test_and_set(&self, key: &str, old: &Value, new: &Value) -> Result<(), Error> {
         self.one(Operation::test_and_set(key, old, new)).await.map(drop)
     }
 
-    /// Adds `by` to the number at `key`; a missing key counts as zero. The sum.
+    /// Adds `by` to the number at `key` and returns the sum. A missing key counts as zero.
     pub async fn add_on_number(&self, key: &str, by: &Value) -> Result<Option<Value>, Error> {
         Ok(self.one(Operation::add_on_number(key, by)).await?.value)
     }
 
-    /// Puts `add` before the list at `key`, then removes the first occurrence of each of `remove`.
+    /// Prepends `add` to the list at `key`, then removes the first occurrence of each of `remove`.
     pub async fn add_del_on_list(&self, key: &str, add: &[Value], remove: &[Value]) -> Result<(), Error> {
         self.one(Operation::add_del_on_list(key, add, remove)).await.map(drop)
     }
 
-    /// Several operations in one call, one after the other.
+    /// Runs several operations in order, in one call.
     pub async fn run(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
         if operations.iter().any(|o| !matches!(o.0.kind, Some(Op::Get(_)))) {
             self.0.has_written.store(true, Ordering::Relaxed);
@@ -111,7 +111,7 @@ impl Transaction {
         all.pop().unwrap_or_else(|| Err(Error::nonsense("the server", "no result of an operation")))
     }
 
-    /// Commits. An outcome that was not told is asked for until it is, or the deadline passes.
+    /// Commits. If the outcome is unknown, repeats the commit until it is known or the deadline passes.
     async fn commit(&self, deadline: Instant) -> Result<(), Error> {
         let random = RandomState::new();
         let halves = [random.hash_one(1u8).to_be_bytes(), random.hash_one(2u8).to_be_bytes()];
@@ -136,7 +136,7 @@ impl Transaction {
             };
             match (&failed, &doubt) {
                 (Error::Unknown(_), None) => doubt = Some(failed),
-                // That it could not be asked for says nothing of the first time.
+                // A failed retry says nothing about the outcome of the first attempt.
                 (
                     Error::Unknown(_)
                     | Error::Unavailable(_)
@@ -163,8 +163,8 @@ fn committed(answer: &v1::ExecuteResponse, endpoint: &str) -> Result<(), Error> 
     Err(Error::Rejected(Box::new(Detail {
         code: "KV-TX-004".into(),
         message: format!("the transaction was not committed: its operation on key \"{key}\" failed"),
-        cause: "the operation was answered with the reason".into(),
-        fix: "end the closure with the error of the operation".into(),
+        cause: "the operation returned an error with the reason".into(),
+        fix: "return the operation's error from the closure".into(),
         metadata: BTreeMap::from([("key".to_owned(), key)]),
         status: Code::FailedPrecondition,
         endpoint: endpoint.to_owned(),
@@ -174,9 +174,9 @@ fn committed(answer: &v1::ExecuteResponse, endpoint: &str) -> Result<(), Error> 
 impl Client {
     /// Runs `body` as a transaction and commits it: strictly serializable over all keys that it touches.
     ///
-    /// After a conflict the closure runs anew, until it commits or the deadline passes, so it should do nothing
-    /// outside but through the transaction. If it returns an error nothing is committed. A commit whose answer was
-    /// lost is asked for; only if nobody can say is it [`Error::Unknown`].
+    /// After a conflict, the closure is retried until it commits or the deadline passes, so it should have no side
+    /// effects outside the transaction. If it returns an error, nothing is committed. If the commit's response is
+    /// lost, the client queries the outcome, and returns [`Error::Unknown`] only if no node can report it.
     ///
     /// ```no_run
     /// # use client::{Client, Error, Value};

@@ -1,4 +1,4 @@
-//! Many keys changed in one revision.
+//! Atomic, conditional changes to several keys of a collection.
 
 use super::range::{Item, Page, Range, Span};
 use crate::Value;
@@ -18,44 +18,44 @@ impl Compare {
         Compare::new(Span::key(key), relation, target)
     }
 
-    /// It has to hold for each key of a span; if none is there, for one that is not.
+    /// A condition that must hold for every key in `span`. An empty span is compared as one missing key.
     pub fn new(span: Span, relation: Relation, target: Target) -> Compare {
         let (span, relation, target) = (Some(span.0), relation.into(), Some(target));
         Compare(v1::Compare { span, relation, target })
     }
 
-    /// The key is not there.
+    /// The key does not exist.
     pub fn absent(key: &str) -> Compare {
         Compare::key(key, Relation::Equal, Target::Created(0))
     }
 
-    /// The key is there.
+    /// The key exists.
     pub fn present(key: &str) -> Compare {
         Compare::key(key, Relation::NotEqual, Target::Created(0))
     }
 
-    /// The key was changed last by this revision.
+    /// The key was last modified at `revision`.
     pub fn changed(key: &str, revision: u64) -> Compare {
         Compare::key(key, Relation::Equal, Target::Changed(revision))
     }
 
-    /// The key is there, made by this revision.
+    /// The key exists and was created at `revision`.
     pub fn created(key: &str, revision: u64) -> Compare {
         Compare::key(key, Relation::Equal, Target::Created(revision))
     }
 
-    /// The key is there with this value.
+    /// The key exists and has this value.
     pub fn value(key: &str, value: &Value) -> Compare {
         Compare::key(key, Relation::Equal, Target::Value(value_to_wire(value)))
     }
 }
 
-/// A change of a collection: all of its operations or none, in one revision. It may write a key once.
+/// An atomic change to a collection, applied in one revision. It may write each key at most once.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Edit(pub(super) v1::EditRequest);
 
 impl Edit {
-    /// One that does nothing.
+    /// Creates an empty edit.
     pub fn new() -> Edit {
         Edit::default()
     }
@@ -65,13 +65,13 @@ impl Edit {
         self
     }
 
-    /// Only if this holds, too.
+    /// Adds a condition. All conditions must hold.
     pub fn when(mut self, condition: Compare) -> Edit {
         self.0.conditions.push(condition.0);
         self
     }
 
-    /// What is done instead if a condition does not hold.
+    /// Sets the edit that is applied instead if a condition does not hold.
     pub fn otherwise(mut self, other: Edit) -> Edit {
         self.0.otherwise = if other.0.conditions.is_empty() {
             other.0.then
@@ -81,12 +81,12 @@ impl Edit {
         self
     }
 
-    /// Writes a key, which has no lease then.
+    /// Writes a key, detaching it from any lease.
     pub fn put(self, key: &str, value: &Value) -> Edit {
         self.put_with(key, value, 0)
     }
 
-    /// Writes a key that ends with a lease.
+    /// Writes a key and attaches it to a lease.
     pub fn put_with(self, key: &str, value: &Value, lease: i64) -> Edit {
         let (key, value) = (key.to_owned(), Some(value_to_wire(value)));
         self.and(Kind::Put(v1::PutItem { key, value, lease, ..Default::default() }))
@@ -97,38 +97,38 @@ impl Edit {
         self.and(Kind::Delete(v1::DeleteItems { span: Some(span.0), shows_before: false }))
     }
 
-    /// Reads keys, with what the operations before have done.
+    /// Reads keys. The read sees the earlier operations of this edit.
     pub fn read(self, range: Range) -> Edit {
         self.and(Kind::Range(range.0))
     }
 
-    /// Another change as part of this one.
+    /// Adds a nested edit.
     pub fn edit(self, edit: Edit) -> Edit {
         self.and(Kind::Edit(edit.0))
     }
 }
 
-/// What came of a change.
+/// The result of an [`Edit`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Edited {
     /// Whether all conditions held.
     pub succeeded: bool,
-    /// The collection's revision after it: that of the change, if it changed anything.
+    /// The collection's revision after the edit: the edit's own revision, if it changed anything.
     pub revision: u64,
-    /// One for each operation that was done.
+    /// One result for each operation that was executed.
     pub results: Vec<Outcome>,
 }
 
-/// What came of an operation of a change.
+/// The result of one operation of an [`Edit`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// A key was written.
     Put,
-    /// So many keys were deleted.
+    /// The number of keys that were deleted.
     Deleted(u64),
     /// Keys were read.
     Read(Page),
-    /// Another change.
+    /// The result of a nested edit.
     Edited(Edited),
 }
 

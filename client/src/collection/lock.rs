@@ -1,9 +1,10 @@
-//! Locks and elections: whoever stands in a queue for longest has it.
+//! Locks and leader elections, built on a FIFO queue of keys.
 //!
-//! Everybody who waits has a key of its own with a lease of its own, so that the place of whoever dies is free within its time.
-//! The revision that made the key is its place, and the token of who holds the lock: higher than that of all before.
+//! Each waiter has its own key and lease, so a crashed waiter leaves the queue within its TTL. The key's creation
+//! revision is its place in the queue, and the holder's fencing token: higher than that of every earlier holder.
 //!
-//! Source: etcd's recipes for locks and elections. The keys are those of its clients, too: `NAME/LEASE`, the lease in hexadecimal.
+//! Source: etcd's lock and election recipes. Keys are named as by etcd's clients: `NAME/LEASE`, with the lease ID
+//! in hexadecimal.
 
 use super::Collection;
 use super::edit::{Compare, Edit};
@@ -47,13 +48,13 @@ impl Place {
     }
 }
 
-/// A lock that is held; see [`Collection::lock`]. Dropping it gives it up.
+/// A held lock; see [`Collection::lock`]. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct Lock(Place);
 
 impl Lock {
-    /// A number that is higher than that of whoever had the lock before. What is guarded refuses lower ones than it has seen, and so
-    /// whoever was paused, lost the lock and does not know it.
+    /// The fencing token, which is higher than that of every earlier holder. A guarded resource should reject
+    /// tokens below the highest it has seen. That stops a holder that lost the lock while it was paused.
     pub fn token(&self) -> u64 {
         self.0.revision
     }
@@ -69,7 +70,7 @@ impl Lock {
         &self.0.lease
     }
 
-    /// Gives it up, and waits until others may have it.
+    /// Releases the lock, and waits until others can acquire it.
     pub async fn unlock(self) -> Result<(), Error> {
         self.0.lease.revoke().await
     }
@@ -83,7 +84,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// A number that is higher than that of every leader before; see [`Lock::token`].
+    /// The fencing token, which is higher than that of every earlier leader; see [`Lock::token`].
     pub fn token(&self) -> u64 {
         self.place.revision
     }
@@ -98,7 +99,7 @@ impl Leadership {
         &self.place.lease
     }
 
-    /// Says something else as the leader; false if it is none any more.
+    /// Updates the leader's value. Returns false if this is no longer the leader.
     pub async fn proclaim(&self, value: &Value) -> Result<bool, Error> {
         let Place { lease, key, revision } = &self.place;
         let edit = Edit::new().when(Compare::created(key, *revision)).put_with(key, value, lease.id());
@@ -112,20 +113,20 @@ impl Leadership {
 }
 
 impl Collection {
-    /// Waits for a lock and takes it. It is lost when this process cannot renew it for `ttl`, of a second at least; dropping the
-    /// future leaves the queue.
+    /// Waits for a lock and acquires it. The lock is lost if this process cannot renew it for `ttl` (at least one
+    /// second). Dropping the future leaves the queue.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
         let place = self.queue(name, &Value::string(""), ttl).await?;
         Ok(Lock(first(name, place).await?))
     }
 
-    /// Waits until it leads in an election, and says `value` as the leader.
+    /// Waits to become the leader of an election, and publishes `value` as the leader's value.
     pub async fn campaign(&self, name: &str, value: &Value, ttl: Duration) -> Result<Leadership, Error> {
         let place = self.queue(name, value, ttl).await?;
         Ok(Leadership { collection: self.clone(), place: first(name, place).await? })
     }
 
-    /// Who leads in an election, with what it says, if somebody does.
+    /// Returns the key and value of the election's current leader, if there is one.
     pub async fn leader(&self, name: &str) -> Result<Option<Item>, Error> {
         let all = self.list(Span::prefix(&format!("{name}/"))).await?;
         Ok(all.items.into_iter().min_by_key(|i| i.created))
@@ -136,7 +137,7 @@ impl Collection {
         let key = format!("{name}/{:x}", lease.id());
         let join = Edit::new().when(Compare::absent(&key)).put_with(&key, value, lease.id());
         let seen = Edit::new().read(Range::of(Span::key(&key)).keys_only());
-        // Whoever is in the queue already, after an answer that was lost, keeps its place.
+        // Idempotent: a retry after a lost response keeps the place in the queue.
         let joined = lease.collection.edit_as(join.otherwise(seen), true).await?;
         let revision = joined.items().next().map_or(joined.revision, |i| i.created);
         Ok(Place { lease, key, revision })
@@ -156,7 +157,7 @@ impl Collection {
     }
 }
 
-/// Waits until nobody is in front. An outage is waited out for as long as the lease lasts.
+/// Waits until `place` is first in the queue. Outages are tolerated for as long as the lease lasts.
 async fn first(name: &str, place: Place) -> Result<Place, Error> {
     let collection = &place.lease.collection;
     let is_first = async || -> Result<bool, Error> {
@@ -192,7 +193,7 @@ fn lost(name: &str) -> Error {
         message: format!("lost the place in the queue for \"{name}\""),
         cause: "its lease could not be renewed in time, its key was deleted, or the ring was recreated"
             .into(),
-        fix: "stand in the queue again; a longer time to live lasts through longer pauses".into(),
+        fix: "join the queue again; a longer time to live tolerates longer pauses".into(),
         metadata: Default::default(),
         status: Code::NotFound,
         endpoint: String::new(),

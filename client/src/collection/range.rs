@@ -1,4 +1,4 @@
-//! Which keys are meant, and what they are.
+//! Key spans, range reads and their results.
 
 use crate::Value;
 use crate::error::Error;
@@ -6,7 +6,7 @@ use proto::client_api::value_from_wire;
 use proto::v1;
 use proto::v1::span::Kind;
 
-/// Keys of a collection that follow each other, by their bytes.
+/// A contiguous range of a collection's keys, in byte order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Span(pub(super) v1::Span);
 
@@ -16,12 +16,12 @@ impl Span {
         Span(v1::Span { kind: Some(Kind::Key(key.to_owned())) })
     }
 
-    /// All keys that begin so.
+    /// All keys with this prefix.
     pub fn prefix(prefix: &str) -> Span {
         Span(v1::Span { kind: Some(Kind::Prefix(prefix.to_owned())) })
     }
 
-    /// All keys from one on, to before another one.
+    /// All keys from `from` (inclusive) to `to` (exclusive).
     pub fn from_to(from: &str, to: &str) -> Span {
         let (from, to) = (from.to_owned(), to.to_owned());
         Span(v1::Span { kind: Some(Kind::FromTo(v1::FromTo { from, to })) })
@@ -33,41 +33,41 @@ impl Span {
     }
 }
 
-/// What is read of a collection.
+/// A range read: a span of keys and the options for reading it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Range(pub(super) v1::RangeRequest);
 
 impl Range {
-    /// All keys of a span, as they are now.
+    /// Reads all keys in `span` at the current revision.
     pub fn of(span: Span) -> Range {
         Range(v1::RangeRequest { span: Some(span.0), ..Default::default() })
     }
 
-    /// As they were at a revision.
+    /// Reads at `revision` instead of the current one.
     pub fn at(mut self, revision: u64) -> Range {
         self.0.revision = revision;
         self
     }
 
-    /// At most so many keys.
+    /// Returns at most this many keys.
     pub fn limit(mut self, keys: u64) -> Range {
         self.0.limit = keys;
         self
     }
 
-    /// Only those behind this key: the last one of the page before.
+    /// Returns only keys after `key`. To paginate, pass the last key of the previous page.
     pub fn after(mut self, key: &str) -> Range {
         key.clone_into(&mut self.0.after);
         self
     }
 
-    /// Without their values.
+    /// Omits the values.
     pub fn keys_only(mut self) -> Range {
         self.0.shows = v1::Shows::Keys.into();
         self
     }
 
-    /// Only how many there are.
+    /// Returns only the number of keys.
     pub fn count_only(mut self) -> Range {
         self.0.shows = v1::Shows::Count.into();
         self
@@ -79,15 +79,15 @@ impl Range {
 pub struct Item {
     /// The key.
     pub key: String,
-    /// Its value; none if it was deleted, or only keys were asked for.
+    /// The value, or `None` if the key was deleted or only keys were requested.
     pub value: Option<Value>,
-    /// The revision that made the key.
+    /// The revision that created the key (etcd's `create_revision`).
     pub created: u64,
-    /// The revision that changed it last.
+    /// The revision that last modified the key (etcd's `mod_revision`).
     pub changed: u64,
-    /// How often it was written since it was made.
+    /// The number of writes since the key was created (etcd's `version`).
     pub puts: u32,
-    /// The lease with which it ends; 0 if it has none.
+    /// The ID of the attached lease, or 0 if there is none.
     pub lease: i64,
 }
 
@@ -104,16 +104,16 @@ impl Item {
     }
 }
 
-/// Keys in their order, all of one moment.
+/// The result of a range read: keys in order, all at one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Page {
     /// The keys.
     pub items: Vec<Item>,
-    /// How many there are, if there are no more.
+    /// The number of matching keys. Valid only if `is_more` is false.
     pub count: u64,
-    /// Whether there are more than were asked for.
+    /// Whether more keys match than were returned.
     pub is_more: bool,
-    /// The revision that is shown.
+    /// The revision at which the keys were read.
     pub revision: u64,
 }
 

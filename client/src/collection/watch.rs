@@ -37,16 +37,16 @@ const HEDGE_DELAY: Duration = Duration::from_millis(500);
 pub struct Revision {
     /// The revision.
     pub revision: u64,
-    /// Its changes; no key twice.
+    /// The revision's changes, at most one per key.
     pub events: Vec<Event>,
 }
 
 /// A change of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// The key after it; without a value if it was deleted.
+    /// The key after the change. It has no value if it was deleted.
     pub item: Item,
-    /// The key before it, if it was there and that is known.
+    /// The key before the change, if it existed and its previous state is known.
     pub before: Option<Item>,
 }
 
