@@ -1,10 +1,11 @@
-//! The doors of the client port: who may ask for what.
+//! Authentication and authorization on the client port.
 //!
-//! A request passes two questions at the edge, and none inside:
-//! 1. Whether a browser sent it for a page that is not the node's ([`Access::check_page`]); always asked, but of plain gRPC over
-//!    HTTP/2, which no browser sends.
-//! 2. Who sent it ([`Access::caller`]), where there is a users' file. What the [`Caller`] may do is asked when a request is
-//!    handed to the core ([`crate::handle::NodeHandle`]), and with [`Caller::may`] by whatever does not go there.
+//! A request passes two checks at the edge, and none in the core:
+//! 1. The CSRF check ([`AccessControl::check_csrf`]) refuses what a browser sent for another site's page. It
+//!    applies to everything except plaintext gRPC over HTTP/2, which browsers cannot send.
+//! 2. Authentication ([`AccessControl::authenticate`]), if there is a users file. The permissions of the
+//!    [`Caller`] are checked when a request is submitted to the core ([`crate::handle::NodeHandle`]). Handlers
+//!    that bypass the core call [`Caller::authorize`] themselves.
 
 mod credentials;
 mod foreign;
@@ -28,28 +29,28 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use users::{Users, UsersFile};
 
-/// How often it is looked whether the users' file has changed. Secrets of containers are replaced without a word.
+/// How often the users file is polled for changes. Container secrets are replaced without a signal.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is asked of whoever wants something.
+/// The access rules of the client port.
 #[derive(Debug, Default)]
 pub struct Access {
     names: Names,
-    /// None if nobody is asked for a name.
+    /// `None` if authentication is off.
     users: Option<Known>,
 }
 
-/// The users' file, as it was read last.
+/// The last valid version of the users file.
 #[derive(Debug)]
 struct Known {
     path: PathBuf,
     users: RwLock<Arc<Users>>,
-    /// Why the file on disk is not the one in force.
+    /// Why the file on disk is not in force, if it is not.
     error: RwLock<Option<Report>>,
 }
 
 impl Access {
-    /// `names` are further ones under which browsers open this node's pages; `users` is the users' file.
+    /// `names` are additional host names under which browsers open the dashboard; `users` is the users file.
     pub fn new(names: &[String], users: Option<&Path>) -> Result<Access, Report> {
         let known = |path: &Path| {
             let users = Users::new(UsersFile::read(path)?, &Users::default());
@@ -58,17 +59,17 @@ impl Access {
         Ok(Access { names: Names::new(names), users: users.map(known).transpose()? })
     }
 
-    /// Whether callers are asked who they are.
+    /// Whether authentication is on.
     pub(crate) fn has_users(&self) -> bool {
         self.users.is_some()
     }
 
-    /// Refuses what a browser sent for a page that is not the node's own.
+    /// Refuses a request that a browser sent for another site's page.
     pub(crate) fn check_page<B>(&self, request: &Request<B>) -> Result<(), Report> {
         foreign::check(&self.names, request.method(), request.uri(), request.headers())
     }
 
-    /// On whose behalf a request is.
+    /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one.
     pub(crate) fn caller(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Report> {
         let Some(known) = &self.users else { return Ok(Caller::ANYBODY) };
         let users = known.users.read();
@@ -79,8 +80,8 @@ impl Access {
                 Some(user) if said.name.as_ref().is_none_or(|n| *n == user.name || n.is_empty()) => {
                     Ok(Caller::user(user, Some(&said.token)))
                 }
-                Some(_) => refused("its token belongs to another name than the one given with it"),
-                None => refused("its token is not one of the users' file"),
+                Some(_) => refused("the token belongs to a different user than the one named"),
+                None => refused("the token is not in the users file"),
             },
             Ok(None) => {
                 let certificate = extensions.get::<CertificateNames>();
@@ -88,15 +89,15 @@ impl Access {
                 match user {
                     Some(user) => Ok(Caller::user(user, None)),
                     None if certificate.is_some() => {
-                        refused("no name in its certificate is in the users' file")
+                        refused("no name in the client certificate is in the users file")
                     }
-                    None => refused("it says nothing of who sent it"),
+                    None => refused("the request has no credentials"),
                 }
             }
         }
     }
 
-    /// The token by which this node asks others for what they watch, if they know it.
+    /// The token with which this node fetches monitoring data from other nodes, if the users file has one.
     pub(crate) fn nodes_token(&self) -> Option<String> {
         self.users.as_ref().and_then(|known| known.users.read().nodes_token())
     }
@@ -108,7 +109,7 @@ impl Access {
         Some(format!("{} ({}): its last valid version stays in force", report.message, report.cause))
     }
 
-    /// Takes each new version of the users' file until `shutdown`. One that cannot be used changes nothing.
+    /// Reloads the users file whenever it changes, until `shutdown`. An invalid version changes nothing.
     pub(crate) async fn keep_current(self: Arc<Self>, shutdown: CancellationToken) {
         let Some(known) = &self.users else { return };
         let mut last = None;
@@ -128,7 +129,7 @@ impl Access {
                     tracing::warn!(
                         cause = report.cause,
                         fix = report.fix,
-                        "{}; the one before holds",
+                        "{}; the previous version stays in force",
                         report.message
                     );
                 }
@@ -144,7 +145,7 @@ impl Known {
         let before = Arc::clone(&self.users.read());
         let users = Users::new(file, &before);
         if is_new {
-            tracing::info!(users = users.count(), file = %self.path.display(), "took the new users' file");
+            tracing::info!(users = users.count(), file = %self.path.display(), "reloaded the users file");
         }
         *self.users.write() = Arc::new(users);
     }
@@ -153,9 +154,9 @@ impl Known {
 fn not_known(cause: &str) -> Report {
     Report::new(
         error::NOT_KNOWN,
-        "this node answers only those it knows; nothing was done",
+        "authentication is required; the request was not applied",
         cause,
-        "say who you are: --token TOKEN (KVNODE_TOKEN), 'Authorization: Bearer TOKEN', or log in on the dashboard; \
-         'kvnode user' makes tokens",
+        "authenticate with --token TOKEN (KVNODE_TOKEN) or 'Authorization: Bearer TOKEN', or log in on the dashboard; \
+         'kvnode user' creates tokens",
     )
 }

@@ -1,4 +1,4 @@
-//! What a request says of who sent it.
+//! Parsing of request credentials: the `Authorization` header and the login cookie.
 //!
 //! Source: RFC 6750, `Bearer`; RFC 7617, `Basic`; RFC 6265bis, `SameSite`.
 
@@ -8,31 +8,31 @@ use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderValue};
 use std::borrow::Cow;
 
-/// The cookie in which a browser keeps the token of whoever has logged in.
+/// The cookie that holds the token of a user who logged in to the dashboard.
 const NAME: &str = "kvnode_token";
 
-/// A token, and the name that was given with it.
+/// A token, and the user name if Basic authentication gave one.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Presented<'a> {
     pub(super) name: Option<String>,
     pub(super) token: Cow<'a, str>,
 }
 
-/// What the headers say; none if nothing, an error if it cannot be understood.
+/// Extracts the credentials from the headers. Returns `None` if there are none, and an error if malformed.
 pub(crate) fn presented(headers: &HeaderMap) -> Result<Option<Presented<'_>>, &'static str> {
     let Some(said) = headers.get(AUTHORIZATION) else { return Ok(cookie(headers)) };
-    let said = said.to_str().map_err(|_| "its Authorization header is not text")?;
+    let said = said.to_str().map_err(|_| "the Authorization header is not ASCII text")?;
     let (scheme, rest) = said.trim().split_once(' ').unwrap_or((said, ""));
     let rest = rest.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
         return Ok(Some(Presented { name: None, token: rest.into() }));
     }
     if !scheme.eq_ignore_ascii_case("basic") {
-        return Err("its Authorization header is neither Bearer nor Basic");
+        return Err("the Authorization scheme is neither Bearer nor Basic");
     }
     let text = STANDARD.decode(rest).ok().and_then(|b| String::from_utf8(b).ok());
-    let text = text.ok_or("its Basic authorization is not base64 of a name and a token")?;
-    let (name, token) = text.split_once(':').ok_or("its Basic authorization has no token after the name")?;
+    let text = text.ok_or("the Basic credentials are not base64 of NAME:TOKEN")?;
+    let (name, token) = text.split_once(':').ok_or("the Basic credentials have no token after the name")?;
     Ok(Some(Presented { name: Some(name.to_owned()), token: token.to_owned().into() }))
 }
 
@@ -42,7 +42,8 @@ fn cookie(headers: &HeaderMap) -> Option<Presented<'_>> {
     own.next().filter(|(_, token)| !token.is_empty()).map(|(_, t)| Presented { name: None, token: t.into() })
 }
 
-/// The cookie for a token, or the one that takes it back. No script reads it, and no other site's page has it sent.
+/// The `Set-Cookie` value that stores a token, or clears it for `None`. Scripts cannot read the cookie, and
+/// browsers do not send it with cross-site requests.
 pub(crate) fn set_cookie(token: Option<&str>, is_https: bool) -> Option<HeaderValue> {
     let end = if token.is_some() { "" } else { "; Max-Age=0" };
     let secure = if is_https { "; Secure" } else { "" };

@@ -1,14 +1,14 @@
-//! Whether a request comes from the node's own page, or from no page at all.
+//! CSRF check: a request must come from the node's own pages, or not from a browser at all.
 //!
-//! Any page can make a browser send requests to a node that the browser reaches. Browsers say so: in `Origin` with
-//! whatever may change something, and in `Sec-Fetch-Site` where a page came by HTTPS or from the machine itself. Other
-//! programs send neither, and nothing is asked of them.
+//! Any web page can make a browser send requests to a node that the browser can reach. Browsers mark such
+//! requests: with `Origin` on every request that may change something, and with `Sec-Fetch-Site` in secure
+//! contexts (HTTPS or loopback). Other clients send neither header and always pass.
 //!
-//! Keeps:
-//! 1. What another page made a browser send is answered by a refusal, whatever its method, content type and path.
-//! 2. A link to the dashboard on any page works.
+//! Invariants:
+//! 1. A request that another site's page caused is refused, whatever its method, content type and path.
+//! 2. A link to the dashboard works from any page.
 //!
-//! Relies on: gRPC over HTTP/2 without TLS, which no browser speaks.
+//! Assumes: browsers do not speak gRPC over HTTP/2 without TLS.
 //!
 //! Source: Fetch, "`Origin` header"; W3C, "Fetch Metadata Request Headers"; RFC 7239, `Forwarded`.
 
@@ -20,17 +20,17 @@ use http::{HeaderMap, HeaderName, Method, Uri};
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
-/// A header as text; one with odd bytes is there all the same.
+/// A header as text. A value that is not ASCII still counts as present.
 fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
     headers.get(name).map(|v| v.to_str().unwrap_or("?"))
 }
 
-/// Whether a browser may have sent a request with this header for a page.
+/// Whether this header marks a request as sent by a browser.
 pub(crate) fn may_be_of_page(header: &str) -> bool {
     [ORIGIN, SITE].iter().any(|name| header.eq_ignore_ascii_case(name.as_str()))
 }
 
-/// Refuses what another site's page may have made a browser send.
+/// Refuses a request that another site's page may have caused.
 pub(crate) fn check(names: &Names, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Report> {
     let (origin, site) = (text(headers, ORIGIN), text(headers, SITE));
     let is_read = matches!(*method, Method::GET | Method::HEAD);
@@ -38,18 +38,18 @@ pub(crate) fn check(names: &Names, method: &Method, uri: &Uri, headers: &HeaderM
         return match site {
             None | Some("same-origin" | "none") => Ok(()),
             Some(_) if is_read && text(headers, MODE) == Some("navigate") => Ok(()),
-            Some(site) => Err(refused(format!("the browser says that its site is {site}"), OTHERWISE)),
+            Some(site) => Err(refused(format!("its Sec-Fetch-Site header is {site}"), OTHERWISE)),
         };
     };
-    // Whatever names a proxy has changed.
+    // `Sec-Fetch-Site` stays valid even if a proxy has rewritten the host name.
     let is_sure = match site {
         None => false,
-        // Somebody's name that points to the node has not come by HTTPS: there is no certificate for it here.
+        // DNS rebinding does not work over HTTPS: the node has no certificate for the attacker's name.
         Some("same-origin" | "none") => {
             let name = origin.split_once("://").map_or("", |(_, site)| parts(site).0);
             origin.starts_with("https://") || names.has(name)
         }
-        Some(other) => return Err(refused(format!("the browser says that its site is {other}"), OTHERWISE)),
+        Some(other) => return Err(refused(format!("its Sec-Fetch-Site header is {other}"), OTHERWISE)),
     };
     if is_sure {
         return Ok(());
@@ -59,26 +59,26 @@ pub(crate) fn check(names: &Names, method: &Method, uri: &Uri, headers: &HeaderM
     if !is_of(origin, host) && !forwarded(headers).any(|h| is_of(origin, h)) {
         return Err(refused(format!("its origin is {origin}, and its Host header says {host}"), PROXY));
     }
-    // Whatever a proxy adds, a page can add, too, where its own name points to the node.
+    // After DNS rebinding a page can forge any header that a proxy adds, so `Host` itself must be trusted.
     if !names.has(parts(host).0) {
-        let cause = format!("{host} is a name that anybody could have pointed to this node");
+        let cause = format!("{host} is not a trusted host name, so this could be DNS rebinding");
         return Err(refused(cause, NAME));
     }
     Ok(())
 }
 
-const OTHERWISE: &str = "open the node's own page; other programs send neither Origin nor Sec-Fetch-Site";
-const PROXY: &str = "if a proxy is between, let it pass the header on: 'proxy_set_header Host $http_host;' in \
-    nginx, 'ProxyPreserveHost On' in Apache";
-const NAME: &str = "if it is yours, start the node with --http-names NAME (KVNODE_HTTP_NAMES), or open the page by \
-    the node's address or by HTTPS";
+const OTHERWISE: &str = "use the node's own dashboard; clients other than browsers must send neither Origin nor Sec-Fetch-Site";
+const PROXY: &str = "if there is a proxy, make it forward the Host header: 'proxy_set_header Host $http_host;' in \
+                     nginx, 'ProxyPreserveHost On' in Apache";
+const NAME: &str = "if the name is yours, start the node with --http-names NAME (KVNODE_HTTP_NAMES), or open the page by \
+                    IP address or over HTTPS";
 
 fn refused(cause: String, fix: &str) -> Report {
-    let message = "a browser sent this for a page that is not the node's own; nothing was done";
+    let message = "cross-site browser request refused; it was not applied";
     Report::new(error::FOREIGN_PAGE, message, cause, fix)
 }
 
-/// The hosts that proxies say they were asked for.
+/// The original hosts that proxies report in `X-Forwarded-Host` and `Forwarded`.
 fn forwarded(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let lists = |name: &str| text(headers, name).unwrap_or_default().split([',', ';']);
     let named = lists("forwarded").filter_map(|part| {
@@ -88,7 +88,7 @@ fn forwarded(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     lists("x-forwarded-host").map(str::trim).chain(named)
 }
 
-/// Whether a page of this origin was got from this host. A proxy may leave out the port.
+/// Whether `origin` names `host`. A proxy may omit the port from `host`.
 fn is_of(origin: &str, host: &str) -> bool {
     let Some((scheme, site)) = origin.split_once("://") else { return false };
     let usual = if scheme == "https" { "443" } else { "80" };
@@ -98,7 +98,7 @@ fn is_of(origin: &str, host: &str) -> bool {
     is_same && port.is_none_or(|p| p == site_port.unwrap_or(usual))
 }
 
-/// Name and port.
+/// Splits `host[:port]`.
 fn parts(host: &str) -> (&str, Option<&str>) {
     match host.rsplit_once(':') {
         Some((name, port)) if !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()) => {

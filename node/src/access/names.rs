@@ -1,7 +1,7 @@
-//! The names under which a browser may ask this node to change something.
+//! The host names under which a browser may send changes to this node: the defence against DNS rebinding.
 //!
-//! A page of `evil.example` can have its name point to a node's address, and is then taken for a page of the node. An
-//! address in place of a name cannot be pointed anywhere, nor can a name that nobody outside can own.
+//! A page of `evil.example` can point its name at a node's address, and the browser then treats the node as
+//! the same origin. That is impossible with an IP address, or with a name that no outsider can register.
 //!
 //! Source: RFC 6761 (`localhost`), RFC 6762 (`local`), RFC 8375 (`home.arpa`); ICANN, resolution of 29 July 2024
 //! (`internal`).
@@ -9,15 +9,15 @@
 use crate::text::trimmed;
 use std::path::Path;
 
-/// What no public name ends with.
+/// Suffixes that cannot be registered in public DNS.
 const PRIVATE: [&str; 4] = ["localhost", "local", "home.arpa", "internal"];
 
-/// Names that belong to this node.
+/// Host names that are trusted to belong to this node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
-    /// These alone.
+    /// Names that must match exactly.
     exact: Vec<String>,
-    /// These and all below them.
+    /// Domains that are trusted with all their subdomains.
     domains: Vec<String>,
 }
 
@@ -25,7 +25,7 @@ fn plain(name: &str) -> String {
     trimmed(name).trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// The domains of this machine's network in a file as `/etc/resolv.conf`.
+/// The search domains in the text of `/etc/resolv.conf`.
 fn searched(text: &str) -> Vec<String> {
     let words = text.lines().filter_map(|l| {
         let (word, rest) = l.trim().split_once(char::is_whitespace)?;
@@ -35,7 +35,7 @@ fn searched(text: &str) -> Vec<String> {
 }
 
 impl Names {
-    /// Those that were said, and those that this machine's network has.
+    /// Trusts the configured names, this machine's host name and its DNS search domains.
     pub(crate) fn new(said: &[String]) -> Names {
         let read = |path: &str| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
         let own = plain(&read("/proc/sys/kernel/hostname"));
@@ -43,16 +43,16 @@ impl Names {
         Names { exact, domains: searched(&read("/etc/resolv.conf")) }
     }
 
-    /// Whether a host, without its port, is an address or one of these names.
+    /// Whether a host, without its port, is an IP address or a trusted name.
     pub(crate) fn has(&self, host: &str) -> bool {
         let host = plain(host);
-        // Browsers write every form of an IPv4 address as four numbers, and no public name ends with one.
+        // Browsers normalize every IPv4 address to four numbers, and no public name ends in a number.
         let last = host.rsplit('.').next().unwrap_or_default();
         let is_v4 = !last.is_empty() && last.bytes().all(|b| b.is_ascii_digit());
         let is_below = |domain: &str| {
             host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         };
-        // An IPv6 address has no point either.
+        // Single-label names, and also IPv6 addresses, contain no dot.
         let is_single = !host.is_empty() && !host.contains('.');
         is_v4
             || is_single

@@ -1,10 +1,10 @@
-//! What is open to whom, in a sentence.
+//! A one-sentence summary of who has access to the client port, for the log, `status` and the dashboard.
 
 use super::Access;
 use crate::config::Picked;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// Whom an address is reached by.
+/// From where an address is reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
     Machine,
@@ -13,7 +13,7 @@ enum Reach {
 }
 
 fn reach(ip: IpAddr) -> Reach {
-    // Between a provider and its customers (RFC 6598).
+    // Shared address space for carrier-grade NAT (RFC 6598).
     let is_shared = |ip: Ipv4Addr| ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
     let is_private = match ip.to_canonical() {
         IpAddr::V4(ip) => ip.is_private() || ip.is_link_local() || is_shared(ip),
@@ -26,7 +26,7 @@ fn reach(ip: IpAddr) -> Reach {
     }
 }
 
-/// What is open, and whether that is worth a warning.
+/// Who has access, and whether that deserves a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Openness {
     pub(crate) sentence: String,
@@ -34,29 +34,29 @@ pub(crate) struct Openness {
 }
 
 impl Access {
-    /// What a client port that is bound at `at` is open to.
+    /// Describes who has access to a client port that is bound to `at`.
     pub(crate) fn openness(&self, at: SocketAddr) -> Openness {
         let quiet = |sentence| Openness { sentence, is_loud: false };
         if let Some(known) = &self.users {
             let users = known.users.read();
             let rest = match users.anonymous() {
-                Some(_) => "whoever says no name may do what the user anonymous may",
-                None => "whoever says no name sees health and metrics only",
+                Some(_) => "clients without credentials act as the user anonymous",
+                None => "clients without credentials see only health and metrics",
             };
-            return quiet(format!("clients need a name ({} in the users' file); {rest}", users.count()));
+            return quiet(format!("authentication is on ({} in the users file); {rest}", users.count()));
         }
-        // Bound to every address, it is as open as the one that leads outside.
+        // A wildcard bind is as exposed as the address of the outgoing interface.
         let ip = if at.ip().is_unspecified() { Picked::alone().ip } else { at.ip() };
         match reach(ip) {
             Reach::Machine => {
-                quiet("everybody on this machine may read, change and end everything".to_owned())
+                quiet("authentication is off: any local client has full access".to_owned())
             }
             Reach::Network => quiet(format!(
-                "whoever reaches {at} may read, change and end everything; --users FILE (KVNODE_USERS) asks for names"
+                "authentication is off: anyone who can reach {at} has full access; --users FILE (KVNODE_USERS) turns it on"
             )),
             Reach::World => Openness {
                 sentence: format!(
-                    "ANYBODY WHO REACHES {at}, WHICH IS NO PRIVATE ADDRESS, may read, change and end everything; start with \
+                    "AUTHENTICATION IS OFF ON A PUBLIC ADDRESS: anyone who can reach {at} has full access; start with \
                      --users FILE (KVNODE_USERS), or bind a private address"
                 ),
                 is_loud: true,
@@ -72,14 +72,14 @@ mod tests {
     #[test]
     fn only_an_open_port_at_a_public_address_is_loud() {
         for (ip, part, is_loud) in [
-            ("127.0.0.2", "on this machine", false),
-            ("::1", "on this machine", false),
-            ("10.2.1.3", "whoever reaches 10.2.1.3:8000", false),
-            ("100.127.0.1", "whoever reaches", false),
-            ("fd00::3", "whoever reaches [fd00::3]:8000", false),
-            ("203.0.113.3", "ANYBODY", true),
-            ("100.128.0.1", "ANYBODY", true),
-            ("2001:db8::3", "ANYBODY", true),
+            ("127.0.0.2", "any local client", false),
+            ("::1", "any local client", false),
+            ("10.2.1.3", "anyone who can reach 10.2.1.3:8000", false),
+            ("100.127.0.1", "anyone who can reach", false),
+            ("fd00::3", "anyone who can reach [fd00::3]:8000", false),
+            ("203.0.113.3", "PUBLIC ADDRESS", true),
+            ("100.128.0.1", "PUBLIC ADDRESS", true),
+            ("2001:db8::3", "PUBLIC ADDRESS", true),
         ] {
             let open = Access::default().openness(SocketAddr::new(ip.parse().unwrap(), 8000));
             assert!(open.sentence.contains(part) && open.is_loud == is_loud, "{ip}: {open:?}");

@@ -1,8 +1,8 @@
-//! What somebody may do, asked for at the edge, before the core has heard of it.
+//! Authorization: permissions are checked at the edge, before a request reaches the core.
 //!
-//! Keeps:
-//! 1. Whoever may not know a key learns nothing of it: a refusal is made of the request alone.
-//! 2. Who may change a key may read it: a condition that fails tells what is there.
+//! Invariants:
+//! 1. A caller without access to a key learns nothing about it: the error depends only on the request.
+//! 2. Write permission implies read permission, because a failed condition reveals the current value.
 
 use super::users::User;
 use crate::error::{self, Report, key_text};
@@ -11,16 +11,16 @@ use dht::Request;
 use dht::collections::Query;
 use std::sync::Arc;
 
-/// Something that not everybody may do.
+/// An action that needs authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right<'a> {
-    /// To read this key; the empty one stands for all keys.
+    /// Read this key. The empty key stands for all keys.
     Read(&'a [u8]),
-    /// To change it.
+    /// Write or delete this key.
     Write(&'a [u8]),
-    /// To see nodes, load and settings.
+    /// View nodes, load and settings.
     Watch,
-    /// To do this to nodes or the ring.
+    /// Run the named administrative action on nodes or the ring.
     Administer(&'static str),
 }
 
@@ -39,7 +39,7 @@ impl fmt::Display for Right<'_> {
     }
 }
 
-/// On whose behalf something is asked.
+/// The identity on whose behalf a request runs.
 #[derive(Clone, Debug, Default)]
 pub struct Caller(Who);
 
@@ -48,7 +48,7 @@ enum Who {
     /// The node itself.
     #[default]
     Node,
-    /// Whoever reaches the port of a node without a users' file.
+    /// Any client of a node that has no users file.
     Anybody,
     User {
         user: Arc<User>,
@@ -57,39 +57,40 @@ enum Who {
 }
 
 impl Caller {
-    /// Whoever reaches a node that asks for no names.
+    /// Any client of a node with authentication off.
     pub(crate) const ANYBODY: Caller = Caller(Who::Anybody);
 
     pub(super) fn user(user: &Arc<User>, token: Option<&str>) -> Caller {
         Caller(Who::User { user: Arc::clone(user), token: token.map(Arc::from) })
     }
 
-    /// Its name, for people.
+    /// The caller's name, for logs and messages.
     pub fn name(&self) -> &str {
         match &self.0 {
             Who::Node => "this node",
-            Who::Anybody => "somebody without a name",
+            Who::Anybody => "unauthenticated client",
             Who::User { user, .. } => &user.name,
         }
     }
 
-    /// What it said to be known by, to be said to other nodes for it.
+    /// The token that the caller presented, for requests to other nodes on its behalf.
     pub(crate) fn token(&self) -> Option<&str> {
         if let Who::User { token, .. } = &self.0 { token.as_deref() } else { None }
     }
 
-    /// Whether it may do this, now; to be asked again where something goes on for long. The refusal names the right.
+    /// Checks the caller's current permissions; long-lived streams must check again. The error names the missing
+    /// permission.
     pub fn may(&self, right: Right<'_>) -> Result<(), Report> {
         if let Who::User { user, .. } = &self.0 {
             check(user, right)?;
         }
         if let (Right::Administer(what), Who::Anybody | Who::User { .. }) = (right, &self.0) {
-            tracing::info!(by = self.name(), what, "the ring is administered by a client");
+            tracing::info!(by = self.name(), what, "administrative request from a client");
         }
         Ok(())
     }
 
-    /// Whether it may ask the core for this.
+    /// Checks that the caller may submit this request to the core.
     pub(crate) fn may_ask(&self, request: &Request) -> Result<(), Report> {
         if matches!(self.0, Who::Node) {
             return Ok(());
@@ -106,7 +107,7 @@ impl Caller {
                 }
                 return Ok(());
             }
-            // A collection is one thing to whoever may open it, and its name stands among the keys.
+            // A collection is authorized as a whole, and its name is matched against the key prefixes.
             Request::Edit { collection, edit: store::Edit::Txn(txn) } if txn.only_reads() => {
                 Right::Read(collection.as_bytes())
             }
@@ -140,7 +141,7 @@ fn check(user: &User, right: Right<'_>) -> Result<(), Report> {
         let cause = format!("the user {name}, or the credential that it authenticated with, was removed");
         return Err(Report::new(
             error::NOT_KNOWN,
-            "who asks is not known any more; nothing was done",
+            "the credentials were revoked; the request was not applied",
             cause,
             "log in again",
         ));
@@ -157,9 +158,9 @@ fn check(user: &User, right: Right<'_>) -> Result<(), Report> {
     }
     let report = Report::new(
         error::RIGHT_MISSING,
-        format!("the user {name} may not {right}; nothing was done"),
-        "the users' file does not give it this right",
-        format!("ask who runs the ring for it: 'kvnode user set {name} {flag}'"),
+        format!("the user {name} may not {right}; the request was not applied"),
+        "the users file does not grant this permission",
+        format!("ask an administrator to run 'kvnode user set {name} {flag}'"),
     );
     Err(report.with("user", name).with("right", right))
 }

@@ -47,7 +47,7 @@ pub(super) struct Users {
     /// By token hash or certificate name.
     by_credential: BTreeMap<String, Arc<User>>,
     anonymous: Option<Arc<User>>,
-    /// Whoever has a node's certificate, and so gets all data in any case.
+    /// The user for holders of a node certificate, who can get all data over the peer protocol anyway.
     nodes: Option<Arc<User>>,
 }
 
@@ -80,13 +80,13 @@ impl Users {
         Users { file, by_credential, anonymous, nodes }
     }
 
-    /// Found by its hash, so that the time it takes says nothing of the tokens there are.
+    /// Looks up the token's hash, so that timing reveals nothing about valid tokens.
     pub(super) fn of_token(&self, token: &str) -> Option<&Arc<User>> {
         self.by_credential.get(&hash_of(token))
     }
 
     pub(super) fn of_certificate(&self, shown: &CertificateNames) -> Option<&Arc<User>> {
-        // A certificate may call itself anything, but not a token's hash.
+        // A certificate can carry any name, so one that looks like a token hash must not match.
         let named = shown.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n));
         named.or_else(|| self.nodes.as_ref().filter(|_| shown.is_node))
     }
