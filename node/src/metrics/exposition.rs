@@ -31,14 +31,14 @@ impl Exposition {
         let _ = writeln!(line, "{name}{} {value}", labels(m, values, None));
     }
 
-    /// Adds a sample that is a count.
+    /// Adds an integer sample.
     pub fn count(&mut self, name: &'static str, values: &[&str], count: u64) {
         let m = entry(name, values);
         let line = self.lines.entry(name).or_default();
         let _ = writeln!(line, "{name}{} {count}", labels(m, values, None));
     }
 
-    /// Adds a histogram: `buckets` are upper bounds with the counts of their own, `rest` is above them.
+    /// Adds a histogram. `buckets` are upper bounds with non-cumulative counts; `rest` counts larger values.
     pub fn histogram(
         &mut self,
         name: &'static str,
@@ -67,7 +67,7 @@ impl Exposition {
         self.lines.keys().copied()
     }
 
-    /// The text.
+    /// Renders all samples in the text format.
     pub fn render(&self) -> String {
         let mut out = String::with_capacity(16 << 10);
         for m in METRICS {
@@ -82,7 +82,7 @@ impl Exposition {
 }
 
 fn entry(name: &str, values: &[&str]) -> &'static Metric {
-    let m = find(name).expect("only what is in the registry is written");
+    let m = find(name).expect("every written metric is in the registry");
     assert!(m.labels.len() == values.len(), "{name} has the labels {:?}", m.labels);
     m
 }

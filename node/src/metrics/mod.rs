@@ -1,8 +1,8 @@
-//! The node in numbers: what is counted, what it is called, and how it is written for Prometheus.
+//! The node's metrics: counters, their registry, and the Prometheus exposition.
 //!
-//! Keeps:
-//! 1. Every name is in [`METRICS`], and everything in it is written on each scrape of a node.
-//! 2. No name or label holds a key, a value or anything else that a client chose.
+//! Invariants:
+//! 1. Every metric is in [`METRICS`], and each scrape of a node writes all of them.
+//! 2. No name or label contains a key, a value or anything else that a client chose.
 
 mod exposition;
 mod registry;

@@ -1,11 +1,11 @@
-//! Every metric there is.
+//! The registry of all metrics, with their types, labels and help texts.
 
-/// How a metric behaves.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// It only grows while the process lives.
+    /// Only increases during the life of the process.
     Counter,
-    /// It is the present state.
+    /// A current value that can go up and down.
     Gauge,
     /// Counts in buckets, with a sum.
     Histogram,
@@ -22,16 +22,16 @@ impl MetricKind {
     }
 }
 
-/// A metric as it is documented.
+/// The definition of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
-    /// Its name.
+    /// The name, including the `kvnode_` prefix.
     pub name: &'static str,
-    /// How it behaves.
+    /// The Prometheus type.
     pub kind: MetricKind,
-    /// Its labels.
+    /// The label names, in order.
     pub labels: &'static [&'static str],
-    /// What it says.
+    /// The `# HELP` text.
     pub help: &'static str,
 }
 
@@ -53,11 +53,11 @@ pub fn find(name: &str) -> Option<&'static Metric> {
 
 /// Every metric, in the order in which they are written.
 pub const METRICS: &[Metric] = &[
-    metric(Gauge, "kvnode_build_info", &["version"], "1, with the program's version"),
+    metric(Gauge, "kvnode_build_info", &["version"], "Always 1; the label is the kvnode version"),
     metric(Gauge, "kvnode_uptime_seconds", &[], "Time since the process started"),
-    metric(Gauge, "kvnode_up", &[], "1 if the node's event loop answers"),
-    metric(Gauge, "kvnode_ready", &[], "1 if the node is ready, as /readyz says"),
-    metric(Gauge, "kvnode_member", &[], "1 if the node is a member of a ring and serves"),
+    metric(Gauge, "kvnode_up", &[], "1 if the node's event loop responds"),
+    metric(Gauge, "kvnode_ready", &[], "1 if /readyz reports the node as ready"),
+    metric(Gauge, "kvnode_member", &[], "1 if the node is a member of a ring and serves requests"),
     metric(Gauge, "kvnode_replication_factor", &[], "Replicas of each key"),
     metric(Gauge, "kvnode_members", &["state"], "Members by state, as this node sees them: alive or lost"),
     metric(
@@ -77,110 +77,110 @@ pub const METRICS: &[Metric] = &[
         Gauge,
         "kvnode_intervals_under_replicated",
         &[],
-        "Partitions with fewer live members than there should be",
+        "Partitions with fewer live members than they should have",
     ),
     metric(
         Gauge,
         "kvnode_intervals_without_quorum",
         &[],
-        "Partitions whose keys can be neither read nor changed: too few members are alive",
+        "Partitions that can be neither read nor written because too few members are alive",
     ),
     metric(
         Gauge,
         "kvnode_foreign_ring",
         &[],
-        "1 if another ring with data answers at an address of this one",
+        "1 if another ring with data responds at an address of this ring (split brain)",
     ),
     metric(
         Gauge,
         "kvnode_lineage",
         &[],
-        "How often the ring was salvaged, as far as this node's memory tells; acknowledged writes may have been lost then",
+        "Recovery epoch: forced recoveries (kvnode salvage) known to this node; each may have lost acknowledged writes",
     ),
     metric(
         Gauge,
         "kvnode_ring_view_disagreements",
         &[],
-        "Partitions whose members are not those that the ring wants",
+        "Partitions whose members differ from the target placement",
     ),
     metric(
         Gauge,
         "kvnode_pieces",
         &["state"],
-        "Replicas at this node: active, incomplete (being filled) or stopped (no member any more); frozen is always 0",
+        "Replicas on this node: active, incomplete (awaiting a snapshot) or stopped (no longer a member); frozen is always 0",
     ),
     metric(Gauge, "kvnode_reigns", &[], "Partitions that this node leads"),
-    metric(Gauge, "kvnode_keys", &[], "Keys in this node's memory, every replica and collection counted"),
-    metric(Gauge, "kvnode_leases", &[], "Leases in this node's memory, every replica counted"),
+    metric(Gauge, "kvnode_keys", &[], "Keys on this node, in all its replicas and collections"),
+    metric(Gauge, "kvnode_leases", &[], "Leases on this node, in all its replicas"),
     metric(Gauge, "kvnode_memory_bytes", &[], "Bytes of data in this node's memory"),
-    metric(Gauge, "kvnode_memory_limit_bytes", &[], "The limit on them, --max-memory"),
+    metric(Gauge, "kvnode_memory_limit_bytes", &[], "The memory limit (--max-memory)"),
     metric(
         Gauge,
         "kvnode_process_resident_bytes",
         &[],
-        "Resident memory of the process; 0 where it is not told",
+        "Resident memory of the process; 0 if the operating system does not report it",
     ),
-    metric(Gauge, "kvnode_operations_open", &[], "Clients' operations that this node has not answered yet"),
+    metric(Gauge, "kvnode_operations_open", &[], "Client operations in flight on this node"),
     metric(
         Gauge,
         "kvnode_operations_waiting",
         &[],
-        "Operations that wait at the partitions that this node leads",
+        "Operations queued at the partitions that this node leads",
     ),
     metric(Gauge, "kvnode_records_in_flight", &[], "Entries in the logs of this node's replicas"),
-    metric(Gauge, "kvnode_peer_messages_waiting", &[], "Messages that wait to be written to other nodes"),
-    metric(Gauge, "kvnode_handovers_running", &[], "Replicas that this node is giving to others"),
-    metric(Gauge, "kvnode_replacements_running", &[], "Replicas that this node is being filled with"),
+    metric(Gauge, "kvnode_peer_messages_waiting", &[], "Messages queued for sending to other nodes"),
+    metric(Gauge, "kvnode_handovers_running", &[], "Outgoing snapshot transfers in progress"),
+    metric(Gauge, "kvnode_replacements_running", &[], "Incoming snapshot transfers in progress"),
     metric(
         Counter,
         "kvnode_operations_total",
         &["operation", "outcome"],
-        "Operations answered: get, change or transaction; done, refused, not_done or unknown",
+        "Completed operations by type (get, change, transaction) and outcome (done, refused, not_done, unknown)",
     ),
     metric(
         Counter,
         "kvnode_aborts_total",
         &["reason"],
-        "Changes and transactions refused, by reason: exists, not_found, version, value, type, size, locked or conflict",
+        "Refused writes and transactions by reason: exists, not_found, version, value, type, size, locked or conflict",
     ),
     metric(
         Counter,
         "kvnode_failures_total",
         &["reason"],
-        "Operations without an answer about the key: not_ready, unavailable, busy, full, too_long, wrong_keys or unknown",
+        "Failed operations by reason: not_ready, unavailable, busy, full, too_long, wrong_keys or unknown",
     ),
     metric(
         Histogram,
         "kvnode_operation_duration_seconds",
         &["operation"],
-        "Time from taking an operation to its answer, by get, change or transaction",
+        "Operation latency from acceptance to response, by type: get, change or transaction",
     ),
     metric(
         Counter,
         "kvnode_probes_total",
         &["outcome"],
-        "The node's own reads through a quorum: done or failed",
+        "Quorum reads by the node's readiness probe: done or failed",
     ),
     metric(
         Counter,
         "kvnode_rounds_total",
         &["kind"],
-        "Rounds of votes begun at this node, by what is voted on",
+        "Consensus rounds started on this node, by kind",
     ),
     metric(
         Counter,
         "kvnode_reign_changes_total",
         &[],
-        "How often this node became the leader of a partition",
+        "Times that this node became the leader of a partition",
     ),
-    metric(Counter, "kvnode_replacements_total", &[], "Replicas that this node was filled with"),
-    metric(Counter, "kvnode_handovers_total", &[], "Replicas that this node gave to others"),
-    metric(Counter, "kvnode_handover_keys_total", &[], "Keys in the replicas that this node gave to others"),
+    metric(Counter, "kvnode_replacements_total", &[], "Snapshots received from other nodes"),
+    metric(Counter, "kvnode_handovers_total", &[], "Snapshots sent to other nodes"),
+    metric(Counter, "kvnode_handover_keys_total", &[], "Keys in the snapshots sent to other nodes"),
     metric(
         Counter,
         "kvnode_member_events_total",
         &["event"],
-        "What this node saw of members: up, suspected, dead or left",
+        "Membership events seen by this node: up, suspected, dead or left",
     ),
     metric(Counter, "kvnode_peer_messages_sent_total", &["kind"], "Messages to other nodes"),
     metric(Counter, "kvnode_peer_messages_received_total", &["kind"], "Messages from other nodes"),
@@ -190,7 +190,7 @@ pub const METRICS: &[Metric] = &[
         Counter,
         "kvnode_trace_spans_total",
         &["outcome"],
-        "Spans of traces: exported to the collector, or dropped because it did not take them in time",
+        "Trace spans: exported to the collector, or dropped because it did not accept them in time",
     ),
     metric(
         Gauge,
@@ -225,6 +225,6 @@ mod tests {
                     .replace("|  |", "| |")
             })
             .collect();
-        assert_eq!(rows, expected, "docs/metrics.md is to have these rows:\n{}", expected.join("\n"));
+        assert_eq!(rows, expected, "docs/metrics.md must have these rows:\n{}", expected.join("\n"));
     }
 }

@@ -1,4 +1,4 @@
-//! One answer to `/metrics`.
+//! Collects the samples for one scrape of `/metrics`.
 
 use super::exposition::Exposition;
 use super::traffic::{
@@ -10,18 +10,18 @@ use ring::members::MemberState;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// What the event loop said of itself, if it answered.
+/// The state that the event loop reported for a scrape.
 #[derive(Debug)]
 pub struct Said {
-    /// The status.
+    /// The node's status.
     pub status: Status,
-    /// The insight.
+    /// The core's internal statistics.
     pub insight: Insight,
-    /// The members.
+    /// The members as this node sees them.
     pub members: Vec<MemberView>,
 }
 
-/// All samples. `said` is none if the event loop does not answer.
+/// Collects all samples. `core_state` is `None` if the event loop does not respond.
 pub fn scrape(
     version: &str,
     uptime: Duration,
@@ -142,7 +142,7 @@ fn peers(e: &mut Exposition, traffic: &Traffic) {
     e.count("kvnode_trace_spans_total", &["dropped"], dropped);
 }
 
-/// Resident memory, where the operating system tells it.
+/// Resident memory, if the operating system reports it.
 pub(crate) fn resident_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = text.lines().find(|l| l.starts_with("VmRSS:"))?;

@@ -1,4 +1,4 @@
-//! What the event loop and the transport count.
+//! The counters that the event loop and the peer transport update.
 
 use crate::dashboard::Recent;
 use crate::room::Room;
@@ -16,24 +16,24 @@ use store::Refusal;
 /// The upper bounds of the latency buckets.
 pub const LATENCY_BOUNDS_SECONDS: [f64; 15] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
-/// Latencies are told apart up to this many microseconds.
+/// The upper bound of the interval's latency histogram.
 const LATENCY_MICROSECONDS_MAX: u64 = 60_000_000;
 
-/// An operation of a client.
+/// The type of an operation, as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OperationKind {
     /// A read.
     Get,
-    /// A change of one key.
+    /// A write to one key.
     Change,
-    /// A call of a transaction, its commit or a part before it.
+    /// A call within a transaction: the commit, or a step before it.
     Transaction,
-    /// The node's own read, for readiness.
+    /// A read by the node's readiness probe.
     Probe,
 }
 
 impl OperationKind {
-    /// Its name.
+    /// The label value.
     pub fn name(self) -> &'static str {
         match self {
             OperationKind::Get => "get",
@@ -44,25 +44,25 @@ impl OperationKind {
     }
 }
 
-/// What became of an operation.
+/// The outcome of an operation, as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OutcomeKind {
-    /// Done.
+    /// Succeeded.
     Done,
-    /// Not done, for a reason in the key's state.
+    /// Not applied because of the key's state, such as a failed condition or a conflict.
     Refused,
-    /// Not done, for another reason.
+    /// Not applied for another reason.
     NotDone,
-    /// It may have been done.
+    /// Outcome unknown: it may have been applied.
     Unknown,
 }
 
 impl OutcomeKind {
-    /// All of them.
+    /// All variants.
     pub const ALL: [OutcomeKind; 4] =
         [OutcomeKind::Done, OutcomeKind::Refused, OutcomeKind::NotDone, OutcomeKind::Unknown];
 
-    /// Its name.
+    /// The label value.
     pub fn name(self) -> &'static str {
         match self {
             OutcomeKind::Done => "done",
@@ -124,7 +124,7 @@ pub(crate) fn outcome(reply: &Reply) -> OutcomeKind {
     }
 }
 
-/// Latencies of one operation since the start.
+/// The latency histogram of one operation type, since the process started.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Latency {
     pub(super) buckets: [u64; LATENCY_BOUNDS_SECONDS.len()],
@@ -144,16 +144,16 @@ impl Latency {
     }
 }
 
-/// What happened since the last interval was taken.
+/// Activity since the previous call of `Traffic::take_interval`.
 #[derive(Clone, Debug)]
 pub struct Interval {
-    /// Reads answered.
+    /// Successful reads.
     pub gets: u64,
-    /// Changes done.
+    /// Successful writes and transaction calls.
     pub changes: u64,
-    /// Changes refused for the key's state.
+    /// Operations refused because of the key's state.
     pub refused: u64,
-    /// Operations without an answer about the key.
+    /// Operations that failed or whose outcome is unknown.
     pub failed: u64,
     /// Bytes sent to peers.
     pub sent_bytes: u64,
@@ -164,11 +164,11 @@ pub struct Interval {
 impl Interval {
     fn new() -> Interval {
         let latency = Histogram::new_with_bounds(1, LATENCY_MICROSECONDS_MAX, 2)
-            .expect("the bounds and digits are allowed ones");
+            .expect("the histogram's bounds and precision are valid");
         Interval { gets: 0, changes: 0, refused: 0, failed: 0, sent_bytes: 0, latency }
     }
 
-    /// The latency in microseconds that this part of the operations did not exceed; none if there were none.
+    /// The latency at `quantile` in microseconds, or `None` if there were no operations.
     pub fn latency_microseconds(&self, quantile: f64) -> Option<u64> {
         (!self.latency.is_empty()).then(|| self.latency.value_at_quantile(quantile))
     }
@@ -183,7 +183,7 @@ pub(super) struct Operations {
     interval: Interval,
 }
 
-/// Messages and bytes of each kind.
+/// One counter per message kind.
 #[derive(Debug, Default)]
 pub(super) struct PerKind([AtomicU64; MessageKind::ALL.len()]);
 
@@ -205,13 +205,13 @@ impl PerKind {
     }
 }
 
-/// What happened, by kind.
+/// Counts of membership events by label.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Happened {
     pub(super) members: BTreeMap<&'static str, u64>,
 }
 
-/// What became of spans.
+/// Counts of exported and dropped trace spans.
 #[derive(Debug, Default)]
 pub struct SpanCounts {
     exported: AtomicU64,
@@ -219,26 +219,26 @@ pub struct SpanCounts {
 }
 
 impl SpanCounts {
-    /// The collector has taken so many.
+    /// Records that the collector accepted `n` spans.
     pub(crate) fn exported(&self, n: u64) {
         self.exported.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// So many were dropped.
+    /// Records that `n` spans were dropped.
     pub(crate) fn dropped(&self, n: u64) {
         self.dropped.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// Those taken and those dropped.
+    /// The exported and dropped counts, in that order.
     pub fn counts(&self) -> (u64, u64) {
         (self.exported.load(Ordering::Relaxed), self.dropped.load(Ordering::Relaxed))
     }
 }
 
-/// All that is counted between the sockets and the core. Shared by whoever counts and whoever reads.
+/// All counters between the sockets and the core, shared by their writers and readers.
 #[derive(Debug)]
 pub struct Traffic {
-    /// The memory that clients hold.
+    /// The memory budget for client requests and responses.
     pub(crate) room: Arc<Room>,
     pub(super) operations: Mutex<Operations>,
     pub(super) happened: Mutex<Happened>,
@@ -246,9 +246,9 @@ pub struct Traffic {
     pub(super) sent_bytes: PerKind,
     pub(super) received: PerKind,
     pub(super) received_bytes: AtomicU64,
-    /// Spans of traces.
+    /// Counts of exported and dropped trace spans.
     pub spans: SpanCounts,
-    /// Transactions and keys of late, for people; nothing of it becomes a metric.
+    /// Recent transactions and hot keys for the dashboard. They are never exported as metrics.
     pub recent: Recent,
     sent_bytes_taken: AtomicU64,
 }
@@ -277,7 +277,7 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// An operation was answered.
+    /// Records a completed operation.
     pub fn answered(&self, kind: OperationKind, reply: &Reply, took: Duration) {
         let outcome = outcome(reply);
         let mut all = self.operations.lock();
@@ -308,27 +308,27 @@ impl Traffic {
         }
     }
 
-    /// A message was given to the transport.
+    /// Records a message handed to the transport.
     pub fn sent(&self, kind: MessageKind) {
         self.sent.add(kind, 1);
     }
 
-    /// A message was encoded for a connection.
+    /// Records the encoded size of an outgoing message.
     pub fn encoded(&self, kind: MessageKind, bytes: usize) {
         self.sent_bytes.add(kind, u64::try_from(bytes).unwrap_or(0));
     }
 
-    /// A message came.
+    /// Records an incoming message.
     pub fn received(&self, kind: MessageKind) {
         self.received.add(kind, 1);
     }
 
-    /// A frame came.
+    /// Records the size of an incoming frame.
     pub fn frame_received(&self, bytes: usize) {
         self.received_bytes.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// The core announced an event.
+    /// Counts an event of the core, if it is a membership event.
     pub fn happened(&self, event: &Event) {
         let mut all = self.happened.lock();
         match event {
@@ -350,7 +350,7 @@ impl Traffic {
         }
     }
 
-    /// Takes what happened since the last call; one caller only.
+    /// Returns and resets the activity since the previous call, so there must be only one caller.
     pub fn take_interval(&self) -> Interval {
         let mut taken = Interval::new();
         core::mem::swap(&mut taken, &mut self.operations.lock().interval);

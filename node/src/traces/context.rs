@@ -1,4 +1,4 @@
-//! The header `traceparent`.
+//! Parsing of the `traceparent` header.
 //!
 //! Source: W3C Trace Context, section 3.2.
 
@@ -10,18 +10,18 @@ use tonic::metadata::MetadataMap;
 /// The client's span that an operation is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parent {
-    /// The trace, and the client's span.
+    /// The trace id and the client's span id.
     pub trace: Trace,
-    /// Whether the client wants it to be traced.
+    /// Whether the client set the sampled flag.
     pub is_sampled: bool,
 }
 
-/// The parent that a client names; none if it names none, or not as the rules have it.
+/// The parent span in gRPC metadata, or `None` if the header is missing or invalid.
 pub(crate) fn parent_of(metadata: &MetadataMap) -> Option<Parent> {
     parse(metadata.get("traceparent")?.to_str().ok()?)
 }
 
-/// The same from plain headers.
+/// The parent span in HTTP headers, or `None` if the header is missing or invalid.
 pub(crate) fn parent_in(headers: &HeaderMap) -> Option<Parent> {
     parse(headers.get("traceparent")?.to_str().ok()?)
 }
@@ -34,7 +34,7 @@ fn parse(text: &str) -> Option<Parent> {
         is_hex.then(|| u64::from_str_radix(t, 16).ok()).flatten()
     };
     let version = hex(version, 2)?;
-    // Later versions may add parts; this one has none.
+    // Later versions may append fields, but version 0 must not.
     if version == 0xff || version == 0 && parts.next().is_some() {
         return None;
     }

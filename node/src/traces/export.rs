@@ -1,8 +1,8 @@
-//! Spans on their way to the collector: in batches, by OTLP over gRPC.
+//! Exports spans to the collector in batches, with OTLP over gRPC.
 //!
-//! Keeps:
-//! 1. One batch is under way at a time, for a bounded time; what the collector does not take is dropped and
-//!    counted, never sent again.
+//! Invariants:
+//! 1. One batch is in flight at a time, with a timeout. Spans that the collector does not accept are dropped
+//!    and counted, never retried.
 
 use super::{Offset, Span};
 use crate::metrics::Traffic;
@@ -22,18 +22,18 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tracing::warn;
 
-/// Spans of one batch.
+/// Limit on spans per batch.
 const BATCH_MAX: usize = 512;
-/// A batch that is not full waits for so long.
+/// How long a partial batch waits for more spans.
 const BATCH_PAUSE: Duration = Duration::from_millis(500);
-/// How long the collector may take.
+/// Timeout for connecting and for one export call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A collector that does not take spans is complained of once in this.
+/// Export failures are logged at most once in this time.
 const COMPLAINT_PAUSE: Duration = Duration::from_secs(60);
-/// Flags of a span: sampled.
+/// The W3C trace flag "sampled".
 const SAMPLED: u32 = 1;
 
-/// What sends spans.
+/// The background task that sends spans to the collector.
 pub(super) struct Exporter {
     client: TraceServiceClient<Channel>,
     endpoint: String,
@@ -79,7 +79,7 @@ impl Exporter {
         })
     }
 
-    /// Sends what comes, until nobody sends any more.
+    /// Exports spans until the channel closes.
     pub(super) async fn run(mut self, mut spans: mpsc::Receiver<Span>) {
         let mut batch = Vec::new();
         while spans.recv_many(&mut batch, BATCH_MAX).await > 0 {
@@ -114,13 +114,13 @@ impl Exporter {
                 return;
             }
             Ok(Err(status)) => status.to_string(),
-            Err(_) => format!("no answer within {CALL_TIMEOUT:?}"),
+            Err(_) => format!("no response within {CALL_TIMEOUT:?}"),
         };
         self.traffic.spans.dropped(count);
         if self.complained.is_none_or(|at| at.elapsed() >= COMPLAINT_PAUSE) {
             self.complained = Some(Instant::now());
             let fix = "check --otlp-endpoint; operations are not affected";
-            warn!(collector = %self.endpoint, fix, "spans are dropped: the collector does not take them: {cause}");
+            warn!(collector = %self.endpoint, fix, "spans are dropped: export to the collector failed: {cause}");
         }
     }
 }
@@ -130,7 +130,7 @@ fn nanoseconds(at: Time, offset: Duration) -> u64 {
     u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A span as collectors take it.
+/// Converts a span to its OTLP message.
 fn wire(s: &Span, offset: Duration) -> WireSpan {
     let [high, low] = s.open.trace.id;
     let mut attributes = vec![text("kvnode.outcome", s.outcome)];
@@ -144,7 +144,7 @@ fn wire(s: &Span, offset: Duration) -> WireSpan {
         span_id: s.open.trace.span.get().to_be_bytes().to_vec(),
         parent_span_id: s.open.parent.map(|p| p.get().to_be_bytes().to_vec()).unwrap_or_default(),
         name: s.open.name.to_owned(),
-        // Each answers a question of somebody else: a client or another node.
+        // Every span handles a request, from a client or from another node.
         kind: i32::from(SpanKind::Server),
         start_time_unix_nano: nanoseconds(s.open.began, offset),
         end_time_unix_nano: nanoseconds(s.ended.max(s.open.began), offset),

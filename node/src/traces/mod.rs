@@ -1,12 +1,12 @@
-//! One trace for each operation over all nodes it touches, for an OpenTelemetry collector.
+//! Distributed tracing: one OpenTelemetry trace per operation, across all nodes that it touches.
 //!
-//! The gateway's event loop begins a trace, or continues the client's; the core carries it to leaders and members,
-//! and their event loops add their spans. Spans go into a bounded queue, and from there to the collector.
+//! The gateway's event loop starts a trace or continues the client's. The core propagates it to leaders and
+//! members, whose event loops add their spans. Finished spans pass through a bounded queue to the exporter.
 //!
-//! Keeps:
-//! 1. Off unless a collector is named; then nothing is looked at, kept or sent for it.
-//! 2. The event loop never waits for the collector: what does not fit into the queue is dropped and counted.
-//! 3. No span holds a key or a value.
+//! Invariants:
+//! 1. Tracing is off unless a collector is configured. While off, nothing is inspected, stored or sent for it.
+//! 2. The event loop never waits for the collector: spans that overflow the queue are dropped and counted.
+//! 3. No span contains a key or a value.
 //!
 //! Source: W3C Trace Context; the OpenTelemetry protocol (OTLP) 1.x.
 
@@ -30,37 +30,37 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// All operations, where a part of them is told.
+/// The denominator of the sampling ratio.
 pub const PER_MILLION: u32 = 1_000_000;
-/// Spans that wait for the collector.
+/// Limit on spans queued for export.
 const QUEUE_MAX: usize = 4096;
-/// Operations in partitions led here whose spans are open.
+/// Limit on open spans of operations in the partitions that this node leads.
 const OPEN_MAX: usize = 4096;
-/// A home's span that is open for so long will not be ended: nobody waits for its answer any more.
+/// A leader's span that has been open this long may be discarded: nobody waits for its response any more.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// What is told of spans.
+/// The tracing configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceSettings {
-    /// The collector: an address for OTLP over gRPC, as `http://127.0.0.1:4317`.
+    /// The collector's endpoint for OTLP over gRPC, such as `http://127.0.0.1:4317`.
     pub endpoint: String,
-    /// How many of a million operations are traced where the client does not say.
+    /// Operations sampled per million, among those without a `traceparent` header.
     pub per_million: u32,
 }
 
-/// A span that has begun.
+/// A span that has started but not ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Open {
     trace: Trace,
     parent: Option<NonZeroU64>,
     name: &'static str,
-    /// The node that asked; none if a client did.
+    /// The requesting node, or `None` for a client.
     from: Option<SocketAddr>,
     began: Time,
 }
 
 impl Open {
-    /// What this span causes is part of this.
+    /// The trace context for child spans.
     pub(crate) fn trace(&self) -> Trace {
         self.trace
     }
@@ -80,18 +80,18 @@ pub(crate) struct Span {
 pub struct Tracer {
     queue: mpsc::Sender<Span>,
     traffic: Arc<Traffic>,
-    /// A root is traced if a random number is not above this.
+    /// A new trace is sampled if a random number does not exceed this.
     threshold: u64,
     state: u64,
-    /// Spans of operations in partitions led here, by whose they are.
+    /// Open spans in the partitions that this node leads, by gateway, operation and attempt.
     at_homes: HashMap<(NodeId, u64, u32), Open>,
 }
 
-/// How far the core's time is behind that since 1970. It changes when the clock is set, and when the machine was suspended:
-/// the core's time stands still with it.
+/// The offset from the core's monotonic time to Unix time. It changes when the wall clock is set, and after a
+/// suspend, during which the core's time stands still.
 #[derive(Clone, Copy, Debug)]
 struct Offset {
-    /// A moment of the core's time, and when that was.
+    /// The core's time at the instant `at`.
     core: Duration,
     at: Instant,
 }
@@ -101,7 +101,7 @@ impl Offset {
         Offset { core: Duration::from_micros(now.0), at: Instant::now() }
     }
 
-    /// As it is now.
+    /// The current offset.
     #[allow(clippy::disallowed_methods, reason = "spans of several nodes are compared by the wall clock")]
     fn now(self) -> Duration {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -109,7 +109,7 @@ impl Offset {
     }
 }
 
-/// The number of 64 bits below which this part of them lies.
+/// The threshold that a random `u64` stays below with probability `per_million` / 1,000,000.
 fn threshold_of(per_million: u32) -> u64 {
     if per_million >= PER_MILLION {
         u64::MAX
@@ -119,7 +119,8 @@ fn threshold_of(per_million: u32) -> u64 {
 }
 
 impl Tracer {
-    /// A tracer of the node `me`, whose clock shows `now`. To be used within a runtime: its exporter is a task.
+    /// Creates the tracer of the node `me`, whose clock reads `now`. Must be called within a Tokio runtime,
+    /// because it spawns the exporter.
     pub fn start(
         settings: &TraceSettings,
         me: NodeRef,
@@ -134,7 +135,7 @@ impl Tracer {
         Ok(Tracer { queue, traffic, threshold, state: seed, at_homes: HashMap::new() })
     }
 
-    /// The next of a sequence of numbers that look random (SplitMix64).
+    /// The next pseudo-random number (SplitMix64).
     fn draw(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
@@ -147,7 +148,7 @@ impl Tracer {
         NonZeroU64::new(self.draw()).unwrap_or(NonZeroU64::MIN)
     }
 
-    /// An operation of a client begins; none if it is not traced.
+    /// Starts the span of a client operation, or returns `None` if it is not sampled.
     pub(crate) fn begin_operation(
         &mut self,
         kind: OperationKind,
@@ -170,13 +171,13 @@ impl Tracer {
         Some(Open { trace, parent, name, from: None, began: now })
     }
 
-    /// The client has its answer.
+    /// Ends the span of a client operation.
     pub(crate) fn end_operation(&self, open: Open, outcome: OutcomeKind, now: Time) {
         let is_error = matches!(outcome, OutcomeKind::NotDone | OutcomeKind::Unknown);
         self.end(open, outcome.name(), is_error, now);
     }
 
-    /// A message of another node that is part of a trace; none for one that nobody waits for.
+    /// Starts the span of a traced peer message, or returns `None` if nobody waits for that message.
     pub(crate) fn begin_message(
         &mut self,
         from: NodeRef,
@@ -209,14 +210,14 @@ impl Tracer {
         Some(open)
     }
 
-    /// The message was handled. A home's span goes on until the home has answered.
+    /// Ends the span of a handled message. A leader's span (`home`) stays open until it responds.
     pub(crate) fn end_message(&self, open: Open, now: Time) {
         if open.name != "home" {
             self.end(open, "answered", false, now);
         }
     }
 
-    /// A message to another node: an answer of a leader ends its span.
+    /// Observes an outgoing message: a leader's response ends its span.
     pub(crate) fn sends(&mut self, to: NodeRef, message: &Message, now: Time) {
         let Message::Answered { operation, attempt, outcome } = message else { return };
         let Some(open) = self.at_homes.remove(&(to.id, *operation, *attempt)) else { return };
@@ -261,7 +262,7 @@ mod tests {
         let begin = |t: &mut Tracer, p| t.begin_operation(OperationKind::Get, p, Time(0));
         let (mut never, _) = tracer(0);
         assert!(begin(&mut never, None).is_none() && begin(&mut never, parent(false)).is_none());
-        let continued = begin(&mut never, parent(true)).expect("the client wants it");
+        let continued = begin(&mut never, parent(true)).expect("the client set the sampled flag");
         assert_eq!((continued.trace.id, continued.parent), ([1, 2], Some(span)));
         let (mut always, _) = tracer(PER_MILLION);
         assert!((0..1000).all(|_| begin(&mut always, None).is_some()));
