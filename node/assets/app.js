@@ -45,12 +45,12 @@ function otherNodes() {
 function connectionChanged() {
   const status = live.state?.status;
   const isGone = !live.isConnected && live.state !== null;
-  text(connection, live.isConnected ? "live" : isGone ? "no answer" : "connecting");
+  text(connection, live.isConnected ? "live" : isGone ? "disconnected" : "connecting");
   connection.className = live.isConnected ? "good" : isGone ? "bad" : "";
   if (status) text(document.getElementById("address"), status.address);
   if (isGone && banner.hidden) {
     const others = otherNodes();
-    banner.replaceChildren("This node does not answer; what you see is what it said last.", ...(others.length ? [" Other nodes:", ...others] : []));
+    banner.replaceChildren("This node is not responding. The page shows its last known state.", ...(others.length ? [" Other nodes:", ...others] : []));
   }
   if (banner.hidden === isGone) banner.hidden = !isGone;
 }

@@ -4,17 +4,17 @@ import { ask, count, during, errorBox, h, micros, patchRows, plural, rate, scrol
 import { chart } from "./chart.js";
 
 const FIELDS = [
-  ["seconds", "Seconds", 10, 1, 60], ["clients", "Clients at once", 16, 1, 128], ["keys", "Keys", 1000, 1, 10000],
-  ["value_bytes", "Bytes of a value", 128, 0, 65536], ["reads_percent", "Reads, of 100 operations", 50, 0, 100],
+  ["seconds", "Seconds", 10, 1, 60], ["clients", "Concurrent clients", 16, 1, 128], ["keys", "Keys", 1000, 1, 10000],
+  ["value_bytes", "Value size (bytes)", 128, 0, 65536], ["reads_percent", "Reads (%)", 50, 0, 100],
 ];
 const SPAN_MIN = 3000;
-const PHASES = { prepares: "Writing its keys…", runs: "Running", clears: "Removing its keys…" };
+const PHASES = { prepares: "Writing keys…", runs: "Running", clears: "Deleting keys…" };
 
 function off() {
-  return h("section", { class: "card stack" }, h("h2", {}, "Not allowed on this node"),
-    h("p", {}, "A benchmark loads the whole ring, so whoever runs the node decides. To allow it, start the node with"),
+  return h("section", { class: "card stack" }, h("h2", {}, "Disabled on this node"),
+    h("p", {}, "A benchmark puts load on the whole ring, so it is off by default. To enable it, start the node with"),
     h("pre", { class: "value", tabindex: "0" }, "kvnode --allow-bench"),
-    h("p", {}, "or with ", h("code", {}, "KVNODE_ALLOW_BENCH=true"), " in its environment. From a terminal it goes without: ",
+    h("p", {}, "or with ", h("code", {}, "KVNODE_ALLOW_BENCH=true"), " in its environment. The command line needs no such setting: ",
       h("code", {}, `kvnode bench --endpoint ${location.host}`), "."));
 }
 
@@ -30,7 +30,7 @@ export function bench() {
   const done = h("progress", { max: 1, "aria-label": "Progress" });
   const operations = chart("Operations per second", [["reads", "gets"], ["writes", "changes"]], rate, SPAN_MIN);
   const latency = chart("Latency", [["p50", "p50"], ["p99", "p99"]], micros, SPAN_MIN);
-  const t = table("Result", [["Operations"], ["Done", "num"], ["Per second", "num"], ["p50", "num"], ["p90", "num"], ["p99", "num"], ["Longest", "num"], ["Failed", "num"]]);
+  const t = table("Result", [["Operations"], ["Completed", "num"], ["Per second", "num"], ["p50", "num"], ["p90", "num"], ["p99", "num"], ["Max", "num"], ["Failed", "num"]]);
   const form = h("form", {
     class: "card stack",
     onsubmit: (e) => {
@@ -87,8 +87,8 @@ export function bench() {
 
   refresh();
   const element = h("div", {}, h("div", { class: "card" }, h("h1", {}, "Benchmark"),
-    h("p", { class: "soft" }, "Reads and writes keys of its own through several nodes for up to a minute, shows how fast that is, and removes them. ",
-      "The ring serves everybody else meanwhile, more slowly.")), body);
+    h("p", { class: "soft" }, "Reads and writes temporary keys through several nodes for up to a minute, shows throughput and latency, and deletes the keys. ",
+      "The ring keeps serving other clients, with higher latency.")), body);
   return { element, close: () => { isClosed = true; clearTimeout(timer); } };
 }
 bench.title = "Benchmark";

@@ -7,11 +7,11 @@ const KEYS_MAX = 100;
 /** A card to find keys; `look` is called with the one that is chosen. */
 export function browse(look) {
   const prefix = h("input", { id: "prefix", autocomplete: "off", spellcheck: "false" });
-  const t = table("Keys found", [["Key"], ["Version there", "num"], ["Value", "num"]]);
+  const t = table("Keys found", [["Key"], ["Replica version", "num"], ["Value", "num"]]);
   const list = h("div", { hidden: true }, scroll(t, "Keys found", " tall"));
   const count = h("div", { role: "status", class: "soft" });
   const trouble = h("div");
-  const more = h("button", { type: "button", hidden: true, onclick: () => during(form, count, "Looking…", () => find(next)) }, "Next keys");
+  const more = h("button", { type: "button", hidden: true, onclick: () => during(form, count, "Scanning…", () => find(next)) }, "Next keys");
   let asked = "", next = null;
 
   /** Looks on until a page is full or the ring has been gone through; each answer is one step of it. */
@@ -25,7 +25,7 @@ export function browse(look) {
       found.push(...answer.keys);
       ({ next: from, percent } = answer);
       unseen += answer.parts_unseen;
-      if (from) text(count, `Looking… ${percent} % of the ring, ${plural(found.length, "key")}`);
+      if (from) text(count, `Scanning… ${percent} % of the ring, ${plural(found.length, "key")}`);
     } while (from && found.length < KEYS_MAX && form.isConnected);
     next = from;
     more.hidden = !next;
@@ -38,8 +38,8 @@ export function browse(look) {
         { text: k.version, cls: "num" }, { text: bytes(k.bytes), cls: "num" },
       ],
     })));
-    const where = next ? `${percent} % of the ring looked through: there may be more` : "that is all that was found";
-    const missing = unseen ? ` Of ${plural(unseen, "part")} of the ring no node told anything.` : "";
+    const where = next ? `${percent} % of the ring scanned: there may be more` : "scan complete";
+    const missing = unseen ? ` No node responded for ${plural(unseen, "range")} of the ring.` : "";
     text(count, `${plural(found.length, "key")}; ${where}.${missing}`);
   }
 
@@ -47,16 +47,16 @@ export function browse(look) {
     class: "card stack", id: "browse",
     onsubmit: (e) => {
       e.preventDefault();
-      during(form, count, "Looking…", () => {
+      during(form, count, "Scanning…", () => {
         asked = prefix.value;
         return find(null);
       });
     },
   }, h("h2", {}, "Browse"),
-  h("div", { class: "row" }, h("div", { class: "grow" }, h("label", { for: "prefix" }, "Keys that begin with (all, if empty)"), prefix),
+  h("div", { class: "row" }, h("div", { class: "grow" }, h("label", { for: "prefix" }, "Key prefix (empty for all keys)"), prefix),
     h("button", { type: "submit" }, "Show keys")),
-  h("p", { class: "soft small" }, "A look at what the nodes hold, one replica of each key: a key just written may be missing, ",
-    "one just deleted still there. What a key's value is, only looking it up says."),
+  h("p", { class: "soft small" }, "Reads one replica of each key, without a quorum: a key that was just written may be missing, ",
+    "and one that was just deleted may still appear. Look a key up to get its current value."),
   trouble, count, list, more);
   return form;
 }

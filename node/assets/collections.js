@@ -16,7 +16,7 @@ function tree(name) {
   async function look(key) {
     const answer = await ask("collections/value", { collection: name, key });
     value.hidden = false;
-    text(value, answer.error ? answer.error.message : `${shown(key)} = ${answer.value?.text ?? "(not there any more)"}`);
+    text(value, answer.error ? answer.error.message : `${shown(key)} = ${answer.value?.text ?? "(no longer exists)"}`);
   }
 
   function leaf(item, label) {
@@ -54,7 +54,7 @@ function tree(name) {
     const all = [...items.values()].sort((a, b) => (a.key < b.key ? -1 : 1));
     element.replaceChildren(...branch("", all));
     if (focus) [...element.querySelectorAll("button, summary")].find((e) => e.textContent === focus)?.focus();
-    text(said, `${plural(all.length, "key")}${isMore ? " shown of more; 'kvnode ls' lists all" : ""}`);
+    text(said, `${plural(all.length, "key")}${isMore ? " shown, and there are more; 'kvnode ls' lists all" : ""}`);
   }
 
   async function follow() {
@@ -89,12 +89,12 @@ function tree(name) {
 
 export function collections() {
   const list = table("Collections", [["Collection"], ["Keys", "num"], ["Leases", "num"], ["Memory", "num"]]);
-  const leases = table("Leases", [["Lease"], ["Lasts", "num"], ["Left", "num"], ["Keys that end with it"]]);
+  const leases = table("Leases", [["Lease"], ["TTL", "num"], ["Remaining", "num"], ["Attached keys"]]);
   const services = table("Services", [["Service"], ["Address"], ["Health"]]);
   const trouble = h("div");
   const empty = h("p", { class: "empty" }, "There are no collections yet.");
   const none = h("p", { class: "empty" }, "No service is registered and healthy.");
-  const title = h("h2", {}), keys = h("div"), free = h("p", { class: "empty" }, "Nothing has a lease.");
+  const title = h("h2", {}), keys = h("div"), free = h("p", { class: "empty" }, "There are no leases.");
   const chosen = h("section", { class: "card", hidden: true }, title, keys, h("h3", {}, "Leases"), scroll(leases, "Leases", " tall"), free);
   let name = null, shownTree = null, isAsking = false;
 
@@ -129,7 +129,7 @@ export function collections() {
     patchRows(services.body, (found.services ?? []).map((s) => ({
       key: `${s.name} ${s.address}`,
       cells: [{ text: s.name, cls: "mono" }, { text: s.address, cls: "mono" },
-        { text: s.check ? `healthy: ${shown(s.check)}` : "its owner lives", dot: "good", cls: "wrap" }],
+        { text: s.check ? `healthy: ${shown(s.check)}` : "alive (no health check)", dot: "good", cls: "wrap" }],
     })));
     free.hidden = !!held.leases?.length;
     patchRows(leases.body, (held.leases ?? []).map((l) => ({
@@ -142,10 +142,10 @@ export function collections() {
   refresh();
   const timer = setInterval(refresh, REFRESH);
   const element = h("div", {}, h("div", { class: "card" }, h("h1", {}, "Collections"),
-    h("p", { class: "soft" }, "Keys with an order, leases and a history. Choose one to see its keys as they change."), trouble,
+    h("p", { class: "soft" }, "Ordered sets of keys with leases and revision history. Select one to watch its keys change."), trouble,
     scroll(list, "Collections", " tall"), empty), chosen,
   h("section", { class: "card" }, h("h2", {}, "Services"), h("p", { class: "soft small" },
-    "Those that are found by name and by DNS. ", h("code", {}, "kvnode register"), " makes one; it goes when it is ill."), scroll(services, "Services", " tall"), none));
+    "Instances that clients discover by name or through DNS. ", h("code", {}, "kvnode register"), " adds one; it is removed when it becomes unhealthy."), scroll(services, "Services", " tall"), none));
   return { element, close: () => { clearInterval(timer); shownTree?.close(); } };
 }
 collections.title = "Collections";

@@ -69,11 +69,11 @@ export function difference(mine, theirs) {
     const hidden = same.length - first - last;
     same.forEach((text, i) => {
       if (hidden < 2 || i < first || i >= same.length - last) row("both", "", text);
-      else if (i === first) row("both", "", `… ${hidden} equal lines`);
+      else if (i === first) row("both", "", `… ${hidden} unchanged lines`);
     });
     const own = run("mine", at + same.length), other = run("theirs", at + same.length + own.length);
     own.forEach((text, i) => row("mine", "yours", marked(text, other[i])));
-    other.forEach((text, i) => row("theirs", "there", marked(text, own[i])));
+    other.forEach((text, i) => row("theirs", "saved", marked(text, own[i])));
     at += same.length + own.length + other.length;
   }
   return h("div", { class: "value diff", tabindex: "0", role: "group", "aria-label": "Difference" }, rows);

@@ -167,12 +167,12 @@ export async function ask(verb, body) {
     return await (await fetch(`ui/api/${verb}`, options)).json();
   } catch (e) {
     const cause = String(e.message ?? e);
-    return { error: { message: "this node does not answer", cause, fix: "open another node's dashboard" } };
+    return { error: { message: "this node is not responding", cause, fix: "open another node's dashboard" } };
   }
 }
 
 /** An error of the node, as a message with its cause and fix. */
 export function errorBox(e) {
   return h("div", { class: "said bad", role: "alert" }, h("strong", {}, `${e.code ? `${e.code}: ` : ""}${e.message}`),
-    h("p", {}, e.cause), h("p", {}, `What to do: ${e.fix}`));
+    h("p", {}, e.cause), h("p", {}, `Fix: ${e.fix}`));
 }

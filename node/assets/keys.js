@@ -12,16 +12,16 @@ import { said, valueBox, valueFields } from "./value.js";
 async function replicas(key) {
   const [copies, location] = await Promise.all([ask("inspect", { key }), ask("locate", { key })]);
   if (copies.error) return errorBox(copies.error);
-  const t = table("Replicas", [["Replica"], ["Position"], ["Node"], ["Has"], ["Version", "num"], ["Known as decided"]]);
-  const words = { value: "the value", removed: "a removal", nothing: "nothing", silent: "no answer", refused: "does not vote now" };
+  const t = table("Replicas", [["Replica"], ["Position"], ["Node"], ["Holds"], ["Version", "num"], ["Decided"]]);
+  const words = { value: "the value", removed: "a tombstone", nothing: "nothing", silent: "no response", refused: "not voting" };
   patchRows(t.body, copies.replicas.map((r) => {
     const place = location.replicas?.find((x) => x.slot === r.slot);
     return {
       key: String(r.slot),
       cells: [
-        `replica ${r.slot}${place?.home ? " (home)" : ""}`,
+        `replica ${r.slot}${place?.home ? " (preferred leader)" : ""}`,
         { text: place ? `${place.position.slice(0, 8)}…` : "–", cls: "mono", title: place?.position },
-        { text: r.overlay_address ?? "nobody", dot: r.node ? colour(r.node) : undefined },
+        { text: r.overlay_address ?? "none", dot: r.node ? colour(r.node) : undefined },
         words[r.sight],
         { text: r.version ?? "–", cls: "num" },
         r.settled === undefined ? "–" : r.settled ? "yes" : "not yet",
@@ -33,14 +33,14 @@ async function replicas(key) {
 
 /** What was wanted against what is there. */
 function compared(mine, present) {
-  if (!mine) return [h("p", {}, "You wanted to delete it. There is now:"), valueBox(present.value)];
-  if (!present.value) return [h("p", {}, "Somebody has deleted the key. Yours was:"), h("pre", { class: "value", tabindex: "0" }, mine.text)];
+  if (!mine) return [h("p", {}, "You tried to delete the key. Its current value is:"), valueBox(present.value)];
+  if (!present.value) return [h("p", {}, "Another client deleted the key. Your value was:"), h("pre", { class: "value", tabindex: "0" }, mine.text)];
   const text = (v) => (v.type === "json" ? indented(v.text) : v.text);
   const types = mine.type !== present.value.type
-    && h("p", {}, "Yours is of type ", h("strong", {}, mine.type), ", what is there of type ", h("strong", {}, present.value.type), ".");
-  if (!types && text(mine) === text(present.value)) return [h("p", {}, "Somebody has written the same value as yours.")];
+    && h("p", {}, "Your value has type ", h("strong", {}, mine.type), ", and the stored value has type ", h("strong", {}, present.value.type), ".");
+  if (!types && text(mine) === text(present.value)) return [h("p", {}, "Another client wrote the same value.")];
   return [types, difference(text(mine), text(present.value)),
-    !present.value.whole && h("p", { class: "soft small" }, "What is there is compared in part: it is too long for a page.")];
+    !present.value.whole && h("p", { class: "soft small" }, "The stored value is too large, so only its beginning is compared.")];
 }
 
 export function keys() {
@@ -62,13 +62,13 @@ export function keys() {
   }
 
   function entry(name, { version, value }) {
-    const copies = h("div", {}, h("p", { class: "soft" }, "Asking the replicas…"));
+    const copies = h("div", {}, h("p", { class: "soft" }, "Querying the replicas…"));
     const inspect = () => replicas(name).then((t) => copies.replaceChildren(t));
     inspect();
     const head = h("h2", {}, "Key ", h("code", {}, shown(name)));
     const parts = [head, valueBox(value), h("p", { class: "soft small" }, `Version ${version}`)];
     if (value) parts.push(editor(name, version, value, inspect));
-    parts.push(h("h3", { class: "small soft" }, "What each replica has"), copies);
+    parts.push(h("h3", { class: "small soft" }, "Replica state"), copies);
     return h("section", { class: "card stack" }, parts);
   }
 
@@ -76,7 +76,7 @@ export function keys() {
     const fields = valueFields(value.type, value.text);
     const out = h("div", { "aria-live": "polite" });
     const ends = value.text.includes("\r") && h("p", { class: "soft small" },
-      "This text has carriage returns, which the field cannot hold: saving replaces them by line feeds.");
+      "This text has carriage returns, which the field cannot hold: saving replaces them with line feeds.");
     const save = h("button", { class: "main", type: "submit" }, "Save if unchanged");
     const remove = h("button", { class: "danger", type: "button" }, "Delete if unchanged");
     async function act(verb, body, done) {
@@ -86,12 +86,12 @@ export function keys() {
         return out.replaceChildren(conflict(name, answer, verb === "put" ? body.value : null));
       }
       if (answer.error) return out.replaceChildren(errorBox(answer.error));
-      await look(name, said("", `${done} It is version ${answer.version}.`));
+      await look(name, said("", `${done} The version is now ${answer.version}.`));
     }
     remove.addEventListener("click", () => during(form, out, "Deleting…", () => act("delete", {}, "Deleted.")));
     // Of a value that is shown in part, saving would keep that part only.
     const parts = value.whole ? [fields.element, ends, h("div", { class: "row" }, save, remove)]
-      : [h("p", { class: "soft small" }, "Too long to be edited here: kvnode put --file writes such a value."), h("div", { class: "row" }, remove)];
+      : [h("p", { class: "soft small" }, "Too large to edit here. Use kvnode put --file."), h("div", { class: "row" }, remove)];
     const form = h("form", {
       class: "stack",
       onsubmit: (e) => {
@@ -104,7 +104,7 @@ export function keys() {
 
   function conflict(name, { present, wanted, error }, mine) {
     const doing = h("div");
-    const take = h("button", { type: "button", onclick: () => look(name) }, "Take what is there");
+    const take = h("button", { type: "button", onclick: () => look(name) }, "Load the stored value");
     const over = mine && h("button", {
       class: "danger", type: "button",
       onclick: () => during(box, doing, "Saving…", async () => {
@@ -112,9 +112,9 @@ export function keys() {
         if (answer.present) return box.replaceWith(conflict(name, answer, mine));
         if (answer.error) return box.replaceWith(errorBox(answer.error));
         box.replaceWith(said("", `Saved as version ${answer.version}.`));
-        await look(name, said("", `Saved. It is version ${answer.version}.`));
+        await look(name, said("", `Saved. The version is now ${answer.version}.`));
       }),
-    }, `Replace version ${present.version} by mine`);
+    }, `Replace version ${present.version} with mine`);
     const box = h("div", { class: "conflict stack", role: "alert" },
       h("strong", {}, "Conflict: nothing was written."), h("p", {}, `${error.message}: ${error.cause}.`),
       h("div", {}, compared(wanted, present)),
@@ -142,11 +142,11 @@ export function keys() {
 
   const element = h("div", { class: "stack" }, h("h1", {}, "Keys"),
     h("div", { class: "grid two" },
-      h("div", {}, h("form", { class: "card stack", onsubmit: (e) => { e.preventDefault(); during(e.target, result, "Asking the ring…", () => look(key.value)); } },
+      h("div", {}, h("form", { class: "card stack", onsubmit: (e) => { e.preventDefault(); during(e.target, result, "Reading…", () => look(key.value)); } },
         h("h2", {}, "Look up"),
         h("div", { class: "row" }, h("div", { class: "grow" }, h("label", { for: "key" }, "Key"), key),
           h("button", { class: "main", type: "submit" }, "Look up")),
-        h("p", { class: "soft small" }, "The newest value, confirmed by a quorum, whichever node you ask.")), browse(jump)),
+        h("p", { class: "soft small" }, "A linearizable read: the latest value, confirmed by a quorum, from any node.")), browse(jump)),
       h("form", { class: "card stack", onsubmit: (e) => { e.preventDefault(); during(e.target, addSaid, "Adding…", add); } },
         h("h2", {}, "Add"),
         h("div", {}, h("label", { for: "add-key" }, "New key"), addKey), addValue.element,

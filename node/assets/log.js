@@ -8,7 +8,7 @@ const TONES = { ERROR: "bad", WARN: "note" };
 /** A card that follows the log until it is closed. */
 export function log() {
   const lines = h("div", { class: "log mono", role: "log", tabindex: "0", "aria-label": "Log, newest last" });
-  const empty = h("p", { class: "empty" }, "Nothing was logged yet.");
+  const empty = h("p", { class: "empty" }, "Nothing has been logged yet.");
   let last = 0, isAsking = false;
 
   async function refresh() {
@@ -29,7 +29,7 @@ export function log() {
   refresh();
   const timer = setInterval(refresh, 2000);
   const element = h("section", { class: "card" }, h("h2", {}, "Log"),
-    h("p", { class: "soft small" }, "The latest lines of the node's own log. No key or value is in them; ",
-      h("code", {}, "--log debug"), " tells more."), lines, empty);
+    h("p", { class: "soft small" }, "The latest lines of this node's log. They contain no keys or values; ",
+      h("code", {}, "--log debug"), " adds detail."), lines, empty);
   return { element, close: () => clearInterval(timer) };
 }

@@ -18,7 +18,7 @@ function form(why) {
       if (answer.ok) return location.reload();
       trouble.textContent = (await answer.json()).error.cause;
     } catch (problem) {
-      trouble.textContent = `this node does not answer: ${problem.message}`;
+      trouble.textContent = `this node is not responding: ${problem.message}`;
     }
   };
   return h("form", { onsubmit: submit }, h("label", { for: "token" }, "Token "), token, " ", h("button", {}, "Log in"), trouble);

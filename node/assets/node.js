@@ -14,10 +14,10 @@ function facts(pairs) {
 function drain() {
   const said = h("div", { "aria-live": "polite" });
   const go = h("button", { class: "danger", type: "button" }, "Hand over and leave");
-  const stay = h("button", { type: "button" }, "Stay");
+  const stay = h("button", { type: "button" }, "Cancel");
   const dialog = h("dialog", { "aria-labelledby": "drain-title" }, h("h2", { id: "drain-title" }, "Drain this node?"),
-    h("p", {}, "It hands all its data to the other nodes and leaves the ring. Nothing is lost, and operations go on. ",
-      "The process stays; start it anew to join again."),
+    h("p", {}, "The node hands over all its data to the other nodes and leaves the ring. No data is lost, and the ring keeps serving. ",
+      "The process keeps running; restart it to rejoin."),
     h("div", { class: "row" }, stay, go));
   const open = h("button", { class: "danger", type: "button", onclick: () => dialog.showModal() }, "Drain this node…");
   stay.addEventListener("click", () => dialog.close());
@@ -35,7 +35,7 @@ function drain() {
     said.replaceChildren(h("div", { class: `said ${answer.clean ? "" : "note"}` }, words));
   });
   return h("section", { class: "card stack" }, h("h2", {}, "Leave the ring"),
-    h("p", { class: "soft" }, "Before maintenance, or for good."), open, dialog, said);
+    h("p", { class: "soft" }, "Drain the node before maintenance, or to remove it permanently."), open, dialog, said);
 }
 
 export function node() {
@@ -43,27 +43,27 @@ export function node() {
   const who = facts([
     ["Node", (x) => x.status.node], ["Overlay address", (x) => x.status.address],
     ["State", (x) => x.status.phase], ["Ring", (x) => x.status.ring || "none"],
-    ["Version", (x) => x.status.version], ["Up", (x) => span(x.status.uptime_seconds)],
-    ["Keys held", (x) => count(x.status.keys)], ["Leases held", (x) => count(x.status.leases)],
+    ["Version", (x) => x.status.version], ["Uptime", (x) => span(x.status.uptime_seconds)],
+    ["Keys stored", (x) => count(x.status.keys)], ["Leases stored", (x) => count(x.status.leases)],
     ["Memory for data", (x) => `${bytes(x.status.bytes)} of ${bytes(x.status.bytes_max)}`],
-    ["Memory of the process", (x) => bytes(x.inside.resident_bytes)],
+    ["Resident memory", (x) => bytes(x.inside.resident_bytes)],
   ]);
   const work = facts([
-    ["Replicas that vote", (x) => x.inside.pieces.active], ["Replicas being filled", (x) => x.inside.pieces.incomplete],
-    ["Replicas kept for latecomers", (x) => x.inside.pieces.stopped],
-    ["Partitions it leads", (x) => x.inside.reigns], ["Operations open here", (x) => x.inside.operations_open],
-    ["Operations waiting at partitions led here", (x) => x.inside.operations_waiting],
-    ["Entries in its logs", (x) => x.inside.records_in_flight], ["Messages waiting for peers", (x) => x.inside.messages_waiting],
-    ["Replicas being given", (x) => x.inside.handovers_running], ["Replicas being taken", (x) => x.inside.replacements_running],
-    ["Partitions to be moved", (x) => x.inside.view_disagreements],
-    ["Rounds begun", (x) => Object.entries(x.inside.rounds).map(([k, n]) => `${k} ${count(n)}`).join(", ")],
+    ["Voting replicas", (x) => x.inside.pieces.active], ["Replicas awaiting a snapshot", (x) => x.inside.pieces.incomplete],
+    ["Former replicas still retained", (x) => x.inside.pieces.stopped],
+    ["Partitions led", (x) => x.inside.reigns], ["Operations in flight", (x) => x.inside.operations_open],
+    ["Operations queued as leader", (x) => x.inside.operations_waiting],
+    ["Log entries", (x) => x.inside.records_in_flight], ["Messages queued for peers", (x) => x.inside.messages_waiting],
+    ["Outgoing snapshots", (x) => x.inside.handovers_running], ["Incoming snapshots", (x) => x.inside.replacements_running],
+    ["Partitions to rebalance", (x) => x.inside.view_disagreements],
+    ["Consensus rounds", (x) => Object.entries(x.inside.rounds).map(([k, n]) => `${k} ${count(n)}`).join(", ")],
   ]);
   const peers = table("Peers", [["Peer", "", "minmax(0, 1.3fr)"], ["Clients", "", "minmax(0, 1fr)"], ["State", "", "6rem"],
-    ["Round trip", "num", "6rem"], ["Heard", "num", "6rem"], ["Keys", "num", "5rem"], ["Data", "num", "6rem"]]);
-  const pieces = table("Pieces", [["Part of"], ["First offset"], ["Last offset"], ["Of the ring", "num"]]);
-  const noPieces = h("p", { class: "empty" }, "It holds nothing.");
+    ["Round trip", "num", "6rem"], ["Last seen", "num", "6rem"], ["Keys", "num", "5rem"], ["Data", "num", "6rem"]]);
+  const pieces = table("Ranges", [["Replica"], ["First offset"], ["Last offset"], ["Share", "num"]]);
+  const noPieces = h("p", { class: "empty" }, "This node owns no ranges.");
   const checks = table("Readiness", [["Check"], ["State"], ["Reason"]]);
-  const settings = table("Settings", [["Setting"], ["Value"], ["From"]]);
+  const settings = table("Settings", [["Setting"], ["Value"], ["Source"]]);
 
   const ends = (offset) => ({ text: `${offset.slice(0, 12)}…`, cls: "mono", title: offset });
 
@@ -113,10 +113,10 @@ export function node() {
   const element = h("div", {}, h("div", { class: "card" }, title, h("p", { class: "soft" },
     "Command line: ", h("code", {}, `kvnode status --endpoint ${location.host}`))),
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "This node"), who.element),
-    h("section", { class: "card" }, h("h2", {}, "Inside"), work.element)),
+    h("section", { class: "card" }, h("h2", {}, "Internals"), work.element)),
   h("section", { class: "card" }, h("h2", {}, "Peers"), scroll(peers, "Peers", " tall")),
-  h("section", { class: "card" }, h("h2", {}, "What it owns"), scroll(pieces, "Pieces", " tall"), noPieces),
-  h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "Ready?"), scroll(checks, "Readiness")), drain()),
+  h("section", { class: "card" }, h("h2", {}, "Owned ranges"), scroll(pieces, "Ranges", " tall"), noPieces),
+  h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "Readiness"), scroll(checks, "Readiness")), drain()),
   tail.element, h("section", { class: "card" }, h("h2", {}, "Settings"), scroll(settings, "Settings")));
   return { element, close: () => { stop(); tail.close(); } };
 }

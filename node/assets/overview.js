@@ -6,13 +6,13 @@ import { live, watch } from "./live.js";
 
 const TILES = [
   ["Reads", (x) => [rate(x.rates.gets), " /s"]],
-  ["Changes", (x) => [rate(x.rates.changes), " /s"]],
+  ["Writes", (x) => [rate(x.rates.changes), " /s"]],
   ["Latency p50", (x) => [micros(x.rates.p50), ""]],
   ["Latency p99", (x) => [micros(x.rates.p99), ""]],
   ["Aborts, conflicts", (x) => [rate(x.rates.refused), " /s"]],
-  ["No answer", (x) => [rate(x.rates.failed), " /s"]],
-  ["Short of replicas", (x) => [String(x.inside.intervals_under_replicated), ` of ${count(x.inside.intervals)}`]],
-  ["Data held", (x) => [bytes(x.members.filter(isIn).reduce((sum, m) => sum + m.bytes, 0)), ""]],
+  ["Failures", (x) => [rate(x.rates.failed), " /s"]],
+  ["Under-replicated", (x) => [String(x.inside.intervals_under_replicated), ` of ${count(x.inside.intervals)}`]],
+  ["Data stored", (x) => [bytes(x.members.filter(isIn).reduce((sum, m) => sum + m.bytes, 0)), ""]],
 ];
 
 const isIn = (m) => m.state === "alive" || m.state === "leaving";
@@ -23,9 +23,9 @@ function health(state) {
   const isSilent = state.members.some((m) => m.state === "suspected");
   if (s.phase !== "member" || !s.fully_replicated || isSilent) return ["bad", s.findings];
   if (s.findings.length) return ["note", s.findings];
-  if (s.tolerated_failures > 0) return ["good", ["Every key has all its replicas on live nodes.", ...s.notes]];
-  const missing = s.replication_factor === 1 ? "keys have one replica only" : "a third node would make the ring survive a loss";
-  return ["note", [`No node may be lost: ${missing}.`]];
+  if (s.tolerated_failures > 0) return ["good", ["Every key is fully replicated on live nodes.", ...s.notes]];
+  const missing = s.replication_factor === 1 ? "keys have only one replica" : "the ring needs a third node to survive one";
+  return ["note", [`No node failure is tolerated: ${missing}.`]];
 }
 
 export function overview() {
@@ -37,7 +37,7 @@ export function overview() {
     return { number, unit, element: h("dl", { class: "tile" }, h("dt", {}, name), h("dd", {}, number, unit)) };
   });
   const feed = h("ol", { class: "feed", "aria-label": "Events, newest first", tabindex: "0" });
-  const operations = chart("Operations per second", [["reads", "gets"], ["changes", "changes"]], rate);
+  const operations = chart("Operations per second", [["reads", "gets"], ["writes", "changes"]], rate);
   const latency = chart("Latency", [["p50", "p50"], ["p99", "p99"]], micros);
 
   function update(what) {
@@ -58,7 +58,7 @@ export function overview() {
     if (what === "feed" || what === "all") {
       const items = live.feed.slice().reverse().map((e) => h("li", {},
         h("time", { datetime: new Date(e.at).toISOString() }, clock(e.at)), h("span", { class: e.tone }, e.text)));
-      feed.replaceChildren(...(items.length ? items : [h("li", { class: "soft" }, "Nothing has happened yet.")]));
+      feed.replaceChildren(...(items.length ? items : [h("li", { class: "soft" }, "No events yet.")]));
     }
   }
 
@@ -78,7 +78,7 @@ export function overview() {
     h("div", { class: "grid two" },
       h("div", {}, h("section", { class: "card" }, h("h2", {}, "Operations per second, all nodes"), operations.element),
         h("section", { class: "card" }, h("h2", {}, "Latency, slowest node"), latency.element)),
-      h("section", { class: "card" }, h("h2", {}, "What this node saw"), feed)));
+      h("section", { class: "card" }, h("h2", {}, "Events seen by this node"), feed)));
   return { element, close: () => { stop(); clearInterval(timer); } };
 }
 overview.title = "Overview";

@@ -11,7 +11,7 @@ export function ring() {
   const canvas = h("canvas", { role: "img", "aria-label": "The ring", id: "picture" });
   const tip = h("div", { class: "tip", hidden: true });
   const key = h("input", { id: "find", autocomplete: "off", spellcheck: "false" });
-  const load = h("select", { id: "load" }, h("option", { value: "none" }, "the same for all"),
+  const load = h("select", { id: "load" }, h("option", { value: "none" }, "nothing"),
     h("option", { value: "keys" }, "keys"), h("option", { value: "bytes" }, "bytes"));
   const found = h("div", { "aria-live": "polite" });
   const note = h("p", { class: "soft small" });
@@ -57,9 +57,9 @@ export function ring() {
       colour: (node) => (isLarge ? (node === chosen ? 2 : partners.has(node) ? 1 : 0) : Number(colour(node).slice(1))),
       scale: (node) => (load.value === "none" ? 1 : 0.15 + 0.85 * (loads.get(node) ?? 0) / most),
       title: plural(live.state.status.members_alive, "node"),
-      subtitle: plural(live.ring.pieces.length, "piece"),
+      subtitle: plural(live.ring.pieces.length, "range"),
     });
-    const label = `The ring: ${live.state.status.sentence}; ${plural(live.ring.pieces.length, "piece")}. The table has the same facts.`;
+    const label = `The ring: ${live.state.status.sentence}; ${plural(live.ring.pieces.length, "range")}. The table has the same information.`;
     if (canvas.getAttribute("aria-label") !== label) canvas.setAttribute("aria-label", label);
   }
 
@@ -80,7 +80,7 @@ export function ring() {
       look.shares = new Map();
       for (const a of arcs) look.shares.set(a.node, (look.shares.get(a.node) ?? 0) + a.to - a.from);
       const lost = live.ring.pieces.filter((p) => !p.live).length;
-      text(note, lost ? `${plural(lost, "piece")} without a live owner (dashed).` : "Every piece has a live owner.");
+      text(note, lost ? `${plural(lost, "range")} without a live owner (dashed).` : "Every range has a live owner.");
       if (key.value) locate();
     }
     if (what === "feed") return;
@@ -100,11 +100,11 @@ export function ring() {
     marks = answer.replicas.map((r) => ({ at: fraction(r.position), isHome: r.home, node: r.node }));
     const home = answer.replicas.find((r) => r.home);
     const self = members().find((m) => m.is_self);
-    const route = home.node === self?.node ? "This node is its home, and asks the replicas."
-      : `Route: this node → home ${home.overlay_address} → the replicas.`;
+    const route = home.node === self?.node ? "This node is the key's preferred leader and contacts the replicas directly."
+      : `Route: this node → preferred leader ${home.overlay_address} → the replicas.`;
     found.replaceChildren(h("p", {}, route),
-      h("p", { class: "soft small" }, "In the picture: the home is filled, the way to it solid, and from there to the replicas dashed."), h("ul", { class: "small" }, answer.replicas.map((r) => h("li", {},
-      `replica ${r.slot}${r.home ? " (home)" : ""} at ${r.position.slice(0, 8)}… on ${r.overlay_address}`))));
+      h("p", { class: "soft small" }, "In the diagram, the filled dot is the preferred leader. The solid line leads to it, and dashed lines lead to the other replicas."), h("ul", { class: "small" }, answer.replicas.map((r) => h("li", {},
+      `replica ${r.slot}${r.home ? " (preferred leader)" : ""} at ${r.position.slice(0, 8)}… on ${r.overlay_address}`))));
     paint();
   }
 
@@ -131,7 +131,7 @@ export function ring() {
   const element = h("div", {}, h("div", { class: "grid wide-left" },
     h("section", { class: "card" }, h("h1", {}, "Ring"), note, h("div", { class: "picture" }, canvas, tip)),
     h("div", {}, h("section", { class: "card stack" },
-      h("div", { class: "row" }, h("div", { class: "grow" }, h("label", { for: "find" }, "Where is this key?"), key),
+      h("div", { class: "row" }, h("div", { class: "grow" }, h("label", { for: "find" }, "Locate a key"), key),
         h("div", {}, h("label", { for: "load" }, "Thickness shows"), load)), found),
     h("section", { class: "card" }, h("h2", {}, "Nodes"),
       nodes.element))));

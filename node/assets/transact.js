@@ -14,7 +14,7 @@ function row(removed) {
   const verb = h("select", { id: `tx-do-${count}` }, VERBS.map(([v, name]) => h("option", { value: v }, name)));
   const fields = valueFields("string", "");
   const seen = h("div", { class: "seen" });
-  const remove = h("button", { type: "button", "aria-label": `Take key ${count} out`, onclick: () => removed(self) }, "Remove");
+  const remove = h("button", { type: "button", "aria-label": `Remove key ${count}`, onclick: () => removed(self) }, "Remove");
   const fit = () => {
     fields.element.hidden = verb.value !== "put" && verb.value !== "add";
     if (verb.value === "add") fields.setType("integer");
@@ -23,7 +23,7 @@ function row(removed) {
   fit();
   const element = h("div", { class: "part stack" }, h("div", { class: "row" },
     h("div", { class: "grow" }, h("label", { for: key.id }, "Key"), key),
-    h("div", { class: "type" }, h("label", { for: verb.id }, "What to do"), verb), remove), fields.element, seen);
+    h("div", { class: "type" }, h("label", { for: verb.id }, "Operation"), verb), remove), fields.element, seen);
   const self = {
     element, key, seen, fields,
     read: () => ({ do: "get", key: key.value }),
@@ -72,7 +72,7 @@ export function transact() {
       r.seen.replaceChildren(h("p", { class: "soft small" }, `Read at version ${one.version}`), valueBox(one.value));
       if (one.value?.whole) r.fields.fill(one.value);
     });
-    out.replaceChildren(said("", `${plural(rows.length, "key")} read. Commit, and it is done only if none has changed since.`));
+    out.replaceChildren(said("", `${plural(rows.length, "key")} read. The commit succeeds only if none of them has changed since.`));
   }
 
   async function commit() {
@@ -82,7 +82,7 @@ export function transact() {
     if (answer.state === "committed") {
       forget();
       conflicts = 0;
-      const words = isWhole ? "all at once" : "and nothing it had read was changed by others";
+      const words = isWhole ? "applied atomically" : "and none of the keys read had changed";
       return out.replaceChildren(said("", `Committed: ${plural(rows.length, "operation")}, ${words}.`));
     }
     if (answer.state === "conflict") return out.replaceChildren(conflict(answer));
@@ -97,17 +97,17 @@ export function transact() {
   function conflict({ conflict_keys: keys }) {
     conflicts += 1;
     return h("div", { class: "conflict stack", role: "alert" }, h("strong", {}, "Conflict: nothing was written."),
-      h("p", {}, keys.length ? "Others have changed or hold: " : "Others took this node for dead and aborted it.",
+      h("p", {}, keys.length ? "Changed or locked by others: " : "Other nodes considered this node dead and aborted the transaction.",
         keys.flatMap((k, i) => [i ? ", " : "", h("code", {}, shown(k))])),
-      h("p", {}, "Read again to see what is there now; your values stay in the fields above until then."),
+      h("p", {}, "Read again to see the current values; your values stay in the fields above until then."),
       h("div", { class: "row" }, h("button", { type: "button", onclick: (e) => during(e.target.closest("form"), out, "Reading…", read) }, "Read again")));
   }
 
   add();
   add();
   return h("form", { class: "card stack", id: "transact", onsubmit: (e) => { e.preventDefault(); during(e.target, out, "Committing…", commit); } },
-    h("h2", {}, "Several keys at once"),
-    h("p", { class: "soft small" }, "A transaction: all of it is done, or nothing. Read first, and it is done only if what was read still holds."),
+    h("h2", {}, "Transaction"),
+    h("p", { class: "soft small" }, "All operations are applied, or none. If you read first, the commit succeeds only if the keys that you read are unchanged."),
     parts,
     h("div", { class: "row" }, h("button", { type: "button", onclick: add }, "Another key"),
       h("button", { type: "button", onclick: (e) => { if (e.target.form.reportValidity()) during(e.target.form, out, "Reading…", read); } }, "Read"),

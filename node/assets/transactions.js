@@ -4,17 +4,17 @@ import { ask, clock, count, h, micros, patchRows, plural, rate, s, scroll, shown
 
 const ENDS = {
   committed: ["committed", "good"], failed: ["not committed", "note"], conflict: ["conflict", "note"],
-  not_done: ["not done", "bad"], unknown: ["not known", "bad"],
+  not_done: ["not applied", "bad"], unknown: ["unknown", "bad"],
 };
 const PHASES = ["read", "install", "open", "lock", "validate", "decide", "look_up", "pause"];
 const BAR = 140;
 
 const TILES = [
-  ["Ended lately", (all) => all.length],
+  ["Recent", (all) => all.length],
   ["Committed", (all) => all.filter((t) => t.end === "committed").length],
-  ["Given up after conflicts", (all) => all.filter((t) => t.end === "conflict").length],
-  ["Begun anew", (all) => all.reduce((sum, t) => sum + t.conflicts, 0)],
-  ["Median time", (all) => micros(all.map((t) => t.took).sort((a, b) => a - b)[Math.floor(all.length / 2)])],
+  ["Aborted by conflicts", (all) => all.filter((t) => t.end === "conflict").length],
+  ["Retries", (all) => all.reduce((sum, t) => sum + t.conflicts, 0)],
+  ["Median latency", (all) => micros(all.map((t) => t.took).sort((a, b) => a - b)[Math.floor(all.length / 2)])],
 ];
 
 /** Each phase with how long it took. */
@@ -48,21 +48,21 @@ function keysOf(t) {
 }
 
 function why(t) {
-  const met = t.conflict_keys.length ? `${t.reason ? ": " : "met others at "}${t.conflict_keys.map(readable).join(", ")}` : "";
+  const met = t.conflict_keys.length ? `${t.reason ? ": " : "contention on "}${t.conflict_keys.map(readable).join(", ")}` : "";
   return `${readable(t.reason)}${met}` || "–";
 }
 
 export function transactions() {
-  const which = h("select", { id: "which" }, h("option", { value: "" }, "all"), h("option", { value: "troubled" }, "those that met others or failed"));
+  const which = h("select", { id: "which" }, h("option", { value: "" }, "all"), h("option", { value: "troubled" }, "conflicts and failures"));
   const tiles = TILES.map(([name]) => {
     const number = h("span");
     return { number, element: h("dl", { class: "tile" }, h("dt", {}, name), h("dd", {}, number)) };
   });
   const list = table("Transactions, newest first",
-    [["Ended"], ["Node"], ["Outcome"], ["Took", "num"], ["Tries", "num"], ["Phases"], ["Keys"], ["Why"]]);
-  const hot = table("Hot keys", [["Key"], ["Operations /s", "num"], ["Conflicts in a minute", "num"], ["Through"]]);
+    [["Ended"], ["Node"], ["Outcome"], ["Latency", "num"], ["Attempts", "num"], ["Phases"], ["Keys"], ["Reason"]]);
+  const hot = table("Hot keys", [["Key"], ["Operations /s", "num"], ["Conflicts /min", "num"], ["Gateways"]]);
   const empty = h("p", { class: "empty" }, "No transaction has ended yet.");
-  const cold = h("p", { class: "empty" }, "No key is used now.");
+  const cold = h("p", { class: "empty" }, "No keys are in use.");
   let shown = [];
 
   function update() {
@@ -101,13 +101,13 @@ export function transactions() {
   const legend = h("div", { class: "legend" }, PHASES.map((p, i) => h("span", {}, h("i", { class: `k${i}` }), p.replace("_", " "))));
   const element = h("div", {}, h("div", { class: "card row" },
     h("div", { class: "grow" }, h("h1", {}, "Transactions"),
-      h("p", { class: "soft" }, "The latest of this node's clients as they end, and of all other nodes some seconds later. ",
-        "To begin one, go to ", h("a", { href: "#keys" }, "Keys"), ".")),
+      h("p", { class: "soft" }, "Transactions of this node's clients appear as they finish, and those of other nodes a few seconds later. ",
+        "To run one, go to ", h("a", { href: "#keys" }, "Keys"), ".")),
     h("div", {}, h("label", { for: "which" }, "Show"), which)),
   h("div", { class: "tiles" }, tiles.map((t) => t.element)),
-  h("section", { class: "card" }, h("h2", {}, "What each went through"), legend, scroll(list, "Transactions", " tall"), empty),
+  h("section", { class: "card" }, h("h2", {}, "Recent transactions"), legend, scroll(list, "Transactions", " tall"), empty),
   h("section", { class: "card" }, h("h2", {}, "Hot keys"), h("p", { class: "soft small" },
-    "Used most by clients in about the last minute, or where transactions met each other; estimated."), scroll(hot, "Hot keys", " tall"), cold));
+    "The keys with the most operations or transaction conflicts in about the last minute (estimated)."), scroll(hot, "Hot keys", " tall"), cold));
   return { element, close: () => clearInterval(timer) };
 }
 transactions.title = "Transactions";

@@ -34,7 +34,7 @@ const chosen = new Map();
 
 /** A value, and a choice of how to show it where there are several ways. */
 export function valueBox(v) {
-  if (v === null) return h("p", { class: "soft" }, "The key is not there.");
+  if (v === null) return h("p", { class: "soft" }, "The key does not exist.");
   const all = ways(v);
   const shown = h("pre", { class: "value", tabindex: "0", "aria-label": "Value" });
   const how = h("select", { "aria-label": "Show the value as" }, all.map(([name]) => h("option", { value: name }, name)));
@@ -47,7 +47,7 @@ export function valueBox(v) {
   show();
   return h("div", {}, h("div", { class: "value-head soft small" },
     h("span", {}, `${v.type}, ${count(v.bytes)} bytes encoded`), all.length > 1 && how),
-  shown, v.whole ? null : h("p", { class: "soft small" }, "Shown in part: too long for a page."));
+  shown, v.whole ? null : h("p", { class: "soft small" }, "Truncated: the value is too large to display."));
 }
 
 export const said = (tone, ...words) => h("div", { class: `said ${tone}`, role: "status" }, ...words);

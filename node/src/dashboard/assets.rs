@@ -1,6 +1,6 @@
-//! The dashboard's files, in the binary.
+//! The dashboard's static files, embedded in the binary.
 
-/// A file and how it is served.
+/// A static file with its URL path and content type.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asset {
     pub(super) path: &'static str,
@@ -53,7 +53,7 @@ pub(super) fn find(path: &str) -> Option<&'static Asset> {
     ASSETS.iter().find(|a| a.path == path)
 }
 
-/// Where a page of Scalaris' dashboard is now.
+/// The redirect target for a page of Scalaris' dashboard.
 pub(super) fn moved(path: &str) -> Option<&'static str> {
     Some(match path {
         "/index.yaws" | "/index.html" | "/gossip.yaws" | "/dc.yaws" | "/documentation.yaws" => "/#overview",
@@ -89,9 +89,9 @@ mod tests {
         let page = find("/").expect("there is a page").text;
         for a in ASSETS.iter().filter(|a| a.kind == JS) {
             assert!(
-                // Without a slash in front: a proxy may serve the dashboard below a path of its own.
+                // No leading slash: a proxy may serve the dashboard under a path prefix.
                 page.contains(&format!("\"{}\"", a.path.trim_start_matches('/'))),
-                "{} is found only after others were read",
+                "{} is not preloaded by the index page",
                 a.path
             );
         }

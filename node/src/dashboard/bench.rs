@@ -1,8 +1,8 @@
-//! Short benchmarks on the ring, started, watched and stopped from a page.
+//! Short benchmarks of the ring that are started, monitored and stopped from the dashboard.
 //!
-//! Keeps:
-//! 1. None begins unless the node was started with `--allow-bench`; one at a time runs from a node, and each is bounded.
-//! 2. Its keys have names of their own, and are removed when it ends, also when it was stopped.
+//! Invariants:
+//! 1. A benchmark needs `--allow-bench`. A node runs one at a time, and all its parameters are bounded.
+//! 2. Its keys have a unique prefix and are deleted when it ends, even if it was stopped.
 
 use super::keys::{Answer, report_json, wrong};
 use crate::error::{self, Report};
@@ -22,16 +22,16 @@ const SECONDS_MAX: u64 = 60;
 const CLIENTS_MAX: u64 = 128;
 const KEYS_MAX: u64 = 10_000;
 const VALUE_BYTES_MAX: u64 = 64 << 10;
-/// All values together, in one replica.
+/// Limit on the total size of all values, counting one replica.
 const DATA_BYTES_MAX: u64 = 64 << 20;
-/// Nodes that are asked, this one among them.
+/// Limit on the nodes that receive requests, including this one.
 const NODES_MAX: usize = 8;
-/// A point of the chart covers this.
+/// The time that one chart point covers.
 const SPAN: Duration = Duration::from_secs(1);
 const OPERATION_DEADLINE: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The benchmark that runs, or the one that ran last. Cloning shares it.
+/// The running or most recent benchmark. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bench(Arc<Mutex<Option<Run>>>);
 
@@ -47,7 +47,7 @@ struct Run {
     trouble: Option<String>,
 }
 
-/// What the page asks for.
+/// The benchmark parameters that the page sends.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Asked {
     seconds: u64,
@@ -73,7 +73,7 @@ impl Asked {
         let all = asked.keys * asked.value_bytes;
         if all > DATA_BYTES_MAX {
             let cause = format!(
-                "{} keys with values of {} bytes are more than the limit, {DATA_BYTES_MAX} bytes",
+                "{} keys with values of {} bytes exceed the limit of {DATA_BYTES_MAX} bytes",
                 asked.keys, asked.value_bytes
             );
             return Err(wrong(cause));
@@ -82,7 +82,7 @@ impl Asked {
     }
 
     fn load(self) -> Result<Load, Answer> {
-        let salt = getrandom::u64().map_err(|e| wrong(format!("no random numbers: {e}")))?;
+        let salt = getrandom::u64().map_err(|e| wrong(format!("cannot get random numbers: {e}")))?;
         let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
         Ok(Load {
             prefix: format!("kvnode-bench-{salt:016x}-"),
@@ -102,7 +102,7 @@ impl Asked {
 }
 
 fn refused(code: &'static error::Code, cause: &str, fix: &str) -> Answer {
-    report_json(&Report::new(code, "no benchmark was started", cause, fix))
+    report_json(&Report::new(code, "the benchmark was not started", cause, fix))
 }
 
 fn tally_json(t: &Tally, took: Duration) -> Json {
@@ -116,7 +116,7 @@ fn tally_json(t: &Tally, took: Duration) -> Json {
 }
 
 impl Bench {
-    /// Whether benchmarks are allowed, and the one that runs or ran last.
+    /// Reports whether benchmarks are allowed, and the running or most recent one.
     pub(super) fn json(&self, is_allowed: bool) -> Answer {
         let run = self.0.lock().clone();
         let run = match run.map(|r| r.json()).transpose() {
@@ -126,7 +126,7 @@ impl Bench {
         (200, json!({ "allowed": is_allowed, "run": run }))
     }
 
-    /// Starts one.
+    /// Starts a benchmark with the parameters in `body`.
     pub(super) fn start(&self, api: &Api, shutdown: &CancellationToken, body: &Json) -> Answer {
         match self.try_start(api, shutdown, body) {
             Ok(answer) | Err(answer) => answer,
@@ -138,7 +138,7 @@ impl Bench {
             let fix = "start the node with --allow-bench (KVNODE_ALLOW_BENCH=true)";
             return Err(refused(
                 error::BENCH_OFF,
-                "this node does not allow its dashboard to start any",
+                "dashboard benchmarks are disabled on this node",
                 fix,
             ));
         }
@@ -150,8 +150,8 @@ impl Bench {
         if run.as_ref().is_some_and(|r| r.phase != "ended") {
             return Err(refused(
                 error::NODE_BUSY,
-                "one runs on this node already",
-                "wait for its end, or stop it",
+                "a benchmark is already running on this node",
+                "wait for it to finish, or stop it",
             ));
         }
         *run = Some(Run {
@@ -173,7 +173,7 @@ impl Bench {
         Ok((200, json!({ "started": true })))
     }
 
-    /// Ends the one that runs; its keys are removed then.
+    /// Stops the running benchmark, which then deletes its keys.
     pub(super) fn stop(&self) -> Answer {
         let run = self.0.lock();
         let is_running = run.as_ref().is_some_and(|r| r.phase != "ended");
@@ -193,7 +193,7 @@ impl Run {
     }
 }
 
-/// A benchmark under way.
+/// The background task of a running benchmark.
 struct Work {
     bench: Bench,
     load: Load,
@@ -210,7 +210,7 @@ impl Work {
 
     async fn go(&self, api: &Api, duration: Duration) -> Result<(), String> {
         let clients = connect(api).await;
-        let Some(first) = clients.first() else { return Err("no node can be connected to".to_owned()) };
+        let Some(first) = clients.first() else { return Err("cannot connect to any node".to_owned()) };
         self.note(|r| r.nodes = clients.len());
         let mut done = self.load.prepare(first).await.map_err(|e| e.to_string());
         if done.is_ok() && !self.stop.is_cancelled() {
@@ -219,7 +219,7 @@ impl Work {
         }
         self.note(|r| r.phase = "clears");
         let cleared = self.load.clear(first).await;
-        let left = |e| format!("keys that begin with {} are left: {e}", self.load.prefix);
+        let left = |e| format!("keys with the prefix {} were not deleted: {e}", self.load.prefix);
         done.and(cleared.map_err(left))
     }
 
@@ -234,7 +234,7 @@ impl Work {
                 () = tokio::time::sleep_until(last_at + SPAN) => false,
             };
             let (now, total) = (Instant::now(), self.tallies.total()?);
-            // The rest of a second at the end would be a point that says little.
+            // A short final interval would give a noisy point.
             let point = (now - last_at >= SPAN / 2).then(|| point(&last, &total, now - last_at));
             self.note(|r| {
                 r.ran = now - began;
@@ -248,7 +248,7 @@ impl Work {
     }
 }
 
-/// What was done between two looks.
+/// A chart point: throughput and latency between two readings of the counters.
 fn point(before: &[Tally; 2], now: &[Tally; 2], took: Duration) -> Json {
     let [reads, writes] = [0, 1].map(|i| now[i].since(&before[i]));
     let (gets, changes) = (reads.per_second(took), writes.per_second(took));
@@ -260,7 +260,7 @@ fn point(before: &[Tally; 2], now: &[Tally; 2], took: Duration) -> Json {
     })
 }
 
-/// Clients of this node and some others.
+/// Connects to this node and to other live members, up to `NODES_MAX` in total.
 async fn connect(api: &Api) -> Vec<Client> {
     let own = api.info().client_addr.to_string();
     let members = super::members(api).await.unwrap_or_default();

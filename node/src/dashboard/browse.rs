@@ -1,11 +1,11 @@
-//! Keys by how they begin, from the memories of the nodes: a look at what is there, not a list that a quorum confirms.
+//! Lists keys by prefix from the nodes' local replicas. The result is not confirmed by a quorum.
 //!
-//! Every key has a replica in each slot, so the offsets are gone through once, and for each part one live owner is
-//! asked, whichever slot it has it in.
+//! Every key has a replica in each slot, so one pass over the offsets is enough. For each range of offsets one
+//! live owner is queried, in whichever slot it holds the range.
 //!
-//! Keeps:
-//! 1. An answer has a bounded length and takes a bounded time; it says how far it came and where to go on.
-//! 2. Parts that no owner told of are counted, never passed over in silence.
+//! Invariants:
+//! 1. A response is bounded in size and time. It reports its progress and where to continue.
+//! 2. Ranges for which no owner responded are counted, never skipped silently.
 
 use super::keys::{Answer, problem, wrong};
 use crate::grpc::{Api, closed, unexpected};
@@ -22,16 +22,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Keys of one answer, whatever is asked for.
+/// Limit on keys per response, whatever the request says.
 const KEYS_MAX: usize = 100;
-/// No further node is asked after this.
+/// Time after which no further node is queried.
 const TIME_MAX: Duration = Duration::from_millis(700);
-/// Within this every replica has what was acknowledged before: what is decided is told with the next write, or a moment later.
+/// Time within which every replica applies all earlier acknowledged writes: followers learn of a decision with
+/// the next write, or shortly afterwards.
 const CATCH_UP: Duration = Duration::from_millis(500);
-/// How long one node may take.
+/// Timeout for one node.
 const CALL_TIME_MAX: Duration = Duration::from_millis(700);
 
-/// The ring as far as it is needed here.
+/// The ranges of the ring and the client addresses of their owners.
 struct View {
     space: Space,
     pieces: Vec<Piece>,
@@ -50,14 +51,14 @@ impl View {
         let members = ask(Request::Members).await?;
         let Reply::Members(members) = members else { return Err(problem(&unexpected(&members))) };
         let Some(space) = Space::new(status.replication_factor) else {
-            return Err(wrong(format!("there is no ring of {} replicas", status.replication_factor)));
+            return Err(wrong(format!("invalid replication factor {}", status.replication_factor)));
         };
         let client = |m: &MemberView| m.info.client_addr.map(|a| (m.info.node, a));
         let clients = members.iter().filter_map(client).collect();
         Ok(View { space, pieces, clients, own: api.info().client_addr })
     }
 
-    /// Who can tell of `offset`: this process first, then the owners by slot, each with its last offset.
+    /// The live owners of `offset` with their ranges: this node first, then the others by slot.
     fn owners(&self, offset: Offset) -> Vec<(SocketAddr, &Piece)> {
         let here = self.pieces.iter().filter(|p| p.is_live && p.extent.contains(offset));
         let mut owners: Vec<_> = here.filter_map(|p| Some((*self.clients.get(&p.owner?)?, p))).collect();
@@ -65,7 +66,7 @@ impl View {
         owners
     }
 
-    /// Where the next part begins that may have other owners than `offset`.
+    /// The last offset that is certain to have the same owners as `offset`.
     fn end_of_part(&self, offset: Offset) -> Offset {
         let ends = self.pieces.iter().filter(|p| p.extent.contains(offset)).map(|p| p.extent.hi);
         let begins = self.pieces.iter().filter(|p| p.extent.lo > offset).map(|p| p.extent.lo - 1);
@@ -73,11 +74,11 @@ impl View {
     }
 }
 
-/// The nodes that are asked, each connected to once for one answer.
+/// Connections to the queried nodes, reused for the duration of one request.
 struct Nodes<'a> {
     api: &'a Api,
     clients: BTreeMap<SocketAddr, Client>,
-    /// Those that did not answer are not asked again.
+    /// Nodes that did not respond. They are not retried.
     silent: BTreeSet<SocketAddr>,
 }
 
@@ -114,7 +115,7 @@ impl Nodes<'_> {
     }
 }
 
-/// Keys that begin with `prefix`, from the offset `from` on.
+/// Lists the keys that start with `prefix`, beginning at the offset `from`.
 pub(super) async fn answer(api: &Api, body: &Json) -> Answer {
     let text = |name: &str| body.get(name).and_then(Json::as_str).unwrap_or_default();
     let from = match text("from") {

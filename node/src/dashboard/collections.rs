@@ -1,6 +1,8 @@
-//! Collections for the dashboard: which there are, their keys and leases, what changes in them, and services.
+//! The dashboard's API for collections: the list, their keys, leases and changes, and services.
 //!
-//! Keeps: every answer has a bounded length, and says whether there is more. Revisions travel as text: a browser would round them.
+//! Invariant: every response is bounded in size and says whether there is more.
+//!
+//! Revisions are sent as strings, because JavaScript would round them.
 
 use super::keys::{Answer, problem, value_json, wrong};
 use crate::collections::Trouble;
@@ -14,15 +16,15 @@ use store::collection::{Item, Range, Shows, Span};
 use store::{Fault, Key, LeaseId};
 use tokio::time::timeout;
 
-/// Collections of one answer.
+/// Limit on collections per response.
 const COLLECTIONS_MAX: usize = 1000;
-/// Keys of one answer.
+/// Limit on keys per response.
 const KEYS_MAX: u64 = 500;
-/// Leases that are told of.
+/// Limit on leases per response.
 const LEASES_MAX: usize = 50;
-/// Keys of a lease that are named.
+/// Limit on the keys listed for each lease.
 const LEASE_KEYS_MAX: usize = 20;
-/// Who asks for changes waits so long for one.
+/// How long a request for changes waits for one.
 const NEWS_TIME_MAX: Duration = Duration::from_secs(20);
 
 fn text(key: &Key) -> String {
@@ -37,7 +39,7 @@ fn lease_text(lease: LeaseId) -> Option<String> {
     (lease != LeaseId::NONE).then(|| format!("{:x}", lease.0))
 }
 
-/// What `verb` asks, if it is about collections.
+/// Handles `verb`, or returns `None` if it is not about collections.
 pub(super) async fn answer(api: &Api, verb: &str, body: &Json) -> Option<Answer> {
     let field = |name: &str| body.get(name).and_then(Json::as_str).unwrap_or_default();
     let name = Key::new(field("collection").as_bytes());
@@ -92,7 +94,8 @@ async fn value(api: &Api, name: &Key, key: &str) -> Result<Json, Trouble> {
     Ok(json!({ "value": found.and_then(|i| i.value.as_ref()).map(value_json) }))
 }
 
-/// What has changed after a revision; nothing, if that takes too long. `lost` if it is not known any more.
+/// Long-polls for changes after a revision, and returns none on timeout. `lost` tells the page to reload the
+/// keys, because the changes are compacted or too many.
 async fn changes(api: &Api, name: &Key, after: u64) -> Result<Json, Trouble> {
     let mut watch = match api.collections().watch(name, Span::all(), Some(after + 1), false).await {
         Ok(watch) if watch.told_up_to() >= after => watch,

@@ -1,10 +1,10 @@
-//! The forms of Scalaris' first page, for the scripts that post them: add a key, look one up, delete one.
+//! The HTML forms of Scalaris' index page, for scripts that post them: add, look up and delete a key.
 //!
-//! The answer is a small page with what Scalaris prints: the time it took, and the Erlang term that came of it.
+//! The response is a small page with what Scalaris prints: the elapsed time and the result as an Erlang term.
 //!
-//! Keeps:
-//! 1. No browser can be made to post one from another site's page: browsers say where a request comes from, scripts
-//!    do not, and who says it is refused.
+//! Invariants:
+//! 1. The forms are safe from CSRF: browsers send `Origin` or `Sec-Fetch-Site`, scripts do not, and a request
+//!    with either header is refused.
 //!
 //! Source: Scalaris, `docroot/index.yaws` and `src/webhelpers.erl`.
 
@@ -18,25 +18,25 @@ use serde_json::{Value as Json, json};
 use std::borrow::Cow;
 use std::time::Duration;
 
-/// What a form asks for.
+/// A parsed form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// `type=addkey`: writes a text, whatever is there.
+    /// `type=addkey`: writes a string unconditionally.
     Add { key: String, value: String },
     /// `type=querykey`.
     Look { key: String },
-    /// `type=deletekey`; the field `timeout` means nothing here.
+    /// `type=deletekey`. The field `timeout` is ignored.
     Delete { key: String },
 }
 
-/// Whether a posted form may be carried out.
+/// Refuses a form that a browser sent, or that has the wrong content type.
 pub(super) fn check_sender(headers: &HeaderMap) -> Result<(), Report> {
     let refused = |cause: &str| {
-        let fix = "open / in the browser; scripts may post this form, without these headers";
-        Err(Report::new(error::VALUE_MALFORMED, "the form was not carried out", cause, fix))
+        let fix = "in a browser, open /; scripts may post this form without Origin and Sec-Fetch-Site headers";
+        Err(Report::new(error::VALUE_MALFORMED, "the form was refused", cause, fix))
     };
     if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
-        return refused("a browser sent it, and any site's page could have made it do so");
+        return refused("a browser sent it, so it could be a cross-site request");
     }
     let kind = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     if kind.split(';').next().map(str::trim) != Some("application/x-www-form-urlencoded") {
@@ -45,13 +45,13 @@ pub(super) fn check_sender(headers: &HeaderMap) -> Result<(), Report> {
     Ok(())
 }
 
-/// A field's name or value: `+` is a space, `%41` an A. None if that gives no UTF-8.
+/// URL-decodes a field's name or value. Returns `None` if the result is not UTF-8.
 fn decoded(text: &str) -> Option<String> {
     let text = text.replace('+', " ");
     percent_decode_str(&text).decode_utf8().ok().map(Cow::into_owned)
 }
 
-/// The form in a body.
+/// Parses a URL-encoded request body.
 pub(super) fn parse(body: &str) -> Result<Form, Report> {
     budget::reserve_text(body.len())?;
     let field = |name: &str| {
@@ -78,10 +78,10 @@ pub(super) fn parse(body: &str) -> Result<Form, Report> {
 
 pub(super) fn malformed(cause: impl Into<String>) -> Report {
     let fix = "post type=addkey&key=K&value=V, type=querykey&key=K or type=deletekey&key=K";
-    Report::new(error::VALUE_MALFORMED, "the form is not one of Scalaris' first page", cause, fix)
+    Report::new(error::VALUE_MALFORMED, "the request is not a valid Scalaris form", cause, fix)
 }
 
-/// Carries a form out.
+/// Executes a form.
 pub(super) async fn answer(api: &Api, form: &Form) -> keys::Answer {
     match form {
         Form::Add { key, value } => {
@@ -93,15 +93,15 @@ pub(super) async fn answer(api: &Api, form: &Form) -> keys::Answer {
     }
 }
 
-/// What Scalaris would print of an answer.
+/// Formats a result as the Erlang term that Scalaris would print.
 pub(super) fn term(form: &Form, (code, answer): &keys::Answer, replicas: u64) -> String {
     if *code == 200 {
         return match form {
             Form::Add { .. } => "{ok}".to_owned(),
             Form::Look { .. } if answer["value"].is_null() => "{fail,not_found}".to_owned(),
-            // What the dashboard shows in part only.
+            // The value is so large that the dashboard's API truncated it.
             Form::Look { .. } if answer["value"]["whole"] == false => "{fail,too_long}".to_owned(),
-            // A text in quotes is written alike in Erlang and JSON as far as it can be read at all.
+            // Printable strings have the same quoted syntax in Erlang and JSON.
             Form::Look { .. } => match answer["value"]["type"].as_str() {
                 Some("string") => format!("{{ok,{}}}", answer["value"]["text"]),
                 _ => format!("{{ok,{}}}", answer["value"]["text"].as_str().unwrap_or_default()),
@@ -113,7 +113,7 @@ pub(super) fn term(form: &Form, (code, answer): &keys::Answer, replicas: u64) ->
         };
     }
     match (form, *code) {
-        // Somebody else has deleted it, or it never was.
+        // The key was already deleted, or never existed.
         (Form::Delete { .. }, _)
             if answer["present"]["value"] == Json::Null && answer.get("present").is_some() =>
         {
@@ -125,7 +125,7 @@ pub(super) fn term(form: &Form, (code, answer): &keys::Answer, replicas: u64) ->
     }
 }
 
-/// The page that says so.
+/// Renders the result page, with `term` HTML-escaped.
 pub(super) fn page(took: Duration, term: &str) -> String {
     let mut shown = String::with_capacity(term.len());
     for c in term.chars() {

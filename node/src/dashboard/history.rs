@@ -1,9 +1,9 @@
-//! The last hour in numbers: this node's own, and what it gathered from the others.
+//! One hour of metric samples: this node's own, and those that it polls from the other members.
 //!
-//! Keeps:
-//! 1. What was gathered of a node stays for the hour, also when the node has gone.
-//! 2. Gathering costs at most five calls a second, however large the ring is.
-//! 3. No clock need be right, nor agree with another one, nor go on: samples are placed by how long ago they were taken.
+//! Invariants:
+//! 1. A node's samples are kept for the hour, even after the node is gone.
+//! 2. Polling costs at most five calls per second, whatever the size of the ring.
+//! 3. Wall clocks may be wrong, disagree or jump: samples are placed on the time axis by their age.
 
 use crate::grpc::{Api, ServerInfo};
 use crate::metrics::Traffic;
@@ -19,28 +19,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// What one sample covers.
+/// The time that one sample covers.
 const SPAN: Duration = Duration::from_secs(5);
-/// Samples kept: an hour.
+/// Samples kept per node: one hour.
 const SAMPLES_MAX: usize = 720;
-/// Nodes whose history is kept besides the own.
+/// Limit on other nodes whose samples are kept.
 const NODES_MAX: usize = 200;
-/// Other nodes that are asked in one span.
+/// Limit on other nodes polled per interval.
 const CALLS_PER_SPAN_MAX: usize = 25;
-/// So many are asked in one go, and the rest with pauses: nodes that share processors would all be late at the same moment.
+/// This many nodes are polled back to back, and the rest with pauses. Otherwise nodes that share CPUs would all
+/// be delayed at the same moment.
 const CALLS_AT_ONCE_MAX: usize = 8;
 const CALL_PAUSE: Duration = Duration::from_millis(200);
-/// How long another node may take.
+/// Timeout for polling one node.
 const CALL_DEADLINE: Duration = Duration::from_millis(900);
 const HOUR_MILLISECONDS: u64 = 3_600_000;
-/// A sample that is older says nothing of now.
+/// An older sample is too stale to count as current.
 const FRESH_MILLISECONDS: u64 = 20_000;
 
 /// A node's samples.
 #[derive(Debug, Default)]
 struct OfNode {
     address: String,
-    /// The latest one last, with the moments at which they were taken.
+    /// Oldest first, each with the local time at which it was taken.
     samples: VecDeque<(Moment, Sample)>,
 }
 
@@ -52,31 +53,32 @@ impl OfNode {
         self.samples.push_back((taken, sample));
     }
 
-    /// The latest sample, if it is not older than this.
+    /// The latest sample, if it was taken after `since`.
     fn latest_since(&self, since: Moment) -> Option<&Sample> {
         self.samples.back().filter(|(taken, _)| *taken > since).map(|(_, s)| s)
     }
 }
 
-/// The moments of samples that another node has just sent. One that does not tell ages took its latest sample just now.
+/// Assigns local times to samples just received from another node. If that node reports no ages, its latest
+/// sample counts as taken now.
 fn placed(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
     let (now, latest) = (Moment::now(), samples.iter().map(|s| s.at_milliseconds).max().unwrap_or(0));
     let age = |s: &Sample| s.age_milliseconds.unwrap_or(latest - s.at_milliseconds);
     samples.into_iter().map(|s| (now.before(age(&s)), s)).collect()
 }
 
-/// The history of the ring as this node keeps it. Cloning shares it.
+/// The samples of the last hour, by node id. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct History(Arc<Mutex<BTreeMap<String, OfNode>>>);
 
-/// What a node held when it took its latest sample.
+/// The data that a node stored at its latest sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Load {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
 }
 
-/// What the nodes did in their latest samples, added up.
+/// Request rates summed over the nodes' latest samples, and the worst latencies among them.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Rates {
     gets: f64,
@@ -101,7 +103,7 @@ fn real(n: u64) -> f64 {
 }
 
 impl History {
-    /// A node's samples after a time by its own clock, with their ages.
+    /// A node's samples after a timestamp of its own clock, with their ages filled in.
     pub fn of_node(&self, node: &str, after_milliseconds: u64) -> Vec<Sample> {
         let all = self.0.lock();
         let Some(n) = all.get(node) else { return Vec::new() };
@@ -128,7 +130,7 @@ impl History {
         all.retain(|_, n| n.latest_since(since).is_some());
     }
 
-    /// The time of a node's latest sample by its own clock.
+    /// The timestamp of a node's latest sample, by that node's clock.
     fn last_of(&self, node: &str) -> u64 {
         self.0.lock().get(node).and_then(|n| n.samples.back()).map_or(0, |(_, s)| s.at_milliseconds)
     }
@@ -141,7 +143,7 @@ impl History {
         latest.map(|(id, s)| (id.clone(), Load { keys: s.keys, bytes: s.bytes })).collect()
     }
 
-    /// The latest samples of all nodes that still send some.
+    /// Aggregates the latest samples of all nodes that still send some.
     pub(super) fn rates(&self) -> Rates {
         let all = self.0.lock();
         let since = Moment::now().before(FRESH_MILLISECONDS);
@@ -159,12 +161,13 @@ impl History {
         rates
     }
 
-    /// Samples of one node, or of all added up, in steps of one sample's span.
+    /// The time series of one node, or the sum of all nodes, in buckets of one sample interval.
     pub(super) fn json(&self, node: Option<&str>) -> Json {
         let all = self.0.lock();
         let span = u64::try_from(SPAN.as_millis()).unwrap_or(5000);
         let chosen = || all.iter().filter(|(id, _)| node.is_none_or(|n| n == id.as_str())).map(|(_, n)| n);
-        // Others are heard a little later: what is not yet known of all that still talk would look like a fall.
+        // Other nodes' samples arrive late. A bucket that lacks a node that is still reporting would look like a
+        // drop, so the series ends before it.
         let now = Moment::now();
         let talks = now.before(4 * span);
         let latest = chosen().filter_map(|n| n.samples.back()).map(|(taken, _)| *taken);
@@ -177,7 +180,7 @@ impl History {
                 if step > last_step {
                     continue;
                 }
-                // Two samples in one step count once, and a step between two samples is as the one before it.
+                // Two samples in one bucket count once. A single skipped bucket repeats the sample before it.
                 if let Some((before, previous)) = last {
                     let from = if step - before.min(step) == 2 { before + 1 } else { step };
                     if from < step {
@@ -197,7 +200,7 @@ impl History {
     }
 }
 
-/// Samples of about the same time, added up.
+/// The aggregate of the samples in one time bucket.
 #[derive(Debug, Default)]
 struct Step {
     gets: f64,
@@ -236,8 +239,8 @@ impl Step {
     }
 }
 
-/// Takes this node's samples and asks the other members for theirs, until `shutdown`: both in one go, since each time that a
-/// resting process wakes costs more than what it does then.
+/// Takes this node's samples and polls the other members for theirs, until `shutdown`. One task does both,
+/// because waking an idle process costs more than the work itself.
 pub(super) async fn keep(
     info: Arc<ServerInfo>,
     api: Api,
@@ -246,9 +249,9 @@ pub(super) async fn keep(
 ) {
     let keeping = async {
         let mut last = Moment::now();
-        // Each begins behind itself, or all would ask the same one at once.
+        // Each node starts after its own address, so that they do not all poll the same node at once.
         let mut gathering = Gathering { clients: BTreeMap::new(), last: info.client_addr.to_string() };
-        // The first sample comes soon, so that a node just started has something to show.
+        // Take the first sample early, so that a new node has something to show.
         let mut pause = Duration::from_secs(1);
         loop {
             tokio::time::sleep(pause).await;
@@ -262,7 +265,7 @@ pub(super) async fn keep(
     shutdown.run_until_cancelled(keeping).await;
 }
 
-/// Adds what this node did since its last sample, and tells when that was.
+/// Records this node's activity since `last`, and returns the time of the new sample.
 fn note_own(history: &History, traffic: &Traffic, last: Moment, s: &Status) -> Moment {
     let taken = traffic.take_interval();
     traffic.recent.hot.fade();
@@ -288,15 +291,15 @@ fn note_own(history: &History, traffic: &Traffic, last: Moment, s: &Status) -> M
     now
 }
 
-/// The other members, who are asked in turn.
+/// Polls the other members round-robin.
 struct Gathering {
     clients: BTreeMap<String, client::Client>,
-    /// The address of the last one that was asked.
+    /// The address that was polled last.
     last: String,
 }
 
 impl Gathering {
-    /// Asks as many as may be asked in one span, until a time.
+    /// Polls the next members, up to the limit for one interval or the deadline `until`.
     async fn go_on(&mut self, info: &ServerInfo, api: &Api, until: Instant) {
         let members = super::members(api).await.unwrap_or_default();
         let mut others: Vec<Member> = members
@@ -409,7 +412,7 @@ mod tests {
         let begin = now.before(now.count() % 5000 + 50_000);
         let at = |i: u64, drift: u64| now.before(begin.until(now) - 5000 * i - drift);
         h.add(&node("a"), (0..10).map(|i| sample(at(i, 10), 50, None)));
-        // It drifts over the edge of a step, and its last two samples are not here yet.
+        // This node drifts across a bucket boundary, and its last two samples have not arrived yet.
         h.add(&node("b"), (0..8).map(|i| sample(at(i, if i < 4 { 4990 } else { 5010 }), 50, None)));
         let all = h.json(None);
         let gets: Vec<f64> =
@@ -440,7 +443,7 @@ mod tests {
             keys,
             ..Sample::default()
         };
-        // An hour ahead, and without ages two hours behind.
+        // One clock is an hour ahead. The other is two hours behind, and its node reports no ages.
         h.add(
             &node("ahead"),
             placed(vec![sent(now.stamp() + hour, Some(6000), 1), sent(now.stamp() + hour, Some(0), 2)]),
@@ -452,7 +455,7 @@ mod tests {
         let points = h.json(Some("ahead"));
         let at = points["points"][0]["at"].as_u64().unwrap();
         assert!(at.abs_diff(now.time()) < 20_000, "{points}");
-        assert_eq!(h.last_of("ahead"), now.stamp() + hour, "asked for by its own clock");
+        assert_eq!(h.last_of("ahead"), now.stamp() + hour, "polling uses the node's own clock");
         assert!(h.of_node("ahead", 0).iter().all(|s| s.age_milliseconds.is_some()));
     }
 }

@@ -1,10 +1,10 @@
-//! The keys that clients use most at this node, and those at which transactions meet.
+//! Tracks the keys that this node's clients use most, and those on which transactions conflict.
 //!
-//! Operations are counted by weight: all of the first few of a span, one of several after them, so that a busy node
-//! pays next to nothing. Counts fade, so that what was hot an hour ago is not shown.
+//! The first operations of an interval are all counted. Later ones are sampled and weighted, so the cost on a
+//! busy node is negligible. Counts decay exponentially, so keys that are no longer hot disappear.
 //!
-//! Keeps:
-//! 1. At most [`KEYS_MAX`] keys are held, however many are used.
+//! Invariants:
+//! 1. At most [`KEYS_MAX`] keys are tracked, however many are used.
 //!
 //! Source: Metwally, Agrawal, El Abbadi: "Efficient Computation of Frequent and Top-k Elements in Data Streams"
 //! (2005), the algorithm Space-Saving.
@@ -14,23 +14,23 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use store::Key;
 
-/// Keys held.
+/// Limit on tracked keys.
 const KEYS_MAX: usize = 128;
-/// Keys told.
+/// Limit on reported keys.
 const KEYS_TOLD: usize = 20;
-/// Operations of a span that are all counted.
+/// The first this many operations of an interval are all counted.
 const COUNTED_ALL: u64 = 256;
-/// After those, one of so many is counted, for all of them: a prime, so that what comes in a regular order is met in
-/// each of its places.
+/// After those, one operation in this many is counted, with this weight. It is prime, so that sampling does not
+/// alias with a periodic access pattern.
 const COUNTED_ONE_OF: u32 = 17;
-/// The same after so many.
+/// After this many operations in an interval, sampling becomes sparser.
 const MANY: u64 = 2048;
 const COUNTED_ONE_OF_MANY: u32 = 101;
-/// What is left of a count after a span.
+/// The factor by which counts shrink in each interval.
 const FADE: f64 = 0.9;
-/// Spans that a count stands for, fading: the sum of the powers of [`FADE`].
+/// The number of intervals that a count represents: the sum of the powers of [`DECAY`].
 const SPANS: f64 = 10.0;
-/// Less than this is forgotten.
+/// A key with a lower count is dropped.
 const COUNT_MIN: f64 = 0.05;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,17 +39,17 @@ struct Count {
     conflicts: f64,
 }
 
-/// A key as it is told.
+/// The reported estimates for one key.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Hot {
     pub(super) key: Key,
-    /// Operations in a span.
+    /// Operations per interval.
     pub(super) operations: f64,
-    /// Conflicts in all spans that count.
+    /// Conflicts in the whole decay window.
     pub(super) conflicts: f64,
 }
 
-/// The keys that are used much.
+/// Approximate counts for the most used keys.
 #[derive(Debug, Default)]
 pub(crate) struct HotKeys {
     counts: Mutex<BTreeMap<Key, Count>>,
@@ -57,7 +57,7 @@ pub(crate) struct HotKeys {
 }
 
 impl HotKeys {
-    /// A client uses a key.
+    /// Records that a client accessed a key.
     pub(crate) fn used(&self, key: &Key) {
         let n = self.in_span.fetch_add(1, Ordering::Relaxed);
         let one_of = match n {
@@ -70,7 +70,7 @@ impl HotKeys {
         }
     }
 
-    /// Transactions met at a key.
+    /// Records a transaction conflict on a key.
     pub(crate) fn met(&self, key: &Key) {
         self.add(key, Count { operations: 0.0, conflicts: 1.0 });
     }
@@ -86,13 +86,13 @@ impl HotKeys {
             let least = all.iter().min_by(|a, b| weight(a.1).total_cmp(&weight(b.1)));
             let Some((least, c)) = least.map(|(k, c)| (k.clone(), *c)) else { return };
             all.remove(&least);
-            // Whoever comes in its place may have been here before, uncounted: it takes over the count.
+            // The new key may have been evicted earlier, so it inherits the evicted count (Space-Saving).
             count.operations += c.operations;
         }
         all.insert(key.clone(), count);
     }
 
-    /// A span is over: what was counted fades.
+    /// Ends an interval and decays all counts.
     pub(crate) fn fade(&self) {
         self.in_span.store(0, Ordering::Relaxed);
         self.counts.lock().retain(|_, c| {
@@ -101,7 +101,7 @@ impl HotKeys {
         });
     }
 
-    /// The hottest, by conflicts and then by use.
+    /// The hottest keys, ordered by the sum of operations and conflicts.
     pub(super) fn top(&self) -> Vec<Hot> {
         let all = self.counts.lock();
         let hot = |(key, c): (&Key, &Count)| Hot {
@@ -129,7 +129,7 @@ mod tests {
         let key = |i: u32| Key::new(format!("cold {i}").as_bytes());
         for i in 0..40_000u32 {
             hot.used(&key(i));
-            // One of four operations, always at the same place among them.
+            // Every fourth operation, in a strictly periodic pattern.
             if i % 3 == 0 {
                 hot.used(&Key::new(b"hot"));
             }
@@ -137,7 +137,7 @@ mod tests {
         let top = hot.top();
         assert_eq!(top.first().map(|h| h.key.clone()), Some(Key::new(b"hot")));
         assert!(top.len() == KEYS_TOLD && hot.counts.lock().len() == KEYS_MAX);
-        // 13 334 of them in one span; the estimate may be off by what the least counted keys have.
+        // The true count is 13 334. The estimate may be off by the smallest tracked count.
         let in_span = top[0].operations * SPANS;
         assert!((9_000.0..18_000.0).contains(&in_span), "{in_span}");
     }

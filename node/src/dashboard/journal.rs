@@ -1,4 +1,4 @@
-//! What happened on this node, for the event feed.
+//! Recent ring and membership events on this node, for the dashboard's event feed.
 
 use crate::moment::Moment;
 use dht::Event;
@@ -9,19 +9,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Entries kept.
+/// Limit on retained entries.
 const ENTRIES_MAX: usize = 200;
 
-/// An event as it is shown.
+/// An event as the feed shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its number, from 1.
+    /// Sequence number, starting at 1.
     pub number: u64,
-    /// When.
+    /// When the event was recorded.
     pub(crate) at: Moment,
-    /// How bad: good, note or bad.
+    /// Severity: `good`, `note` or `bad`.
     pub tone: &'static str,
-    /// What.
+    /// Description for the user.
     pub text: String,
 }
 
@@ -31,7 +31,7 @@ impl Entry {
     }
 }
 
-/// The latest events. Cloning shares it.
+/// The latest events. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Journal(Arc<Inner>);
 
@@ -42,44 +42,44 @@ struct Inner {
 }
 
 impl Journal {
-    /// Notes an event, if it is one for people.
+    /// Records an event of the core.
     pub fn note(&self, event: &Event) {
         let (tone, text) = match event {
             Event::Joined { ring, is_creator: true } => ("good", format!("created ring {ring}")),
             Event::Joined { ring, is_creator: false } => ("good", format!("joined ring {ring}")),
             Event::FoundedAnew { ring, nodes } => (
                 "good",
-                format!("created the empty ring anew as {ring}, together with {} others", nodes.len()),
+                format!("bootstrapped the empty ring again as {ring}, together with {} others", nodes.len()),
             ),
-            Event::BeginsAnew { at } => ("note", format!("comes back to the ring of {at} as a new node")),
-            Event::Dissolved { ring } => ("note", format!("gave up the empty ring {ring} to join another")),
+            Event::BeginsAnew { at } => ("note", format!("rejoining the ring of {at} as a new node")),
+            Event::Dissolved { ring } => ("note", format!("abandoned the empty ring {ring} to join another")),
             Event::ForeignRing { by, ring } => {
                 ("bad", format!("{} belongs to another ring, {ring}", by.addr))
             }
             Event::RingGivenUp { ring, other, at } => {
-                ("bad", format!("gave up ring {ring} with its data for ring {other}, at {at}"))
+                ("bad", format!("dissolved ring {ring} and discarded its data to join ring {other} at {at}"))
             }
-            Event::MemberUp(n) => ("good", format!("{} is in the ring", n.addr)),
+            Event::MemberUp(n) => ("good", format!("{} is up", n.addr)),
             Event::MemberWeak(n, Weakness::Slow) => {
                 ("bad", format!("{} is much slower than the others", n.addr))
             }
             Event::MemberWeak(n, Weakness::SmallPackets(size)) => {
-                ("bad", format!("only packets up to {size} bytes pass to {}", n.addr))
+                ("bad", format!("only packets of up to {size} bytes reach {}", n.addr))
             }
-            Event::MemberSuspected(n) => ("bad", format!("{} does not answer", n.addr)),
-            Event::MemberDead(n) => ("bad", format!("{} counts as dead", n.addr)),
+            Event::MemberSuspected(n) => ("bad", format!("{} is not responding", n.addr)),
+            Event::MemberDead(n) => ("bad", format!("{} was declared dead", n.addr)),
             Event::MemberLeft(n) => ("note", format!("{} has left", n.addr)),
-            Event::ProvedDead(n) => ("note", format!("{} was restarted, and is another node now", n.addr)),
+            Event::ProvedDead(n) => ("note", format!("{} was restarted and is now a new node", n.addr)),
             Event::Replaced { by } => {
                 ("bad", format!("another process, {}, has taken this node's address", by.id))
             }
             Event::Salvaged { partition, keys, .. } => (
                 "bad",
                 format!(
-                    "went on with partition {partition} without a quorum, with {keys} keys that were left"
+                    "forced recovery of partition {partition} without a quorum; {keys} keys survived"
                 ),
             ),
-            Event::JoinDenied { by, .. } => ("note", format!("{} did not let this node in yet", by.addr)),
+            Event::JoinDenied { by, .. } => ("note", format!("{} has not admitted this node yet", by.addr)),
         };
         self.add(tone, text);
     }
@@ -95,12 +95,12 @@ impl Journal {
         self.0.last.send_replace(number);
     }
 
-    /// The entries after a number.
+    /// The entries with a sequence number above `number`.
     pub fn after(&self, number: u64) -> Vec<Entry> {
         self.0.entries.lock().iter().filter(|e| e.number > number).cloned().collect()
     }
 
-    /// Told when an entry comes.
+    /// Subscribes to the sequence number of the latest entry.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.0.last.subscribe()
     }

@@ -1,6 +1,6 @@
-//! Reading and changing keys from the dashboard.
+//! The dashboard's API for reading and writing single keys.
 //!
-//! Values travel as a type and a text, so that a browser's numbers never touch an integer of any size.
+//! A value is sent as a type name and a string, so that JavaScript never rounds a large integer.
 
 use super::transact;
 use crate::budget;
@@ -15,10 +15,10 @@ use serde_json::{Value as Json, json};
 use store::value::View;
 use store::{Change, Condition, Data, Key, Value};
 
-/// A value longer than this is shown in part.
+/// Longer values are truncated for display.
 const SHOWN_BYTES_MAX: usize = 256 << 10;
 
-/// An answer and its HTTP status.
+/// An HTTP status code and a JSON body.
 pub(super) type Answer = (u16, Json);
 
 pub(super) fn report_json(r: &Report) -> Answer {
@@ -33,7 +33,7 @@ pub(super) fn report_json(r: &Report) -> Answer {
 
 pub(super) fn wrong(cause: impl Into<String>) -> Answer {
     let fix = "send a JSON object as docs/operations.md describes";
-    report_json(&Report::new(error::VALUE_MALFORMED, "the request is not one", cause, fix))
+    report_json(&Report::new(error::VALUE_MALFORMED, "malformed request", cause, fix))
 }
 
 pub(super) fn problem(p: &Problem) -> Answer {
@@ -49,7 +49,7 @@ pub(super) fn admit(verb: &str, body: &[u8]) -> Result<(), Answer> {
     budget::reserve_text(body.len()).and_then(|()| budget::reserve(tree_bytes)).map_err(|r| report_json(&r))
 }
 
-/// A value as its type and a text.
+/// Encodes a value as its type name and a string, truncated if large.
 pub(super) fn value_json(value: &Value) -> Json {
     let (kind, mut text) = match value.view() {
         View::String(s) => ("string", s.to_owned()),
@@ -75,7 +75,7 @@ pub(super) fn value_json(value: &Value) -> Json {
 pub(super) fn value_of(json: &Json) -> Result<Value, Answer> {
     let field = |name: &str| json.get(name).and_then(Json::as_str);
     let (Some(kind), Some(text)) = (field("type"), field("text")) else {
-        return Err(wrong("a value has a \"type\" and a \"text\""));
+        return Err(wrong("a value needs a \"type\" and a \"text\""));
     };
     let data = match kind {
         "string" => return Ok(Value::string(text)),
@@ -84,7 +84,7 @@ pub(super) fn value_of(json: &Json) -> Result<Value, Answer> {
             ("integer", Data::Double(_)) => return Err(wrong(format!("\"{text}\" is not an integer"))),
             // "2" as a double is 2.0.
             ("double", Data::Int(i)) => {
-                Data::Double(i.to_string().parse().map_err(|_| wrong(format!("\"{text}\" is no double")))?)
+                Data::Double(i.to_string().parse().map_err(|_| wrong(format!("\"{text}\" is not a double")))?)
             }
             (_, data) => data,
         },
@@ -99,7 +99,7 @@ pub(super) fn value_of(json: &Json) -> Result<Value, Answer> {
             budget::reserve(tree_bytes).map_err(|report| report_json(&report))?;
             return typed::parse(text).map_err(|e| wrong(format!("JSON: {e}")));
         }
-        other => return Err(wrong(format!("there is no type \"{other}\""))),
+        other => return Err(wrong(format!("unknown type \"{other}\""))),
     };
     Ok(Value::encode(&data))
 }
@@ -113,15 +113,15 @@ fn condition_of(body: &Json) -> Result<Condition, Answer> {
     match body.get("if") {
         None | Some(Json::Null) => Ok(Condition::Always),
         Some(Json::String(s)) if s == "absent" => Ok(Condition::Absent),
-        // Versions are numbers of 64 bits, which a browser would round: they travel as text.
+        // Versions are 64-bit numbers, which JavaScript would round, so they are sent as strings.
         Some(Json::String(s)) => {
             s.parse().map(Condition::Version).map_err(|_| wrong(format!("\"{s}\" is not a version")))
         }
-        Some(other) => Err(wrong(format!("\"if\" is {other}"))),
+        Some(other) => Err(wrong(format!("\"if\" must be a string, not {other}"))),
     }
 }
 
-/// Does what `verb` says with the key in `body`.
+/// Runs the operation `verb` on the key in `body`.
 pub(super) async fn answer(api: &Api, verb: &str, body: &Json) -> Answer {
     match go(api, verb, body).await {
         Ok(answer) | Err(answer) => answer,
@@ -140,11 +140,11 @@ async fn go(api: &Api, verb: &str, body: &Json) -> Result<Answer, Answer> {
             Request::Change { key, change: Change::Put { value, condition: condition_of(body)? } }
         }
         "delete" => Request::Change { key, change: Change::Delete { condition: condition_of(body)? } },
-        other => return Err(wrong(format!("there is no \"{other}\""))),
+        other => return Err(wrong(format!("unknown operation \"{other}\""))),
     };
     let reply = api.handle().request(request).await.map_err(|e| problem(&closed(e)))?;
     let (code, mut json) = reply_json(&name, reply);
-    // Written as what is there, so that the two can be compared: members in the same order, numbers alike.
+    // Format the rejected value like the stored one (field order, numbers), so that the page can diff them.
     if let (Some(wanted), Some(o)) = (wanted, json.as_object_mut().filter(|o| o.contains_key("present"))) {
         o.insert("wanted".to_owned(), value_json(&wanted));
     }
@@ -235,7 +235,7 @@ mod tests {
             ("double", "x", "not a number"),
             ("bool", "yes", "neither true nor false"),
             ("json", "{", "JSON"),
-            ("tuple", "", "no type"),
+            ("tuple", "", "unknown type"),
         ] {
             let (code, json) = value_of(&json!({ "type": kind, "text": text })).expect_err("refused");
             assert_eq!(code, 400);

@@ -1,4 +1,4 @@
-//! Server-sent events: what a dashboard sees changes within a second of the node seeing it.
+//! Server-sent events that update the dashboard within a second of a change on the node.
 //!
 //! Source: WHATWG HTML, "Server-sent events".
 
@@ -14,18 +14,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-/// The state is sent again after this.
+/// How often the state is sent.
 const INTERVAL: Duration = Duration::from_millis(900);
-/// What happens together is told together.
+/// Delay after a journal entry, so that a burst of entries is sent together.
 const SETTLE: Duration = Duration::from_millis(60);
-/// Up to so many members are told with each state.
+/// A member list up to this length is sent with every state.
 const MEMBERS_ALWAYS_MAX: usize = 100;
-/// More are told when something lasting of one has changed, and once in so many states for their times.
+/// A longer list is sent when a member or its state changes, and once per this many states to refresh the
+/// timings.
 const STATES_PER_MEMBERS: u32 = 6;
-/// Pieces that wait for a slow reader before the state is not computed any more.
+/// Backpressure: with this many events queued for a slow reader, no further state is computed.
 const WAITING_MAX: usize = 8;
 
-/// A body that ends when its writer or its reader goes.
+/// The response body of an event stream. It ends when its writer or its reader is dropped.
 #[derive(Debug)]
 pub(super) struct Stream {
     pieces: mpsc::Receiver<Bytes>,
@@ -49,7 +50,7 @@ fn event(name: &str, data: &Json) -> Bytes {
     Bytes::from(format!("event: {name}\ndata: {data}\n\n"))
 }
 
-/// Begins a stream for one dashboard.
+/// Starts the event stream for one viewer.
 pub(super) fn begin(dashboard: Arc<Dashboard>, place: OwnedSemaphorePermit) -> Stream {
     let (out, pieces) = mpsc::channel(WAITING_MAX);
     task::spawn(async move {
@@ -62,7 +63,7 @@ pub(super) fn begin(dashboard: Arc<Dashboard>, place: OwnedSemaphorePermit) -> S
     Stream { pieces, _place: place }
 }
 
-/// Leaves the members of a large ring out of a state, unless it is time for them or one has changed its state.
+/// Omits the member list of a large ring from a state, unless it is due or a member has changed its state.
 #[derive(Debug, Default)]
 struct Thinning {
     states: u32,

@@ -1,11 +1,11 @@
-//! The dashboard: pages in the binary, what they ask, and the events that keep them alive.
+//! The web dashboard: embedded pages, their JSON API, and the event stream that updates them.
 //!
-//! Keeps:
-//! 1. A page asks nobody but the node that served it, and runs no script but the files here.
-//! 2. What changes something is asked by POST with JSON, or by a form that no browser has sent.
+//! Invariants:
+//! 1. A page sends requests only to the node that served it, and runs only the embedded scripts.
+//! 2. Every change needs a POST, either with JSON or with a form that no browser sent.
 //!
-//! Relies on: the facts of `crate::facts`, which the command line prints too; `crate::access`, which lets through what the
-//! node's own pages ask, and no others.
+//! Assumes: the CSRF check in `crate::access` has already refused requests from other sites' pages. Status,
+//! members and ring use the same JSON as the command line prints.
 
 mod assets;
 mod bench;
@@ -48,17 +48,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
-/// Dashboards that may look at one node at once.
+/// Limit on concurrent event streams per node.
 const VIEWERS_MAX: usize = 64;
-/// Where Scalaris' first page takes its forms.
+/// The path to which Scalaris' index page posts its forms.
 const FORMS: &str = "/index.yaws";
-/// Where a browser gives back the cookie by which it is known.
+/// The path that clears the login cookie.
 const LOGOUT: &str = "/ui/api/logout";
 const HTML: &str = "text/html; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Everything that the dashboard is made from.
+/// The dashboard's request handler and shared state.
 #[derive(Debug)]
 pub struct Dashboard {
     api: Api,
@@ -74,7 +74,7 @@ pub(crate) async fn members(api: &Api) -> Option<Vec<v1::Member>> {
 }
 
 impl Dashboard {
-    /// A dashboard, which begins to keep its history. To be used within a runtime.
+    /// Creates the dashboard and starts sampling metrics. Must be called within a Tokio runtime.
     pub fn start(api: Api, readiness: Readiness, shutdown: CancellationToken) -> Arc<Dashboard> {
         let info = api.info_shared();
         let traffic = Arc::clone(&info.traffic);
@@ -83,7 +83,7 @@ impl Dashboard {
         Arc::new(Dashboard { api, readiness, shutdown, viewers, bench: Bench::default() })
     }
 
-    /// The same for what `caller` asks.
+    /// A copy whose requests run with the permissions of `caller`.
     pub(crate) fn on_behalf_of(&self, caller: Caller) -> Dashboard {
         Dashboard {
             api: self.api.on_behalf_of(caller),
@@ -94,14 +94,13 @@ impl Dashboard {
         }
     }
 
-    /// Whether who asks at this path has to be known: for all but the files that every node has, what monitors scrape, and the
-    /// end of a login.
+    /// Whether this path needs authentication. Static files, `/metrics` and logout do not.
     pub(crate) fn needs_name(path: &str) -> bool {
         let is_page = path == FORMS;
         path == "/events" || is_page || path.starts_with("/ui/api/") && path != LOGOUT
     }
 
-    /// Whether the dashboard answers at this path.
+    /// Whether this path belongs to the dashboard.
     pub fn serves(path: &str) -> bool {
         path == "/"
             || path == "/events"
@@ -110,7 +109,7 @@ impl Dashboard {
             || assets::moved(path).is_some()
     }
 
-    /// A refusal of a request for which [`Dashboard::serves`] holds.
+    /// The error response for a path for which [`Dashboard::serves`] holds.
     pub(crate) fn refusal(path: &str, report: &Report) -> Response<Body> {
         if path.starts_with("/ui/api/") {
             let (code, json) = keys::report_json(report);
@@ -119,7 +118,7 @@ impl Dashboard {
         respond(report.code.http, "text/plain; charset=utf-8", format!("{report}\n"))
     }
 
-    /// Answers a request for which [`Dashboard::serves`] holds.
+    /// Handles a request for a path for which [`Dashboard::serves`] holds.
     pub async fn answer<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes> + Send,
@@ -150,7 +149,7 @@ impl Dashboard {
             return respond(405, "text/plain; charset=utf-8", format!("{report}\n"));
         }
         if let Some(to) = assets::moved(&path) {
-            let mut response = respond(308, "text/plain; charset=utf-8", format!("now at {to}\n"));
+            let mut response = respond(308, "text/plain; charset=utf-8", format!("moved to {to}\n"));
             response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(to));
             return response;
         }
@@ -162,13 +161,13 @@ impl Dashboard {
             "/metrics" => respond(200, "text/plain; version=0.0.4; charset=utf-8", self.metrics().await),
             path => match assets::find(path) {
                 Some(a) => respond(200, a.kind, a.text),
-                None => respond(404, "text/plain; charset=utf-8", "no such file of the dashboard\n"),
+                None => respond(404, "text/plain; charset=utf-8", "no such dashboard file\n"),
             },
         }
     }
 
-    /// Gives a browser the cookie by which the node knows it, or takes it back. Whoever asks has said its token with the
-    /// request, as with any other.
+    /// Sets or clears the login cookie. A login request has already been authenticated by its token, like any
+    /// other request.
     fn log_in<B>(&self, verb: &str, request: &Request<B>) -> Response<Body> {
         let caller = self.api.handle().caller();
         let (token, name) = if verb == "login" { (caller.token(), caller.name()) } else { (None, "") };
@@ -183,11 +182,11 @@ impl Dashboard {
 
     fn events(self: Arc<Self>) -> Response<Body> {
         let Ok(place) = Arc::clone(&self.viewers).try_acquire_owned() else {
-            return respond(503, "text/plain; charset=utf-8", "too many dashboards look at this node\n");
+            return respond(503, "text/plain; charset=utf-8", "too many dashboards are open on this node\n");
         };
         let mut response = Response::new(Body::new(live::begin(self, place)));
         dress(&mut response, "text/event-stream");
-        // nginx would hold events back until it has some kilobytes of them.
+        // Otherwise nginx buffers events until it has several kilobytes.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         response
     }
@@ -216,7 +215,7 @@ impl Dashboard {
         metrics::scrape(info.version, uptime, is_ready, waiting, said.as_ref(), &info.traffic).render()
     }
 
-    /// What changes from second to second.
+    /// The frequently changing state: status, members, internals, readiness and rates.
     async fn state(&self) -> Option<Json> {
         let status =
             Cluster::status(&self.api, tonic::Request::new(StatusRequest {})).await.ok()?.into_inner();
@@ -326,7 +325,7 @@ impl Dashboard {
         }
     }
 
-    /// One of the forms of Scalaris' first page.
+    /// Handles a form of Scalaris' index page.
     async fn form<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes> + Send,
@@ -337,7 +336,7 @@ impl Dashboard {
         if let Err(report) = forms::check_sender(request.headers()) {
             return refused(&report);
         }
-        // Each byte may have been written as three.
+        // Percent-encoding can triple the size.
         let limit = 3 * self.api.info().message_bytes_max();
         let body = match collected(request.into_body(), limit).await {
             Ok(body) => body,
@@ -373,7 +372,7 @@ impl Dashboard {
     }
 }
 
-/// The body of a request, or why there is none.
+/// Reads a request body within the size and time limits.
 async fn collected<B>(body: B, limit: usize) -> Result<Bytes, Report>
 where
     B: hyper::body::Body<Data = Bytes> + Send,
@@ -383,30 +382,30 @@ where
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Report::new(
             error::VALUE_TOO_LONG,
-            "the request is too long; nothing was done",
-            format!("the longest one that is read here has {limit} bytes"),
+            "the request is too large; it was not applied",
+            format!("the limit on this path is {limit} bytes"),
             "raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
         )),
-        Ok(Err(e)) => Err(no_request(e.to_string(), "send it again")),
-        Err(_) => Err(no_request(format!("its body did not come within {BODY_TIME_MAX:?}"), "send it again")),
+        Ok(Err(e)) => Err(no_request(e.to_string(), "retry the request")),
+        Err(_) => Err(no_request(format!("the body did not arrive within {BODY_TIME_MAX:?}"), "retry the request")),
     }
 }
 
 fn no_request(cause: String, fix: &str) -> Report {
-    Report::new(error::VALUE_MALFORMED, "the request is not one", cause, fix)
+    Report::new(error::VALUE_MALFORMED, "malformed request", cause, fix)
 }
 
 fn status_json(s: &tonic::Status) -> keys::Answer {
     let report =
-        Report::new(error::INTERNAL, "the node did not do it", s.message(), "look at the node's log");
+        Report::new(error::INTERNAL, "the request failed", s.message(), "check the node's log");
     keys::report_json(&report)
 }
 
 fn wrong_method(method: &Method, path: &str) -> Report {
     Report::new(
         error::PATH_UNKNOWN,
-        format!("{path} cannot be asked by {method}"),
-        "the dashboard has nothing for it",
+        format!("{path} does not support {method}"),
+        "the dashboard has no such route",
         "open / in a browser",
     )
 }

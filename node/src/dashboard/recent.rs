@@ -1,8 +1,7 @@
-//! Transactions that ended lately and keys that are used much: this node's own, and what it gathered from the
-//! others.
+//! Recently finished transactions and hot keys: this node's own, and those polled from the other members.
 //!
-//! Keeps:
-//! 1. So many transactions of this node, and so many of all others, are held, whatever clients do.
+//! Invariants:
+//! 1. The numbers of retained local and remote transactions are bounded, whatever clients do.
 
 use super::hot_keys::HotKeys;
 use crate::moment::Moment;
@@ -16,20 +15,20 @@ use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, VecDeque};
 use store::Key;
 
-/// Transactions kept, of this node and of all others.
+/// Limit on retained local transactions, and separately on those of all other nodes together.
 const TRANSACTIONS_MAX: usize = 200;
-/// Transactions of this node that are told to another at once.
+/// Limit on the transactions sent to another node in one response.
 const TOLD_MAX: usize = 50;
-/// Other nodes whose hot keys are kept.
+/// Limit on other nodes whose hot keys are kept.
 const NODES_MAX: usize = 200;
-/// Bytes of a key that are shown.
+/// Longer keys are truncated for display.
 const KEY_SHOWN_BYTES_MAX: usize = 96;
-/// What others told of their keys counts for so long.
+/// How long another node's hot keys stay valid.
 const HOT_MILLISECONDS: u64 = 60_000;
-/// Operations of a span are told by the second.
+/// The length of a sample interval, to convert counts to rates.
 const SPAN_SECONDS: f64 = 5.0;
 
-/// Hot keys as another node told them.
+/// The hot keys that another node reported.
 #[derive(Debug)]
 struct OfOther {
     address: String,
@@ -41,12 +40,12 @@ struct OfOther {
 struct Inner {
     own: VecDeque<(Moment, RecentTransaction)>,
     last: u64,
-    /// Transactions of others, by node and number: when they ended, and the node's address.
+    /// Remote transactions by node id and number, each with its end time and the node's address.
     others: BTreeMap<(String, u64), (Moment, String, RecentTransaction)>,
     hot: BTreeMap<String, OfOther>,
 }
 
-/// What was done lately, for people. Shared by the event loop, which notes, and whoever shows it.
+/// Recent transactions and hot keys. The event loop records them, and the dashboard and the API read them.
 #[derive(Debug, Default)]
 pub struct Recent {
     inner: Mutex<Inner>,
@@ -79,22 +78,22 @@ fn end_of(r: &TxReport) -> (TransactionEnd, String) {
         TxEnd::Committed => (TransactionEnd::Committed, String::new()),
         TxEnd::Failed(key) => (TransactionEnd::Failed, format!("the operation on {} failed", shown(key))),
         TxEnd::Conflict if r.met.is_empty() => {
-            (TransactionEnd::Conflict, "others took this node for dead and aborted it".to_owned())
+            (TransactionEnd::Conflict, "other nodes considered this node dead and aborted it".to_owned())
         }
-        TxEnd::Conflict => (TransactionEnd::Conflict, "others changed or held its keys".to_owned()),
+        TxEnd::Conflict => (TransactionEnd::Conflict, "its keys were changed or locked by others".to_owned()),
         TxEnd::Unanswered(f) => match f {
-            Failure::NotReady { .. } => not_done("the node does not serve"),
-            Failure::Unavailable { .. } => not_done("no quorum answered"),
+            Failure::NotReady { .. } => not_done("the node is not ready"),
+            Failure::Unavailable { .. } => not_done("no quorum responded"),
             Failure::Busy => not_done("a queue is full"),
             Failure::Full => not_done("memory is full"),
             Failure::KeyReserved | Failure::KeyTwice | Failure::KeyNotInLog | Failure::TooManyKeys { .. } => {
-                not_done("wrong keys")
+                not_done("invalid keys")
             }
             Failure::KeyTooLong { .. }
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }
-            | Failure::TooManyRemoved { .. } => not_done("too long"),
-            Failure::Unknown { .. } => (TransactionEnd::Unknown, "nobody could be asked whether".to_owned()),
+            | Failure::TooManyRemoved { .. } => not_done("too large"),
+            Failure::Unknown { .. } => (TransactionEnd::Unknown, "no node could confirm the outcome".to_owned()),
         },
     }
 }
@@ -123,7 +122,7 @@ fn of_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransacti
 }
 
 impl Recent {
-    /// A transaction of a client ended.
+    /// Records a client's finished transaction.
     pub fn note(&self, report: &TxReport) {
         report.met.iter().for_each(|k| self.hot.met(k));
         let mut inner = self.inner.lock();
@@ -136,7 +135,7 @@ impl Recent {
         inner.own.push_back((now, transaction));
     }
 
-    /// The latest of this node after a time by its clock, with their ages.
+    /// This node's latest transactions after a timestamp of its clock, with their ages filled in.
     pub fn after(&self, milliseconds: u64) -> Vec<RecentTransaction> {
         let inner = self.inner.lock();
         let skipped = inner.own.len().saturating_sub(TOLD_MAX);
@@ -156,13 +155,13 @@ impl Recent {
         self.hot.top().into_iter().map(told).collect()
     }
 
-    /// What another node told.
+    /// Merges the transactions and hot keys that another node reported.
     pub(super) fn add(&self, node: &Node, transactions: Vec<RecentTransaction>, keys: Vec<HotKey>) {
         let mut inner = self.inner.lock();
         let now = Moment::now();
         let latest = transactions.iter().map(|t| t.at_milliseconds).max().unwrap_or(0);
         for t in transactions.into_iter().take(TOLD_MAX) {
-            // One that does not tell ages: the latest one has just ended.
+            // If the node reports no ages, its latest transaction counts as just finished.
             let ended = now.before(t.age_milliseconds.unwrap_or(latest - t.at_milliseconds));
             let one = (ended, node.overlay_address.clone(), t);
             inner.others.entry((node.id.clone(), one.2.number)).or_insert(one);
@@ -179,7 +178,7 @@ impl Recent {
         }
     }
 
-    /// Everything, the newest transaction first; `me` is this node.
+    /// All transactions, newest first, and the hot keys. `me` is this node.
     pub(super) fn json(&self, me: &Node) -> Json {
         let own_keys = self.hot_keys();
         let inner = self.inner.lock();
@@ -209,7 +208,7 @@ fn transaction((ended, id, address, t): (Moment, &str, &str, &RecentTransaction)
     })
 }
 
-/// What all nodes tell of a key, added up.
+/// Sums the nodes' reports per key, and returns the hottest keys.
 fn hottest<'a>(told: impl Iterator<Item = (&'a str, &'a HotKey)>) -> Vec<Json> {
     let mut by_key: BTreeMap<&str, (f64, f64, Vec<&str>)> = BTreeMap::new();
     for (address, k) in told {
@@ -260,7 +259,7 @@ mod tests {
         let all = recent.json(&node("a"));
         let transactions = all["transactions"].as_array().expect("a list");
         assert_eq!(transactions.len(), 2, "{all}");
-        let own = transactions.iter().find(|t| t["node"] == "a").expect("the own one");
+        let own = transactions.iter().find(|t| t["node"] == "a").expect("the local transaction");
         assert_eq!(
             (&own["end"], &own["took"], &own["conflict_keys"][0]),
             (&json!("conflict"), &json!(3000), &json!("k"))

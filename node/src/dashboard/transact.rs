@@ -1,7 +1,7 @@
-//! Transactions over several keys from the dashboard.
+//! The dashboard's API for multi-key transactions.
 //!
-//! A page first reads, is given the log, and commits with it: the commit succeeds only if nothing it read has
-//! changed meanwhile. The log is opaque to the page, as to every client.
+//! The page first reads and receives the transaction log, then commits with that log. The commit succeeds only
+//! if nothing that it read has changed. The log is opaque to the page, as to every client.
 
 use super::keys::{Answer, problem, reply_json, value_of, wrong};
 use crate::grpc::{Api, check_log_keys, closed, failure, unexpected};
@@ -15,9 +15,9 @@ use serde_json::{Value as Json, json};
 use store::{Change, Condition, Key, OpId, SessionId};
 use tokio::time::Instant;
 
-/// Operations of one call.
+/// Limit on operations per call.
 const OPERATIONS_MAX: usize = 100;
-/// A commit of which nobody told the outcome is asked for so often.
+/// Limit on attempts of a commit whose outcome is unknown.
 const TRIES_MAX: u32 = 3;
 
 /// Refuses a call with too many operations.
@@ -34,7 +34,7 @@ fn text<'a>(json: &'a Json, name: &str) -> Option<&'a str> {
 
 fn step(json: &Json) -> Result<(String, Step), Answer> {
     let (Some(verb), Some(name)) = (text(json, "do"), text(json, "key")) else {
-        return Err(wrong("an operation has a \"do\" and a \"key\""));
+        return Err(wrong("an operation needs a \"do\" and a \"key\""));
     };
     let value = || value_of(json.get("value").unwrap_or(&Json::Null));
     let change = match verb {
@@ -42,7 +42,7 @@ fn step(json: &Json) -> Result<(String, Step), Answer> {
         "put" => Some(Change::Put { value: value()?, condition: Condition::Always }),
         "add" => Some(Change::AddOnNumber { by: value()? }),
         "delete" => Some(Change::Delete { condition: Condition::Always }),
-        other => return Err(wrong(format!("there is no operation \"{other}\""))),
+        other => return Err(wrong(format!("unknown operation \"{other}\""))),
     };
     Ok((name.to_owned(), Step { key: Key::new(name.as_bytes()), change }))
 }
@@ -54,10 +54,10 @@ fn log_of(body: &Json) -> Result<TxLog, Answer> {
     transaction_log::decode(&bytes).map_err(|e| wrong(format!("log: {e}")))
 }
 
-/// A name for a commit, so that it can be asked for again.
+/// A random operation id, which makes retries of a commit idempotent.
 fn draw_op() -> Result<OpId, Answer> {
     let mut bytes = [0u8; 8];
-    getrandom::fill(&mut bytes).map_err(|e| wrong(format!("no random bytes: {e}")))?;
+    getrandom::fill(&mut bytes).map_err(|e| wrong(format!("cannot get random bytes: {e}")))?;
     Ok(OpId { session: SessionId(u64::from_be_bytes(bytes)), seq: 1 })
 }
 
@@ -95,7 +95,7 @@ async fn go(api: &Api, body: &Json) -> Result<Answer, Answer> {
         let request = Request::Transact(Box::new(asked.clone()));
         let reply = match api.handle().request(request).await {
             Ok(reply) => reply,
-            // That the node has stopped since says nothing of the first time.
+            // The node has stopped, but the first attempt may still have been applied.
             Err(_) if asked.is_repeated => Reply::Failed(Failure::Unknown { waited: began.elapsed() }),
             Err(e) => return Err(problem(&closed(e))),
         };
@@ -104,7 +104,7 @@ async fn go(api: &Api, body: &Json) -> Result<Answer, Answer> {
             asked.is_repeated = true;
             continue;
         }
-        // That it could not be asked for again says nothing of the first time.
+        // A failed retry does not prove that the first attempt was not applied.
         let is_in_doubt = asked.is_repeated && matches!(reply, Reply::Failed(_));
         let reply =
             if is_in_doubt { Reply::Failed(Failure::Unknown { waited: began.elapsed() }) } else { reply };
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(step(&json!({ "do": "get", "key": "b" })).expect("an operation").1.change, None);
         for (wrong, reason) in [
             (json!({ "do": "get" }), "a \"key\""),
-            (json!({ "do": "swap", "key": "a" }), "no operation \"swap\""),
+            (json!({ "do": "swap", "key": "a" }), "unknown operation \"swap\""),
             (json!({ "do": "put", "key": "a" }), "\"type\""),
         ] {
             let (code, answer) = step(&wrong).expect_err("refused");

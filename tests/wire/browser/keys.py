@@ -39,17 +39,17 @@ def conflict(a, b):
     box = b.locator("section.card .conflict")
     # What was wanted against what is there, with what differs marked.
     expect(box.locator(".diff .mine")).to_have_text("yoursfrom b")
-    expect(box.locator(".diff .theirs")).to_have_text("therefrom a")
+    expect(box.locator(".diff .theirs")).to_have_text("savedfrom a")
     expect(box.locator(".diff mark")).to_have_text(["b", "a"])
     b.evaluate("scrollTo(0, 0)")
     b.screenshot(path=os.path.join(screens, "conflict.png"), full_page=True)
     look_up(a, "greeting")
     expect(a.locator("section.card pre.value").first).to_have_text("from a")
-    box.get_by_role("button", name="Take what is there").click()
+    box.get_by_role("button", name="Load the stored value").click()
     expect(b.locator("form textarea").nth(1)).to_have_value("from a")
     b.get_by_role("button", name="Delete if unchanged").click()
     expect(b.get_by_text("Deleted.")).to_be_visible()
-    expect(b.get_by_text("The key is not there.")).to_be_visible()
+    expect(b.get_by_text("The key does not exist.")).to_be_visible()
     print("conflict: shown in the second tab, nothing written over")
 
 
@@ -68,7 +68,7 @@ def shown_in_many_ways(tab):
     # Members in another order are no difference.
     add(tab, "list", '{"n":12345678901234567890,"a":[1,{"b":true}]}', "json")
     differences = tab.locator("form", has=tab.locator("#add-key")).locator(".diff .mine, .diff .theirs")
-    expect(differences).to_have_text(['yours      "b": true', 'there      "b": null'])
+    expect(differences).to_have_text(['yours      "b": true', 'saved      "b": null'])
     print("values: indented, in hex, as Erlang terms")
 
 
@@ -80,14 +80,14 @@ def browsed(a, b):
         assert answer.ok, answer.text()
     form = b.locator("#browse")
     rows = form.get_by_role("table", name="Keys found").locator("tbody tr")
-    form.get_by_label("Keys that begin with").fill("fruit ")
+    form.get_by_label("Key prefix").fill("fruit ")
     form.get_by_role("button", name="Show keys").click()
     expect(rows).to_have_count(100)
     expect(form.get_by_role("status")).to_contain_text("there may be more")
     seen = set(rows.locator("button").all_inner_texts())
     form.get_by_role("button", name="Next keys").click()
     expect(rows).to_have_count(many - 100)
-    expect(form.get_by_role("status")).to_contain_text("that is all that was found")
+    expect(form.get_by_role("status")).to_contain_text("scan complete")
     seen |= set(rows.locator("button").all_inner_texts())
     assert seen == {f"fruit {i:03}" for i in range(many)}, sorted(seen)
     chosen = rows.locator("button").first
@@ -95,11 +95,11 @@ def browsed(a, b):
     chosen.click()
     expect(b.locator("section.card h2 code")).to_have_text(name)
     expect(b.locator("section.card pre.value").first).to_have_text(str(int(name[-3:])))
-    form.get_by_label("Keys that begin with").fill("vegetable ")
+    form.get_by_label("Key prefix").fill("vegetable ")
     form.get_by_role("button", name="Show keys").click()
     expect(form.get_by_role("status")).to_contain_text(re.compile("^0 keys"))
     # Names that mean something to a browser are names here, too.
-    form.get_by_label("Keys that begin with").fill(HOSTILE[:5])
+    form.get_by_label("Key prefix").fill(HOSTILE[:5])
     form.get_by_role("button", name="Show keys").click()
     expect(rows).to_have_count(1)
     expect(rows).to_contain_text("window.owned")
@@ -116,7 +116,7 @@ def hostile(a, b):
     expect(b.locator("section.card pre.value").first).to_contain_text("onerror")
     go(b, "ring")
     b.fill("#find", HOSTILE)
-    expect(b.get_by_text(re.compile("home")).first).to_be_visible()
+    expect(b.get_by_text(re.compile("preferred leader")).first).to_be_visible()
     for tab in (a, b):
         assert tab.evaluate("window.owned") is None, "a hostile value ran a script"
         assert tab.locator("main img").count() == 0, "a hostile value became an element"
@@ -127,7 +127,7 @@ def hostile(a, b):
 def part(form, number, key, verb, value=None, kind=None):
     row = form.locator(".part").nth(number)
     row.get_by_label("Key", exact=True).fill(key)
-    row.get_by_label("What to do").select_option(verb)
+    row.get_by_label("Operation").select_option(verb)
     if kind:
         row.get_by_label("Type").select_option(kind)
     if value is not None:
@@ -152,7 +152,7 @@ def several_at_once(a, b):
     part(form, 1, "to", "get")
     form.get_by_role("button", name="Read", exact=True).click()
     expect(form.locator(".seen pre.value")).to_have_text(["70", "30"])
-    form.locator(".part").nth(1).get_by_label("What to do").select_option("put")
+    form.locator(".part").nth(1).get_by_label("Operation").select_option("put")
     form.locator(".part").nth(1).get_by_role("textbox", name="Value").fill("1000")
     b.locator("form textarea").nth(1).fill("31")
     b.get_by_role("button", name="Save if unchanged").click()
@@ -177,7 +177,7 @@ def several_at_once(a, b):
     go(a, "transactions")
     table = a.get_by_role("table", name="Transactions, newest first").locator("tbody tr")
     expect(table.filter(has_text="committed").filter(has_text="writes from, to").first).to_contain_text("decide")
-    expect(table.filter(has_text="conflict").first).to_contain_text("others changed or held its keys: to")
+    expect(table.filter(has_text="conflict").first).to_contain_text("its keys were changed or locked by others: to")
     expect(table.filter(has_text="the operation on words failed").first).to_be_visible()
     hot = a.get_by_role("table", name="Hot keys").locator("tbody tr")
     expect(hot.filter(has_text="from").first).to_be_visible()
@@ -186,7 +186,7 @@ def several_at_once(a, b):
     # Another node tells of it some seconds later.
     go(b, "transactions")
     rows = b.get_by_role("table", name="Transactions, newest first").locator("tbody tr")
-    expect(rows.filter(has_text="others changed or held its keys").first).to_be_visible(timeout=20000)
+    expect(rows.filter(has_text="its keys were changed or locked by others").first).to_be_visible(timeout=20000)
     for tab in (a, b):
         go(tab, "keys")
     print("transactions: committed, a conflict and a failure, nothing in part; shown on two nodes' pages")

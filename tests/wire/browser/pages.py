@@ -36,7 +36,7 @@ def alive(context):
 def logged(context):
     tab = watched(context, nodes[0][0], "node")
     expect(tab.get_by_role("log")).to_contain_text("kvnode starts")
-    expect(tab.get_by_role("log")).to_contain_text("member came")
+    expect(tab.get_by_role("log")).to_contain_text("member is up")
     text = tab.get_by_role("log").inner_text()
     for secret in ("greeting", "hello", "owned", "fruit"):
         assert secret not in text, f"the log shows {secret}"
@@ -67,9 +67,9 @@ def benchmark(context):
     expect(tab.get_by_text("Stopped: 16 clients")).to_be_visible(timeout=20000)
     go(tab, "keys")
     form = tab.locator("#browse")
-    form.get_by_label("Keys that begin with").fill("kvnode-bench-")
+    form.get_by_label("Key prefix").fill("kvnode-bench-")
     form.get_by_role("button", name="Show keys").click()
-    expect(form.get_by_role("status")).to_contain_text("0 keys; that is all")
+    expect(form.get_by_role("status")).to_contain_text("0 keys; scan complete")
     tab.close()
     print(f"benchmark: {done[0]} reads and {done[1]} writes in three seconds; another one stopped; no key of theirs is left")
 
@@ -136,7 +136,7 @@ def by_keyboard(context):
     tab.keyboard.press("ArrowDown")
     expect(rows.nth(1)).to_be_focused()
     expect(rows.nth(1)).to_have_class("chosen")
-    expect(rows.nth(0)).to_contain_text("partner")
+    expect(rows.nth(0)).to_contain_text("shares data")
     tab.keyboard.press("Tab")
     expect(rows.nth(2)).not_to_be_focused()
     tab.close()

@@ -101,7 +101,7 @@ def one_dies(context):
     go(tab, "overview")
     expect(tab.locator("#sentence")).to_have_text("2 nodes, 3 replicas, can lose 0 nodes", timeout=20000)
     feed = tab.get_by_role("list", name="Events, newest first")
-    expect(feed.get_by_text("counts as dead").first).to_be_visible(timeout=20000)
+    expect(feed.get_by_text("was declared dead").first).to_be_visible(timeout=20000)
     began = time.monotonic()
     join = nodes[0][0].split(":")[0]
     quiet = subprocess.DEVNULL
@@ -126,7 +126,7 @@ def drain(context):
     other, tab = watched(context, nodes[0][0]), watched(context, nodes[1][0], "node")
     tab.get_by_role("button", name="Drain this node").click()
     tab.screenshot(path=os.path.join(screens, "drain.png"))
-    tab.get_by_role("button", name="Stay").click()
+    tab.get_by_role("button", name="Cancel").click()
     tab.get_by_role("button", name="Drain this node").click()
     tab.get_by_role("button", name="Hand over and leave").click()
     expect(tab.get_by_text("has handed over everything")).to_be_visible(timeout=20000)
