@@ -7,57 +7,57 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} does not answer'
-          description: 'Look whether the process runs; a ring goes on without it as long as it may lose nodes.'
+          summary: '{{ $labels.instance }} is not responding'
+          description: 'Check that the process is running. The ring keeps serving as long as it can tolerate the failure.'
       - alert: KvnodeNotReady
         expr: 'kvnode_ready == 0'
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} is not ready'
-          description: 'curl http://{{ $labels.instance }}/readyz?verbose says why.'
+          description: 'curl http://{{ $labels.instance }}/readyz?verbose shows the reason.'
       - alert: KvnodeNoNodeMayFail
         expr: 'min by (job) (kvnode_tolerated_failures) == 0 and max by (job) (kvnode_replication_factor) > 2'
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'No node of the ring may fail'
-          description: 'Add nodes, or wait if lost replicas are being replaced: kvnode status.'
+          summary: 'The ring cannot tolerate a node failure'
+          description: 'Add nodes, or wait if kvnode status shows that lost replicas are being replaced.'
       - alert: KvnodeNoQuorum
         expr: 'min by (job) (kvnode_intervals_without_quorum) > 0'
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: 'Some keys can be neither read nor changed'
-          description: 'Too many nodes are gone at once: start them again, or see kvnode salvage --help.'
+          summary: 'Some keys can be neither read nor written'
+          description: 'Partitions have lost their quorum: restart the failed nodes, or see kvnode salvage --help.'
       - alert: KvnodeUnderReplicated
         expr: 'max by (job) (kvnode_intervals_under_replicated) > 0'
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'Keys have lost a replica and it was not replaced'
-          description: 'kvnode ring names the pieces without an owner; kvnode members the nodes that do not answer.'
+          summary: 'Some partitions remain under-replicated'
+          description: 'kvnode ring lists the ranges without an owner; kvnode members lists the nodes that do not respond.'
       - alert: KvnodeReplacementStuck
         expr: 'max by (job) (kvnode_pieces{state="incomplete"}) > 0'
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'A replacement is not filled'
-          description: 'A quorum of the other replicas must answer: kvnode members.'
+          summary: 'A new replica has not received its snapshot'
+          description: 'A quorum of the other replicas must respond; check kvnode members.'
       - alert: KvnodeOperationsFail
         expr: 'sum by (job) (rate(kvnode_operations_total{outcome=~"not_done|unknown"}[5m])) > 0.01 * sum by (job) (rate(kvnode_operations_total[5m]))'
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'More than 1 % of the operations get no answer'
-          description: 'kvnode_failures_total tells the reasons.'
+          summary: 'More than 1 % of operations fail'
+          description: 'kvnode_failures_total shows the reasons.'
       - alert: KvnodeSlow
         expr: 'histogram_quantile(0.99, sum by (job, le) (rate(kvnode_operation_duration_seconds_bucket[5m]))) > 0.5'
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'A hundredth of the operations takes longer than 0.5 s'
-          description: 'Compare kvnode_peer_round_trip_seconds and kvnode_operations_waiting of the nodes.'
+          summary: 'p99 latency is above 0.5 s'
+          description: 'Compare kvnode_peer_round_trip_seconds and kvnode_operations_waiting across the nodes.'
       - alert: KvnodeMemoryNearlyFull
         expr: 'kvnode_memory_bytes > 0.85 * kvnode_memory_limit_bytes'
         for: 5m
@@ -70,26 +70,26 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'Another ring with data answers at an address of this one'
-          description: 'Decide which ring shall live: kvnode dissolve --help.'
+          summary: 'Split brain: another ring with data responds at an address of this ring'
+          description: 'Decide which ring to keep; see kvnode dissolve --help.'
       - alert: KvnodeViewsDisagree
         expr: 'max by (job) (kvnode_ring_view_disagreements) > 0'
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Nodes disagree about who owns what'
-          description: 'Looks like a network that lets only some messages pass: compare kvnode ring at several nodes.'
+          summary: 'Some partitions do not reach their target placement'
+          description: 'This suggests a partial network partition: compare the output of kvnode ring on several nodes.'
       - alert: KvnodeMembersFlap
         expr: 'sum by (job) (increase(kvnode_member_events_total{event="suspected"}[15m])) > 10'
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'Members are suspected again and again'
-          description: 'Network or machines are too slow for --suspect-after; raise it or mend them.'
+          summary: 'Members are flapping between alive and suspected'
+          description: 'The network or the machines are too slow for --suspect-after; fix them or raise it.'
       - alert: KvnodeSpansDropped
         expr: 'sum by (job, instance) (rate(kvnode_trace_spans_total{outcome="dropped"}[5m])) > 0'
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} drops the spans of its traces'
-          description: 'The collector does not take them: see the log of the node, --otlp-endpoint and --trace-ratio. Operations are not affected.'
+          summary: '{{ $labels.instance }} is dropping trace spans'
+          description: 'The collector does not accept them: check the log of the node, --otlp-endpoint and --trace-ratio. Operations are not affected.'

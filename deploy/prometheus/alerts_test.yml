@@ -95,8 +95,8 @@ tests:
               job: kvnode
               severity: critical
             exp_annotations:
-              summary: 'a does not answer'
-              description: 'Look whether the process runs; a ring goes on without it as long as it may lose nodes.'
+              summary: 'a is not responding'
+              description: 'Check that the process is running. The ring keeps serving as long as it can tolerate the failure.'
   - name: KvnodeNotReady fires
     interval: 1m
     input_series:
@@ -112,7 +112,7 @@ tests:
               severity: warning
             exp_annotations:
               summary: 'a is not ready'
-              description: 'curl http://a/readyz?verbose says why.'
+              description: 'curl http://a/readyz?verbose shows the reason.'
   - name: KvnodeNoNodeMayFail fires
     interval: 1m
     input_series:
@@ -130,8 +130,8 @@ tests:
               job: kvnode
               severity: warning
             exp_annotations:
-              summary: 'No node of the ring may fail'
-              description: 'Add nodes, or wait if lost replicas are being replaced: kvnode status.'
+              summary: 'The ring cannot tolerate a node failure'
+              description: 'Add nodes, or wait if kvnode status shows that lost replicas are being replaced.'
   - name: KvnodeUnderReplicated fires
     interval: 1m
     input_series:
@@ -145,8 +145,8 @@ tests:
               job: kvnode
               severity: critical
             exp_annotations:
-              summary: 'Keys have lost a replica and it was not replaced'
-              description: 'kvnode ring names the pieces without an owner; kvnode members the nodes that do not answer.'
+              summary: 'Some partitions remain under-replicated'
+              description: 'kvnode ring lists the ranges without an owner; kvnode members lists the nodes that do not respond.'
   - name: KvnodeReplacementStuck fires
     interval: 1m
     input_series:
@@ -160,8 +160,8 @@ tests:
               job: kvnode
               severity: warning
             exp_annotations:
-              summary: 'A replacement is not filled'
-              description: 'A quorum of the other replicas must answer: kvnode members.'
+              summary: 'A new replica has not received its snapshot'
+              description: 'A quorum of the other replicas must respond; check kvnode members.'
   - name: KvnodeOperationsFail fires
     interval: 1m
     input_series:
@@ -177,8 +177,8 @@ tests:
               job: kvnode
               severity: critical
             exp_annotations:
-              summary: 'More than 1 % of the operations get no answer'
-              description: 'kvnode_failures_total tells the reasons.'
+              summary: 'More than 1 % of operations fail'
+              description: 'kvnode_failures_total shows the reasons.'
   - name: KvnodeSlow fires
     interval: 1m
     input_series:
@@ -196,8 +196,8 @@ tests:
               job: kvnode
               severity: warning
             exp_annotations:
-              summary: 'A hundredth of the operations takes longer than 0.5 s'
-              description: 'Compare kvnode_peer_round_trip_seconds and kvnode_operations_waiting of the nodes.'
+              summary: 'p99 latency is above 0.5 s'
+              description: 'Compare kvnode_peer_round_trip_seconds and kvnode_operations_waiting across the nodes.'
   - name: KvnodeMemoryNearlyFull fires
     interval: 1m
     input_series:
@@ -229,8 +229,8 @@ tests:
               job: kvnode
               severity: critical
             exp_annotations:
-              summary: 'Another ring with data answers at an address of this one'
-              description: 'Decide which ring shall live: kvnode dissolve --help.'
+              summary: 'Split brain: another ring with data responds at an address of this ring'
+              description: 'Decide which ring to keep; see kvnode dissolve --help.'
   - name: KvnodeViewsDisagree fires
     interval: 1m
     input_series:
@@ -244,8 +244,8 @@ tests:
               job: kvnode
               severity: warning
             exp_annotations:
-              summary: 'Nodes disagree about who owns what'
-              description: 'Looks like a network that lets only some messages pass: compare kvnode ring at several nodes.'
+              summary: 'Some partitions do not reach their target placement'
+              description: 'This suggests a partial network partition: compare the output of kvnode ring on several nodes.'
   - name: KvnodeMembersFlap fires
     interval: 1m
     input_series:
@@ -259,8 +259,8 @@ tests:
               job: kvnode
               severity: warning
             exp_annotations:
-              summary: 'Members are suspected again and again'
-              description: 'Network or machines are too slow for --suspect-after; raise it or mend them.'
+              summary: 'Members are flapping between alive and suspected'
+              description: 'The network or the machines are too slow for --suspect-after; fix them or raise it.'
   - name: KvnodeSpansDropped fires
     interval: 1m
     input_series:
@@ -275,8 +275,8 @@ tests:
               job: kvnode
               severity: warning
             exp_annotations:
-              summary: 'a drops the spans of its traces'
-              description: 'The collector does not take them: see the log of the node, --otlp-endpoint and --trace-ratio. Operations are not affected.'
+              summary: 'a is dropping trace spans'
+              description: 'The collector does not accept them: check the log of the node, --otlp-endpoint and --trace-ratio. Operations are not affected.'
   - name: KvnodeNoQuorum fires
     interval: 1m
     input_series:
@@ -292,5 +292,5 @@ tests:
               job: kvnode
               severity: critical
             exp_annotations:
-              summary: 'Some keys can be neither read nor changed'
-              description: 'Too many nodes are gone at once: start them again, or see kvnode salvage --help.'
+              summary: 'Some keys can be neither read nor written'
+              description: 'Partitions have lost their quorum: restart the failed nodes, or see kvnode salvage --help.'
