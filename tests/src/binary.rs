@@ -1,4 +1,4 @@
-//! The program under test: built once per test run, in release and static, as it stands in the image.
+//! The program under test: a static release build, as in the image, built once per test run.
 
 use crate::Res;
 use std::path::{Path, PathBuf};
@@ -15,15 +15,14 @@ pub fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), |d| workspace().join(d))
 }
 
-/// A directory for what a test writes, made if it is missing.
+/// Creates a scratch directory for a test if it is missing.
 pub fn scratch(name: &str) -> Res<PathBuf> {
     let dir = target_dir().join("wire").join(name);
     std::fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
     Ok(dir)
 }
 
-/// The static program `kvnode`; builds it the first time it is asked for. `WIRE_TEST_BINARY` names one that
-/// is there already.
+/// The static `kvnode` binary, built on first use. `WIRE_TEST_BINARY` names a prebuilt one instead.
 pub fn kvnode() -> Res<&'static Path> {
     static BUILT: OnceLock<Res<PathBuf>> = OnceLock::new();
     BUILT.get_or_init(build).as_deref().map_err(Clone::clone)
@@ -66,7 +65,7 @@ fn build() -> Res<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     // With --target the flags reach the program but not the procedural macros, which cannot be static.
     let mut command = Command::new(cargo);
-    // What cargo says to tests of their package, a dependency's build script would take for a change: it builds half of all anew.
+    // Cargo sets these variables for tests. Build scripts would see them as a change and cause a rebuild.
     let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     names.filter(|name| of_package(name)).for_each(|name| {

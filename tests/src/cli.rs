@@ -4,7 +4,7 @@ use crate::Res;
 use crate::process::bare_command;
 use serde_json::Value;
 
-/// What a run of the program gave.
+/// The result of running the program.
 #[derive(Debug)]
 pub struct Output {
     /// The exit code; none if a signal ended it.
@@ -49,7 +49,7 @@ pub fn get(endpoint: &str, key: &str) -> Res<String> {
     done(&["get", "--endpoint", endpoint, key]).map(|o| o.stdout)
 }
 
-/// What a command prints with `-o json`; a degraded ring is an answer too.
+/// Parses what a command prints with `-o json`. Exit code 8 (degraded ring) also counts as success.
 pub fn json(args: &[&str]) -> Res<Value> {
     let out = run(&[args, &["-o", "json"]].concat())?;
     if !matches!(out.code, Some(0 | 8)) {

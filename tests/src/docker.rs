@@ -1,4 +1,4 @@
-//! Containers through the `docker` command. What is made here is removed with the value that stands for it.
+//! Containers through the `docker` command. Dropping a value removes the resource that it represents.
 
 use crate::Res;
 use crate::binary::{kvnode, scratch, workspace};
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The network of the three-container example.
 pub const SUBNET: &str = "10.2.1.0/24";
 
-/// Why there can be no container test here, if so.
+/// Why container tests cannot run here, if they cannot.
 pub fn missing() -> Option<String> {
     let client = Command::new("docker").args(["version", "--format", "{{.Server.Version}}"]).output();
     match client {
@@ -47,8 +47,8 @@ fn remove(args: &[&str]) {
     }
 }
 
-/// What `docker` is told to build the image of this name. The context holds the program alone, so that nothing else is sent
-/// to the engine.
+/// The `docker` arguments that build the image `name`. The build context holds only the binary, so that
+/// nothing else is sent to the engine.
 pub fn arguments_to_build(name: &str) -> Res<Vec<String>> {
     let context = scratch("image")?;
     std::fs::copy(kvnode()?, context.join("kvnode")).map_err(|e| format!("cannot copy the program: {e}"))?;
@@ -97,12 +97,12 @@ fn compose_command() -> Option<Command> {
     if works(plugin()) { Some(plugin()) } else { works(alone()).then(alone) }
 }
 
-/// Why there can be no test of the compose files here, if so.
+/// Why the Compose tests cannot run here, if they cannot.
 pub fn compose_missing() -> Option<String> {
     missing().or_else(|| compose_command().is_none().then(|| "there is no docker compose".to_owned()))
 }
 
-/// What compose files describe, until it is dropped.
+/// A running Compose project. Dropping it takes the project down.
 #[derive(Debug)]
 pub struct Composed {
     folder: PathBuf,
@@ -111,7 +111,7 @@ pub struct Composed {
 }
 
 impl Composed {
-    /// Starts it from this image. The folder has the files, and what they name.
+    /// Starts the project from this image. `folder` holds the Compose files and the files they refer to.
     pub fn start(image: &Image, folder: &Path, files: &[&str]) -> Res<Composed> {
         let files = files.iter().flat_map(|f| ["--file".to_owned(), (*f).to_owned()]).collect();
         let composed = Composed { folder: folder.to_owned(), files, image: image.name.clone() };
@@ -166,7 +166,7 @@ pub struct Container {
 }
 
 impl Container {
-    /// Starts a node as the article does: `LISTEN_ADDRESS`, `JOIN_IP`, and port 8000 mapped.
+    /// Starts a node with `LISTEN_ADDRESS` and `JOIN_IP` set and port 8000 published.
     pub fn start(image: &Image, network: &Network, ip: Ipv4Addr, join: Ipv4Addr) -> Res<Container> {
         let (ip, listen, join) = (ip.to_string(), format!("LISTEN_ADDRESS={ip}"), format!("JOIN_IP={join}"));
         let settings = ["--network", &network.id, "--ip", &ip, "--env", &listen, "--env", &join];
@@ -186,7 +186,7 @@ impl Container {
 
     fn find_endpoint(&mut self) -> Res<()> {
         let mapped = docker(&["port", &self.id, "8000/tcp"])
-            .map_err(|e| format!("it does not run: {e}; it said:\n{}", self.log()))?;
+            .map_err(|e| format!("it does not run: {e}; its output:\n{}", self.log()))?;
         self.endpoint = mapped.lines().next().unwrap_or_default().to_owned();
         Ok(())
     }
@@ -196,12 +196,12 @@ impl Container {
         &self.id
     }
 
-    /// Where it answers clients, as seen from this machine.
+    /// The published client address, as seen from the host.
     pub fn endpoint(&self) -> String {
         self.endpoint.clone()
     }
 
-    /// What it has written so far.
+    /// The last lines of the container's log.
     pub fn log(&self) -> String {
         let out = Command::new("docker").args(["logs", "--tail", "50", &self.id]).output();
         out.map_or_else(
@@ -233,7 +233,7 @@ impl Container {
         until("the container is healthy", limit, || {
             match docker(&["inspect", "--format", "{{.State.Health.Status}}", &self.id])?.as_str() {
                 "healthy" => Ok(()),
-                other => Err(format!("it is {other}; it said:\n{}", self.log())),
+                other => Err(format!("it is {other}; its output:\n{}", self.log())),
             }
         })
     }

@@ -1,4 +1,4 @@
-//! The client API as it is on the wire, without the retries of the Rust client: every failure is seen.
+//! A raw gRPC client without the Rust client's retries, so that tests see every failure.
 
 use crate::Res;
 use crate::load::{Client, Connect, Fate};
@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
-/// Longer than a node tries by default, so that the node's own answer is seen.
+/// Longer than a node's default request timeout, so that the node's own error arrives first.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,7 +47,7 @@ pub fn text(text: &str) -> Value {
     Value { kind: Some(Kind::StringValue(text.to_owned())) }
 }
 
-/// What a failed change came to. Only the node's own word counts as *not done*.
+/// Classifies a failed write. It counts as not applied only if the node says so.
 pub fn fate(endpoint: &str, status: &Status) -> Fate {
     let details = status.get_error_details();
     let outcome = details.error_info().and_then(|i| i.metadata.get("outcome")).map(String::as_str);
@@ -118,7 +118,7 @@ impl Grpc {
     }
 }
 
-/// Calls Put with a message that is none: where the condition should be stand bytes without meaning.
+/// Calls Put with a malformed message: the condition field holds invalid bytes.
 pub fn put_nonsense(endpoint: &str) -> Res<Status> {
     let runtime = runtime()?;
     runtime.block_on(async {

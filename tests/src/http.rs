@@ -1,4 +1,4 @@
-//! As much of HTTP/1.1 as a probe needs.
+//! A minimal HTTP/1.1 client for probes.
 
 use crate::Res;
 use std::io::{Read, Write};

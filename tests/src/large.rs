@@ -1,8 +1,8 @@
 //! One node that sees a ring of many members.
 //!
-//! The node is a real one, with its event loop, client port and dashboard, and has just joined. The others are what it was told
-//! when it was let in: as many nodes as came one after the other, each where the ring's own rules put it, and with the keys
-//! that it should hold. Nobody else runs, so this node's messages go nowhere and it suspects nobody.
+//! The node is real, with its event loop, client port and dashboard, and has just joined. The other members
+//! exist only in its join response: they are placed one by one by the ring's own rules, each with the key
+//! count that it would hold. None of them runs, so the node's messages are lost and it suspects nobody.
 
 use crate::Res;
 use dht::message::{RingInfo, Welcome};
@@ -29,16 +29,16 @@ pub const MEMBERS: u16 = 1000;
 const REPLICATION_FACTOR: u8 = 3;
 /// Keys of the ring for each member.
 const KEYS_PER_MEMBER: u32 = 20;
-/// What a key takes at each of its nodes.
+/// Bytes that a key occupies on each replica.
 const KEY_BYTES: u64 = 1100;
 
-/// Where nobody is: addresses of this machine only.
+/// A loopback address at which nothing listens.
 fn nowhere(member: u16, port: u16) -> SocketAddr {
     let [high, low] = member.to_be_bytes();
     SocketAddr::from(([127, 200, high, low], port))
 }
 
-/// What the last member of the ring is told when it is let in, and who says it.
+/// The join response for the last member of the ring, and its sender.
 fn told(newcomer: NodeId) -> Res<(NodeRef, Message)> {
     let partitions = Space::new(REPLICATION_FACTOR)
         .and_then(|s| Partitions::new(s, Partitions::COUNT_DEFAULT))
@@ -87,7 +87,7 @@ fn told(newcomer: NodeId) -> Res<(NodeRef, Message)> {
     Ok((from, Message::JoinAccepted(Welcome { info, position, members, founders: Vec::new() })))
 }
 
-/// Runs the last node of a ring of a thousand until the process ends; gives where it answers clients.
+/// Runs the last node of a ring of a thousand until the process exits. Returns its client address.
 pub fn start(ip: Ipv4Addr) -> Res<SocketAddr> {
     let (told, ready) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -114,7 +114,7 @@ async fn serve(ip: Ipv4Addr) -> Res<SocketAddr> {
     let (handle, calls) = NodeHandle::channel(QUEUE_MAX);
     let (events, mut announced) = mpsc::channel(4096);
     let clock = Clock::start();
-    // It pings nobody, moves nothing and takes over nothing: what it sees stays as it was told.
+    // Disable pings, rebalancing and failover, so that the node's view of the ring never changes.
     let config = Config {
         ping_interval: NEVER,
         suspect_after: 2 * NEVER,

@@ -1,14 +1,14 @@
-//! What the tests of real processes and containers have in common.
+//! The shared harness of the end-to-end tests with real processes and containers.
 //!
-//! Keeps:
+//! Invariants:
 //! 1. Every wait polls for a condition and has a deadline ([`poll`]).
-//! 2. Whatever a test starts ends with the value that stands for it; nothing else is ever ended.
+//! 2. Whatever a test starts is stopped when its value is dropped. Nothing else is ever stopped.
 //! 3. Nothing is written outside the target directory.
 //!
-//! Relies on: a `cargo` to build the program under test with ([`binary`]); what else a test needs, an engine
-//! for containers say, is looked for at run time.
+//! Assumes: `cargo` is available to build the program under test ([`binary`]). Other prerequisites, such as
+//! a container engine, are detected at run time.
 
-#![allow(clippy::disallowed_methods, reason = "these tests live in real time and use real threads")]
+#![allow(clippy::disallowed_methods, reason = "these tests use real time and real threads")]
 
 pub mod binary;
 pub mod cli;
@@ -24,5 +24,5 @@ pub mod poll;
 pub mod process;
 pub mod python;
 
-/// What a test step gives back; the error is a sentence for people.
+/// The result of a test step. The error is a human-readable message.
 pub type Res<T> = Result<T, String>;

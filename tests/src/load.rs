@@ -1,12 +1,12 @@
 //! Writers that remember what was acknowledged, and check that it is still there.
 //!
-//! Every writer has keys of its own and writes growing numbers to them, one operation at a time. What a read
-//! may then give is known exactly: the last acknowledged number, or one whose outcome is not known.
+//! Each writer has its own keys and writes increasing numbers to them, one operation at a time. A read may
+//! therefore return only the last acknowledged number or one whose outcome is unknown.
 //!
-//! Keeps:
-//! 1. A number that was reported as not done is never read.
+//! Invariants:
+//! 1. A number that was reported as not applied is never read.
 //! 2. A number below the last acknowledged or read one is read only if its own outcome is unknown.
-//! 3. Every key that was ever acknowledged is read at the end, through every node named.
+//! 3. Every key that was ever acknowledged is read at the end, through every given node.
 
 use crate::poll::until;
 use crate::{Res, cli};
@@ -16,14 +16,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The three outcomes of a change.
+/// The three outcomes of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It was done, once.
+    /// The write was applied exactly once.
     Done,
-    /// It was not done and never will be.
+    /// The write was not applied and never will be.
     NotDone(String),
-    /// It may have been done, or may still be.
+    /// The write may have been applied, or may still be.
     Unknown(String),
 }
 
@@ -108,7 +108,7 @@ pub struct Report {
     pub reads: u64,
     /// Operations that failed, with the endpoint and the reason.
     pub failures: Vec<(String, String)>,
-    /// What must never happen.
+    /// Consistency violations that the writers observed.
     pub violations: Vec<String>,
 }
 
@@ -156,7 +156,7 @@ impl Report {
     }
 }
 
-/// Writers at work. They stop with this value.
+/// Running writers. Dropping the value stops them.
 pub struct Load {
     stop: Arc<AtomicBool>,
     endpoints: Arc<Mutex<Vec<String>>>,
@@ -164,7 +164,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `writers` writers with `keys` keys each, named after `name`; they go round the endpoints.
+    /// Starts `writers` writers with `keys` keys each, prefixed with `name`. They use the endpoints round-robin.
     pub fn start(name: &str, connect: &Connect, endpoints: &[String], writers: usize, keys: u64) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let shared = Arc::new(Mutex::new(endpoints.to_vec()));
@@ -191,7 +191,7 @@ impl Load {
         *self.endpoints.lock().unwrap_or_else(PoisonError::into_inner) = endpoints.to_vec();
     }
 
-    /// Ends the writers and tells what they saw.
+    /// Stops the writers and returns their merged report.
     pub fn finish(mut self) -> Res<Report> {
         self.stop.store(true, Ordering::Relaxed);
         let mut report = Report::default();
@@ -239,7 +239,7 @@ impl Writer {
 
     fn endpoint(&mut self, turn: u64) -> String {
         let endpoints = self.endpoints.lock().unwrap_or_else(PoisonError::into_inner);
-        // A blocking client that is not called answers nobody, and a node that leaves would wait for it.
+        // An unused blocking client does not drive its connection, so a leaving node would wait for it.
         self.clients.retain(|endpoint, _| endpoints.contains(endpoint));
         let at = self.first.wrapping_add(usize::try_from(turn).unwrap_or(0)) % endpoints.len();
         endpoints[at].clone()

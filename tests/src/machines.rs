@@ -1,5 +1,5 @@
-//! Machines with a Docker engine or systemd each, as `tests/machines` makes them: in a network that leads nowhere else, and
-//! of namespaces that the kernel clears away with everything in them.
+//! Simulated machines with a Docker engine or systemd each, created by `tests/machines`. They share an
+//! isolated network and consist of namespaces, which the kernel removes with everything in them.
 
 use crate::Res;
 use crate::binary::{kvnode, workspace};
@@ -10,9 +10,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// The first argument of a test program that runs beside such machines.
+/// The first argument of a test binary that was re-executed inside the machines' network.
 pub const BESIDE: &str = "--beside-machines";
-/// An engine that comes back waits for the others first.
+/// Generous, because a restarted engine first waits for the other engines.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
 fn script() -> Command {
@@ -29,17 +29,17 @@ fn output(command: &mut Command, what: &str) -> Res<String> {
     Err(format!("{what} ended with {}: {} {}", out.status, text(&out.stdout), text(&out.stderr)))
 }
 
-/// Why there can be no network of a test's own here, if so.
+/// Why a test cannot have a private network here, if it cannot.
 pub fn network_missing() -> Option<String> {
     missing("true")
 }
 
-/// Why there can be no machines with an engine here, if so.
+/// Why machines with a Docker engine cannot run here, if they cannot.
 pub fn engine_missing() -> Option<String> {
     missing("dockerd --version && docker --version && iptables --version")
 }
 
-/// Why there can be no machines with systemd here, if so.
+/// Why machines with systemd cannot run here, if they cannot.
 pub fn systemd_missing() -> Option<String> {
     missing("test -x /lib/systemd/systemd && dpkg-deb --version")
 }
@@ -50,7 +50,7 @@ fn missing(programs: &str) -> Option<String> {
     tried.err().map(|e| format!("no machines of namespaces (they need root): {e}"))
 }
 
-/// Runs this test program anew beside machines: `name` tells it what to test there.
+/// Re-executes this test binary inside the machines' network to run the test `name`.
 pub fn run_beside(name: &str) -> Res<()> {
     let me = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let mut command = script();
@@ -62,7 +62,7 @@ pub fn run_beside(name: &str) -> Res<()> {
     }
 }
 
-/// A machine that runs. Its power fails with this value; its disk stays.
+/// A running machine. Dropping it acts like a power failure: the disk is kept.
 #[derive(Debug)]
 pub struct Machine {
     process: Child,
@@ -70,7 +70,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Starts the one at 10.77.0.`last` with an engine; one that was there before has its disk.
+    /// Starts the machine at 10.77.0.`last` with a Docker engine. A restarted machine keeps its disk.
     pub fn with_engine(last: u8) -> Res<Machine> {
         Machine::start("engine", last, &[])
     }
@@ -113,7 +113,7 @@ impl Machine {
         self.address.to_string()
     }
 
-    /// Where a node that it runs answers clients.
+    /// The client address of a node on this machine.
     pub fn endpoint(&self) -> String {
         format!("{}:8000", self.address)
     }

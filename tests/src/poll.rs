@@ -1,4 +1,4 @@
-//! Waiting: for a condition, never for a time.
+//! Polling for conditions with a deadline, instead of sleeping.
 
 use crate::Res;
 use std::thread::sleep;
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Asks until it is answered or `limit` has passed; then the last reason given is the error.
+/// Retries `ask` until it succeeds or `limit` has passed. On timeout the error includes the last failure.
 pub fn until<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Res<T>) -> Res<T> {
     let started = Instant::now();
     loop {
@@ -20,7 +20,7 @@ pub fn until<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Res<T>) ->
     }
 }
 
-/// Checks a condition, with a sentence for when it does not hold.
+/// Fails with the message from `otherwise` unless the condition holds.
 pub fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Res<()> {
     if holds { Ok(()) } else { Err(otherwise()) }
 }

@@ -19,10 +19,10 @@ pub const CLIENT_PORT: u16 = 8000;
 /// Within this a started node must be a ready member.
 pub const READY_WITHIN: Duration = Duration::from_secs(20);
 
-/// The settings by which the environment of a test could reach a node.
+/// Variables without the `KVNODE_` prefix that a node must not inherit from the test's environment.
 const SETTINGS: [&str; 2] = ["LISTEN_ADDRESS", "JOIN_IP"];
 
-/// A running node. Ends with this value.
+/// A running node. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Node {
     child: Child,
@@ -46,14 +46,14 @@ fn command_of(program: &Path) -> Command {
     command
 }
 
-/// The loopback address with this last number, in a part of 127.0.0.0/8 that is this test run's own: runs
-/// beside each other, and rings that a developer has started, do not meet.
+/// The loopback address with this last octet, in a part of 127.0.0.0/8 private to this test run, so that
+/// concurrent runs and a developer's own rings do not collide.
 pub fn loopback(last: u8) -> Ipv4Addr {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, high.max(1), low, last)
 }
 
-/// Checks that nothing listens yet where a node is to be; whoever did would answer in its place.
+/// Checks that the node's ports are free. Another listener would answer in the node's place.
 pub fn ensure_free(ip: Ipv4Addr) -> Res<()> {
     for port in [OVERLAY_PORT, CLIENT_PORT] {
         if TcpStream::connect((ip, port)).is_ok() {
@@ -98,27 +98,27 @@ impl Node {
         self.ip
     }
 
-    /// Where it answers clients.
+    /// The node's client address.
     pub fn client_addr(&self) -> SocketAddr {
         SocketAddr::from((self.ip, CLIENT_PORT))
     }
 
-    /// Where it answers clients, as text.
+    /// The node's client address as a string.
     pub fn endpoint(&self) -> String {
         self.client_addr().to_string()
     }
 
-    /// Its process.
+    /// The process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it has written so far.
+    /// The node's output so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// How it ended, if it has.
+    /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
@@ -128,7 +128,7 @@ impl Node {
         let addr = self.client_addr();
         until(&format!("{} is ready", self.ip), READY_WITHIN, || {
             if let Some(status) = self.ended() {
-                return Err(format!("it ended: {status}; it said:\n{}", self.log()));
+                return Err(format!("it ended: {status}; its output:\n{}", self.log()));
             }
             match http::get(addr, "/readyz?verbose")? {
                 (200, _) => Ok(()),
@@ -144,12 +144,12 @@ impl Node {
 
     /// Waits until it sees that any one node may be lost.
     pub fn wait_full_strength(&self) -> Res<()> {
-        until("full strength", READY_WITHIN, || grpc::sees_full_strength(&self.endpoint()))
+        until("full replication", READY_WITHIN, || grpc::sees_full_strength(&self.endpoint()))
     }
 
     /// Sends it a signal by name.
     pub fn signal(&self, name: &str) -> Res<()> {
-        // Of std only kill(2) with SIGKILL is at hand; every Linux has this command.
+        // std can only send SIGKILL, and every Linux has the `kill` command.
         let status = Command::new("kill")
             .args(["-s", name, &self.pid().to_string()])
             .status()
@@ -157,11 +157,11 @@ impl Node {
         if status.success() { Ok(()) } else { Err(format!("kill -s {name} failed: {status}")) }
     }
 
-    /// Waits until it has ended and tells how, and how long that took.
+    /// Waits until the process exits. Returns the exit status and how long the wait took.
     pub fn wait_exit(&mut self, limit: Duration) -> Res<(ExitStatus, Duration)> {
         let started = Instant::now();
         let status = until(&format!("{} ends", self.ip), limit, || {
-            self.ended().ok_or_else(|| format!("it still runs; it said:\n{}", self.log()))
+            self.ended().ok_or_else(|| format!("it still runs; its output:\n{}", self.log()))
         })?;
         Ok((status, started.elapsed()))
     }
@@ -172,11 +172,11 @@ impl Node {
         let (status, took) = self.wait_exit(Duration::from_secs(10))?;
         match status.code() {
             Some(0) => Ok(took),
-            _ => Err(format!("{} ended with {status} instead of 0; it said:\n{}", self.ip, self.log())),
+            _ => Err(format!("{} ended with {status} instead of 0; its output:\n{}", self.ip, self.log())),
         }
     }
 
-    /// Ends it at once, without a word to anybody.
+    /// Kills the process with SIGKILL.
     pub fn kill(mut self) -> Res<()> {
         self.child.kill().map_err(|e| format!("cannot kill {}: {e}", self.ip))?;
         self.child.wait().map(|_| ()).map_err(|e| format!("cannot wait for {}: {e}", self.ip))
@@ -191,8 +191,8 @@ impl Drop for Node {
     }
 }
 
-/// Starts `n` nodes at addresses from .2 upward, and waits until all are ready members; from three nodes on,
-/// until they have spread so that any one may be lost.
+/// Starts `n` nodes at addresses from .2 upward and waits until all are ready members. With three or more
+/// nodes it also waits until the ring tolerates one failure.
 pub fn start_ring(n: u8) -> Res<Vec<Node>> {
     start_ring_with(n, &[])
 }

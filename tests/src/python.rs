@@ -1,30 +1,30 @@
-//! A Python of its own under the target directory, with the packages the tests need.
+//! A Python virtual environment under the target directory, with the packages the tests need.
 
 use crate::Res;
 use crate::binary::scratch;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Packages from PyPI, and the modules by which they are known to be there.
+/// PyPI packages, and the modules whose import proves that they are installed.
 #[derive(Clone, Copy, Debug)]
 pub struct Packages {
-    /// What is installed.
+    /// Package names for `pip install`.
     pub names: &'static [&'static str],
-    /// What is imported.
+    /// Comma-separated module names for `import`.
     pub modules: &'static str,
 }
 
-/// What a gRPC client needs.
+/// Packages for a gRPC client.
 pub const GRPC: Packages = Packages {
     names: &["grpcio", "grpcio-reflection", "grpcio-tools"],
     modules: "grpc, grpc_tools, grpc_reflection.v1alpha.reflection_pb2",
 };
-/// What drives a browser and looks for obstacles to people.
+/// Packages that drive a browser and check accessibility.
 pub const BROWSER: Packages = Packages {
     names: &["playwright", "axe-playwright-python"],
     modules: "playwright.sync_api, axe_playwright_python.sync_playwright",
 };
-/// What has the published schemas of Kubernetes.
+/// Packages with the published Kubernetes schemas.
 pub const MANIFESTS: Packages =
     Packages { names: &["kubernetes-validate", "PyYAML"], modules: "kubernetes_validate, yaml" };
 
@@ -58,7 +58,7 @@ pub fn interpreter(packages: Packages) -> Res<PathBuf> {
     Ok(python)
 }
 
-/// Runs a script, which leaves nothing beside itself, and gives what it printed; its last line of complaint is the error.
+/// Runs a script without writing bytecode and returns its stdout. On failure the error is its whole output.
 pub fn run(python: &Path, script: &Path, args: &[&str]) -> Res<String> {
     let out = Command::new(python)
         .arg("-B")

@@ -12,7 +12,7 @@ fn output(command: &mut Command) -> Res<String> {
     Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned())
 }
 
-/// Made twice it is the same; unpacked, its program runs.
+/// The archive is reproducible, and the binary in it runs.
 pub(crate) fn archive() -> Res<()> {
     let folder = binary::scratch(&format!("archive-{}", std::process::id()))?;
     let tested = in_folder(&folder);

@@ -16,8 +16,8 @@ pub(crate) fn missing() -> Option<String> {
     }
 }
 
-/// Keys on two nodes' pages, a conflict in two tabs, hostile values, a node that dies and one that comes in
-/// its place, one that is drained. The script kills the third node and starts the other itself.
+/// Covers keys on two nodes' dashboards, a conflict between two tabs, hostile values, a node that dies and
+/// is replaced, and a drained node. The script itself kills the third node and starts the replacement.
 pub(crate) fn dashboard() -> Res<()> {
     let nodes = start_ring_with(3, &[("KVNODE_ALLOW_BENCH", "true")])?;
     let spare = loopback(9);
@@ -33,7 +33,7 @@ pub(crate) fn dashboard() -> Res<()> {
     Ok(())
 }
 
-/// What a page of another site sends, also under a name that points to the node, and the login of a node with users.
+/// Cross-site requests, including DNS rebinding, and the login at a node with users.
 pub(crate) fn doors() -> Res<()> {
     let users = scratch("users")?.join(format!("{}.toml", std::process::id()));
     let path = users.to_string_lossy();

@@ -1,5 +1,5 @@
-//! Scalaris' own clients, played: each writes its requests as its code does and takes no other answer than that code
-//! takes. What they ask is in `tests/data/scalaris-clients.txt`.
+//! Emulations of Scalaris' own clients. Each encodes requests as the original does and accepts only the
+//! responses that the original accepts. The cases are in `tests/data/scalaris-clients.txt`.
 
 use harness::Res;
 use harness::poll::ensure;
@@ -13,12 +13,12 @@ const CASES: &str = include_str!("../data/scalaris-clients.txt");
 /// The suites send this much and want it to fail.
 const TOO_LARGE: usize = 10 << 20;
 
-/// Whose habits are played.
+/// The client to emulate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Habits {
-    /// Encodes every byte of its text that is special anywhere, and asks each page for its calls.
+    /// Percent-encodes every special byte, and sends each call to its own `/api` path.
     Python,
-    /// Encodes what an address may not have, and asks the old page.
+    /// Percent-encodes what a URL may not contain, and uses the legacy path.
     Ruby,
     /// Encodes nothing, has no version, ends its text with two line ends, and reads up to the first line feed.
     Cpp,
@@ -78,7 +78,7 @@ impl Habits {
 /// A client with its one connection.
 pub(crate) struct Player<'a> {
     habits: Habits,
-    /// Where it connects in turn.
+    /// The nodes that it connects to, round-robin.
     nodes: &'a [SocketAddr],
     connection: Option<TcpStream>,
     opened: usize,
@@ -179,7 +179,7 @@ fn read_until(stream: &mut TcpStream, end: &[u8]) -> Res<String> {
     String::from_utf8(bytes).map_err(|e| format!("the answer is no UTF-8: {e}"))
 }
 
-/// Every client plays its cases at these nodes; gives how many there were.
+/// Runs every client's cases against these nodes and returns how many ran.
 pub(crate) fn play(nodes: &[SocketAddr]) -> Res<usize> {
     static RUNS: AtomicUsize = AtomicUsize::new(0);
     let run = RUNS.fetch_add(1, Ordering::Relaxed);

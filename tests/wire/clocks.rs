@@ -1,4 +1,4 @@
-//! Clocks that jump under a running node: somebody sets the time, or a machine goes on after a pause.
+//! Clock jumps under a running node, as when the time is set or a machine resumes after a pause.
 
 use harness::binary::{scratch, target_dir};
 use harness::grpc::Grpc;
@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 /// Enough keys that each node leads some.
 const KEYS: usize = 16;
 const TTL: Duration = Duration::from_secs(5);
-/// Whoever leads anew counts from the beginning.
+/// Generous, because a new leader restarts each TTL.
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
 /// `/lock` in base64.
 const LOCK: &str = "L2xvY2s=";
-/// What each node's clock does, and whether only the time of day does it.
+/// Each node's clock jump, and whether it affects only the wall clock.
 const JUMPS: [(&str, bool); 3] = [("+3600s", false), ("-3600s", true), ("+86400s", true)];
 
-/// A library that shifts the clocks of a program, and a program that is linked so that it takes it.
+/// libfaketime, and a dynamically linked binary into which it can be preloaded.
 fn parts() -> Res<(PathBuf, PathBuf)> {
     let folders = std::fs::read_dir("/usr/lib").map_err(|e| e.to_string())?;
     let mut found = folders.flatten().map(|f| f.path().join("faketime/libfaketimeMT.so.1"));
@@ -39,7 +39,7 @@ pub(crate) fn missing() -> Option<String> {
 /// The node whose clock jumps.
 struct Shifted {
     node: Node,
-    /// By how much it is wrong.
+    /// The file from which libfaketime reads the offset.
     shift: PathBuf,
 }
 
@@ -64,7 +64,7 @@ fn set(shift: &PathBuf, by: &str) -> Res<()> {
     std::fs::write(shift, by).map_err(|e| format!("cannot write {}: {e}", shift.display()))
 }
 
-/// Keys with a time to live and one that hangs on a lease last as long as they should, although all clocks jump.
+/// Keys with a TTL and a key attached to a lease expire on time although all clocks jump.
 pub(crate) fn nothing_ends_early() -> Res<()> {
     let mut nodes: Vec<Shifted> =
         (2..).zip(JUMPS).map(|(last, (_, by_day_only))| start(last, by_day_only)).collect::<Res<_>>()?;
@@ -91,7 +91,7 @@ pub(crate) fn nothing_ends_early() -> Res<()> {
         set(&n.shift, by)?;
     }
 
-    // Its steady clock, too, is an hour ahead.
+    // The first node's monotonic clock is an hour ahead too.
     let (_, metrics) = get(at, "/metrics")?;
     let uptime = metrics.lines().find_map(|l| l.strip_prefix("kvnode_uptime_seconds ")?.parse::<f64>().ok());
     ensure(uptime.is_some_and(|s| s > 3600.0), || format!("the clock did not jump: up for {uptime:?} s"))?;

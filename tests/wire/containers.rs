@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const FIRST: u8 = 3;
 const WRITERS: usize = 4;
 const KEYS: u64 = 50;
-/// Generous: a test machine may be loaded. The figure is printed, and belongs into the measurements.
+/// Generous, because a test machine may be loaded. The measured time is printed.
 const FIRST_WRITE_WITHIN: Duration = Duration::from_secs(20);
 const GAP_MAX: Duration = Duration::from_secs(2);
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
@@ -23,7 +23,7 @@ fn ip(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 2, 1, last)
 }
 
-/// Three nodes; declared in the order in which they must go: containers, network, image.
+/// Three nodes. The fields are declared in the required drop order: containers, network, image.
 struct Ring {
     nodes: Vec<Container>,
     network: Network,
@@ -61,7 +61,7 @@ impl Ring {
 
     fn wait_full_strength(&self) -> Res<()> {
         for endpoint in self.endpoints() {
-            until(&format!("{endpoint} sees full strength"), SETTLES_WITHIN, || {
+            until(&format!("{endpoint} is fully replicated"), SETTLES_WITHIN, || {
                 grpc::sees_full_strength(&endpoint)
             })?;
         }
@@ -105,7 +105,7 @@ pub(crate) fn three() -> Res<()> {
     Ok(())
 }
 
-/// `docker kill` of each in turn under load; the others go on, and a fourth restores full strength.
+/// Kills each container in turn under load. The others keep serving, and a fourth restores replication.
 pub(crate) fn kill_one() -> Res<()> {
     for victim in 0..3usize {
         let connect = by_grpc();
@@ -118,7 +118,7 @@ pub(crate) fn kill_one() -> Res<()> {
         gone.kill()?;
         steady();
         let through = Instant::now();
-        // A newcomer asks whoever is left; 10.2.1.3 may be the one that was killed.
+        // The new node joins through a survivor, since 10.2.1.3 may be the one that was killed.
         let known = if victim == 0 { FIRST + 1 } else { FIRST };
         ring.add(FIRST + 3, known)?;
         ring.wait_members(3)?;
@@ -146,7 +146,7 @@ pub(crate) fn stop_one() -> Res<()> {
     steady();
     let mut report = load.finish()?;
     println!("stopped in {took:?}; {} writes at the others", report.writes());
-    ensure(code == 0, || format!("it ended with {code}; it said:\n{}", gone.log()))?;
+    ensure(code == 0, || format!("it ended with {code}; its output:\n{}", gone.log()))?;
     ensure(took < STOPS_WITHIN, || format!("it took {took:?}"))?;
     ensure(report.failures.is_empty(), || {
         format!("{} calls failed, the first: {:?}", report.failures.len(), report.failures.first())
@@ -154,7 +154,7 @@ pub(crate) fn stop_one() -> Res<()> {
     report.verify(&connect, &ring.endpoints())
 }
 
-/// The first node has itself to join: after a crash it finds the others instead of beginning a second ring.
+/// The first node's only seed is itself. After a crash it rejoins instead of bootstrapping a second ring.
 pub(crate) fn first_comes_home() -> Res<()> {
     let mut ring = Ring::start()?;
     ring.wait_full_strength()?;
@@ -177,7 +177,7 @@ pub(crate) fn lone() -> Res<()> {
     ensure(read == "hello", || format!("it gives {read:?}"))?;
     node.wait_healthy(SETTLES_WITHIN)?;
     let code = node.stop()?;
-    ensure(code == 0, || format!("it ended with {code}; it said:\n{}", node.log()))
+    ensure(code == 0, || format!("it ended with {code}; its output:\n{}", node.log()))
 }
 
 /// As on a machine whose kernel was started without IPv6: no socket of that family can be made.

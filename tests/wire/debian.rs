@@ -1,4 +1,4 @@
-//! The Debian package, as `deploy/debian/README.md` tells, on machines with systemd.
+//! The Debian package on machines with systemd, following `deploy/debian/README.md`.
 
 use harness::grpc::{self, by_grpc};
 use harness::load::Load;
@@ -36,7 +36,7 @@ fn install(machine: &Machine, package: &str) -> Res<()> {
     machine.run(&["dpkg", "--install", package]).map(|_| ())
 }
 
-/// Says in the file of the service where the node is and whom it knows, and restarts it.
+/// Writes the listen address and the seeds to the config file and restarts the service.
 fn configure(machine: &Machine) -> Res<()> {
     let join: Vec<String> = ADDRESSES.iter().map(|last| format!("\"10.77.0.{last}\"")).collect();
     let text = format!("listen = \"{}\"\njoin = [{}]\n", machine.address(), join.join(", "));
@@ -55,8 +55,8 @@ fn holds(machine: &Machine, endpoint: &str) -> Res<()> {
     ensure(read == "hello", || format!("{} gives {read:?}", machine.address()))
 }
 
-/// Alone: upgraded, given another address, and not removed with data. As a member: upgraded and removed without a failed
-/// call at the others.
+/// A single node is upgraded, changes its address, and refuses removal while it has data. Members of a ring
+/// are upgraded and removed without a failed call at the others.
 pub(crate) fn package() -> Res<()> {
     in_folder(on_machines)
 }

@@ -1,4 +1,4 @@
-//! `docs/discovery.md` leads where it says, as it is written.
+//! Runs the commands in `docs/discovery.md` as they are written.
 
 use harness::binary::{kvnode, scratch, workspace};
 use harness::poll::ensure;
@@ -13,7 +13,7 @@ pub(crate) fn missing() -> Option<String> {
     ["dig", "python3"].into_iter().find(|p| lacks(p)).map(|p| format!("there is no {p}"))
 }
 
-/// The first commands of the manual, and after each `dig` what it says that comes.
+/// Runs the page's first command block and checks the output that it documents for each `dig`.
 pub(crate) fn manual() -> Res<()> {
     let failed = |e: std::io::Error| e.to_string();
     let text = std::fs::read_to_string(workspace().join("docs/discovery.md")).map_err(failed)?;
@@ -27,7 +27,7 @@ pub(crate) fn manual() -> Res<()> {
     let dir = scratch("discovery")?;
     let program = dir.join("kvnode");
     std::fs::copy(kvnode()?, &program).map_err(failed)?;
-    // What runs in the background is in the group of `timeout`, and ends with the last command.
+    // Background jobs are in the process group of `timeout` and are killed after the last command.
     let script = format!("trap 'trap \"\" TERM; kill 0' EXIT\n{commands}");
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").unwrap_or_default());
     let ran = Command::new("timeout").args(["60", "sh", "-c", &script]).env("PATH", path).output();

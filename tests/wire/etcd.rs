@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Within this whatever was written is told, also while a node is replaced.
+/// Every write reaches a watcher within this time, even during a failover.
 const SOON: Duration = Duration::from_secs(20);
 
 /// Why one of etcd's programs is not here. Debian has them as etcd-client and etcd-server.
@@ -25,7 +25,7 @@ pub(crate) fn missing(program: &str, version: &str) -> Option<String> {
 /// The command line with the addresses of a ring.
 struct Ctl(String);
 
-/// A command that goes on, and what it prints. Ends with this value.
+/// A background command and its output file. Dropping it kills the process.
 struct Going {
     child: Child,
     output: PathBuf,
@@ -95,7 +95,7 @@ impl Ctl {
     }
 }
 
-/// Every command that people use, by one ring.
+/// Runs the common `etcdctl` commands against one ring.
 pub(crate) fn commands() -> Res<()> {
     let nodes = start_ring(3)?;
     let ctl = Ctl::of(&nodes);
@@ -142,12 +142,12 @@ pub(crate) fn commands() -> Res<()> {
     })
 }
 
-/// A watch, a lock and writes go on when a node is killed, and a lock ends with whoever held it.
+/// A watch, a lock and writes survive a killed node, and a lock is released when its holder dies.
 pub(crate) fn kill_one() -> Res<()> {
     let mut nodes = start_ring(3)?;
     let ctl = Ctl::of(&nodes);
     let watch = ctl.begin("watch", &["watch", "--prefix", "w/"])?;
-    // Nothing says when a watch has begun but that it tells something.
+    // The only sign that a watch has started is its first event.
     until("the watch begins", SOON, || {
         ctl.run(&["put", "w/begin", ""])?;
         if watch.output().is_empty() { Err("it has told nothing".to_owned()) } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! etcd's API as JSON, used as Patroni does: a leader's key that ends with its lease.
+//! etcd's JSON gateway, used as Patroni uses it: a leader key that expires with its lease.
 
 use harness::http::{get, post};
 use harness::poll::{ensure, until};
@@ -31,7 +31,7 @@ fn ask(node: &Node, path: &str, body: &Json) -> Res<Json> {
     }
 }
 
-/// A candidate takes the leader's key if nobody has it, and otherwise looks whether it is its own.
+/// A candidate creates the leader key if it is absent, and otherwise checks whether it holds the key.
 fn stand(node: &Node, name: &str, lease: &Json) -> Res<Json> {
     let value = json!({ "key": LEADER, "target": "VALUE", "value": name });
     let own = json!({ "compare": [value], "success": [{ "request_range": { "key": LEADER } }] });
@@ -55,7 +55,7 @@ fn watch(at: SocketAddr, revision: &Json) -> Res<TcpStream> {
     Ok(stream)
 }
 
-/// Reads until everything of this has come, in this order.
+/// Reads until all of `wanted` has arrived, in this order.
 fn hears(stream: &mut TcpStream, wanted: &[&str]) -> Res<()> {
     let (mut heard, mut part) = (String::new(), [0; 4096]);
     loop {

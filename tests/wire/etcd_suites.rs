@@ -1,4 +1,4 @@
-//! Clients of etcd, unchanged: the tests that they bring along, and one that finds services.
+//! Unmodified etcd clients: their own test suites, and a service discovery library.
 
 use harness::Res;
 use harness::binary::{kvnode, scratch, workspace};
@@ -23,9 +23,9 @@ pub(crate) const CLIENTS: Packages = Packages {
     modules: "aetcd, hypothesis, mock, pytest, pytest_asyncio, pytest_mock, tenacity, tooz.drivers.etcd3gw",
 };
 
-/// Left out are tests that want members of certain names, port 2379, a file of etcd's own database, or alarms that are set by
-/// hand; those of locks in `etcd3`, which fail in the client; and, since they take long, those that repeat a call with a hundred
-/// values. One more looks for servers by name, to stop them: it must never run.
+/// Excluded are tests that need particular member names, port 2379, etcd's database file or manually set
+/// alarms; the lock tests of `etcd3`, which fail in the client; and slow tests that repeat a call with a
+/// hundred values. One more test finds server processes by name and stops them: it must never run.
 const AETCD: [&str; 4] = ["test_kv.py", "test_lease.py", "test_lock.py", "test_watch.py"];
 const ETCD3: &str = "TestEtcd3 and not lock and not establishment and not serializable and \
     (watch or transaction or lease or compact or replace or range or prefix or status)";
@@ -64,10 +64,10 @@ pub(crate) fn clients() -> Res<()> {
         command.env("TEST_ETCD_HTTP_URL", &at).env("PYTHON_ETCD_HTTP_URL", &at);
         command
     };
-    // The first one: it wants that nothing was compacted yet.
+    // This suite runs first, because it expects that nothing has been compacted.
     let etcd3 = unpacked(&python, &dir, "etcd3", "0.12.0")?;
     let mut command = pytest(&etcd3);
-    // Its generated code is older than the fast decoder takes.
+    // Its generated code is too old for protobuf's native decoder.
     command.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
     let said = run(command.args(["tests/test_etcd3.py", "-k", ETCD3]))?;
     println!("etcd3: {}", said.lines().last().unwrap_or_default());

@@ -1,4 +1,4 @@
-//! One ring over several machines, made by what `deploy/three-hosts` has for it.
+//! One ring across several machines, deployed with the files in `deploy/three-hosts`.
 
 use harness::grpc::{self, by_grpc};
 use harness::load::{Load, by_command_line};
@@ -85,7 +85,7 @@ fn is_in(machine: &Machine, container: &str, network: &str) -> Res<()> {
     let said = format!("\"address\":\"{address}\",\"why\":\"");
     until("the node says at which address it is", SETTLES_WITHIN, || {
         let log = machine.run(&["sh", "-c", "docker logs \"$0\" 2>&1", container])?;
-        ensure(log.contains(&said), || format!("it is not at {address} ({network}); it said:\n{log}"))
+        ensure(log.contains(&said), || format!("it is not at {address} ({network}); its output:\n{log}"))
     })
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn by_run() -> Res<()> {
     ensure(gap <= GAP_MAX, || format!("no write for {gap:?} after a machine was lost"))?;
     report.verify(&connect, &site.endpoints())?;
 
-    // The first, which began the swarm, is replaced by a new one at another address.
+    // The first machine, which created the swarm, is replaced by a new one at another address.
     drop(site.machines.remove(0));
     let new = Machine::with_engine(30)?;
     new.wait_engine()?;
@@ -135,7 +135,7 @@ pub(crate) fn by_run() -> Res<()> {
     })
 }
 
-/// One more node, in a container that is also in a network of its machine alone.
+/// Starts one more node, in a container that is also attached to a machine-local bridge network.
 fn also_in_a_bridge(machine: &Machine) -> Res<()> {
     let settings = ["--name", "second", "--network", "near", "--env", "JOIN_IP=kvnode", "kvnode"];
     machine.run(&["docker", "network", "create", "near"])?;
@@ -146,7 +146,7 @@ fn also_in_a_bridge(machine: &Machine) -> Res<()> {
     machine.run(&["docker", "stop", "second"]).map(|_| ())
 }
 
-/// `docker stack deploy`: one node on each machine; an update replaces them all, and no client of three addresses notices.
+/// `docker stack deploy` with one node per machine. A client of all three sees no error during an update.
 pub(crate) fn as_stack() -> Res<()> {
     let site = Site::start()?;
     for machine in &site.machines {
@@ -165,7 +165,7 @@ pub(crate) fn as_stack() -> Res<()> {
         is_in(machine, &container, "kvnode_ring")?;
     }
 
-    // Each call is a process that connects anew. One after the other is enough work beside three engines.
+    // Each call is a new process with a new connection. One writer is enough load beside three engines.
     let all = site.endpoints().join(",");
     let load = Load::start("update", &by_command_line(), &[all], 1, KEYS);
     steady();

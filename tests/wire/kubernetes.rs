@@ -1,4 +1,4 @@
-//! The manifest for Kubernetes: as the schemas have it, and with commands and probes that a node understands.
+//! The Kubernetes manifest matches the schemas, and its commands and probes work against a node.
 
 use crate::users_file::user;
 use harness::poll::{ensure, until};
@@ -8,14 +8,14 @@ use harness::{Res, binary, cli, grpc, http};
 use serde_json::Value;
 use std::net::SocketAddr;
 
-/// The oldest version that is promised.
+/// The oldest supported Kubernetes version.
 const OLDEST: &str = "1.25";
 
 fn texts(value: &Value) -> Vec<&str> {
     value.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// Validates the manifest, and returns what it tells a pod.
+/// Validates the manifest and returns the pod's variables, probes and hooks.
 fn pod() -> Res<Value> {
     let (script, file) = ("tests/wire/manifest.py", "deploy/kubernetes/kvnode.yaml");
     let file = binary::workspace().join(file).to_string_lossy().into_owned();
@@ -23,7 +23,7 @@ fn pod() -> Res<Value> {
     serde_json::from_str(&told).map_err(|e| format!("{script}: {e}: {told}"))
 }
 
-/// What a pod is told is done with a real node.
+/// Runs the pod's probes and preStop hook against a real node.
 pub(crate) fn manifest() -> Res<()> {
     let told = pod()?;
     let help = cli::run(&["--help"])?.stdout;

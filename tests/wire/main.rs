@@ -1,9 +1,9 @@
-//! Real processes, real containers, real clients.
+//! End-to-end tests with real processes, containers and clients.
 //!
 //! The tests run one after another: they measure times, use the same ports, and share two cores with the
 //! nodes they start. What this machine cannot run is listed as ignored, and named with its reason at the end.
 
-#![allow(clippy::disallowed_methods, reason = "these tests live in real time")]
+#![allow(clippy::disallowed_methods, reason = "these tests use real time")]
 
 mod archive;
 mod browser;
@@ -54,9 +54,9 @@ struct Case {
 enum Need {
     /// Loopback addresses only.
     Nothing,
-    /// What shifts the clocks of a program.
+    /// libfaketime.
     Clocks,
-    /// A network of its own.
+    /// A private network.
     Network,
     /// A container engine.
     Engine,
@@ -64,7 +64,7 @@ enum Need {
     Compose,
     /// Machines with a container engine each.
     Engines,
-    /// The client of DNS, and Python.
+    /// `dig` and Python.
     Dig,
     /// A private network, `dig`, and the program whose version this command prints, if any.
     Dns(&'static [&'static str]),
@@ -72,13 +72,13 @@ enum Need {
     Systemd,
     /// Machines with systemd, and the program of the last release.
     SystemdAndPrevious,
-    /// Python with two packages.
+    /// Python with the gRPC packages.
     Python,
     /// Python with the schemas of Kubernetes.
     Manifests,
     /// A browser, and Python that drives it.
     Browser,
-    /// Prometheus and its tool.
+    /// Prometheus and `promtool`.
     Prometheus,
     /// etcd's command line.
     Etcdctl,
@@ -105,50 +105,50 @@ const fn case(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
 const CASES: &[Case] = &[
     case("processes::a_lone_node_answers_without_any_setting", processes::lone, Need::Nothing),
     case("processes::listen_address_wins_over_the_image", processes::listen_address_wins, Need::Nothing),
-    case("processes::all_interfaces_are_those_of_both_families", processes::both_families, Need::Nothing),
-    case("processes::what_is_written_at_one_is_read_at_the_others", processes::three, Need::Nothing),
+    case("processes::the_wildcard_address_is_dual_stack", processes::both_families, Need::Nothing),
+    case("processes::a_write_is_readable_at_every_node", processes::three, Need::Nothing),
     case("processes::a_ring_grows_to_nine_and_shrinks_to_one", processes::grow_and_shrink, Need::Nothing),
-    case("processes::writes_go_on_when_any_one_is_killed", processes::kill_one, Need::Nothing),
-    case("processes::a_node_told_to_leave_is_not_missed", processes::leave_one, Need::Nothing),
-    case("processes::a_ready_node_stands_in_for_the_next", processes::ready_with_data, Need::Nothing),
-    case("processes::the_first_comes_home_after_a_crash", processes::first_comes_home, Need::Nothing),
+    case("processes::writes_continue_when_any_node_is_killed", processes::kill_one, Need::Nothing),
+    case("processes::a_graceful_leave_fails_no_call", processes::leave_one, Need::Nothing),
+    case("processes::a_ready_node_holds_its_replicas", processes::ready_with_data, Need::Nothing),
+    case("processes::the_first_node_rejoins_after_a_crash", processes::first_comes_home, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("expansion::requests_are_refused_before_they_are_decoded", expansion::requests, Need::Nothing),
     case("expansion::stored_lists_are_read_within_the_memory", expansion::stored_values, Need::Nothing),
     case("expansion::freed_values_do_not_stay_resident", expansion::refused_values, Need::Nothing),
-    case("clocks::nothing_ends_early_when_they_jump", clocks::nothing_ends_early, Need::Clocks),
+    case("clocks::nothing_expires_early_when_clocks_jump", clocks::nothing_ends_early, Need::Clocks),
     case(
         "rejoin::a_restarted_first_node_starts_no_second_ring",
         rejoin::a_restarted_first_node,
         Need::Nothing,
     ),
     case("rejoin::a_new_first_node_serves_clients_that_connect_early", rejoin::early_clients, Need::Nothing),
-    case("wrong_use::a_port_that_is_taken", wrong_use::port_taken, Need::Nothing),
-    case("wrong_use::an_address_that_is_not_ours", wrong_use::foreign_address, Need::Nothing),
-    case("wrong_use::a_host_that_does_not_resolve", wrong_use::unresolvable_host, Need::Nothing),
-    case("wrong_use::a_host_that_is_something_else", wrong_use::host_of_another_kind, Need::Nothing),
-    case("wrong_use::another_replication_factor", wrong_use::other_replication_factor, Need::Nothing),
-    case("wrong_use::a_key_that_is_too_long", wrong_use::key_too_long, Need::Nothing),
-    case("wrong_use::a_value_that_is_too_long", wrong_use::value_too_long, Need::Nothing),
-    case("wrong_use::two_rings_with_data", wrong_use::two_rings_with_data, Need::Nothing),
-    case("wrong_use::a_flag_or_variable_that_does_not_exist", wrong_use::unknown_setting, Need::Nothing),
-    case("wrong_use::a_key_that_is_not_there", wrong_use::missing_key, Need::Nothing),
-    case("wrong_use::bytes_that_are_no_request", malformed::garbage, Need::Nothing),
-    case("scalaris::what_json_writes_grpc_reads_at_the_others", scalaris::one_store, Need::Nothing),
-    case("scalaris::nodes_come_and_go_within_a_process", scalaris::virtual_nodes, Need::Nothing),
+    case("usage_errors::a_port_that_is_taken", wrong_use::port_taken, Need::Nothing),
+    case("usage_errors::an_address_of_another_machine", wrong_use::foreign_address, Need::Nothing),
+    case("usage_errors::a_host_that_does_not_resolve", wrong_use::unresolvable_host, Need::Nothing),
+    case("usage_errors::a_seed_that_is_not_a_kvnode", wrong_use::host_of_another_kind, Need::Nothing),
+    case("usage_errors::another_replication_factor", wrong_use::other_replication_factor, Need::Nothing),
+    case("usage_errors::a_key_that_is_too_long", wrong_use::key_too_long, Need::Nothing),
+    case("usage_errors::a_value_that_is_too_long", wrong_use::value_too_long, Need::Nothing),
+    case("usage_errors::two_rings_with_data", wrong_use::two_rings_with_data, Need::Nothing),
+    case("usage_errors::a_flag_or_variable_that_does_not_exist", wrong_use::unknown_setting, Need::Nothing),
+    case("usage_errors::a_key_that_is_not_there", wrong_use::missing_key, Need::Nothing),
+    case("usage_errors::malformed_requests", malformed::garbage, Need::Nothing),
+    case("scalaris::json_rpc_and_grpc_share_one_store", scalaris::one_store, Need::Nothing),
+    case("scalaris::virtual_nodes_are_added_and_removed", scalaris::virtual_nodes, Need::Nothing),
     case("scalaris::the_suites_of_its_clients_pass", scalaris::clients, Need::Nothing),
-    case("scalaris::a_client_ends_a_process", scalaris::shutdown_vm, Need::Nothing),
-    case("scalaris::the_example_moves_money_whole", scalaris::example, Need::Nothing),
-    case("scalaris::the_grpc_example_moves_money_whole", scalaris::grpc_example, Need::Python),
-    case("reflection::a_client_that_knows_nothing_learns_the_interface", reflection::learns, Need::Python),
+    case("scalaris::shutdown_vm_stops_the_process", scalaris::shutdown_vm, Need::Nothing),
+    case("scalaris::the_example_transfers_atomically", scalaris::example, Need::Nothing),
+    case("scalaris::the_grpc_example_transfers_atomically", scalaris::grpc_example, Need::Python),
+    case("reflection::a_client_discovers_the_api", reflection::learns, Need::Python),
     case("connections::grpcio_sees_no_error_when_a_node_stops", connections::grpcio, Need::Python),
-    case("seeing::an_idle_ring_writes_no_log", seeing::quiet, Need::Nothing),
-    case("seeing::the_log_on_the_dashboard_names_no_key", seeing::log_names_no_key, Need::Nothing),
-    case("seeing::command_line_and_dashboard_tell_the_same", seeing::same_facts, Need::Nothing),
-    case("seeing::an_open_port_in_the_world_is_told_loudly", seeing::open_to_the_world, Need::Network),
-    case("seeing::a_lost_majority_is_said_and_salvaged", seeing::lost_majority, Need::Nothing),
-    case("seeing::as_many_may_fail_as_it_says", seeing::tolerated_is_true, Need::Nothing),
-    case("seeing::a_ring_of_a_thousand_is_told", seeing::large_ring, Need::Nothing),
+    case("observability::an_idle_ring_writes_no_log", seeing::quiet, Need::Nothing),
+    case("observability::the_log_on_the_dashboard_names_no_key", seeing::log_names_no_key, Need::Nothing),
+    case("observability::command_line_and_dashboard_agree", seeing::same_facts, Need::Nothing),
+    case("observability::a_public_port_without_authentication_warns", seeing::open_to_the_world, Need::Network),
+    case("observability::quorum_loss_is_reported_and_recovered", seeing::lost_majority, Need::Nothing),
+    case("observability::the_reported_fault_tolerance_holds", seeing::tolerated_is_true, Need::Nothing),
+    case("observability::the_dashboard_scales_to_a_thousand_nodes", seeing::large_ring, Need::Nothing),
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
     case("watches::end_when_an_older_ring_is_recreated", watches::previous_release_recreated, Need::Previous),
     case("watches::end_when_their_ring_is_dissolved", watches::dissolved, Need::Nothing),
@@ -157,22 +157,22 @@ const CASES: &[Case] = &[
     case("dns::unbound_resolves_through_faults", resolvers::unbound, Need::Dns(&["unbound", "-V"])),
     case("dns::dnsmasq_resolves_and_fails_over", resolvers::dnsmasq, Need::Dns(&["dnsmasq", "-v"])),
     case("dns::haproxy_follows_srv_records", resolvers::haproxy, Need::Dns(&["haproxy", "-v"])),
-    case("copying::all_keys_go_into_another_ring", copying::same_version, Need::Nothing),
-    case("copying::a_ring_of_the_version_before_is_a_source", copying::older_version, Need::Older),
-    case("copying::collections_leases_and_ttls_are_copied", copying::everything, Need::Nothing),
-    case("copying::the_last_release_is_copied_with_a_warning", copying::last_release, Need::Previous),
-    case("counting::collections_and_leases_are_counted", counting::collections_and_leases, Need::Nothing),
-    case("counting::refused_writes_are_a_finding", counting::refused_writes, Need::Nothing),
+    case("copy_command::all_keys_go_into_another_ring", copying::same_version, Need::Nothing),
+    case("copy_command::an_older_ring_can_be_the_source", copying::older_version, Need::Older),
+    case("copy_command::collections_leases_and_ttls_are_copied", copying::everything, Need::Nothing),
+    case("copy_command::the_last_release_is_copied_with_a_warning", copying::last_release, Need::Previous),
+    case("status_counts::collections_and_leases_are_counted", counting::collections_and_leases, Need::Nothing),
+    case("status_counts::refused_writes_are_a_finding", counting::refused_writes, Need::Nothing),
     case("users_file::an_edit_keeps_owner_and_symlink", users_file::keeps_owner_and_symlink, Need::Nothing),
     case("users_file::concurrent_edits_are_all_kept", users_file::concurrent_edits, Need::Nothing),
     case("users_file::streams_and_status_follow_it", users_file::streams_and_findings, Need::Nothing),
-    case("browser::the_dashboard_does_what_a_reader_does", browser::dashboard, Need::Browser),
-    case("browser::pages_of_others_change_nothing_and_a_login_is_kept", browser::doors, Need::Browser),
+    case("browser::the_dashboard_works_end_to_end", browser::dashboard, Need::Browser),
+    case("browser::cross_site_requests_fail_and_a_login_persists", browser::doors, Need::Browser),
     case("monitoring::alert_rules_fire_when_they_should", monitoring::rules, Need::Prometheus),
     case("monitoring::every_panel_has_data", monitoring::panels, Need::Prometheus),
     case("etcd::its_command_line_works_unchanged", etcd::commands, Need::Etcdctl),
     case("etcd::watches_locks_and_writes_outlive_a_node", etcd::kill_one, Need::Etcdctl),
-    case("etcd::a_leader_is_found_by_json", etcd_gateway::leader, Need::Nothing),
+    case("etcd::leader_election_works_over_the_json_gateway", etcd_gateway::leader, Need::Nothing),
     case("etcd::random_calls_are_answered_as_etcd_does", etcd_gateway::compared, Need::Etcd),
     case("etcd::without_a_quorum_it_answers_as_etcd_does", etcd_gateway::compared_without_quorum, Need::Etcd),
     case("etcd::users_are_answered_as_etcd_does", etcd_gateway::compared_with_users, Need::Etcd),
@@ -183,24 +183,24 @@ const CASES: &[Case] = &[
     case("kube_apiserver::it_restarts_with_a_large_resource", kube_apiserver::large, Need::KubeApiserver),
     case("patroni::it_fails_over_only_when_the_primary_dies", patroni::faults, Need::Patroni),
     case("containers::three_serve_within_two_seconds", containers::three, Need::Engine),
-    case("containers::writes_go_on_when_any_one_is_killed", containers::kill_one, Need::Engine),
-    case("containers::one_that_is_stopped_is_not_missed", containers::stop_one, Need::Engine),
-    case("containers::the_first_comes_home_after_a_crash", containers::first_comes_home, Need::Engine),
+    case("containers::writes_continue_when_any_node_is_killed", containers::kill_one, Need::Engine),
+    case("containers::docker_stop_fails_no_call", containers::stop_one, Need::Engine),
+    case("containers::the_first_node_rejoins_after_a_crash", containers::first_comes_home, Need::Engine),
     case("containers::one_without_settings_is_usable", containers::lone, Need::Engine),
     case("containers::one_without_ipv6_serves_ipv4", containers::without_ipv6, Need::Engine),
     case("containers::the_compose_files_make_a_ring_with_tls", containers::composed_with_tls, Need::Compose),
-    case("hosts::a_ring_over_three_outlives_any_of_them", hosts::by_run, Need::Engines),
-    case("hosts::a_stack_is_updated_without_a_failed_call", hosts::as_stack, Need::Engines),
-    case("hosts::both_ways_work_with_tls_and_users", hosts::secured, Need::Engines),
+    case("multi_host::a_ring_survives_the_loss_of_any_host", hosts::by_run, Need::Engines),
+    case("multi_host::a_stack_is_updated_without_a_failed_call", hosts::as_stack, Need::Engines),
+    case("multi_host::both_ways_work_with_tls_and_users", hosts::secured, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
     case("debian::the_last_release_keeps_its_etcd_data", debian::from_last_release, Need::SystemdAndPrevious),
     case("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),
     case("kubernetes::the_manifest_fits_its_schemas_and_a_node", kubernetes::manifest, Need::Manifests),
     case("kubernetes::hook_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
-    case("archive::it_is_the_same_when_made_again_and_runs", archive::archive, Need::Nothing),
+    case("archive::it_is_reproducible_and_runs", archive::archive, Need::Nothing),
 ];
 
-/// Why a need is not met here.
+/// Why a prerequisite is missing on this machine, if it is.
 fn unmet(need: Need, wanted: bool) -> Option<String> {
     if !wanted {
         return None;
@@ -233,7 +233,7 @@ fn unmet(need: Need, wanted: bool) -> Option<String> {
     }
 }
 
-/// Runs one test without anything around it: this process was started beside machines for it.
+/// Runs one test directly, in a process that was re-executed inside the private network.
 fn beside_machines(name: &str) -> ExitCode {
     let case = CASES.iter().find(|c| c.name == name);
     match case.map_or_else(|| Err(format!("there is no test {name}")), |c| (c.run)()) {

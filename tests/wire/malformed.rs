@@ -1,4 +1,4 @@
-//! Bytes that are no request, sent to both ports of a node that must go on serving.
+//! Malformed bytes sent to both ports of a node, which must keep serving.
 
 use harness::grpc;
 use harness::poll::ensure;
@@ -68,7 +68,7 @@ pub(crate) fn garbage() -> Res<()> {
     }
     for node in &mut nodes {
         let ended = node.ended();
-        ensure(ended.is_none(), || format!("{} ended: {ended:?}; it said:\n{}", node.ip(), node.log()))?;
+        ensure(ended.is_none(), || format!("{} ended: {ended:?}; its output:\n{}", node.ip(), node.log()))?;
         node.wait_ready()?;
         let read = cli::get(&node.endpoint(), "kept")?;
         ensure(read == "whole", || format!("{} gives {read:?}", node.ip()))?;

@@ -1,4 +1,4 @@
-//! Nodes in containers of little memory, while clients write more than fits.
+//! Nodes with a small memory limit while clients write more than fits.
 
 use harness::Res;
 use harness::grpc::Grpc;
@@ -9,14 +9,14 @@ use proto::v1::value::Kind;
 use std::time::{Duration, Instant};
 
 pub(crate) const LIMIT: &str = "200MiB";
-/// What a container has that is given this limit.
+/// The container memory size that corresponds to this limit.
 pub(crate) const CONTAINER_KIB: u64 = 286 << 10;
 const CLIENTS: usize = 6;
 const VALUE_BYTES: usize = 8 << 20;
 /// By then the memory has been full for a while.
 const WRITES_FOR: Duration = Duration::from_secs(20);
 
-/// The most memory that a node ever had.
+/// The node's peak resident set size.
 pub(crate) fn peak_kib(node: &Node) -> Res<u64> {
     let path = format!("/proc/{}/status", node.pid());
     let text = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
@@ -44,8 +44,8 @@ fn write(client: usize, endpoints: &[String]) -> Res<(Vec<String>, u32)> {
     Ok((written, refused))
 }
 
-/// Six clients write values of 8 MiB to three nodes until nothing more fits, and go on. Reads and deletions are answered, and what is
-/// deleted makes room.
+/// Six clients write 8 MiB values to three nodes and continue after the memory is full. Reads and deletes
+/// still work, and deleting frees memory.
 pub(crate) fn small_containers() -> Res<()> {
     let nodes = start_ring_with(3, &[("KVNODE_MAX_MEMORY", LIMIT)])?;
     let endpoints: Vec<String> = nodes.iter().map(Node::endpoint).collect();

@@ -38,7 +38,7 @@ pub(crate) fn rules() -> Res<()> {
     Err(format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr)))
 }
 
-/// A Prometheus that ends with this value.
+/// A Prometheus server. Dropping it kills the process.
 struct Prometheus {
     child: Child,
     addr: SocketAddr,
@@ -102,7 +102,7 @@ pub(crate) fn panels() -> Res<()> {
     let text = std::fs::read_to_string(workspace().join("deploy").join("grafana").join("kvnode.json"))
         .map_err(|e| format!("the dashboard cannot be read: {e}"))?;
     let dashboard: Json = serde_json::from_str(&text).map_err(|e| format!("the dashboard: {e}"))?;
-    // Nobody collects spans there: that they are dropped is shown, too, and nothing else suffers.
+    // No collector listens there, so spans are dropped. That must show in the metrics and harm nothing.
     let collector = format!("http://{}:4317", loopback(8));
     let nodes = start_ring_with(3, &[("KVNODE_OTLP_ENDPOINT", collector.as_str())])?;
     let prometheus = Prometheus::start(&nodes, &scratch("prometheus")?)?;
@@ -123,7 +123,7 @@ pub(crate) fn panels() -> Res<()> {
             let expression = expression.replace("$job", "kvnode").replace("$__rate_interval", "30s");
             until(&format!("panel \"{title}\" has data"), DATA_WITHIN, || {
                 match prometheus.series(&expression) {
-                    // Rates of what happened before the first scrape are 0: it has to go on happening.
+                    // Activity before the first scrape yields a rate of 0, so keep generating requests.
                     Ok(0) => work().and_then(|()| Err(format!("none for {expression}"))),
                     other => other.map(|_| ()),
                 }

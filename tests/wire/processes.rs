@@ -14,7 +14,7 @@ const WRITERS: usize = 4;
 /// Keys of a writer.
 const KEYS: u64 = 50;
 /// Three processes that start together must have taken a write this soon.
-/// Generous: a test machine may be loaded. The figure is printed, and belongs into the measurements.
+/// Generous, because a test machine may be loaded. The measured time is printed.
 const FIRST_WRITE_WITHIN: Duration = Duration::from_secs(20);
 /// Writes must go on this soon after a crash.
 const GAP_MAX: Duration = Duration::from_secs(2);
@@ -46,14 +46,14 @@ pub(crate) fn lone() -> Res<()> {
     node.leave().map(|_| ())
 }
 
-/// The image sets KVNODE_LISTEN; what is said when a container is started must win over that.
+/// The image sets KVNODE_LISTEN. A LISTEN_ADDRESS given at container start must take precedence.
 pub(crate) fn listen_address_wins() -> Res<()> {
     let env = [("LISTEN_ADDRESS", "10.2.1.4"), ("KVNODE_LISTEN", "auto")];
     let out = cli::run_with(&["config", "show", "--origin"], &env)?;
     ensure(out.stdout.contains("10.2.1.4"), || format!("the node would listen elsewhere:\n{}", out.stdout))
 }
 
-/// The image serves clients so.
+/// Listening on `[::]`, as the image does, serves both IPv4 and IPv6.
 pub(crate) fn both_families() -> Res<()> {
     let free = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).and_then(|l| l.local_addr());
     let port = free.map_err(|e| format!("this machine has no IPv6: {e}"))?.port();
@@ -65,7 +65,7 @@ pub(crate) fn both_families() -> Res<()> {
     ensure(read == "hello", || format!("over IPv6 it gives {read:?}"))
 }
 
-/// Nodes are replaced one after the other: when the new one is ready, the next may go, even without a word.
+/// Rolling replacement: once the new node is ready, the next one may be killed.
 pub(crate) fn ready_with_data() -> Res<()> {
     let mut nodes = start_ring(3)?;
     let value = "x".repeat(1 << 20);
@@ -149,7 +149,7 @@ pub(crate) fn grow_and_shrink() -> Res<()> {
     report.verify(&connect, &endpoints(&nodes))
 }
 
-/// Each of the three in turn is killed under load; the others go on, and a fourth restores full strength.
+/// Kills each of three nodes in turn under load. The others keep serving, and a fourth restores replication.
 pub(crate) fn kill_one() -> Res<()> {
     for victim in 0..3usize {
         let connect = by_grpc();
@@ -178,8 +178,8 @@ pub(crate) fn kill_one() -> Res<()> {
     Ok(())
 }
 
-/// The first node has itself to join. After a crash it finds the others, and never answers from a ring of its
-/// own that it began meanwhile.
+/// The first node's only seed is itself. After a crash it rejoins, and never serves from a ring that it
+/// bootstrapped in the meantime.
 pub(crate) fn first_comes_home() -> Res<()> {
     let mut nodes = start_ring(3)?;
     cli::put(&nodes[1].endpoint(), "before", "crash")?;
@@ -198,7 +198,7 @@ pub(crate) fn first_comes_home() -> Res<()> {
     nodes
         .iter()
         .try_for_each(|node| node.wait_members(3, READY_WITHIN).and_then(|()| node.wait_full_strength()))?;
-    // The process before it is not missed any more.
+    // The crashed process no longer counts as a lost member.
     nodes.iter().try_for_each(|node| {
         until("nothing is amiss", READY_WITHIN, || {
             let out = cli::run(&["status", "--endpoint", &node.endpoint()])?;

@@ -1,4 +1,4 @@
-//! Scalaris' JSON-RPC against rings of processes: nothing but sockets and text on this side.
+//! Scalaris' JSON-RPC against rings of real processes, using only raw sockets.
 
 use crate::clients::{self, Habits, Player};
 use harness::grpc::Grpc;
@@ -46,7 +46,7 @@ fn listed(result: &str, name: &str) -> Vec<String> {
     list.unwrap_or_default().split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// One store behind both interfaces, at every node; a transaction shows everywhere or nowhere.
+/// JSON-RPC and gRPC share one store at every node, and transactions are atomic.
 pub(crate) fn one_store() -> Res<()> {
     let nodes = start_ring(3)?;
     let [a, b, c] = nodes.as_slice() else { return Err("three nodes".to_owned()) };
@@ -83,7 +83,7 @@ pub(crate) fn one_store() -> Res<()> {
     expect(b, "rdht", "delete", r#"["x",2000]"#, r#"{"ok":0,"results":["undef","undef","undef"]}"#)
 }
 
-/// Increments by transactions that read first, at all nodes: what is reported done is done, once.
+/// Concurrent transactional increments at all nodes: each acknowledged one is applied exactly once.
 fn contention(nodes: &[Node]) -> Res<()> {
     let done: usize = thread::scope(|scope| {
         let threads: Vec<_> = nodes.iter().map(|n| scope.spawn(move || increments(n))).collect();
@@ -123,7 +123,7 @@ pub(crate) fn virtual_nodes() -> Res<()> {
     let all = listed(&call(b, "vm", "get_nodes", "[]")?, "value");
     ensure(names.iter().all(|n| all.contains(n)), || format!("{names:?} are not all among {all:?}"))?;
     until("the ring has six nodes", PATIENCE, || a.wait_members(6, Duration::from_secs(1)))?;
-    // While a piece is on its way to another node, a range is read in part and says so.
+    // While partitions move between nodes, a range read is partial and reports that.
     until("the whole ring is read", PATIENCE, || {
         let whole = call(a, "dht_raw", "range_read", "[0,0]")?;
         ensure(whole.starts_with(r#"{"status":"ok""#) && whole.matches("\"key\"").count() == 3, || whole)
@@ -140,8 +140,8 @@ pub(crate) fn virtual_nodes() -> Res<()> {
     ensure(others.matches("\"yaws_port\":8000").count() == 2, || others)
 }
 
-/// The suites of Scalaris' clients run against one node, which is what its own makefile starts for them; and, after all
-/// that they do to the nodes of that process, once more. Then against three processes, a connection to each in turn.
+/// Runs the suites of Scalaris' clients against one node, as Scalaris' makefile does, and again after adding
+/// and removing virtual nodes. Then repeats this against three processes, connecting round-robin.
 pub(crate) fn clients() -> Res<()> {
     let mut lone = start_ring(1)?.pop().ok_or("one node")?;
     let addrs = [lone.client_addr()];
@@ -160,7 +160,7 @@ pub(crate) fn clients() -> Res<()> {
     clients::play(&addrs).map(drop)
 }
 
-/// Adds nodes to a process and ends them, in each way that there is, and looks at others.
+/// Adds virtual nodes to a process, removes them in every supported way, and lists the other processes.
 fn nodes_of_a_process(addrs: &[SocketAddr]) -> Res<()> {
     let mut vm = Player::new(Habits::Python, addrs);
     let before = listed(&vm.call("get_nodes", "[]")?, "value");

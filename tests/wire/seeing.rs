@@ -1,4 +1,4 @@
-//! What a ring tells of itself: in its logs, on the command line, in the dashboard; and whether it is true.
+//! What a ring reports in its logs, on the command line and in the dashboard, and whether that is accurate.
 
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
@@ -10,21 +10,21 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// An idle ring is watched for so long, and again if something happened to it.
+/// How long an idle ring is observed. The observation is repeated if anything was logged.
 const QUIET: Duration = Duration::from_secs(8);
 const WATCHES: u32 = 4;
-/// Facts that differ from one moment to the next.
+/// Status fields that change from one moment to the next.
 const FLEETING: [&str; 4] =
     ["uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
 /// Keys that are looked at.
 const KEYS: u32 = 40;
-/// A node that was killed is missed by the others within this.
+/// The others detect a killed node within this time.
 const MISSED_WITHIN: Duration = Duration::from_secs(10);
-/// What a dashboard of a large ring may be sent at first, and each second after that.
+/// Members of the large ring.
 const LARGE_RING: usize = 1000;
 const FIRST_BYTES_MAX: usize = 1 << 20;
 
-/// At most one line a minute when nothing happens: whatever is written oftener shows within some seconds.
+/// An idle node may log at most one line a minute. Anything more frequent shows within a few seconds.
 pub(crate) fn quiet() -> Res<()> {
     let nodes = start_ring(3)?;
     let logs = || nodes.iter().map(Node::log).collect::<Vec<_>>();
@@ -44,10 +44,9 @@ pub(crate) fn quiet() -> Res<()> {
     Err(format!("an idle ring goes on writing, within {QUIET:?}:\n{said}"))
 }
 
-/// A port that is bound to a public address is open to the world, unless users are named: the log says so in capitals, and as a
-/// warning. To be run in a network of its own.
+/// A node on a public address without users logs a warning in capitals. Must run in a private network.
 pub(crate) fn open_to_the_world() -> Res<()> {
-    // For documentation: no machine has it.
+    // An address reserved for documentation, which no machine has.
     let ip = Ipv4Addr::new(203, 0, 113, 7);
     let added = Command::new("ip").args(["address", "add", &format!("{ip}/32"), "dev", "lo"]).status();
     ensure(added.is_ok_and(|s| s.success()), || format!("this network does not take {ip}"))?;
@@ -55,7 +54,7 @@ pub(crate) fn open_to_the_world() -> Res<()> {
     let mut node = Node::start_with(ip, &["--listen", &listen], &[])?;
     node.wait_ready()?;
     let warned = |node: &Node| node.log().lines().any(|l| l.contains(loud) && l.contains("WARN"));
-    ensure(warned(&node), || format!("no warning in what it said:\n{}", node.log()))?;
+    ensure(warned(&node), || format!("no warning in what its output:\n{}", node.log()))?;
     let status = cli::run(&["status", "--endpoint", &node.endpoint()])?;
     ensure(status.stdout.contains(loud), || format!("no warning in its status: {}", status.stdout))?;
     node.leave()?;
@@ -70,7 +69,7 @@ pub(crate) fn open_to_the_world() -> Res<()> {
     node.leave().map(|_| ())
 }
 
-/// The log on the dashboard names no key and no value, however much is logged, and no more than is.
+/// The dashboard's log contains no key or value at any log level, and respects the configured level.
 pub(crate) fn log_names_no_key() -> Res<()> {
     let lines = |node: &Node| -> Res<Vec<(String, String)>> {
         let (_, body) = http::get(node.client_addr(), "/ui/api/log")?;
@@ -101,7 +100,7 @@ pub(crate) fn log_names_no_key() -> Res<()> {
     Ok(())
 }
 
-/// Without what changes from moment to moment, and of other nodes without what they told at another time.
+/// Removes the volatile fields, recursively.
 fn lasting(mut json: Json) -> Json {
     match &mut json {
         Json::Object(o) => {
@@ -129,7 +128,7 @@ fn words(json: &Json, out: &mut Vec<String>) {
     }
 }
 
-/// Every command in every format tells what the dashboard tells.
+/// Every command agrees with the dashboard, in every output format.
 pub(crate) fn same_facts() -> Res<()> {
     let nodes = start_ring(3)?;
     for i in 0..KEYS {
@@ -161,7 +160,7 @@ pub(crate) fn same_facts() -> Res<()> {
     Ok(())
 }
 
-/// What the JSON has is in the table, and in the text as far as people want it.
+/// The table contains everything in the JSON, and the plain output contains the main facts.
 fn same_in_text(args: &[&str], json: &Json) -> Res<()> {
     let table = cli::run(&[args, &["-o", "table"]].concat())?.stdout;
     let plain = cli::run(args)?.stdout;
@@ -234,7 +233,7 @@ fn owners(node: &Node, key: &str) -> Res<Vec<String>> {
     Ok(replicas.iter().filter_map(|r| r["overlay_address"].as_str().map(str::to_owned)).collect())
 }
 
-/// As many as it says may fail at once, and every key is served; one more, and one is not.
+/// Every key is served after as many simultaneous failures as the ring claims to tolerate, but not one more.
 pub(crate) fn tolerated_is_true() -> Res<()> {
     for (factor, may_fail) in [("3", 1), ("5", 2)] {
         let mut nodes = start(5, factor)?;
@@ -251,11 +250,11 @@ pub(crate) fn tolerated_is_true() -> Res<()> {
                 until("a read after the loss", MISSED_WITHIN, || cli::get(&nodes[0].endpoint(), &key))?;
             ensure(value == i.to_string(), || format!("R = {factor}: {key} is {value:?}"))?;
         }
-        // The ring has healed and bears the next loss: with other nodes, or with the three that are left as all members.
+        // The ring has healed and tolerates another failure, using other nodes or the remaining three.
         let again = 1;
         nodes.iter().try_for_each(|n| wait_tolerated(n, again))?;
 
-        // One more at once than it says now, all of them with a replica of one key.
+        // Kill one node more than is now tolerated, all of them replicas of one key.
         let of_key = owners(&nodes[0], "key 0")?;
         let more = usize::try_from(again).map_err(|e| e.to_string())? + 1;
         let held: Vec<String> = of_key
@@ -273,8 +272,8 @@ pub(crate) fn tolerated_is_true() -> Res<()> {
     Ok(())
 }
 
-/// Two of three nodes are lost: no key is served, and none is said to be absent, whether it is there or never was. After
-/// a salvage all that was written is there, and the loss is counted.
+/// After two of three nodes are lost, every read is unavailable and none reports "not found", whether the key
+/// exists or not. After a forced recovery all data is back and the recovery epoch has increased.
 pub(crate) fn lost_majority() -> Res<()> {
     let mut nodes = start(3, "3")?;
     for i in 0..KEYS {
@@ -295,7 +294,7 @@ pub(crate) fn lost_majority() -> Res<()> {
     salvage(survivor)
 }
 
-/// A salvage is told of, then done; every key has its value afterwards, and the ring says how often it was salvaged.
+/// Runs `salvage` as a dry run and then for real. Checks every key and the recovery epoch.
 fn salvage(node: &Node) -> Res<()> {
     let endpoint = node.endpoint();
     let lineage = || cli::json(&["status", "--endpoint", &endpoint]).map(|s| s["lineage"].clone());
@@ -314,7 +313,7 @@ fn salvage(node: &Node) -> Res<()> {
     ensure(again.code == Some(0), || format!("nothing is left to salvage: {again:?}"))
 }
 
-/// What a dashboard of a ring of a thousand is sent.
+/// Bounds the data sent to the dashboard of a ring of a thousand nodes.
 pub(crate) fn large_ring() -> Res<()> {
     let at = large::start(loopback(20))?;
     let ((events, first), _) = until("the large ring is told", READY_WITHIN, || {

@@ -1,4 +1,4 @@
-//! Wrong use: a clear error, the right exit code, and nothing changed.
+//! Usage errors: each gives a clear message and the right exit code, and changes nothing.
 
 use harness::grpc::{self, Grpc};
 use harness::load::Client;
@@ -10,24 +10,24 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 use tonic::Code;
 
-/// A node that cannot begin says so within this.
+/// A node that cannot start reports it within this time.
 const SAYS_SO_WITHIN: Duration = Duration::from_secs(20);
 
 fn fails_with(mut node: Node, code: i32, words: &[&str]) -> Res<()> {
     let (status, _) = node.wait_exit(SAYS_SO_WITHIN)?;
     let said = node.log();
-    ensure(status.code() == Some(code), || format!("it ended with {status}, not {code}; it said:\n{said}"))?;
+    ensure(status.code() == Some(code), || format!("it ended with {status}, not {code}; its output:\n{said}"))?;
     mentions(&said, words)
 }
 
 fn mentions(said: &str, words: &[&str]) -> Res<()> {
     for word in words {
-        ensure(said.contains(word), || format!("{word:?} is not in what it said:\n{said}"))?;
+        ensure(said.contains(word), || format!("{word:?} is not in what its output:\n{said}"))?;
     }
     Ok(())
 }
 
-/// It may go on trying, or end with 6 or 11; but it names the cause and is not ready.
+/// The node may keep retrying or exit with 6 or 11, but it must log the cause and not become ready.
 fn cannot_join(mut node: Node, words: &[&str]) -> Res<()> {
     until("it says why it cannot join", SAYS_SO_WITHIN, || mentions(&node.log(), words))?;
     match node.ended() {
@@ -70,7 +70,7 @@ pub(crate) fn host_of_another_kind() -> Res<()> {
         for stream in listener.incoming().flatten() {
             let mut stream = stream;
             let mut request = [0u8; 64];
-            // The asker may be gone already; then there is nobody to answer.
+            // The client may have disconnected already.
             let _ = stream.read(&mut request);
             let _ = stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n");
         }
@@ -115,7 +115,7 @@ pub(crate) fn value_too_long() -> Res<()> {
     ensure(read.as_deref() == Some("kept"), || format!("the key holds {read:?}"))
 }
 
-/// Two rings that both have data meet: both say so, and neither gives up what it has.
+/// Split brain: when two rings with data meet, both report it and both keep their data.
 pub(crate) fn two_rings_with_data() -> Res<()> {
     let put =
         |node: &Node, value| until("a write", SAYS_SO_WITHIN, || cli::put(&node.endpoint(), "whose", value));
@@ -123,7 +123,7 @@ pub(crate) fn two_rings_with_data() -> Res<()> {
     put(&other, "other")?;
     let (ip, join) = (loopback(2).to_string(), format!("{},{}", loopback(2), loopback(4)));
     let args = ["--listen", &ip, "--join", &join, "--create"];
-    // A ring without data that hears of another one goes there: each has data before they hear of each other.
+    // An empty ring would join the other one, so both get data before they discover each other.
     other.signal("STOP")?;
     let one = Node::start_with(loopback(2), &args, &[])?;
     put(&one, "one")?;
@@ -139,7 +139,7 @@ pub(crate) fn two_rings_with_data() -> Res<()> {
     dissolves(&one, &other)
 }
 
-/// The operator gives up the second ring; its process goes on, as a member of the first.
+/// The operator dissolves the second ring. Its process keeps running and joins the first ring.
 fn dissolves(lives: &Node, goes: &Node) -> Res<()> {
     let told = cli::run(&["dissolve", "--endpoint", &goes.endpoint()])?;
     ensure(told.code == Some(8), || format!("dissolve ended with {:?}: {}", told.code, told.stderr))?;

@@ -1,4 +1,4 @@
-//! The command line as a process, against the client port of a node without a ring.
+//! The command line, run as a process against a fake node.
 
 #![allow(clippy::unwrap_used)]
 
@@ -234,7 +234,7 @@ async fn every_error_is_json_when_asked_for() {
     assert!(r.err.contains("--listen"), "{}", r.err);
 }
 
-/// As the port for nodes answers, and any other web server.
+/// The mock answers like the peer port or any other HTTP/1 server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_port_that_does_not_speak_grpc_is_named() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -245,7 +245,7 @@ async fn a_port_that_does_not_speak_grpc_is_named() {
             let _ = stream.read_exact(&mut [0; 24]).await;
             let answer = b"HTTP/1.1 421 Misdirected Request\r\nconnection: close\r\n\r\n";
             stream.write_all(answer).await.unwrap();
-            // Closing before the other side has read would take the answer away from it.
+            // Closing before the client has read would discard the response.
             let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
         }
     });

@@ -1,8 +1,9 @@
-//! Collections from outside: the Rust client and the command line against rings of real processes, of which some die.
+//! Collections end to end: the Rust client and the command line against real processes, some of which
+//! are killed.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::processes::{Node, kvnode, wait};
@@ -45,7 +46,7 @@ async fn a_watch_goes_on_at_another_node_and_tells_each_revision_once() {
             let (a, b) = (format!("a/{n}"), format!("a/{n}/b"));
             let edit =
                 || Edit::new().put(&a, &Value::int(n)).put(&b, &Value::int(n)).put("other", &Value::int(n));
-            // A write whose answer was lost with its leader may be there: the watch tells of it all the same.
+            // A write whose response was lost with the leader may have been applied, so it reaches the watch too.
             while let Err(e) = jobs.edit(edit()).await {
                 assert!(!matches!(e, Error::Rejected(_)), "{e}");
             }
@@ -66,12 +67,12 @@ async fn a_watch_goes_on_at_another_node_and_tells_each_revision_once() {
         assert_eq!(keys, [format!("a/{n}"), format!("a/{n}/b")], "a revision is whole, and only of the span");
         told.push(n);
         if told.len() == 50 {
-            // The one that has the watch, without a word.
+            // Kill the node that serves the watch.
             nodes.remove(0).signal("KILL");
         }
     }
     let wrote = writing.await.unwrap();
-    // What was written anew, since its answer was lost, is told twice, with two revisions.
+    // A write that was retried after a lost response appears twice, with two revisions.
     let history = all.range(Range::of(Span::prefix("a/")).count_only()).await.unwrap();
     assert_eq!(history.count, 600);
     told.dedup();
@@ -150,7 +151,7 @@ async fn locks_are_held_by_one_and_their_tokens_rise() {
     assert_eq!(a.leader("chief").await.unwrap(), None);
 }
 
-/// A command in the background, which is killed with its test.
+/// A background command. Dropping it kills the process.
 struct Running(Child);
 
 impl Drop for Running {
@@ -176,7 +177,7 @@ fn a_lock_is_free_again_when_its_holder_was_killed_and_so_is_the_command() {
     let pid = std::fs::read_to_string(&file).unwrap();
     std::fs::remove_file(&file).unwrap();
     let process = format!("/proc/{}/stat", pid.trim());
-    // What nobody has waited for yet runs no more.
+    // A zombie does not count as running.
     let runs = || std::fs::read_to_string(&process).is_ok_and(|s| !s.contains(") Z "));
     assert!(runs());
     holder.0.kill().unwrap();
@@ -193,7 +194,7 @@ fn a_command_ends_when_its_lock_is_lost() {
     let script = format!("touch {}; exec sleep 60", file.display());
     let mut holder =
         start(&node, &["lock", "job", "--ttl", "3s", "--timeout", "1s", "--", "sh", "-c", &script]);
-    // Its key exists a moment before it knows that it has the lock.
+    // The lock's key exists slightly before the holder learns that it has the lock.
     wait("the command runs", || std::fs::remove_file(&file).is_ok());
     drop(node);
     wait("it ends", || holder.0.try_wait().unwrap().is_some());
@@ -228,7 +229,7 @@ fn the_command_line_lists_watches_and_writes_for_a_time() {
 #[test]
 fn a_service_is_found_while_it_is_healthy_and_its_owner_lives() {
     let node = Node::start(109, 109, "");
-    // The node itself is a page that answers, and the path decides what.
+    // The node itself serves as the health endpoint: the path selects success or failure.
     let page = |path: &str| format!("http://{}:8000{path}", node.ip);
     let healthy =
         start(&node, &["register", "web", "10.9.8.7:80", "--health", &page("/livez"), "--ttl", "2s"]);

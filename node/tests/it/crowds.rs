@@ -1,8 +1,9 @@
-//! Clients that hold what others need: idle connections where there are few files, and answers that nobody takes.
+//! Clients that hold shared resources: idle connections under a low file descriptor limit, and unread
+//! responses.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::processes::{Node, address, wait};
@@ -17,7 +18,7 @@ fn with_few_files_and_many_idle_clients_a_node_stays_a_good_member() {
     let second = Node::start(71, 70, "");
     wait("both are members", || second.runs(&["status"]).1.starts_with("2 nodes"));
     let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect((first.ip, 8000)).unwrap()).collect();
-    // It has to be reached by the newcomer, and by clients that have something to say.
+    // A joining node and active clients must still be able to reach the first node.
     let third = Node::start(72, 70, "");
     wait("all are members", || third.runs(&["status"]).1.starts_with("3 nodes"));
     assert_eq!(first.runs(&["put", "k", "v"]).0, Some(0), "{}", first.says());
@@ -61,7 +62,7 @@ async fn answers_that_nobody_takes_have_a_bound_and_others_are_answered() {
         body.send_data(Bytes::from_static(b"\0\0\0\0\x05\n\x03big"), true).unwrap();
         answers.push(answer);
     }
-    // Their heads come; the values stay where they are.
+    // Read the response headers but not the bodies.
     let (mut untaken, mut refused) = (Vec::new(), 0);
     for answer in answers {
         let answer = answer.await.unwrap();

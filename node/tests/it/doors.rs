@@ -1,4 +1,4 @@
-//! What a page of another site can have a browser send, and what other programs send, at every door of the client port.
+//! CSRF protection on every mutating route of the client port, and its effect on non-browser clients.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::{FakeNode, fake_node, http_exchange};
@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 
 /// A write by Scalaris' JSON-RPC.
 const WRITE: &str = r#"{"method":"write","params":["k",{"type":"as_is","value":1}],"id":0}"#;
-/// A delete of the key `k` as a message of gRPC.
+/// A gRPC message that deletes the key `k`.
 const DELETE: &str = "\0\0\0\0\u{3}\n\u{1}k";
-/// What the dashboard asks to write a key.
+/// The dashboard's request to write a key.
 const PUT: &str = r#"{"key":"k","value":{"type":"string","text":"v"}}"#;
 const FORM: &str = "type=addkey&key=k&value=v";
 
-/// What changes something, by its path: the content type that other programs send with it, and the body.
+/// The mutating routes: path, the content type that regular clients send, and a body.
 const DOORS: [(&str, &str, &str); 6] = [
     ("/api/tx.yaws", "application/json", WRITE),
     ("/jsonrpc.yaws", "application/x-www-form-urlencoded", WRITE),
@@ -36,7 +36,7 @@ async fn pages_of_others_change_nothing_at_any_door() {
             ["text/plain;charset=UTF-8", "application/x-www-form-urlencoded", "multipart/form-data", own]
         {
             for from in [
-                // Of another site, of none that can be told, of another port, and of a name that points to the node.
+                // Another site, an opaque origin, another port, and DNS rebinding.
                 format!("Host: {at}\r\nOrigin: http://other.example\r\n"),
                 format!("Host: {at}\r\nOrigin: null\r\n"),
                 format!("Host: {at}\r\nOrigin: http://{}:1\r\n", at.ip()),
@@ -50,7 +50,7 @@ async fn pages_of_others_change_nothing_at_any_door() {
             }
         }
     }
-    // An image, a form or a script of gRPC's paths, from a browser that says nothing of itself.
+    // A simple request to a gRPC path from a browser that sends no `Origin` or `Sec-Fetch-Site`.
     for kind in ["", "Content-Type: text/plain\r\n", "Content-Type: application/x-www-form-urlencoded\r\n"] {
         let answer = post(&node, "/kvnode.v1.Kv/Delete", &format!("Host: {at}\r\n{kind}"), DELETE).await;
         assert!(answer.starts_with("HTTP/1.1 415") && answer.contains("KV-REQ-006"), "{answer}");
@@ -63,7 +63,7 @@ async fn pages_of_others_change_nothing_at_any_door() {
 async fn programs_that_are_no_browsers_go_on_at_every_door() {
     let node = fake_node().await;
     for (i, (path, kind, body)) in (1..).zip(&DOORS[..5]) {
-        // By any name: nothing but a browser can be led here by one.
+        // Any `Host` is accepted, because DNS rebinding only affects browsers.
         let headers = format!("Host: kv.example\r\nContent-Type: {kind}\r\n");
         let answer = post(&node, path, &headers, body).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");

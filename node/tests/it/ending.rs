@@ -1,8 +1,8 @@
-//! Clients of a node that ends.
+//! What clients see while a node shuts down.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::processes::Node;
@@ -14,11 +14,11 @@ use std::time::Duration;
 
 const WRITE: &str = r#"{"method":"write","params":["k",{"type":"as_is","value":1}],"id":0}"#;
 
-/// Writes by new connections until the node is gone: how often it was answered, and why it was not.
+/// Writes on new connections until stopped. Returns the response count and the errors of unanswered writes.
 fn write_until(ip: Ipv4Addr, is_over: &AtomicBool) -> (u32, Vec<String>) {
     let (mut answered, mut in_doubt) = (0, Vec::new());
     while !is_over.load(Ordering::Relaxed) {
-        // Nothing was sent where there is no connection.
+        // A failed connect has sent nothing, so no outcome is in doubt.
         let Ok(mut stream) = TcpStream::connect((ip, 8000)) else { continue };
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let head =

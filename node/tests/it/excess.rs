@@ -1,8 +1,8 @@
-//! What is too much for a collection, or for those who watch it: it is refused or waits, and holds up nobody else.
+//! Oversized ranges are rejected and slow watchers are backpressured, without blocking other clients.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::processes::{Node, wait};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
-/// Together more than a range may show, than waits for a watcher, and than HTTP/2 takes in advance.
+/// Together, the values exceed the range size limit, a watcher's queue and the HTTP/2 flow-control window.
 const KEYS: u64 = 70;
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -59,13 +59,13 @@ async fn who_asks_for_everything_or_reads_nothing_costs_bounded_memory() {
     }
 }
 
-/// Watchers on one stream, and events that are together more than waits for them, than HTTP/2 takes in advance, and than is read
-/// of the history at once.
+/// Watchers on one stream. Together, the events exceed their queue, the HTTP/2 flow-control window and
+/// one read of the history.
 const WATCHERS: usize = 10;
 const EVENTS: usize = 30;
 const EVENT_BYTES: usize = 200_000;
 
-/// Opens a stream of etcd's with so many watchers of all keys, of which one in two is shown what was there before.
+/// Opens an etcd watch stream with `watchers` watchers of all keys. Every second one sets `prev_kv`.
 async fn watch(channel: &Channel, watchers: usize) -> Streaming<WatchResponse> {
     let ask = |n: usize| {
         let (all, prev_kv) = (vec![0], n % 2 == 1);

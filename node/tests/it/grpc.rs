@@ -1,4 +1,4 @@
-//! The client port with real sockets: gRPC, pages, and the Rust client.
+//! The client port over real sockets: gRPC, HTTP endpoints and the Rust client.
 
 #![allow(clippy::unwrap_used)]
 
@@ -143,7 +143,7 @@ async fn each_operation_of_a_batch_has_its_own_result() {
 async fn the_values_in_the_answer_to_a_batch_have_a_bound() {
     let node = fake_node().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
-    // One byte more is its type.
+    // The type tag takes one more byte.
     let v = Value::string(&"x".repeat((1 << 20) - 1));
     kv.put("long", v.clone()).await.unwrap();
     let mut operations = vec![Operation::get("long"); 66];
@@ -157,7 +157,7 @@ async fn the_values_in_the_answer_to_a_batch_have_a_bound() {
     assert!(results[66].is_ok(), "what is no read is done");
 }
 
-/// What is long is sent, decoded and encoded aside.
+/// Large values are encoded and decoded off the event loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn long_lists_come_back() {
     let node = fake_node().await;
@@ -238,7 +238,7 @@ async fn malformed_grpc_is_refused_with_a_code() {
     assert_eq!(e.code(), Code::Unimplemented);
     let e = raw(node.addr, "/some.Other/Method", Vec::new()).await;
     assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::Unimplemented, "KV-REQ-004"));
-    // Neither HTTP/1.1 nor HTTP/2: the connection ends and the server goes on.
+    // Neither HTTP/1.1 nor HTTP/2: the server closes the connection and keeps serving.
     let mut s = TcpStream::connect(node.addr).await.unwrap();
     s.write_all(b"\x00\x01\x02 garbage\r\n\r\n").await.unwrap();
     let mut rest = Vec::new();
@@ -310,7 +310,7 @@ async fn a_shutdown_lets_open_calls_end() {
 #[tokio::test]
 async fn the_deadline_of_a_call_is_kept_and_the_outcome_is_unknown() {
     let node = fake_node().await;
-    // By hand, because tonic's client would keep the deadline itself.
+    // A raw request, because tonic's client would enforce the deadline itself.
     let mut message = vec![0, 0, 0, 0, 8, 10, 6];
     message.extend_from_slice(SILENT_KEY.as_bytes());
     let head = "POST /kvnode.v1.Kv/Get HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTE: trailers\r\n\
@@ -334,7 +334,7 @@ async fn connections_beyond_the_limit_are_told_so_and_make_room_for_others() {
     assert_eq!((e.code(), fact(&e, "outcome").as_str()), (Code::ResourceExhausted, "not_done"), "{e:?}");
     assert!(fact(&e, "fix").contains("--connections-max") && e.message().contains("2 connections"), "{e:?}");
     assert_eq!(http(node.addr, "GET", "/livez").await.0, 200, "probes are answered all the same");
-    // That nothing was done could be said of a commit that is asked for again only if it were read.
+    // The node cannot call a retried commit "not applied": an earlier attempt may have succeeded.
     for (repeated_commit, expected) in
         [(false, (Code::ResourceExhausted, "not_done")), (true, (Code::DeadlineExceeded, "unknown"))]
     {
@@ -351,7 +351,7 @@ async fn connections_beyond_the_limit_are_told_so_and_make_room_for_others() {
     }
 }
 
-/// The limits of another node, where it may have been committed, may be higher.
+/// An earlier attempt may have committed at another node with higher limits.
 #[tokio::test]
 async fn a_repeated_commit_above_the_limits_of_a_node_is_not_called_undone() {
     let node = fake_node().await;

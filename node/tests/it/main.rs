@@ -1,4 +1,4 @@
-//! The program around its core: processes of it, its ports, and what is behind them, as one program of tests.
+//! Integration tests of the `kvnode` program, its ports and its protocols, built as one test binary.
 
 mod allocation;
 mod background;

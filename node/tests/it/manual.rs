@@ -1,11 +1,11 @@
-//! What `docs/security.md` has its readers type.
+//! Runs the commands in `docs/security.md`.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::processes::address;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The commands behind this sentence, at addresses of this test run's own.
+/// The command block after `sentence`, rewritten to use addresses private to this test run.
 fn commands(page: &str, sentence: &str) -> String {
     let (_, rest) = page.split_once(sentence).unwrap();
     let block = rest.lines().skip_while(|l| l.is_empty()).map_while(|l| l.strip_prefix("    "));
@@ -20,7 +20,7 @@ fn five_lines_make_a_ring_with_everything_encrypted() {
     assert_eq!(typed.lines().count(), 5, "{typed}");
     let folder = std::env::temp_dir().join(format!("kvnode-manual-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
-    // The last line tells of the ring, which takes a moment to be whole.
+    // The last documented command prints the status, but the ring needs a moment to form.
     let script = format!(
         "trap 'jobs -p >pids; kill $(cat pids); wait' EXIT; trap exit TERM\n{typed}\n\
          until kvnode status | grep '^3 nodes'; do sleep 0.2; done\n\

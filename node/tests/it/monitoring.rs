@@ -1,4 +1,4 @@
-//! What is written on dashboards and in alert rules is what the node tells.
+//! The Grafana dashboard and the alert rules match the metrics that a node exports.
 
 use kvnode::metrics::{METRICS, MetricKind, find};
 use std::collections::BTreeSet;

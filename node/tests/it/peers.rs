@@ -1,5 +1,4 @@
-//! Transports on the loopback interface: what arrives, and what happens when the other side is not what it
-//! should be.
+//! The peer transport over loopback: message delivery, and handling of broken or unexpected peers.
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "a test fails by panicking")]
 use core::time::Duration;
 use dht::Message;
@@ -18,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What only later programs speak.
+/// A range of protocol versions that only a future release supports.
 const LATER: (u32, u32) = (PROTOCOL_MAX + 1, PROTOCOL_MAX + 7);
 
 struct Node {
@@ -74,7 +73,7 @@ impl Node {
         timeout(PATIENCE, self.inputs.recv()).await.expect("an input in time").expect("an input")
     }
 
-    /// The nonces of the next `n` questions, passing over lost connections.
+    /// The nonces of the next `n` probes, ignoring lost connections.
     async fn nonces(&mut self, n: usize) -> Vec<u64> {
         let mut seen = Vec::new();
         while seen.len() < n {
@@ -107,7 +106,7 @@ impl Node {
     }
 }
 
-/// Passes bytes on between whoever connects and `to`; what it was given is the end of all connections.
+/// Proxies connections to `to`. Aborting the returned task closes all of them.
 fn proxy(listener: TcpListener, to: SocketAddr) -> JoinHandle<()> {
     tokio::spawn(async move {
         let mut passing = tokio::task::JoinSet::new();
@@ -170,7 +169,7 @@ async fn a_message_by_address_reaches_whoever_listens_and_names_its_sender() {
         PeerInput::Messages { from, messages, .. } => assert_eq!((from, messages), (a.me, vec![question(5)])),
         other => panic!("{other:?}"),
     }
-    // To its own address goes nothing.
+    // A message to the node's own address is dropped.
     a.send(NodeRef { id: NodeId::ANY, addr: a.me.addr }, question(6));
     assert!(a.peers.flushed(PATIENCE).await);
 }
@@ -206,7 +205,7 @@ async fn a_restarted_process_gets_nothing_that_was_for_the_old_one() {
     a.send(new.me, question(3));
     assert_eq!(a.lost().await, old_ref);
     assert_eq!(new.nonces(1).await, [3]);
-    // While the connection to the new one is open, too.
+    // The same holds while a connection to the new process is open.
     a.send(old_ref, question(4));
     a.send(new.me, question(5));
     assert_eq!(a.lost().await, old_ref);
@@ -341,7 +340,7 @@ async fn a_message_longer_than_a_frame_is_left_out() {
 async fn a_full_queue_drops_its_oldest() {
     let options = PeerOptions { queue_bytes_max: 10_000, ..PeerOptions::default() };
     let (mut a, mut b) = (node_at(1, loopback(), options).await, node(2).await);
-    // In one turn, so that nothing is written in between.
+    // No await in this loop, so that nothing is written in between.
     for i in 0..1000 {
         a.transport.stage(b.me, question(i));
     }

@@ -1,4 +1,4 @@
-//! The client port and those who stand in front of it: load balancers, impatient clients, long requests.
+//! The client port with load balancer probes, cancelled calls and large requests.
 
 #![allow(clippy::unwrap_used)]
 
@@ -133,7 +133,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The head of a call of Get, in the static table's numbers and plain text.
+/// The HEADERS frame of a Get call, using HPACK's static table and literals.
 fn head(stream: u32) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     for (name, value) in
@@ -146,7 +146,7 @@ fn head(stream: u32) -> Vec<u8> {
     frame(1, 4, stream, &block)
 }
 
-/// As after a pause of the client, or of the server: all of it arrives at once.
+/// Everything arrives at once, as it does after the client or the server was paused.
 #[tokio::test]
 async fn many_calls_that_are_given_up_at_once_do_not_end_those_of_others() {
     let node = fake_node().await;
@@ -173,7 +173,7 @@ async fn many_calls_that_are_given_up_at_once_do_not_end_those_of_others() {
     }
 }
 
-/// A message that comes in parts is put together, and what is compressed is refused as gRPC has it.
+/// A fragmented message is reassembled, and a compressed one is rejected as gRPC specifies.
 #[tokio::test]
 async fn calls_in_unusual_shapes_are_answered() {
     let node = fake_node().await;
@@ -202,7 +202,7 @@ async fn calls_in_unusual_shapes_are_answered() {
     driving.abort();
 }
 
-/// Wherever the machine is busy, only the processor time of the loop's own thread counts.
+/// Measures only the CPU time of the event loop's thread, so a busy machine does not matter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_takes_long_does_not_hold_up_small_writes() {
     let node = fake_node_watched().await;

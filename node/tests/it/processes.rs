@@ -1,8 +1,8 @@
-//! The program as a process of a machine that is not ideal: signals, outputs that nobody takes, few open files.
+//! The process in a hostile environment: signals, blocked or closed outputs, and few file descriptors.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use std::fs::File;
@@ -21,7 +21,7 @@ pub(crate) fn kvnode() -> Command {
     command
 }
 
-/// An address of this test run's own.
+/// A loopback address private to this test run.
 pub(crate) fn address(last: u8) -> Ipv4Addr {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, high.max(1), low, last)
@@ -34,14 +34,14 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// A node that is ready. `before` is what a shell does before it becomes the node.
+    /// Starts a node and waits until it is ready. The shell runs `before` first, then execs the node.
     pub(crate) fn start(last: u8, join: u8, before: &str) -> Node {
         let node = Node::spawn(last, address(join).to_string(), before, &[]);
         wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
         node
     }
 
-    /// A node that tells others the ports 24195 and 28000 of another address.
+    /// Starts a node that advertises ports 24195 and 28000 of another address.
     fn published(last: u8, public: u8, join: u8) -> Node {
         let (nodes, clients) = (format!("{}:24195", address(public)), format!("{}:28000", address(public)));
         let args = ["--advertise", &nodes, "--http-advertise", &clients];
@@ -71,7 +71,7 @@ impl Node {
         answer
     }
 
-    /// The memory that it has.
+    /// The resident set size of the process.
     pub(crate) fn resident_mib(&self) -> u64 {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap();
@@ -83,7 +83,7 @@ impl Node {
         assert!(Command::new("kill").args(["-s", name, &pid]).status().unwrap().success());
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits until the process exits.
     pub(crate) fn wait_end(mut self) {
         wait("it ends", || self.child.try_wait().unwrap().is_some());
     }
@@ -141,7 +141,8 @@ fn a_closed_terminal_ends_a_node_that_hands_over_first_and_other_signals_end_not
     }
 }
 
-/// A time-out proves nothing, and with two nodes both are needed. That another process lives at its address does.
+/// A ring of two needs both nodes, and a timeout does not prove that one is dead. A new process at its
+/// address does.
 #[test]
 fn either_node_of_a_ring_of_two_can_be_killed_and_started_again_at_its_address() {
     let first = Node::start(9, 9, "");
@@ -160,8 +161,8 @@ fn either_node_of_a_ring_of_two_can_be_killed_and_started_again_at_its_address()
     serves(&second);
 }
 
-/// As behind a published port: what is bound is not what others are told. A port of this machine that passes everything on
-/// stands for the publishing engine.
+/// The bound address differs from the advertised one, as behind a published container port. A TCP proxy
+/// stands in for the container engine.
 #[test]
 fn nodes_meet_at_the_addresses_that_they_advertise() {
     let pass_on = |public: (Ipv4Addr, u16), private: (Ipv4Addr, u16)| {
@@ -246,7 +247,7 @@ fn an_exit_code_is_that_of_what_was_done_whoever_takes_the_output() {
             assert_eq!(run(args, Stdio::null(), stderr()), Some(code), "{args:?}");
         }
     }
-    // What was written is written; what was to be read was not.
+    // A write succeeded even if its result cannot be printed. A read that cannot be printed has failed.
     assert_eq!(run(&["put", "a", "c", "-o", "json"], full(), Stdio::null()), Some(0));
     assert_eq!(run(&["incr", "n"], full(), full()), Some(0));
     assert_eq!(run(&["get", "a"], full(), Stdio::null()), Some(1));
@@ -265,7 +266,7 @@ fn a_log_that_nobody_takes_holds_up_no_write() {
     let child = command.stdout(Stdio::null()).stderr(std::os::fd::OwnedFd::from(log)).spawn().unwrap();
     let node = Node { child, ip, log: PathBuf::new() };
     wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
-    // The event loop complains of this before it answers.
+    // The event loop logs this connection before it responds.
     let mut stranger = TcpStream::connect((ip, 14195)).unwrap();
     stranger.set_read_timeout(Some(PATIENCE)).unwrap();
     stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();

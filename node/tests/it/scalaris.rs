@@ -1,10 +1,10 @@
-//! Scalaris' JSON-RPC over a socket: every call and answer, byte for byte, and the habits of each client.
+//! Scalaris' JSON-RPC over a socket: every call and response byte for byte, and each client's quirks.
 
 #![allow(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
     clippy::disallowed_methods,
-    reason = "tests live in real time and stop where they fail"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::common::three::ring_with;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-/// One connection, as a client without any library has it.
+/// A raw HTTP connection, without any client library.
 struct Socket(TcpStream);
 
 struct Answer {
@@ -77,7 +77,7 @@ impl Socket {
         self.answer()
     }
 
-    /// The answer to one call.
+    /// The response body of one call.
     fn on(&mut self, path: &str, method: &str, params: &str) -> String {
         let body = format!(r#"{{"jsonrpc":"2.0","method":"{method}","params":{params},"id":0}}"#);
         let answer = self.post(path, &body);
@@ -85,7 +85,7 @@ impl Socket {
         answer.body
     }
 
-    /// The result of a call on a page; the envelope around it is checked.
+    /// The result of a call to `path`, after checking the JSON-RPC envelope.
     fn result(&mut self, path: &str, method: &str, params: &str) -> String {
         let body = self.on(path, method, params);
         let begin = "{\"result\":";
@@ -127,7 +127,7 @@ impl Talk {
     }
 }
 
-/// Calls that resemble real ones, with parameters that often do not; and texts that are none.
+/// Plausible calls with often invalid parameters, and bodies that are not calls at all.
 fn any_request() -> impl Strategy<Value = (&'static str, String)> {
     let paths: Vec<&'static str> = scalaris::Page::ALL.iter().map(|(path, _)| *path).collect();
     let leaf = prop_oneof![
@@ -229,7 +229,7 @@ mod calls;
 mod clients;
 mod connections;
 
-/// The client port in front of a core that answers only this.
+/// A client port whose core replies to everything with this failure, or never replies.
 async fn server(answer: Option<Failure>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -237,7 +237,7 @@ async fn server(answer: Option<Failure>) -> SocketAddr {
     addr
 }
 
-/// To an operation alone, in a transaction, and among those that commit by themselves.
+/// Covers single operations, transactions and `req_list_commit_each`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_failure_has_its_answer() {
     let waited = Duration::from_secs(3);
@@ -300,14 +300,14 @@ async fn who_asks_for_the_size_of_a_ring_is_told_in_time_that_nobody_knows() {
     assert_eq!(tokio::task::spawn_blocking(ask).await.unwrap(), "\"failed\"");
 }
 
-/// Processes that ask each other; the third takes no body that asks for anything.
+/// The nodes forward calls to each other. The third node's body limit is too small for any call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_processes_answer_for_the_ring() {
     let ring = ring_with(|i, s| Settings { jsonrpc_bytes_max: if i == 3 { 10 } else { 1 << 20 }, ..s }).await;
     let addrs: Vec<SocketAddr> = ring.clients.iter().map(|c| c.parse().unwrap()).collect();
     let check = move || {
         let mut first = Socket::open(addrs[0]);
-        // Once each has its part of the ring, the third has one replica of the one key.
+        // Once the ring is balanced, the third node holds one replica of the only key.
         let began = std::time::Instant::now();
         let position = loop {
             let range = first.result("/api/dht_raw.yaws", "range_read", "[0,0]");
@@ -326,7 +326,7 @@ async fn three_processes_answer_for_the_ring() {
             let some = first.result("/jsonrpc.yaws", "range_read", &format!("[{from},{to}]"));
             assert_eq!(some.matches("\"key\"").count(), count, "{some}");
         }
-        // Nobody who changes a number is in the way of another.
+        // Concurrent increments never conflict.
         std::thread::scope(|scope| {
             for i in 0..8 {
                 let mut socket = Socket::open(addrs[i % 2]);
@@ -346,7 +346,7 @@ async fn three_processes_answer_for_the_ring() {
             assert_eq!(others.matches(r#"{"erlang_node":"kvnode_14195@127."#).count(), count, "{others}");
         }
         assert_eq!(first.result("/jsonrpc.yaws", "get_ring_size", "[]"), "3");
-        // The node that answers is no node to be ended.
+        // The process's main node cannot be shut down as a virtual node.
         let nodes = first.result("/api/vm.yaws", "get_nodes", "[]");
         let own = nodes.split('"').nth(7).unwrap();
         for (method, params) in [
@@ -373,7 +373,7 @@ async fn three_processes_answer_for_the_ring() {
     drop(ring.nodes);
 }
 
-/// Time is the test's here.
+/// Uses paused time.
 #[tokio::test(start_paused = true)]
 async fn a_batch_ends_in_time_and_what_had_not_begun_is_not_done() {
     let node = fake_node().await;
@@ -397,8 +397,8 @@ async fn a_batch_ends_in_time_and_what_had_not_begun_is_not_done() {
     assert_eq!(node.changes.load(Ordering::SeqCst), 0);
 }
 
-/// Scalaris' clients keep their connection, and the Python 3 form of its client fails if the server has closed it
-/// meanwhile. Time is the test's here.
+/// Scalaris' clients keep their connection open, and the Python 3 client fails if the server has closed it
+/// in the meantime. Uses paused time.
 #[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_may_be_silent_for_minutes_between_two_calls() {
     let node = fake_node_here().await;
@@ -424,7 +424,7 @@ async fn a_client_may_be_silent_for_minutes_between_two_calls() {
     assert_eq!(began.elapsed().as_secs(), 60);
 }
 
-/// Time is the test's here, too.
+/// Uses paused time.
 #[tokio::test(flavor = "local", start_paused = true)]
 async fn a_body_that_does_not_come_is_not_waited_for() {
     let node = fake_node_here().await;

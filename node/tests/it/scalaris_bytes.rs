@@ -1,13 +1,13 @@
-//! Scalaris' JSON-RPC under bytes that nobody would send: real calls, with real transaction logs, changed here and there.
-//! Whatever comes is answered by one line of JSON, soon, and the node goes on.
+//! Mutation fuzzing of Scalaris' JSON-RPC, starting from real calls with real transaction logs.
+//! Every input must promptly get one line of JSON, and the node must keep serving.
 //!
-//! More of it: `KVNODE_FUZZ_CASES=1000000 cargo test --release -p kvnode --test it scalaris_bytes`, another course with
-//! `KVNODE_FUZZ_SEED`, and `KVNODE_FUZZ_ADDR=127.0.0.1:8000` for a node of a real ring.
+//! More cases: `KVNODE_FUZZ_CASES=1000000 cargo test --release -p kvnode --test it scalaris_bytes`.
+//! `KVNODE_FUZZ_SEED` sets the seed, and `KVNODE_FUZZ_ADDR=127.0.0.1:8000` targets a node of a real ring.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and stop where they fail"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::common::fake_node;
@@ -62,7 +62,7 @@ const CALLS: [(&str, &str); 22] = [
     ("tx", r#"%7B%22method%22%3A%22read%22%2C%22params%22%3A%5B%22k%25%22%5D%2C%22id%22%3A1%7D"#),
 ];
 
-/// What is put in somewhere.
+/// Fragments that mutations insert.
 const PIECES: [&[u8]; 26] = [
     b"\"",
     b"\\",
@@ -92,7 +92,7 @@ const PIECES: [&[u8]; 26] = [
     b"AQ==",
 ];
 
-/// SplitMix64: the same course on every machine.
+/// SplitMix64, which gives the same sequence on every machine.
 struct Draw(u64);
 
 impl Draw {
@@ -103,7 +103,7 @@ impl Draw {
         usize::try_from((b ^ (b >> 31)) % u64::try_from(n.max(1)).unwrap()).unwrap()
     }
 
-    /// One change of a text.
+    /// Applies one random mutation.
     fn change(&mut self, text: &mut Vec<u8>) {
         let (at, other) = (self.below(text.len() + 1), self.below(text.len() + 1));
         let (from, to) = (at.min(other), at.max(other));

@@ -2,7 +2,7 @@
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use client::{Client, Value};
@@ -19,13 +19,13 @@ use time::OffsetDateTime;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// An address of this test run's own.
+/// A loopback address private to this test run.
 pub(crate) fn address(last: u8) -> String {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, high.max(1), low, last).to_string()
 }
 
-/// What a program gave: its exit code, and all that it said.
+/// A program's exit code and its combined stdout and stderr.
 pub(crate) type Said = (Option<i32>, String);
 
 pub(crate) fn run(command: &mut Command) -> Said {
@@ -44,7 +44,7 @@ impl Folder {
         Folder(dir)
     }
 
-    /// One with an authority, a certificate for these nodes, and one for the client `alice`.
+    /// A folder with a CA, one certificate for these nodes, and one for the client `alice`.
     pub(crate) fn of_ring(name: &str, nodes: &[String]) -> Folder {
         let folder = Folder::new(name);
         folder.makes(&["authority"]);
@@ -62,14 +62,14 @@ impl Folder {
         assert_eq!(code, Some(0), "{args:?}: {text}");
     }
 
-    /// The program, in this folder.
+    /// A `kvnode` command that runs in this folder.
     pub(crate) fn kvnode(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kvnode"));
         command.env_clear().current_dir(&self.0);
         command
     }
 
-    /// A command of alice's.
+    /// Runs a command with alice's certificate.
     pub(crate) fn alice(&self, endpoint: &str, args: &[&str]) -> Said {
         let files = ["--ca-file", "ca.pem", "--cert-file", "alice.pem", "--key-file", "alice-key.pem"];
         run(self.kvnode().args(["--endpoint", endpoint, "--timeout", "5s"]).args(files).args(args))
@@ -79,14 +79,14 @@ impl Folder {
         self.0.join(name)
     }
 
-    /// Has `kvnode user` change the users' file; a token, if there is a new one.
+    /// Runs `kvnode user` on the users file. Returns the new token, if any.
     pub(crate) fn user(&self, args: &[&str]) -> String {
         let (code, said) = run(self.kvnode().args(["user", "--users", "users.toml"]).args(args));
         assert_eq!(code, Some(0), "{args:?}: {said}");
         said.trim_end().to_owned()
     }
 
-    /// A certificate of this folder's authority for `name`, valid between these days from now.
+    /// Issues a certificate for `name` from this folder's CA, valid between these day offsets from now.
     fn issue(&self, name: &str, days: [i64; 2]) {
         let read = |file: &str| fs::read_to_string(self.path(file)).unwrap();
         let issuer =
@@ -117,7 +117,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// A node with the certificate `node.pem`, and what is accepted; without that, one without a certificate.
+    /// Starts a node with `node.pem` and this `--tls` mode, or without a certificate if `tls` is `None`.
     pub(crate) fn start(folder: &Folder, last: u8, join: u8, tls: Option<&str>) -> Node {
         Node::start_with(folder, last, join, tls, &[])
     }
@@ -146,7 +146,7 @@ impl Node {
         format!("{}:8000", address(self.last))
     }
 
-    /// What a command is told that has neither a token nor a certificate.
+    /// Runs `get` with neither a token nor a client certificate.
     fn asked_by_nobody(&self, folder: &Folder) -> Said {
         let endpoint = format!("https://{}", self.endpoint());
         run(folder.kvnode().args(["--endpoint", &endpoint, "--ca-file", "ca.pem", "get", "k1"]))
@@ -179,7 +179,7 @@ pub(crate) fn wait<T>(what: &str, mut get: impl FnMut() -> Result<T, String>) ->
     }
 }
 
-/// Waits until `n` nodes are members, and one may be lost of three.
+/// Waits until `n` nodes are members and, from three nodes on, one failure is tolerated.
 fn wait_members(folder: &Folder, node: &Node, n: usize, scheme: &str) {
     let strength = if n > 2 { "\"tolerated_failures\":1" } else { "" };
     wait("all are members", || {
@@ -218,7 +218,7 @@ fn a_ring_with_certificates_serves_every_client_over_tls_and_nobody_without() {
     assert!(text.contains("\"ok\""), "{text}");
     let (_, page) = curl(&folder, &[&own[..], &[&url("/")]].concat());
     assert!(page.contains("<html"), "{page}");
-    // A health check asks the node beside it, by the settings of that one.
+    // `healthcheck` finds the local node through that node's settings.
     let (code, text) = run(folder
         .kvnode()
         .args(["healthcheck"])
@@ -227,7 +227,7 @@ fn a_ring_with_certificates_serves_every_client_over_tls_and_nobody_without() {
         .env("KVNODE_CERT_FILE", "node.pem")
         .env("KVNODE_KEY_FILE", "node-key.pem"));
     assert_eq!((code, text.as_str()), (Some(0), "ready\n"));
-    // So does whoever registers a service that has a page over TLS, by its own settings.
+    // `register` uses its own TLS settings for an HTTPS health URL.
     let mut register = folder.kvnode();
     register.args(["--endpoint", &at, "--ca-file", "ca.pem", "--cert-file", "alice.pem"]);
     register.args(["--key-file", "alice-key.pem", "register", "web", "10.9.8.7:80", "--health"]);
@@ -250,7 +250,7 @@ fn a_ring_with_certificates_serves_every_client_over_tls_and_nobody_without() {
     let (_, text) = curl(&folder, &["-i", &format!("http://{at}/")]);
     assert!(text.starts_with("HTTP/1.1 400") && text.contains("KV-TLS-007"), "{text}");
 
-    // Whoever has no certificate of a node does not become one.
+    // Joining the ring requires a node certificate.
     let plain = Node::start(&folder, 5, 2, None);
     wait("it is told why", || match plain.says() {
         log if log.contains("speaks only TLS") => Ok(()),
@@ -261,8 +261,8 @@ fn a_ring_with_certificates_serves_every_client_over_tls_and_nobody_without() {
     assert!(code != Some(0) && text.contains("unsupported certificate"), "{text}");
 }
 
-/// First the nodes are started again with certificates and users, of whom everybody is one, and then without plain text. In the end
-/// only those are left who have a name.
+/// The first rolling restart adds certificates and users, including `anonymous`. The second disables
+/// plaintext. Finally `anonymous` is removed, which leaves only authenticated clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_open_ring_is_closed_under_load_without_a_failed_call() {
     let names: Vec<String> = (12..15).map(address).collect();
@@ -336,7 +336,7 @@ fn renewed_certificates_are_used_without_a_restart() {
         text.lines().find(|l| l.contains("subject:")).unwrap_or(&text).to_owned()
     };
     assert!(shown().contains(&format!("CN={}", address(22))), "{}", shown());
-    // What cannot be used changes nothing.
+    // An invalid certificate file is ignored.
     fs::write(folder.path("node.pem"), "no certificate").unwrap();
     wait("it says so", || match node.says() {
         log if log.contains("KV-TLS-009") => Ok(()),
@@ -388,13 +388,13 @@ fn the_usual_mistakes_are_told_with_names_and_dates() {
     let (exit, text) = asks(&other, &at, "alice");
     let is_named = text.contains("KV-TLS-005") && text.contains("kvnode authority");
     assert!(exit == Some(7) && is_named, "{text}");
-    // The server trusts another authority than the client's certificate is of.
+    // The client's certificate is from a CA that the server does not trust.
     fs::copy(other.path("alice.pem"), folder.path("stranger.pem")).unwrap();
     fs::copy(other.path("alice-key.pem"), folder.path("stranger-key.pem")).unwrap();
     let (exit, text) = asks(&folder, &at, "stranger");
     let is_named = text.contains("KV-TLS-008") && text.contains("kvnode authority") && text.contains("alice");
     assert!(exit == Some(7) && is_named, "{text}");
-    // All of 127.0.0.0/8 leads to this machine, and the node is at one address of it.
+    // This node listens on a loopback address that its certificate does not name.
     let unnamed = Node::start(&folder, 34, 34, Some("required"));
     let text = wait("another name is told", || match asks(&folder, &unnamed.endpoint(), "alice") {
         (Some(7), text) => Ok(text),
@@ -434,7 +434,7 @@ fn keys_are_for_their_owner_and_are_not_replaced_without_a_word() {
     assert!(folder.certs(&["client", "../alice"]).0 == Some(2));
 }
 
-/// Nanoseconds for which the event loop has run, and all other threads.
+/// CPU time in nanoseconds of the event loop's thread, and of all other threads.
 fn run_times(node: &Node) -> [u64; 2] {
     let mut times = [0, 0];
     for thread in fs::read_dir(format!("/proc/{}/task", node.child.id())).unwrap().flatten() {

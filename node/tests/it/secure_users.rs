@@ -1,8 +1,8 @@
-//! Every client over TLS and with users, at one ring that all of them share.
+//! Every kind of client over TLS with authentication, against one shared ring.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::secure::{Folder, Node, Said, address, curl, run, wait};
@@ -12,7 +12,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A ring of three, each with the same users' file: `root`, who has a token, and `alice`, who has a certificate.
+/// A ring of three with one users file: `root` has a token and `alice` has a certificate.
 struct Ring {
     folder: Folder,
     nodes: Vec<Node>,
@@ -48,7 +48,7 @@ impl Ring {
         Ring { folder, nodes, root }
     }
 
-    /// A command of root's, at the second node.
+    /// Runs a command as root against the second node.
     fn root(&self, args: &[&str]) -> Said {
         ask(&self.folder, &format!("https://{}", self.nodes[1].endpoint()), &self.root, args)
     }
@@ -57,7 +57,7 @@ impl Ring {
         self.folder.alice(&format!("https://{}", self.nodes[2].endpoint()), args)
     }
 
-    /// What curl is answered at a path of the first node.
+    /// Runs curl against a path of the first node.
     fn curl(&self, path: &str, args: &[&str]) -> String {
         let url = format!("https://{}{path}", self.nodes[0].endpoint());
         curl(&self.folder, &[args, &["-i", &url]].concat()).1
@@ -81,7 +81,7 @@ impl Ring {
         assert_eq!(code, Some(0), "{said}");
     }
 
-    /// Into a ring that has neither certificates nor users.
+    /// Copies into a ring without TLS or users.
     fn copy(&self, to: u8) {
         let other = Node::start(&self.folder, to, to, None);
         let (from, to) =
@@ -118,7 +118,7 @@ impl Ring {
         assert!(self.curl("/ui/api/history", &[]).contains(" 401"));
     }
 
-    /// Each node is asked by the one that a client asks, for whom that is.
+    /// The contacted node queries the other nodes on behalf of the authenticated user.
     fn json_rpc(&self) {
         let bearer = format!("Authorization: Bearer {}", self.root);
         let by_token = ["-H", &bearer];
@@ -173,7 +173,7 @@ fn handshakes_that_never_end_take_no_place_of_others() {
         (_, said) => Err(said),
     };
     wait("it serves", put);
-    // The beginning of a greeting, of which the rest does not come.
+    // The start of a ClientHello that is never completed.
     let begin = |_| {
         let mut socket = TcpStream::connect(node.endpoint()).unwrap();
         socket.write_all(b"\x16\x03\x01\x02\0\x01\0\x01\xfc\x03\x03").unwrap();

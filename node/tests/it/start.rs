@@ -1,4 +1,4 @@
-//! Wrong starts: each has its exit code, its cause with the actual values, and a fix.
+//! Startup errors: each has an exit code, a cause with the actual values, and a fix.
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "a test fails by panicking")]
 use core::time::Duration;
 use kvnode::run::{Listen, Settings, run};

@@ -1,9 +1,9 @@
-//! Clients that no program means to be: they send a byte at a time, begin thousands of calls and end none, or take back all that
-//! they asked. Others are served meanwhile.
+//! Misbehaving clients: they send one byte at a time, open thousands of calls without finishing them, or
+//! cancel every call. Other clients must still be served.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::processes::{Node, address, wait};
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// What these clients begin with, a byte at a time. After it they say nothing that ever ends: a header of HTTP/1.1, and one of
-/// HTTP/2.
+/// Prefixes that the slow clients send byte by byte. Each starts a header that never ends: one in HTTP/1.1
+/// and one in HTTP/2.
 const SLOWLY: [&[u8]; 2] = [
     b"POST /api/tx.yaws HTTP/1.1\r\nX: ",
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\x3e\x80\x01\x04\0\0\0\x01",
@@ -33,7 +33,7 @@ fn whoever_sends_a_byte_now_and_then_makes_place_for_others() {
             std::thread::spawn(move || {
                 let mut socket = TcpStream::connect((ip, 8000)).unwrap();
                 for byte in SLOWLY[i % 2].iter().chain(std::iter::repeat(&b'x')) {
-                    // One that had to go does not come back.
+                    // An evicted client does not reconnect.
                     if is_over.load(Ordering::Relaxed) || socket.write_all(&[*byte]).is_err() {
                         return;
                     }
@@ -75,7 +75,7 @@ async fn ten_thousand_calls_that_never_end_and_as_many_that_are_taken_back_distu
         }
         connections.push((client, driver));
     }
-    // They are there once another call of the same connection is answered.
+    // The node has seen those calls once it answers a later one on the same connection.
     for (client, _) in &mut connections {
         assert_eq!(delete(client, ip).await, "0");
     }
@@ -83,11 +83,11 @@ async fn ten_thousand_calls_that_never_end_and_as_many_that_are_taken_back_distu
     let grown = node.resident_mib().saturating_sub(before);
     assert!(grown < 150, "{grown} MiB for {} calls", begun.len());
 
-    // All of them at once, and more that are taken back as soon as they are made.
+    // Cancel all of them at once, then cancel more calls as soon as they are sent.
     drop(begun);
     let (client, _) = &mut connections[0];
     for _ in 0..10_000 {
-        // It may lose its connection for it, and only that.
+        // The node may close this connection in response, but no other.
         let Ok(mut ready) = client.clone().ready().await else { break };
         let Ok((answer, mut body)) = ready.send_request(put(ip), false) else { break };
         let _ = body.send_data(Bytes::from_static(b"\0\0\0\0\x08\n\x01k\x12\x03\n\x01v"), true);
@@ -97,7 +97,7 @@ async fn ten_thousand_calls_that_never_end_and_as_many_that_are_taken_back_distu
     assert_eq!(delete(&mut connections[1].0, ip).await, "0", "the same client, by another connection");
 }
 
-/// Deletes a key, and gives the status of gRPC.
+/// Deletes a key and returns the gRPC status.
 async fn delete(client: &mut SendRequest<Bytes>, ip: Ipv4Addr) -> String {
     *client = client.clone().ready().await.unwrap();
     let call = http::Request::post(format!("http://{ip}:8000/kvnode.v1.Kv/Delete"));

@@ -93,7 +93,7 @@ fn nodes(spans: &[(String, Span)]) -> usize {
     spans.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len()
 }
 
-/// Waits until a trace has what `is_whole` wants; then checks that its spans hang together.
+/// Waits until a trace satisfies `is_whole`, then checks that its spans form one tree.
 async fn whole(
     spans: &Spans,
     trace: u8,
@@ -125,10 +125,10 @@ fn names(spans: &[(String, Span)]) -> BTreeSet<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     let (at, spans) = collector().await;
-    // The third one does not trace: it passes on what it does not look at.
+    // The third node does not trace. It only propagates the trace context.
     let ring = ring_with(|i, s| if i == 3 { s } else { traced(s, at) }).await;
     let until = Instant::now() + Duration::from_secs(20);
-    // Each of the three has a replica of every key, and each knows it: a home that does not yet asks a former owner.
+    // Wait until all three nodes hold a replica of every key and know it, so that no former owner is asked.
     for at in &ring.clients {
         let one = Client::connect([at.clone()]).await.unwrap();
         while one.status().await.unwrap().tolerated_failures == 0 {
@@ -164,7 +164,7 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     whole(&spans, 101, |all| names(all).contains("kvnode transaction") && nodes(all) == 2 && steps(all) > 6)
         .await;
 
-    // A client that does not want it is not traced; without a client's word everything is.
+    // A call with the sampled flag off is not traced. A call without `traceparent` is.
     kv.put(of_trace(102, "00", put("unseen"))).await.unwrap();
     let before = spans.lock().unwrap().len();
     kv.put(Request::new(put("own"))).await.unwrap();
@@ -187,7 +187,7 @@ async fn dropped(at: &str) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_collector_that_is_dead_or_does_not_answer_is_nobody_s_trouble() {
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    // It takes connections and never says a word.
+    // This collector accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mute = silent.local_addr().unwrap();
     let ring = ring_with(|i, s| traced(s, if i == 1 { gone } else { mute })).await;
@@ -199,7 +199,7 @@ async fn a_collector_that_is_dead_or_does_not_answer_is_nobody_s_trouble() {
         slowest = slowest.max(began.elapsed());
     }
     println!("6 000 writes with no collector: the slowest took {slowest:?}");
-    // What waits for a collector that is silent goes too, after its time is over or when the queue is full.
+    // Spans queued for it are dropped too, after a timeout or when the queue is full.
     let until = Instant::now() + Duration::from_secs(20);
     for at in &ring.clients {
         while dropped(at).await == 0 {

@@ -69,12 +69,12 @@ async fn a_log_goes_from_node_to_node_and_commits_once() {
     let (a, b) = (kv.get("a").await.unwrap(), kv.get("b").await.unwrap());
     assert_eq!((number(&a), number(&b)), (1, 2));
 
-    // As if the answer had been lost: it is told again, and nothing is done a second time.
+    // Retry as if the response had been lost: the commit is reported again but not applied twice.
     kv.put("b", Value::int(9)).await.unwrap();
     let commit = v1::ExecuteRequest { repeated_commit: true, ..commit };
     assert!(at[0].execute(commit.clone()).await.unwrap().into_inner().committed);
     assert_eq!(number(&kv.get("b").await.unwrap()), 9);
-    // Under another id it is another commit of what has changed since.
+    // With another ID it is a new commit, which conflicts with the changes made since.
     let other = v1::ExecuteRequest { commit_id: vec![8; 16].into(), repeated_commit: false, ..commit };
     let e = at[1].execute(other).await.unwrap_err();
     assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::Aborted, "KV-TX-001"));
@@ -163,7 +163,7 @@ async fn money_moves_and_is_never_made() {
     assert_eq!(sum, 100 * i64::try_from(ACCOUNTS).unwrap());
 }
 
-/// Clients that read and write the same keys again and again all get through; what it costs is printed.
+/// No client starves under contention on the same keys. The test prints the number of attempts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sixteen_writers_of_the_same_keys_all_finish() {
     let ring = ring().await;

@@ -28,7 +28,7 @@ async fn the_loop_answers_and_ends_when_nobody_can_ask_any_more() {
         clients: None,
     })
     .unwrap();
-    // More than the channel holds, so that they are taken.
+    // More requests than the channel holds, which proves that the loop drains it.
     let mut waiting = Vec::new();
     for _ in 0..40 {
         waiting.push(handle.submit(Request::Status).await.unwrap());

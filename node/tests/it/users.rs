@@ -1,8 +1,8 @@
-//! A node with a users' file: who is let in by which client, and to what.
+//! Authentication and authorization with a users file, for each kind of client.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
+    reason = "tests use real time and fail by panicking"
 )]
 
 use crate::processes::{Node, address, kvnode, wait};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const WRITE: &str = r#"{"method":"write","params":["w/1",{"type":"as_is","value":"v"}],"id":0}"#;
 
-/// A node, its users' file, and who has which token.
+/// A node, its users file, and the tokens of its users.
 struct Closed {
     node: Node,
     file: PathBuf,
@@ -22,7 +22,7 @@ struct Closed {
     shop: String,
 }
 
-/// Runs the program; its exit code and everything it said.
+/// Runs the program and returns its exit code and combined output.
 fn run(args: &[&str], env: &[(&str, &str)]) -> (Option<i32>, String) {
     let out = kvnode().args(args).envs(env.iter().copied()).output().unwrap();
     let text = [out.stdout, out.stderr].concat();
@@ -87,7 +87,7 @@ fn each_client_does_what_its_token_may_and_a_refusal_names_the_right_and_no_key_
         let (code, said) = ring.client(&ring.shop, args);
         assert!(code == Some(7) && said.contains("KV-ACC-003") && said.contains(right), "{args:?}: {said}");
     }
-    // By the path for usual calls, and by the one for large ones.
+    // Once on the fast path and once on the path for large requests.
     for size in [1, 100_000] {
         let refused = |key: &str| {
             let (code, said) = ring.client(&ring.shop, &["cas", key, &"v".repeat(size), "w"]);
@@ -148,7 +148,7 @@ fn http_is_asked_for_a_name_too_but_for_health_and_metrics() {
     }
 }
 
-/// Waits until the dashboard's page is told so.
+/// Waits until the dashboard's event stream contains `sentence`.
 fn wait_page_told(node: &Node, headers: &str, sentence: &str) {
     let mut stream = TcpStream::connect((node.ip, 8000)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();

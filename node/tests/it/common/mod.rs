@@ -1,4 +1,4 @@
-//! A node without a ring: the client port in front of a map that answers as the core would.
+//! A fake node: the real client port in front of an in-memory map that replies as the core would.
 
 #![allow(dead_code, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
@@ -36,7 +36,7 @@ pub(crate) const LOST_KEY: &str = "lost";
 pub(crate) const DEAD_KEY: &str = "dead";
 /// A transaction holds this key.
 pub(crate) const LOCKED_KEY: &str = "locked";
-/// What is at this key is deleted just before it is replaced on condition of its version.
+/// This key is deleted just before any write that is conditional on its version.
 pub(crate) const FLEETING_KEY: &str = "fleeting";
 /// Operations on this key are never answered.
 pub(crate) const SILENT_KEY: &str = "silent";
@@ -80,13 +80,13 @@ impl Core for Map {
     }
 }
 
-/// Processor time that this thread has used.
+/// CPU time used by this thread.
 pub(crate) fn thread_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     Duration::from_nanos(text.split_whitespace().next().unwrap().parse().unwrap())
 }
 
-/// How much the event loop's thread did, at most, without giving its core a thing to do.
+/// The longest CPU time that the event loop's thread spent between two calls into the core.
 #[derive(Clone, Default)]
 pub(crate) struct Busy(Arc<Mutex<Option<(Duration, Duration)>>>);
 
@@ -103,7 +103,7 @@ impl Busy {
     }
 }
 
-/// What is answered to a request of HTTP/1.1 that closes the connection.
+/// Sends an HTTP/1.1 request that closes the connection, and returns the whole response.
 pub(crate) async fn http_exchange(addr: SocketAddr, request: String) -> String {
     let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -118,27 +118,27 @@ pub(crate) async fn http_get(addr: SocketAddr, path: &str) -> String {
     http_exchange(addr, request).await.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
-/// Starts one on a free port of loopback.
+/// Starts a fake node on a free loopback port.
 pub(crate) async fn fake_node() -> FakeNode {
     fake_node_of(10_000).await
 }
 
-/// Starts one that serves so many connections.
+/// Starts a fake node with this connection limit.
 pub(crate) async fn fake_node_of(connections_max: usize) -> FakeNode {
     fake_node_with(connections_max, false, false).await
 }
 
-/// Starts one whose core is gone, while the client port is still there.
+/// Starts a fake node whose core has stopped while the client port still listens.
 pub(crate) async fn fake_node_that_has_stopped() -> FakeNode {
     fake_node_with(10_000, true, false).await
 }
 
-/// Starts one that notes what keeps its event loop busy.
+/// Starts a fake node that measures how long its event loop is blocked.
 pub(crate) async fn fake_node_watched() -> FakeNode {
     fake_node_with(10_000, false, true).await
 }
 
-/// A core that has one failure for every request, or no answer at all.
+/// A core that replies to every request with the same failure, or never replies.
 struct Failing(Option<Failure>, VecDeque<Effect>);
 
 impl Core for Failing {
@@ -151,7 +151,7 @@ impl Core for Failing {
     }
 }
 
-/// Serves clients in front of such a core until the test ends.
+/// Serves clients from such a core until the test ends.
 pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
     let addr = listener.local_addr().unwrap();
     let (handle, calls) = NodeHandle::channel(64);
@@ -173,7 +173,7 @@ pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
     });
 }
 
-/// One in the runtime of the test, which must be a local one: its time may be the test's.
+/// Starts a fake node in the test's own runtime, which must be local, so that the test can pause time.
 pub(crate) async fn fake_node_here() -> FakeNode {
     let (mut node, begin) = fake(10_000, false, false).await;
     let stop = CancellationToken::new();

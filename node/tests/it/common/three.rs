@@ -8,19 +8,19 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// Three nodes in this process; they end with it.
+/// Three nodes in this process. Dropping the value stops them.
 pub(crate) struct Ring {
     pub(crate) nodes: JoinSet<()>,
-    /// Where they answer clients.
+    /// The client addresses of the nodes.
     pub(crate) clients: Vec<String>,
 }
 
-/// Starts one and waits until it takes a write.
+/// Starts a ring and waits until it accepts a write.
 pub(crate) async fn ring() -> Ring {
     ring_with(|_, settings| settings).await
 }
 
-/// Starts one of nodes with other settings, by their number from 1.
+/// Starts a ring after `change` has adjusted each node's settings. Nodes are numbered from 1.
 pub(crate) async fn ring_with(change: impl Fn(u8, Settings) -> Settings) -> Ring {
     // Rings of tests that run at the same time do not share addresses.
     static NEXT: AtomicU8 = AtomicU8::new(1);

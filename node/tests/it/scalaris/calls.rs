@@ -1,4 +1,4 @@
-//! Every call with its answers, and the bounds of both.
+//! Every call and its responses, and the size limits of both.
 
 use super::*;
 
@@ -410,7 +410,7 @@ socket_tests! {
         for method in ["req_list", "req_list_commit_each"] {
             refused(t.on("/api/tx.yaws", method, &format!("[[{many}]]")), "KV-REQ-002");
         }
-        // As a list a text is three times as long, and beyond the limit for values.
+        // Converted to a list, a string is three times as large and exceeds the value limit.
         t.check("write", &format!(r#"["text",{{"type":"as_is","value":"{}"}}]"#, "x".repeat(400_000)), OK);
         refused(t.on("/api/tx.yaws", "add_del_on_list", r#"["text",["z"],[]]"#), "KV-VAL-001");
         let edit = r#"{"add_del_on_list":{"key":"text","add":["z"],"del":[]}}"#;
@@ -455,7 +455,7 @@ socket_tests! {
             assert!(unshown.contains("\"code\":-32000") && unshown.contains("KV-VAL-001") && unshown.contains("not_done"), "{unshown}");
         }
         t.check("req_list_commit_each", r#"[[{"read":"v"},{"read":"w"}]]"#, &format!(r#"[{{"status":"fail","reason":"not_shown"}},{NOT_FOUND}]"#));
-        // Who looks at all keys is told which one it is.
+        // A range read names the key whose value cannot be rendered.
         let unshown = t.on("/api/dht_raw.yaws", "range_read", "[0,0]");
         assert!(unshown.contains(r#""message":"the value of key \"v\" cannot be shown as JSON""#), "{unshown}");
         let refused = t.on("/api/tx.yaws", "write", &write(&nested(500)));

@@ -1,4 +1,4 @@
-//! The habits of each client, and requests that none would send.
+//! The quirks of each Scalaris client, and requests that none of them would send.
 
 use super::*;
 
@@ -112,7 +112,7 @@ socket_tests! {
             assert!(answer.head.starts_with("HTTP/1.1 413 "), "{}", answer.head);
             assert_eq!(answer.body, "\n");
         }
-        // Who sends it all the same is told so too, or finds the connection closed.
+        // A client that sends the body anyway gets the same error or a closed connection.
         let mut socket = Socket::open(t.node.addr);
         let body = padded((1 << 20) + 1);
         socket.send(format!("POST /api/tx.yaws HTTP/1.1\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes());

@@ -1,4 +1,5 @@
-//! Usual calls and others on one connection: each is done once and answered in its order, however its bytes come.
+//! Fast-path and other calls on one connection: each is applied once and answered in order, however its
+//! bytes are split.
 
 use super::*;
 
@@ -13,7 +14,7 @@ fn done(id: usize) -> String {
     format!("{{\"result\":{{\"status\":\"ok\"}},\"id\":{id},\"jsonrpc\":\"2.0\"}}\n")
 }
 
-/// A write, which is answered without the connection's task if that rests.
+/// A write. If the connection's task is idle, the response is sent without waking it.
 fn write(id: &str, headers: &str) -> String {
     let body = format!(r#"{{"method":"write","params":["k",{{"type":"as_is","value":"v"}}],"id":"{id}"}}"#);
     format!("POST {PAGE} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len())
