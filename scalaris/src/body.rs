@@ -1,28 +1,28 @@
-//! The bytes of a request's body, up to its JSON text.
+//! Decodes a request body into JSON text.
 //!
-//! Scalaris' Python and Ruby clients percent-encode the whole text and call it JSON; its server decodes always. Other
-//! clients send JSON as it is, with whatever percent signs their values have.
+//! Scalaris' Python and Ruby clients percent-encode the whole body but declare it as JSON, and its server always
+//! decodes. Other clients send plain JSON, whose values may contain percent signs.
 //!
-//! Keeps:
-//! 1. A text that is said to be JSON and has a quotation mark is JSON: encoded ones have none.
+//! Invariants:
+//! 1. A body that is declared as JSON and contains a quotation mark is not decoded: encoded bodies have none.
 //!
-//! Differs from Scalaris: it would decode that, too. A `%` without two hexadecimal digits stays what it is, and text
-//! beyond Latin-1 is taken as UTF-8; both end the connection there.
+//! Differences from Scalaris: it would decode such a body too. Here, a `%` without two hexadecimal digits is left
+//! unchanged, and text beyond Latin-1 is read as UTF-8; Scalaris closes the connection in both cases.
 
 use percent_encoding::percent_decode;
 use std::borrow::Cow;
 
-/// What the client says that its body is.
+/// The declared content type of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// `application/json` or a relative of it.
+    /// `application/json` or a related media type.
     Json,
-    /// Anything else, or nothing.
+    /// Any other media type, or none.
     Other,
 }
 
 impl Kind {
-    /// The kind by the header `Content-Type`.
+    /// Classifies a `Content-Type` header.
     pub fn of_header(content_type: Option<&[u8]>) -> Kind {
         let text = content_type.map(|t| String::from_utf8_lossy(t).to_ascii_lowercase()).unwrap_or_default();
         let name = text.split(';').next().unwrap_or_default().trim();
@@ -32,7 +32,7 @@ impl Kind {
     }
 }
 
-/// The text of a body, or none if it is not UTF-8. A byte order mark is no part of it.
+/// Decodes a body and strips any byte order mark. Returns `None` if the result is not UTF-8.
 pub fn text(kind: Kind, body: &[u8]) -> Option<Cow<'_, str>> {
     const MARK: char = '\u{feff}';
     if kind == Kind::Json && body.contains(&b'"') || !body.contains(&b'%') {

@@ -1,8 +1,8 @@
-//! The methods of each page, and what their parameters are.
+//! The methods of each page (a JSON-RPC endpoint, such as `/api/tx.yaws`) and their parameters.
 //!
-//! Keeps:
-//! 1. A method that a page does not have, or has with another number of parameters, is [`Call::Unknown`]; one
-//!    whose parameters make no sense is a [`Reject`].
+//! Invariants:
+//! 1. An unknown method, or one with the wrong number of parameters, is [`Call::Unknown`]. A method with invalid
+//!    parameters is a [`CallError`].
 
 use crate::json::Json;
 use crate::log::Log;
@@ -10,33 +10,33 @@ use crate::parameters::{add_del, add_on_nr, count, key, natural, node_name, node
 use crate::value::{kind, value_of_json, value_of_typed};
 use store::Value;
 
-/// The default time of a delete, in milliseconds.
+/// The default timeout of `delete`.
 const DELETE_TIMEOUT_MS: u64 = 2000;
-/// The default time of a question for the ring's size, in milliseconds.
+/// The default timeout of `get_ring_size`.
 const RING_SIZE_TIMEOUT_MS: u64 = 2000;
 
-/// Why a call cannot be carried out.
+/// Why a call's parameters were rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reject {
-    /// The code of JSON-RPC.
+    /// The JSON-RPC error code.
     pub code: i32,
-    /// The cause, for people.
+    /// The human-readable cause.
     pub cause: String,
 }
 
 impl Reject {
-    /// A value of another shape: what Scalaris answers where no clause of a function matches.
+    /// A parameter of the wrong shape. Scalaris returns this code when no function clause matches.
     pub fn misshapen(cause: impl Into<String>) -> Reject {
         Reject { code: -32601, cause: cause.into() }
     }
 
-    /// Parameters that make no sense, where Scalaris answers 500.
+    /// Invalid parameters, for which Scalaris returns HTTP 500.
     pub fn invalid(cause: impl Into<String>) -> Reject {
         Reject { code: -32602, cause: cause.into() }
     }
 }
 
-/// A page, which is a set of methods.
+/// A JSON-RPC endpoint: a URL path with its own set of methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
     /// `/jsonrpc.yaws`.
@@ -78,7 +78,7 @@ impl Page {
         Page::ALL.iter().find(|(p, _)| *p == path).map(|(_, page)| *page)
     }
 
-    /// Its path.
+    /// The page's URL path.
     pub fn path(self) -> &'static str {
         Page::ALL.iter().find(|(_, page)| *page == self).map_or("", |(path, _)| path)
     }
@@ -87,22 +87,22 @@ impl Page {
 /// An operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Reads it.
+    /// Reads the key.
     Read,
-    /// Changes it.
+    /// Modifies the key.
     Edit(Edit),
 }
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// Writes it.
+    /// Writes a value.
     Write(Value),
-    /// Edits a list; none: a parameter is not a list.
+    /// Adds and removes list elements. `None` if a parameter is not a list.
     AddDelOnList(Option<(Value, Value)>),
-    /// Adds a number; none: the parameter is not a number.
+    /// Adds a number. `None` if the parameter is not a number.
     AddOnNumber(Option<Value>),
-    /// Compares and writes.
+    /// Compare-and-swap.
     TestAndSet {
         /// The expected value.
         old: Value,
@@ -114,20 +114,20 @@ pub enum Edit {
 /// An entry of a request list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// On this key.
+    /// An operation on a key.
     Operation(String, Operation),
-    /// Commits.
+    /// Commits the transaction.
     Commit,
 }
 
-/// Which of the virtual nodes of a process.
+/// Selects virtual nodes of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Which {
-    /// The one of this name.
+    /// The node with this name.
     Name(String),
-    /// Any so many.
+    /// This many nodes, whichever they are.
     Count(usize),
-    /// Those of these names.
+    /// The nodes with these names.
     Names(Vec<String>),
 }
 
@@ -136,23 +136,23 @@ pub enum Which {
 pub enum VmCall {
     /// The program's version.
     GetVersion,
-    /// What the process is.
+    /// Information about the process.
     GetInfo,
-    /// How many nodes it has.
+    /// The number of nodes in the process.
     NumberOfNodes,
-    /// Their names.
+    /// The names of the nodes in the process.
     GetNodes,
-    /// Adds so many.
+    /// Starts this many nodes.
     AddNodes(usize),
-    /// Ends some after they handed over.
+    /// Stops nodes gracefully, after they have handed over their data.
     ShutdownNodes(Which),
-    /// Ends some at once.
+    /// Asks for nodes to be stopped immediately. The server treats it like `ShutdownNodes`.
     KillNodes(Which),
-    /// At most so many other processes of the ring.
+    /// Lists at most this many other processes of the ring.
     GetOtherVms(usize),
-    /// Ends the process after it handed over.
+    /// Stops the process gracefully, after it has handed over its data.
     ShutdownVm,
-    /// Ends the process at once.
+    /// Stops the process immediately.
     KillVm,
 }
 
@@ -176,9 +176,9 @@ pub enum AutoscaleCall {
     CheckConfig,
     /// How many processes are to be added.
     PullScaleReq,
-    /// Takes the lock.
+    /// Acquires the scaling lock.
     LockScaleReq,
-    /// Gives it back.
+    /// Releases the scaling lock.
     UnlockScaleReq,
 }
 
@@ -196,62 +196,62 @@ pub enum BenchmarkCall {
 pub enum Call {
     /// Does nothing.
     Nop,
-    /// One operation that commits by itself.
+    /// One auto-commit operation.
     Single(String, Operation),
     /// A step of a transaction.
     ReqList(Log, Vec<Request>),
-    /// Operations that commit by themselves.
+    /// Several independent auto-commit operations.
     ReqListCommitEach(Vec<(String, Operation)>),
     /// Deletes a key.
     Delete {
         /// The key.
         key: String,
-        /// How long it may take.
+        /// The timeout.
         timeout_ms: u64,
     },
-    /// What the replicas between two positions hold.
+    /// Lists the contents of all replicas between two ring positions.
     RangeRead {
         /// The first position.
         from: u128,
         /// The last position.
         to: u128,
     },
-    /// The same of the process that is asked alone. Scalaris has no such call.
+    /// Like `RangeRead`, for the local process only. This is a kvnode extension.
     RangeReadHere {
         /// The first position.
         from: u128,
         /// The last position.
         to: u128,
     },
-    /// Writes a value that has no type, and reads it by [`Operation::Read`].
+    /// Writes an untyped value, which [`Operation::Read`] reads back.
     RbrWrite(String, Value),
     /// The replication factor.
     GetReplicationFactor,
-    /// Of the page `vm`.
+    /// A call of the page `vm`.
     Vm(VmCall),
-    /// Of the page `monitor`.
+    /// A call of the page `monitor`.
     Monitor(MonitorCall),
-    /// Of the page `autoscale`.
+    /// A call of the page `autoscale`.
     Autoscale(AutoscaleCall),
     /// The number of nodes in the ring.
     GetRingSize {
-        /// How long it may take.
+        /// The timeout.
         timeout_ms: u64,
     },
-    /// Waits until the ring has so many nodes.
+    /// Waits until the ring has exactly `size` nodes.
     WaitForRingSize {
-        /// How many.
+        /// The number of nodes to wait for.
         size: usize,
-        /// How long.
+        /// The timeout.
         timeout_ms: u64,
     },
     /// A benchmark of the ring.
     Benchmark(BenchmarkCall),
-    /// No page has it.
+    /// A method that the page does not have.
     Unknown,
 }
 
-/// The call that `method` is on `page`.
+/// Parses a method and its parameters into a call of `page`.
 pub fn call(page: Page, method: &str, params: &[Json]) -> Result<Call, Reject> {
     if let ("nop", [_]) = (method, params) {
         return Ok(Call::Nop);
@@ -312,7 +312,7 @@ fn tx(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
         ("req_list", [list]) => Ok(Some(Call::ReqList(Log::default(), requests(list)?))),
         ("req_list", [log, list]) => {
             let Json::String(token) = log else {
-                return Err(Reject::invalid(format!("the transaction log is a string, not {}", kind(log))));
+                return Err(Reject::invalid(format!("the transaction log must be a string, not {}", kind(log))));
             };
             let log = Log::from_token(token).map_err(|e| Reject::invalid(e.to_string()))?;
             Ok(Some(Call::ReqList(log, requests(list)?)))
@@ -321,7 +321,7 @@ fn tx(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
             let each = requests(list)?.into_iter().map(|r| match r {
                 Request::Operation(key, operation) => Ok((key, operation)),
                 Request::Commit => {
-                    Err(Reject::invalid("\"commit\" has no place where each operation commits by itself"))
+                    Err(Reject::invalid("\"commit\" is not allowed in req_list_commit_each"))
                 }
             });
             Ok(Some(Call::ReqListCommitEach(each.collect::<Result<_, _>>()?)))
@@ -375,7 +375,7 @@ fn vm(method: &str, params: &[Json]) -> Result<Option<VmCall>, Reject> {
         ("kill_nodes", [n]) => VmCall::KillNodes(Which::Count(count(n, "the number of nodes")?)),
         ("kill_nodes_by_name", [names]) => VmCall::KillNodes(Which::Names(node_names(names)?)),
         ("get_other_vms", [max]) => match count(max, "the number of processes")? {
-            0 => return Err(Reject::misshapen("the number of processes is at least 1")),
+            0 => return Err(Reject::misshapen("the number of processes must be at least 1")),
             max => VmCall::GetOtherVms(max),
         },
         ("shutdown_vm", []) => VmCall::ShutdownVm,

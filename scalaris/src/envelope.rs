@@ -1,12 +1,12 @@
-//! The envelope: bodies to calls, results and errors to bodies.
+//! The JSON-RPC envelope: parses request bodies into calls, and serializes results and errors.
 //!
-//! Keeps:
-//! 1. Every body gets one answer, which is one line of JSON, or empty if nothing in it asks for one.
-//! 2. Members are in the order of Scalaris' server: `result`, `id`, `jsonrpc`; of an error `jsonrpc`, `id`,
+//! Invariants:
+//! 1. Every body gets one response: one line of JSON, or an empty line if the body has only notifications.
+//! 2. Members are ordered as by Scalaris' server: `result`, `id`, `jsonrpc`; in an error `jsonrpc`, `id`,
 //!    `error`.
 //!
-//! Differs from Scalaris: where an Erlang exception gives 500 or ends the connection there, the answer is an
-//! error with its cause in the member `data`.
+//! Differences from Scalaris: where an Erlang exception would cause HTTP 500 or close the connection, the
+//! response is an error with its cause in the member `data`.
 
 use crate::body::{self, Kind};
 use crate::call::{Call, Page, Reject, call};
@@ -16,22 +16,22 @@ use crate::scan;
 use crate::value::{NotShown, write_typed};
 use store::Value;
 
-/// Calls in one batch.
+/// The maximum number of calls in one batch.
 pub const BATCH_MAX: usize = 1000;
 
-/// An answer of the protocol itself.
+/// A JSON-RPC error object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// The code.
+    /// The JSON-RPC error code.
     pub code: i32,
-    /// What it means.
+    /// A short description.
     pub message: String,
-    /// More about it.
+    /// Optional details.
     pub data: Option<Json>,
 }
 
 impl Error {
-    /// An error with the usual message of its code.
+    /// An error with the standard message for its code.
     fn usual(code: i32) -> Error {
         let message = match code {
             -32700 => "parse error",
@@ -49,28 +49,28 @@ impl From<Reject> for Error {
     }
 }
 
-/// A call with the id under which it is answered, or the answer that is certain already.
+/// One parsed element of a request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// To be carried out.
+    /// A valid call to execute.
     Call {
-        /// Echoed.
+        /// The request ID, echoed in the response.
         id: Json,
-        /// What is asked.
+        /// The call.
         call: Call,
     },
-    /// To be answered by an error.
+    /// An invalid call, which gets an error response.
     Error {
-        /// Echoed, or null.
+        /// The request ID, or null if it could not be determined.
         id: Json,
         /// The error.
         error: Error,
     },
-    /// A notification: neither carried out nor answered.
+    /// A notification, which is neither executed nor answered.
     Notification,
 }
 
-/// What a body asks.
+/// A parsed request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Calls {
     /// One call.
@@ -79,20 +79,21 @@ pub enum Calls {
     Batch(Vec<Item>),
 }
 
-/// Reserves so many bytes of memory, or says why not.
+/// Reserves this many bytes of the memory budget, or returns an error.
 pub type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Error>;
 
-/// Takes a body apart.
+/// Parses a request body.
 pub fn calls(page: Page, kind: Kind, bytes: &[u8]) -> Calls {
     calls_within(page, kind, bytes, &|_| Ok(()))
 }
 
-/// The same, reserving the memory for trees and logs before they are built. If that fails, the body is answered with the error.
+/// Parses a request body, reserving memory for JSON trees and logs before building them. If a reservation fails,
+/// its error is the response.
 pub fn calls_within(page: Page, kind: Kind, bytes: &[u8], reserve: Reserve<'_>) -> Calls {
     calls_or_error(page, body::text(kind, bytes).as_deref(), reserve)
 }
 
-/// The same for the text of a short body, if it has one.
+/// Parses the decoded text of a small body, without reserving memory. `None` is a parse error.
 pub(crate) fn calls_in(page: Page, text: Option<&str>) -> Calls {
     calls_or_error(page, text, &|_| Ok(()))
 }
@@ -113,7 +114,7 @@ fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Er
             }
         });
         if batch > BATCH_MAX {
-            let data = format!("a batch of {batch} calls, the limit is {BATCH_MAX}; nothing was done");
+            let data = format!("a batch of {batch} calls, the limit is {BATCH_MAX}; nothing was applied");
             return Err(Error { data: Some(Json::String(data)), ..Error::usual(-32600) });
         }
         // The strings are copied into the tree, and from there into values.
@@ -131,7 +132,7 @@ fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Er
     Ok(Calls::Batch(items.iter().map(|j| item(page, j)).collect()))
 }
 
-/// The memory for the transaction log that a call carries, if it is a long one.
+/// The memory needed for a call's transaction log, if the log is large.
 fn log_bytes(call: &Json) -> usize {
     let Json::Object(members) = call else { return 0 };
     let member = |name: &str| members.iter().find(|(n, _)| n == name).map(|(_, j)| j);
@@ -174,7 +175,7 @@ fn item(page: Page, json: &Json) -> Item {
     }
 }
 
-/// The answer to a call.
+/// Builds the response object for a call.
 pub fn answer(id: Json, outcome: Result<Json, Error>) -> Json {
     let version = Json::string("2.0");
     match outcome {
@@ -188,9 +189,9 @@ pub fn answer(id: Json, outcome: Result<Json, Error>) -> Json {
     }
 }
 
-/// A body from answers; the line feed at its end is part of it.
+/// Serializes responses into a body, including its trailing line feed.
 pub fn body_of(answers: &Answers) -> String {
-    // Room for a usual answer.
+    // Enough for a typical response.
     let mut out = String::with_capacity(256);
     match answers {
         Answers::One(one) => {
@@ -214,7 +215,7 @@ pub fn body_of(answers: &Answers) -> String {
     out
 }
 
-/// Appends the body for a change that is done, or a value that was read. Texts and bytes need no tree in between.
+/// Appends the body for a successful write or read, without building a JSON tree.
 pub(crate) fn write_success(out: &mut String, id: &Json, value: Option<&Value>) -> Result<(), NotShown> {
     out.push_str(r#"{"result":{"status":"ok""#);
     if let Some(value) = value {
@@ -227,12 +228,12 @@ pub(crate) fn write_success(out: &mut String, id: &Json, value: Option<&Value>) 
     Ok(())
 }
 
-/// The answers to what a body asked.
+/// The responses to a request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answers {
-    /// To one call; none to a notification.
+    /// The response to a single call, or `None` for a notification.
     One(Option<Json>),
-    /// To a batch.
+    /// The responses to a batch.
     Batch(Vec<Json>),
 }
 
@@ -243,7 +244,7 @@ mod tests {
     use crate::outcome::Outcome;
     use proptest::prelude::*;
 
-    /// The body that a server would send whose every call succeeds with its name.
+    /// The response of a server on which every call succeeds and returns its own name.
     fn answered(page: Page, body: &[u8]) -> String {
         let one = |item: Item| match item {
             Item::Call { id, call } => {

@@ -1,12 +1,12 @@
-//! Errors that are not JSON-RPC's own: each has the program's code, the cause, and what to do.
+//! Application errors, as opposed to JSON-RPC's own. Each has a kvnode error code, a cause and a fix.
 
 use crate::envelope::Error;
 use crate::json::Json;
 use crate::value::NotShown;
 
-/// The code of JSON-RPC for all of them.
+/// The JSON-RPC code of all application errors.
 const SERVER_ERROR: i32 = -32000;
-/// What becomes of an operation that may have been done, or may still be.
+/// The outcome of an operation that may have been applied, or may still be.
 const UNKNOWN: &str = "unknown";
 
 pub(crate) const VALUE_TOO_LONG: &str = "KV-VAL-001";
@@ -14,7 +14,7 @@ pub(crate) const NODE_BUSY: &str = "KV-OP-003";
 pub(crate) const TOO_MANY_OPERATIONS: &str = "KV-REQ-002";
 pub(crate) const NOT_IMPLEMENTED: &str = "KV-REQ-003";
 
-/// The program's codes of what is refused here, with their names in its catalogue.
+/// The kvnode error codes that this crate uses, with their names in the error catalogue.
 pub const CODES: [(&str, &str); 4] = [
     (VALUE_TOO_LONG, "VALUE_TOO_LONG"),
     (NODE_BUSY, "NODE_BUSY"),
@@ -22,18 +22,18 @@ pub const CODES: [(&str, &str); 4] = [
     (NOT_IMPLEMENTED, "NOT_IMPLEMENTED"),
 ];
 
-/// Why an operation has no outcome that its object could say.
+/// A failure that Scalaris' result objects cannot express.
 #[derive(Clone, Debug)]
 pub struct Explained<'a> {
-    /// The program's code.
+    /// The kvnode error code.
     pub code: &'a str,
     /// One sentence: what failed.
     pub message: &'a str,
     /// Why, with the actual values.
     pub cause: &'a str,
-    /// What to do.
+    /// How to fix it.
     pub fix: &'a str,
-    /// What became of the operation: `not_done` or `unknown`.
+    /// Whether the operation may have been applied: `not_done` or `unknown`.
     pub outcome: &'a str,
 }
 
@@ -48,7 +48,7 @@ impl From<Explained<'_>> for Error {
     }
 }
 
-/// Refuses what was not done.
+/// An error for an operation that was not applied.
 pub(crate) fn refused(code: &str, message: &str, cause: &str, fix: &str) -> Error {
     Explained { code, message, cause, fix, outcome: "not_done" }.into()
 }
@@ -62,7 +62,7 @@ pub(crate) fn not_shown(e: NotShown) -> Error {
     )
 }
 
-/// Whether an error leaves open what became of the operation.
+/// Whether an error means that the outcome is unknown.
 pub(crate) fn is_unknown(e: &Error) -> bool {
     let Some(Json::Object(members)) = &e.data else { return false };
     members.iter().any(|(name, word)| name == "outcome" && *word == Json::string(UNKNOWN))

@@ -1,22 +1,22 @@
-//! JSON text, both ways: the strict grammar of RFC 8259, with the members of objects in their order and the
-//! text of numbers as it was sent.
+//! A JSON parser and serializer for the strict grammar of RFC 8259. It preserves the order of object members and
+//! the original text of numbers.
 //!
-//! Scalaris echoes ids unchanged and has integers of any size, so numbers stay text here; what they are worth
-//! is decided in [`crate::value`].
+//! Scalaris echoes IDs unchanged and has integers of any size, so numbers stay text here; [`crate::value`]
+//! interprets them.
 //!
-//! Keeps:
-//! 1. No text panics or nests deeper than [`DEPTH_MAX`]; what is not JSON is a [`ParseError`].
-//! 2. `parse(write(j))` is `j`; what is written has no line feed and is valid UTF-8.
+//! Invariants:
+//! 1. No input causes a panic or nests deeper than [`DEPTH_MAX`]. Invalid JSON is a [`ParseError`].
+//! 2. `parse(write(j))` is `j`. The output has no line feed and is valid UTF-8.
 //!
-//! Differs from Scalaris: text is UTF-8 throughout, where it sends Latin-1 for some strings and drops the
-//! connection for others; half a surrogate pair is a parse error.
+//! Differences from Scalaris: text is always UTF-8, whereas Scalaris sends Latin-1 for some strings and drops the
+//! connection for others. A lone surrogate is a parse error.
 
 use std::borrow::Cow;
 
 /// The deepest nesting of arrays and objects in a body: the deepest value, and the envelope around it.
 pub const DEPTH_MAX: usize = 128 + 8;
 
-/// A JSON text taken apart.
+/// A parsed JSON value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Json {
     /// `null`.
@@ -39,7 +39,7 @@ pub enum Json {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not JSON at byte {at}")]
 pub struct ParseError {
-    /// How many bytes are.
+    /// The byte offset of the error.
     pub at: usize,
 }
 
@@ -59,7 +59,7 @@ impl Json {
         Json::Object(members.into_iter().map(|(name, j)| (name.to_owned(), j)).collect())
     }
 
-    /// About how many bytes the text has, without writing it.
+    /// Estimates the serialized length in bytes.
     pub fn size(&self) -> usize {
         match self {
             Json::Null | Json::Bool(_) => 4,
@@ -70,14 +70,14 @@ impl Json {
         }
     }
 
-    /// The text.
+    /// Serializes the value.
     pub fn write(&self) -> String {
         let mut out = String::new();
         self.write_to(&mut out);
         out
     }
 
-    /// Appends the text.
+    /// Serializes the value, appending to `out`.
     pub fn write_to(&self, out: &mut String) {
         match self {
             Json::Null => out.push_str("null"),
@@ -110,10 +110,10 @@ impl Json {
     }
 }
 
-/// A text in two parts: what stands in a string as it is, and the rest from the first character that does not.
+/// Splits `text` before the first character that needs an escape in a JSON string.
 fn split_plain(text: &str) -> (&str, &str) {
     let is_special = |b: &u8| *b < 0x20 || *b == b'"' || *b == b'\\';
-    // Without an early end the compiler looks at a whole chunk at once.
+    // Without an early exit, the compiler can vectorize the check of a chunk.
     let is_plain = |chunk: &&[u8; 16]| !chunk.iter().fold(false, |any, b| any | is_special(b));
     let whole = 16 * text.as_bytes().as_chunks().0.iter().take_while(is_plain).count();
     text.split_at(whole + text.as_bytes()[whole..].iter().take_while(|b| !is_special(b)).count())
@@ -140,18 +140,18 @@ pub(crate) fn write_string(out: &mut String, mut text: &str) {
     }
 }
 
-/// Takes a text apart; blanks around it are skipped.
+/// Parses a JSON text, ignoring surrounding whitespace.
 pub fn parse(text: &str) -> Result<Json, ParseError> {
     let mut p = Parser::new(text);
     let json = p.value(0)?;
     p.end().map(|()| json)
 }
 
-/// A place in a text, from which it is read on.
+/// A cursor in a JSON text.
 #[derive(Clone, Copy)]
 pub(crate) struct Parser<'a> {
     text: &'a str,
-    /// Always between two characters.
+    /// The byte offset, always on a character boundary.
     at: usize,
 }
 
@@ -160,20 +160,20 @@ impl<'a> Parser<'a> {
         Parser { text, at: 0 }
     }
 
-    /// Nothing but blanks is to be left.
+    /// Fails unless only whitespace remains.
     pub(crate) fn end(&mut self) -> Result<(), ParseError> {
         self.blanks();
         if self.at == self.text.len() { Ok(()) } else { Err(self.error()) }
     }
 
-    /// Skips blanks, and `token` if it is next.
+    /// Skips whitespace, and `token` if it is next.
     #[inline]
     pub(crate) fn token(&mut self, token: &str) -> Option<()> {
         self.blanks();
         self.take(token).then_some(())
     }
 
-    /// The string that is next; it is copied only if it has an escape.
+    /// Parses the next string. It is copied only if it has an escape.
     pub(crate) fn text(&mut self) -> Option<Cow<'a, str>> {
         self.token("\"")?;
         let begin = self.at - 1;
@@ -217,7 +217,7 @@ impl<'a> Parser<'a> {
         if self.take(token) { Ok(()) } else { Err(self.error()) }
     }
 
-    /// The value that is next, within so many arrays and objects.
+    /// Parses the next value, which is nested in `depth` arrays and objects.
     pub(crate) fn value(&mut self, depth: usize) -> Result<Json, ParseError> {
         self.blanks();
         match self.peek() {
@@ -301,7 +301,7 @@ impl<'a> Parser<'a> {
             self.digits()?;
         }
         let text = self.text.get(start..self.at).unwrap_or_default();
-        // Beyond the doubles: there is no such number in Erlang either.
+        // Erlang has no number beyond the range of a double either.
         let is_double = text.contains(['.', 'e', 'E']);
         if is_double && !text.parse::<f64>().is_ok_and(f64::is_finite) {
             return Err(ParseError { at: start });
@@ -309,7 +309,7 @@ impl<'a> Parser<'a> {
         Ok(Json::Number(text.into()))
     }
 
-    /// Takes what stands in a string as it is.
+    /// Consumes string contents up to the next quote, escape or control character.
     fn plain(&mut self) -> &'a str {
         let (plain, _) = split_plain(self.rest());
         self.at += plain.len();

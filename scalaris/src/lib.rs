@@ -1,10 +1,11 @@
-//! Scalaris' JSON-RPC: from the bytes of a request to those of its answer.
+//! Scalaris' JSON-RPC API, from request bytes to response bytes.
 //!
-//! What needs no node are functions: [`envelope::calls`] makes calls of a body, and [`transaction`] decides what an operation
-//! does to a transaction's log. [`Server`] carries the calls out. What it needs for that is the trait [`Node`], and nothing else.
+//! The parts that need no node are pure functions: [`envelope::calls`] parses a body into calls, and
+//! [`transaction`] applies operations to a transaction log. [`Server`] executes the calls, and depends only on the
+//! trait [`Node`].
 //!
-//! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and what its server was seen to
-//! answer; differences are in `docs/scalaris.md`.
+//! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and the observed responses of its
+//! server. Differences are in `docs/scalaris.md`.
 
 pub mod body;
 pub mod call;

@@ -1,18 +1,18 @@
-//! The log of a transaction, which the client keeps: what was seen of each key, and what will be written.
+//! The client-side transaction log: the version read and the pending write of each key.
 //!
-//! A client holds it as an opaque text. It is good at every node and has no lifetime.
+//! The client holds it as an opaque token, which is valid at every node and never expires.
 //!
-//! Keeps:
-//! 1. `from_token(token(log))` is `log`; no text panics, and one from elsewhere is a [`BadToken`].
-//! 2. A key of which an operation failed stays failed: such a log is never committed.
+//! Invariants:
+//! 1. `from_token(token(log))` is `log`. No token causes a panic, and a foreign one is a [`BadToken`].
+//! 2. Once an operation on a key has failed, the key stays failed, and the log is never committed.
 //!
-//! Differs from Scalaris: the text is not an Erlang term, and does not name modules or processes.
+//! Differences from Scalaris: the token is not an Erlang term, and does not name modules or processes.
 
 use crate::value::{base64_of_bytes, bytes_of_base64};
 use std::collections::BTreeMap;
 use store::Value;
 
-/// The first byte of every log; another one is another format.
+/// The format version, which is the first byte of every log.
 const FORMAT: u8 = 1;
 const EXISTS: u8 = 1;
 const FAILED: u8 = 2;
@@ -25,33 +25,33 @@ const ENTRY_BYTES: usize = 192;
 pub struct Entry {
     /// The version when it was read.
     pub version: u64,
-    /// Whether the key was there.
+    /// Whether the key existed.
     pub exists: bool,
     /// Whether an operation on it failed.
     pub is_failed: bool,
-    /// What will be written.
+    /// The pending write.
     pub write: Option<Value>,
 }
 
 /// The log of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
-    /// By key.
+    /// The entries, by key.
     pub entries: BTreeMap<String, Entry>,
 }
 
-/// The text is not a log.
+/// The token is not a valid transaction log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the transaction log is not one that this program made; begin the transaction anew, without a log")]
+#[error("the transaction log was not created by kvnode; restart the transaction without a log")]
 pub struct BadToken;
 
 impl Log {
-    /// The keys of which an operation failed.
+    /// The keys on which an operation failed.
     pub fn failed_keys(&self) -> Vec<String> {
         self.entries.iter().filter(|(_, e)| e.is_failed).map(|(k, _)| k.clone()).collect()
     }
 
-    /// The text for the client.
+    /// Encodes the log as a token for the client.
     pub fn token(&self) -> String {
         let mut out = vec![FORMAT];
         for (key, e) in &self.entries {
@@ -74,7 +74,7 @@ impl Log {
         core::iter::from_fn(skip_entry).count() * ENTRY_BYTES
     }
 
-    /// The log that a client's text stands for.
+    /// Decodes a client's token.
     pub fn from_token(token: &str) -> Result<Log, BadToken> {
         let bytes = bytes_of_base64(token).ok_or(BadToken)?;
         let mut rest = match bytes.split_first() {

@@ -1,4 +1,4 @@
-//! What the answers need of the node that gives them.
+//! The interface that the JSON-RPC server needs from its node.
 
 use crate::call::{Call, Page};
 use crate::envelope::Error;
@@ -8,69 +8,69 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// What does not change while a process runs.
+/// Settings and facts that are fixed for the lifetime of the process.
 #[derive(Clone, Debug)]
 pub struct Facts {
     /// The program's version.
     pub version: &'static str,
-    /// Where the node talks to other nodes.
+    /// The address for peer traffic.
     pub overlay_addr: SocketAddr,
-    /// Where it answers clients.
+    /// The address for client traffic.
     pub client_addr: SocketAddr,
     /// When the process started.
     pub started: Instant,
-    /// Longer values are refused.
+    /// The maximum size of a value.
     pub value_bytes_max: usize,
-    /// The values of one answer have no more bytes.
+    /// The maximum total size of the values in one response.
     pub values_bytes_max: usize,
-    /// Longer request lists are refused.
+    /// The maximum length of a request list.
     pub operations_max: usize,
-    /// Longer bodies are refused.
+    /// The maximum size of a request body.
     pub body_bytes_max: usize,
-    /// A body may take so long to come.
+    /// The timeout for receiving a request body.
     pub body_time_max: Duration,
 }
 
-/// A node, on behalf of whoever asks.
+/// A handle to a node that acts on behalf of one caller.
 pub trait Node: Clone + Send + Sync + 'static {
     /// The process that it runs in.
     type Process: Process;
 
-    /// Hands a request over to the core. Its answer is waited for apart, so that many can be under way.
+    /// Submits a request to the core. The reply is awaited separately, so that many requests can be in flight.
     fn submit(
         &self,
         request: Request,
     ) -> impl Future<Output = Result<impl Future<Output = Result<Reply, Error>> + Send, Error>> + Send;
 
-    /// Says of a reply for `key` that is not what was asked for why that is.
+    /// Converts a failed or unexpected reply for `key` into an error.
     fn explain(&self, key: &str, reply: &Reply) -> Error;
 
-    /// Refuses a call as a whole, before any of it is done, if whoever asks may not make it.
+    /// Authorizes a call as a whole, before any of it is executed.
     fn admit(&self, call: &Call) -> Result<(), Error>;
 
-    /// Counts so many bytes towards the node's memory until the body is answered, or refuses the body.
+    /// Reserves `bytes` of the node's memory budget until the response is sent, or rejects the body.
     fn reserve(&self, bytes: usize) -> Result<(), Error>;
 
-    /// To be awaited before so many bytes are converted: others may have to go on meanwhile.
+    /// Await this before converting `bytes` bytes, so that CPU-heavy work does not block other requests.
     fn convert(&self, bytes: usize) -> impl Future<Output = ()> + Send;
 
-    /// The same before each of `n` operations converts whatever the call has so far.
+    /// Like [`Node::convert`], before `n` operations that may each convert all of the call's data so far.
     fn convert_again(&self, n: usize) -> impl Future<Output = ()> + Send;
 
-    /// To be awaited before a call that does more than read and change the keys that it names.
+    /// Await this before a call that does more than read and write the keys that it names.
     fn leave(&self) -> impl Future<Output = ()> + Send;
 
-    /// Seconds since 1970 that never go back.
+    /// Unix time in seconds. It never decreases.
     fn seconds(&self) -> u64;
 
-    /// The process, if it can have more nodes.
+    /// The process, if it can host additional nodes.
     fn process(&self) -> Option<&Arc<Self::Process>>;
 
     /// This node, and the others of its process.
     fn all_here(&self) -> Vec<Self>;
 
-    /// Has another process of the ring answer the same caller: its whole answer with its head, cut after so many bytes; none if
-    /// there is none.
+    /// Forwards a request to another process of the ring, as the same caller. Returns the raw HTTP response with
+    /// its head, truncated to `bytes_max`, or `None` if there is no response.
     fn ask_process(
         &self,
         client_addr: SocketAddr,
@@ -80,23 +80,23 @@ pub trait Node: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Option<Vec<u8>>> + Send + use<Self>;
 }
 
-/// The nodes that a process has besides its first one, and its end.
+/// Manages a process: its virtual nodes other than the first, and its shutdown.
 pub trait Process: Send + Sync + 'static {
-    /// Their names.
+    /// The names of the additional nodes.
     fn names(&self) -> Vec<String>;
 
-    /// Adds `n` nodes one after the other; gives the names of those that joined, and why the next did not.
+    /// Starts `n` nodes sequentially. Returns the names of those that joined, and why the next one did not.
     fn add(self: &Arc<Self>, n: usize) -> impl Future<Output = (Vec<String>, Vec<String>)> + Send;
 
-    /// Ends those of these names that there are, and gives their names.
+    /// Stops the named nodes that exist, and returns their names.
     fn end(self: &Arc<Self>, names: Vec<String>) -> impl Future<Output = Vec<String>> + Send;
 
-    /// Ends any `n` of them, fewer if there are fewer, and gives their names.
+    /// Stops up to `n` of the nodes, and returns their names.
     fn end_any(self: &Arc<Self>, n: usize) -> impl Future<Output = Vec<String>> + Send;
 
-    /// Has the process hand everything over and end.
+    /// Starts a graceful shutdown, in which the process hands over its data.
     fn shut_down(&self);
 
-    /// Ends the process without a word to anybody, once the answer is sent.
+    /// Exits without a handover, once the response is sent.
     fn kill(&self);
 }

@@ -1,35 +1,35 @@
-//! What came of an operation, and the object that says so.
+//! The result of an operation, and its JSON object.
 //!
-//! Keeps:
-//! 1. Clients count the members: no object here has more or fewer than Scalaris' has.
+//! Invariants:
+//! 1. Each object has exactly the members of its Scalaris counterpart, because clients count them.
 
 use crate::json::Json;
 use crate::value::{NotShown, typed_of_value};
 use store::Value;
 
-/// What came of an operation or a commit.
+/// The result of an operation or a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done.
+    /// Success.
     Ok,
     /// The value read.
     Value(Value),
-    /// The key is not there.
+    /// The key does not exist.
     NotFound,
     /// The value or a parameter is not a list.
     NotAList,
     /// The value or the parameter is not a number.
     NotANumber,
-    /// The value is another, this one.
+    /// The expected value did not match. Holds the current value.
     KeyChanged(Value),
-    /// No answer in time. A read can be repeated; a change may have been done or may still be.
+    /// Timed out. A read can be retried; the outcome of a write is unknown.
     Timeout,
-    /// Not done and will not be, because of these keys.
+    /// Not applied, because of these keys.
     Abort(Vec<String>),
 }
 
 impl Outcome {
-    /// The object for the client.
+    /// The result object for the client.
     pub fn json(&self) -> Result<Json, NotShown> {
         let fail = |reason| ("reason", Json::string(reason));
         let failed = ("status", Json::string("fail"));

@@ -1,4 +1,4 @@
-//! What the parameters of a call are: keys, edits, numbers, names, and request lists.
+//! Parses call parameters: keys, edits, numbers, names and request lists.
 
 use crate::call::{Edit, Operation, Reject, Request};
 use crate::json::Json;
@@ -8,7 +8,7 @@ use store::{Data, Value};
 
 pub(crate) fn key(json: &Json) -> Result<String, Reject> {
     let Json::String(text) = json else {
-        return Err(Reject::invalid(format!("a key is a string, not {}", kind(json))));
+        return Err(Reject::invalid(format!("a key must be a string, not {}", kind(json))));
     };
     Ok(text.clone())
 }
@@ -27,9 +27,9 @@ pub(crate) fn add_on_nr(by: &Json) -> Result<Edit, Reject> {
 
 pub(crate) fn requests(list: &Json) -> Result<Vec<Request>, Reject> {
     let Json::Array(entries) = list else {
-        return Err(Reject::misshapen(format!("a request list is an array, not {}", kind(list))));
+        return Err(Reject::misshapen(format!("a request list must be an array, not {}", kind(list))));
     };
-    // What is no object with one member is dropped without a word, as in Scalaris.
+    // As in Scalaris, anything but an object with exactly one member is silently ignored.
     let named = entries.iter().filter_map(|e| match e {
         Json::Object(members) => match members.as_slice() {
             [(name, inner)] => Some((name.as_str(), inner)),
@@ -77,8 +77,8 @@ fn request(name: &str, inner: &Json) -> Result<Request, Reject> {
     Ok(Request::Operation(k, Operation::Edit(edit)))
 }
 
-/// Scalaris' Python client sends the values of a test_and_set without their types; Scalaris refuses that. What has the
-/// form of a value with its type is one, or an error: bytes with a fault in them are no object to be stored.
+/// Accepts untyped values, which Scalaris' Python client sends for test_and_set although Scalaris rejects them.
+/// Anything shaped like a typed value must be a valid one, so that malformed bytes are not stored as an object.
 fn typed_or_raw(json: &Json) -> Result<Value, Reject> {
     if is_typed(json) { value_of_typed(json) } else { value_of_json(json) }
 }
@@ -89,14 +89,14 @@ fn only_member<'a>(name: &str, inner: &'a Json) -> Result<(String, &'a Json), Re
     {
         return Ok((k.clone(), value));
     }
-    Err(Reject::invalid(format!("\"{name}\" has an object with one member, the key")))
+    Err(Reject::invalid(format!("\"{name}\" takes an object with one member, the key")))
 }
 
 fn members<'a>(name: &str, inner: &'a Json, names: [&str; 3]) -> Result<[&'a Json; 3], Reject> {
     let wrong = || {
         let [a, b, c] = names;
         Reject::invalid(format!(
-            "\"{name}\" has an object with the three members \"{a}\", \"{b}\" and \"{c}\""
+            "\"{name}\" takes an object with the three members \"{a}\", \"{b}\" and \"{c}\""
         ))
     };
     let Json::Object(all) = inner else { return Err(wrong()) };
@@ -119,7 +119,7 @@ pub(crate) fn natural(json: &Json, what: &str) -> Result<u64, Reject> {
         | Json::Written(_) => None,
     }
     .ok_or_else(|| {
-        Reject::invalid(format!("{what} is an integer from 0 to {}, not {}", u64::MAX, shown(json)))
+        Reject::invalid(format!("{what} must be an integer from 0 to {}, not {}", u64::MAX, shown(json)))
     })
 }
 
@@ -128,12 +128,12 @@ pub(crate) fn count(json: &Json, what: &str) -> Result<usize, Reject> {
 }
 
 pub(crate) fn position(json: &Json) -> Result<u128, Reject> {
-    let wrong = || Reject::invalid(format!("a position is an integer from 0, not {}", shown(json)));
+    let wrong = || Reject::invalid(format!("a position must be an integer >= 0, not {}", shown(json)));
     let Json::Number(text) = json else { return Err(wrong()) };
     if text.contains(['.', 'e', 'E', '-']) {
         return Err(wrong());
     }
-    // Whatever is beyond the ring is its end.
+    // Positions beyond the ring are clamped to its end.
     let is_huge = text.len() > 39 || text.parse::<BigUint>().is_ok_and(|i| i.bits() > 128);
     Ok(if is_huge { u128::MAX } else { text.parse().unwrap_or(u128::MAX) })
 }
@@ -152,14 +152,14 @@ fn shown(json: &Json) -> String {
 
 pub(crate) fn node_name(json: &Json) -> Result<String, Reject> {
     let Json::String(text) = json else {
-        return Err(Reject::misshapen(format!("a node's name is a string, not {}", kind(json))));
+        return Err(Reject::misshapen(format!("a node name must be a string, not {}", kind(json))));
     };
     Ok(text.clone())
 }
 
 pub(crate) fn node_names(json: &Json) -> Result<Vec<String>, Reject> {
     let Json::Array(names) = json else {
-        return Err(Reject::misshapen(format!("the names are an array, not {}", kind(json))));
+        return Err(Reject::misshapen(format!("the names must be an array, not {}", kind(json))));
     };
     names.iter().map(node_name).collect()
 }

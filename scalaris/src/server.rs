@@ -1,13 +1,13 @@
-//! Carries out the calls of the pages, by a node's core.
+//! Executes JSON-RPC calls against a node's core.
 //!
-//! Values, keys and versions are those of gRPC: what one interface writes the other reads.
+//! Keys, values and versions are shared with the gRPC API: each interface reads what the other writes.
 //!
-//! Keeps:
-//! 1. Every call is answered within a bound: operations by the core's deadline, a batch by [`BATCH_TIME_MAX`].
-//! 2. What is known not to be done and what may have been done are never told by the same answer: the first is
-//!    `abort` or an error whose `data.outcome` is `not_done`, the second `timeout` or `unknown`.
+//! Invariants:
+//! 1. Every call is answered in bounded time: operations by the core's deadline, a batch by `BATCH_TIME_MAX`.
+//! 2. "Not applied" and "outcome unknown" never share a response. The first is `abort` or an error whose
+//!    `data.outcome` is `not_done`; the second is `timeout` or `unknown`.
 //!
-//! Differs from Scalaris: see `docs/scalaris.md`.
+//! Differences from Scalaris: see `docs/scalaris.md`.
 
 mod benchmark;
 mod cluster;
@@ -35,27 +35,27 @@ use std::sync::Arc;
 use store::{Change, Key, Refusal, Value};
 use tokio::time::Instant;
 
-/// The calls of a batch that have not begun after this are not carried out.
+/// Calls of a batch that have not started after this time are not executed.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Nor are those that are left when the answers have so many bytes.
+/// The remaining calls of a batch are not executed once its responses exceed this size.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// The pages of a node, for one caller.
+/// The JSON-RPC server of a node, for one caller.
 #[derive(Debug)]
 pub struct Server<N> {
     node: N,
     shared: Arc<Shared>,
 }
 
-/// What the pages have in common, whoever asks.
+/// State shared by all callers.
 #[derive(Debug)]
 struct Shared {
     facts: Facts,
     latencies: Latencies,
 }
 
-/// What came of a change.
+/// The result of a write.
 enum Changed {
     Done,
     Refused { refusal: Refusal, version: u64, value: Option<Value> },
@@ -63,17 +63,17 @@ enum Changed {
 }
 
 impl<N: Node> Server<N> {
-    /// The pages of `node`.
+    /// Creates a server for `node`.
     pub fn new(node: N, facts: Facts) -> Server<N> {
         Server { node, shared: Arc::new(Shared { facts, latencies: Latencies::default() }) }
     }
 
-    /// The node behind them.
+    /// The node that executes the calls.
     pub fn node(&self) -> &N {
         &self.node
     }
 
-    /// The same pages for somebody else, on whose behalf `node` is.
+    /// Returns the same server for another caller, on whose behalf `node` acts.
     pub fn with(&self, node: N) -> Server<N> {
         Server { node, shared: Arc::clone(&self.shared) }
     }
@@ -82,7 +82,7 @@ impl<N: Node> Server<N> {
         &self.shared.facts
     }
 
-    /// Carries out what a body asked, one call after the other.
+    /// Executes the calls of a body sequentially.
     async fn answers(&self, calls: Calls) -> Answers {
         match calls {
             Calls::One(item) => Answers::One(self.item(item, None).await),
@@ -112,7 +112,7 @@ impl<N: Node> Server<N> {
         }
     }
 
-    /// What keeps much while it waits is boxed: the future of each call is as large as the largest, and is moved about.
+    /// Large futures are boxed: otherwise every call would have, and move, a future as large as the largest.
     async fn call(&self, call: Call) -> Result<Json, Error> {
         self.node.admit(&call)?;
         match call {
@@ -139,7 +139,7 @@ impl<N: Node> Server<N> {
         }
     }
 
-    /// Asks the core and waits for its answer.
+    /// Submits a request to the core and waits for the reply.
     async fn ask(&self, ask: Ask) -> Result<Reply, Error> {
         self.node.submit(ask).await?.await
     }
@@ -149,7 +149,7 @@ impl<N: Node> Server<N> {
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(self.unexpected(&reply)) }
     }
 
-    /// Changes a key once.
+    /// Submits one write, without retries.
     async fn change(&self, key: &str, change: Change) -> Result<Changed, Error> {
         let reply = self.ask(Ask::Change { key: Key::new(key.as_bytes()), change }).await?;
         if let Reply::Changed { .. } = reply {
@@ -161,7 +161,7 @@ impl<N: Node> Server<N> {
         if let Reply::Failed(f) = reply { Ok(Changed::Failed(f)) } else { Err(self.unexpected(&reply)) }
     }
 
-    /// What a change that failed is answered: `timeout` if it may have been done, `abort` if trying again may help.
+    /// Maps a failed write to `timeout` if it may have been applied, or to `abort` if a retry may succeed.
     fn change_failed(&self, f: Failure, key: &str) -> Result<Outcome, Error> {
         if matches!(f, Failure::Unknown { .. }) {
             return Ok(Outcome::Timeout);
@@ -172,7 +172,7 @@ impl<N: Node> Server<N> {
         Err(self.node.explain(key, &Reply::Failed(f)))
     }
 
-    /// What a read that failed is answered: it can always be tried again.
+    /// Maps a failed read, which is always safe to retry.
     fn read_failed(&self, f: Failure, key: &str) -> Result<Outcome, Error> {
         if matches!(f, Failure::Unknown { .. } | Failure::Unavailable { .. } | Failure::Busy) {
             return Ok(Outcome::Timeout);
@@ -180,13 +180,13 @@ impl<N: Node> Server<N> {
         Err(self.node.explain(key, &Reply::Failed(f)))
     }
 
-    /// A reply that does not belong to its request.
+    /// The error for a reply that does not match its request.
     fn unexpected(&self, reply: &Reply) -> Error {
         self.node.explain("", reply)
     }
 }
 
-/// An error where only an outcome has room.
+/// Converts an error to an outcome, for responses that cannot hold an error object.
 fn as_outcome(outcome: Result<Outcome, Error>, key: &str) -> Outcome {
     outcome.unwrap_or_else(|e| {
         if is_unknown(&e) { Outcome::Timeout } else { Outcome::Abort(vec![key.to_owned()]) }
@@ -201,15 +201,15 @@ fn batch_too_long() -> Error {
     let (seconds, mebibytes) = (BATCH_TIME_MAX.as_secs(), BATCH_BYTES_MAX >> 20);
     refused(
         NODE_BUSY,
-        "the batch is too much; this call was not carried out",
+        "the batch is too large; this call was not executed",
         &format!(
-            "the calls before it took more than {seconds} s, or their answers more than {mebibytes} MiB"
+            "the calls before it took more than {seconds} s, or their responses exceed {mebibytes} MiB"
         ),
         "send smaller batches",
     )
 }
 
-/// Nothing here starts or stops machines.
+/// kvnode does not start or stop machines, so autoscaling is always reported as disabled.
 fn autoscale(call: AutoscaleCall) -> Json {
     let error = ("status", Json::string("error"));
     match call {

@@ -1,7 +1,8 @@
-//! A read or a write that is all of its body. It is one request to the core and one reply, so it is read without a tree, and
-//! whoever has the core at hand can ask it without a future in between.
+//! The fast path for a body that is a single read or write. Such a call is one request to the core and one reply,
+//! so it is parsed without a JSON tree, and the event loop can submit it without a future.
 //!
-//! Keeps: what is read here is what [`envelope::calls`] makes of the same body. Whatever is wrong with a body is found there.
+//! Invariant: the result equals that of [`envelope::calls`] for the same body. All errors are reported by that
+//! general path.
 
 use crate::body::{self, Kind};
 use crate::call::Page;
@@ -11,7 +12,7 @@ use crate::value::value_of_typed;
 use dht::Request;
 use store::{Change, Condition, Key, Value};
 
-/// Such a call, while the core is asked.
+/// A fast-path call that waits for the core's reply.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Simple {
     pub(crate) id: Json,
@@ -19,16 +20,16 @@ pub struct Simple {
     pub(crate) is_read: bool,
 }
 
-/// What a body asks.
+/// A parsed request body.
 #[derive(Debug)]
 pub enum Asked {
-    /// Such a call, and what the core is to be asked for it.
+    /// A fast-path call, and its request to the core.
     Simple(Simple, Request),
     /// Anything else.
     Other(Calls),
 }
 
-/// Takes a body apart.
+/// Parses a request body, using the fast path if it applies.
 pub fn asked(page: Page, kind: Kind, bytes: &[u8]) -> Asked {
     let text = body::text(kind, bytes);
     let has_them = matches!(page, Page::Tx | Page::Legacy);
@@ -43,7 +44,7 @@ pub fn asked(page: Page, kind: Kind, bytes: &[u8]) -> Asked {
     Asked::Simple(call, request)
 }
 
-/// The id, the key, and what is written.
+/// Parses the request ID, the key and, for a write, the value.
 fn call(text: &str) -> Option<(Json, Key, Option<Value>)> {
     let p = &mut Parser::new(text);
     let (mut id, mut is_read, mut params) = (None, None, None);
@@ -111,7 +112,7 @@ mod tests {
         r#"{"method":"write","params":["k",{"value":"AA==","type":"as_bin"}],"id":[]}"#,
     ];
 
-    /// Compares with what the tree says, and tells whether the body was read here.
+    /// Returns whether the fast path accepts the body, and if so asserts that the general path agrees.
     fn is_read_here(text: &str) -> bool {
         let Some((id, key, value)) = call(text) else { return false };
         let operation = value.map_or(Operation::Read, |value| Operation::Edit(Edit::Write(value)));

@@ -1,7 +1,8 @@
-//! A step of a transaction on its log: pure, given what the keys hold.
+//! Applies one step of a transaction to its log, as a pure function of the values read.
 //!
-//! Nothing is locked before the commit. An operation sees what those before it wrote. A key that was only read
-//! is read again, and if it is not as it was the client gets what it is now and the transaction is doomed.
+//! Concurrency control is optimistic: nothing is locked before the commit. An operation sees earlier writes of its
+//! transaction. A key that was only read is read again; if it has changed, the client gets the current value and
+//! the transaction can no longer commit.
 //!
 //! Source: `docs/scalaris.md`; Scalaris, `src/transactions/rdht_tx*.erl`.
 
@@ -11,9 +12,9 @@ use crate::outcome::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Data, Record, Refusal, Value};
 
-/// The bytes of lists that one request list may edit, each list as often as it is edited.
+/// The maximum total size of the lists that one request list edits. A list counts once per edit.
 pub const EDITED_BYTES_MAX: usize = 64 << 20;
-/// A character of a text becomes a number with its type and its length.
+/// The encoded size of one character of a string as a list element: type, length and number.
 const CHARACTER_BYTES: usize = 3;
 
 /// A request list edits more than [`EDITED_BYTES_MAX`].
@@ -21,17 +22,17 @@ const CHARACTER_BYTES: usize = 3;
 #[error("lists of more than {EDITED_BYTES_MAX} bytes are edited, each counted as often as it is edited")]
 pub struct TooMuchEdited;
 
-/// What a read showed of a key.
+/// The result of reading a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
-    /// Its value, if it is there, and its version.
+    /// The key's value, if it exists, and its version.
     State {
         /// The value.
         value: Option<Value>,
         /// The version.
         version: u64,
     },
-    /// No answer.
+    /// The read timed out.
     Timeout,
 }
 
@@ -45,7 +46,7 @@ pub fn keys_to_read(log: &Log, requests: &[Request]) -> BTreeSet<String> {
     keys.collect()
 }
 
-/// The keys whose values `requests` look at; of those that are only written it matters whether they are there.
+/// The keys whose values `requests` need. For keys that are only written, existence is enough.
 pub fn keys_looked_at(requests: &[Request]) -> BTreeSet<&str> {
     let keys = requests.iter().filter_map(|r| match r {
         Request::Operation(_, Operation::Edit(Edit::Write(_))) | Request::Commit => None,
@@ -54,17 +55,17 @@ pub fn keys_looked_at(requests: &[Request]) -> BTreeSet<&str> {
     keys.collect()
 }
 
-/// Whether a commit stands before the end.
+/// Whether a commit occurs before the last request.
 pub fn is_commit_misplaced(requests: &[Request]) -> bool {
     requests.iter().rev().skip(1).any(|r| *r == Request::Commit)
 }
 
-/// Whether a commit stands at the end.
+/// Whether the last request is a commit.
 pub fn commits(requests: &[Request]) -> bool {
     requests.last() == Some(&Request::Commit)
 }
 
-/// The one operation of a transaction that is nothing else and commits: it needs no log.
+/// Returns the operation of a transaction that is just one operation and its commit, and so needs no log.
 pub fn single<'a>(log: &Log, requests: &'a [Request]) -> Option<(&'a str, &'a Operation)> {
     match requests {
         [Request::Operation(key, operation), Request::Commit] if log.entries.is_empty() => {
@@ -74,7 +75,7 @@ pub fn single<'a>(log: &Log, requests: &'a [Request]) -> Option<(&'a str, &'a Op
     }
 }
 
-/// What a list with a misplaced commit is answered, without a look at the store; every key is failed.
+/// The outcomes for a list with a misplaced commit. Marks every key as failed, without reading the store.
 pub fn refuse(log: &mut Log, requests: &[Request]) -> Vec<Outcome> {
     let outcomes = requests.iter().map(|r| match r {
         Request::Operation(key, operation) => {
@@ -95,7 +96,7 @@ pub fn refuse(log: &mut Log, requests: &[Request]) -> Vec<Outcome> {
 ///
 /// # Errors
 ///
-/// [`TooMuchEdited`]; the log is of no use then.
+/// [`EditLimitExceeded`], after which the log must be discarded.
 pub fn execute(
     log: &mut Log,
     requests: &[Request],
@@ -119,7 +120,7 @@ pub fn execute(
     outcomes.collect()
 }
 
-/// Notes in the log what was read, and gives the values; a key without an answer has none.
+/// Records the reads in the log and returns their values. A key whose read timed out is omitted.
 fn note(log: &mut Log, reads: &mut BTreeMap<String, Read>) -> BTreeMap<String, Option<Value>> {
     let mut values = BTreeMap::new();
     for (key, read) in core::mem::take(reads) {
@@ -184,7 +185,7 @@ impl State<'_> {
     }
 }
 
-/// What an edit makes of a key, and what is to be written.
+/// Applies an edit to a key's value. Returns the outcome and the value to write.
 fn apply(
     edit: &Edit,
     key: &str,
@@ -205,7 +206,7 @@ fn apply(
     }
 }
 
-/// The change of the store that an edit is, or what it is answered without one.
+/// Converts an edit to a store change, or to its outcome if its parameters have the wrong type.
 pub fn change(edit: &Edit) -> Result<Change, Outcome> {
     match edit {
         Edit::Write(value) => Ok(Change::Put { value: value.clone(), condition: Condition::Always }),
@@ -219,7 +220,7 @@ pub fn change(edit: &Edit) -> Result<Change, Outcome> {
     }
 }
 
-/// What the client is told of a refusal.
+/// Maps a refusal of the store to the client's outcome.
 pub fn refused(edit: &Edit, refusal: &Refusal, present: Option<Value>, key: &str) -> Outcome {
     match refusal {
         Refusal::NotFound => Outcome::NotFound,
@@ -234,17 +235,17 @@ pub fn refused(edit: &Edit, refusal: &Refusal, present: Option<Value>, key: &str
     }
 }
 
-/// Whether an edit takes what is stored as the list of its characters: in Scalaris a text is one.
+/// Whether an edit treats a stored string as a list of characters, which is what strings are in Scalaris.
 pub fn is_text_edited(edit: &Edit, stored: &Value) -> bool {
     matches!(edit, Edit::AddDelOnList(Some(_))) && stored.type_name() == "string"
 }
 
-/// About how long the list of a text's characters is.
+/// Estimates the size of a string as a list of characters.
 pub fn text_bytes(text: &Value) -> usize {
     text.as_bytes().len().saturating_mul(CHARACTER_BYTES)
 }
 
-/// How much there is to convert for the texts among `reads` that `requests` edit.
+/// The number of bytes to convert for the strings in `reads` that `requests` edit as lists.
 pub fn edited_text_bytes(requests: &[Request], reads: &BTreeMap<String, Read>) -> usize {
     let of = |r: &Request| {
         if let Request::Operation(key, Operation::Edit(edit)) = r
@@ -263,7 +264,7 @@ fn characters(text: &Value) -> Value {
     Value::encode(&Data::List(characters.map(|c| Data::Int(u32::from(c).into())).collect()))
 }
 
-/// What a change of a list makes of a stored text.
+/// Applies a list change to a stored string.
 pub fn edit_text(change: &Change, text: &Value, version: u64, value_bytes_max: usize) -> store::Outcome {
     let record = Record { version, value: Some(characters(text)) };
     change.apply(&record, value_bytes_max)
@@ -310,7 +311,7 @@ mod tests {
     fn run(store: &Store, log: &mut Log, text: &str) -> String {
         let requests = list(text);
         let reads = store.reads(log, &requests);
-        let outcomes = execute(log, &requests, reads, 1 << 20).expect("it is little");
+        let outcomes = execute(log, &requests, reads, 1 << 20).expect("within the edit limit");
         let texts: Vec<String> = outcomes.iter().map(|o| o.json().expect("is shown").write()).collect();
         texts.join(" ")
     }
@@ -406,7 +407,7 @@ mod tests {
         let mut log = Log::default();
         let requests = list(r#"[{"read":"a"},{"write":{"a":{"type":"as_is","value":2}}}]"#);
         let reads = BTreeMap::from([("a".to_owned(), Read::Timeout)]);
-        let out = execute(&mut log, &requests, reads, 1 << 20).expect("it is little");
+        let out = execute(&mut log, &requests, reads, 1 << 20).expect("within the edit limit");
         assert_eq!(out, [Outcome::Timeout, Outcome::Timeout]);
         assert_eq!(log.failed_keys(), ["a"]);
     }

@@ -1,16 +1,15 @@
-//! Stored values and JSON, both ways.
+//! Conversion between stored values and JSON.
 //!
-//! A value travels as `{"type":"as_is","value":J}`, bytes as `{"type":"as_bin","value":"BASE64"}`. What JSON has
-//! no form for inside a value, bytes and doubles that are no numbers, travels as an object of the same two
-//! members; an object that would look like one is wrapped once more in `as_is`.
+//! A value is sent as `{"type":"as_is","value":J}`, and bytes as `{"type":"as_bin","value":"BASE64"}`. Nested data
+//! that JSON cannot represent (bytes and non-finite doubles) is sent as a tagged object with the same two members.
+//! A real object that looks like a tagged one is escaped by wrapping it in `as_is`.
 //!
-//! Keeps:
-//! 1. A value that is written and parsed again is the same, for every value within the limits whose texts have no U+0000, which
-//!    Scalaris refuses: nothing is lost between this
-//!    interface and gRPC.
-//! 2. A client's JSON that is stored and written again says the same.
+//! Invariants:
+//! 1. Every value within the limits round-trips through JSON, unless a string contains U+0000, which Scalaris
+//!    rejects. Nothing is lost between this interface and gRPC.
+//! 2. A client's JSON has the same meaning after it is stored and serialized again.
 //!
-//! Differs from Scalaris: a list and a string are never the same thing; arrays inside objects are lists too.
+//! Differences from Scalaris: a list and a string are always distinct, and arrays inside objects are lists too.
 
 use crate::call::Reject;
 use crate::json::{Json, write_string};
@@ -22,14 +21,14 @@ use std::collections::BTreeMap;
 use store::value::{DEPTH_MAX, Members, View};
 use store::{Data, Value};
 
-/// Integers with more digits do not travel: writing one down takes time that grows with the square.
+/// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
 pub const INTEGER_DIGITS_MAX: usize = 1 << 16;
-/// The bits of the largest integer with so many digits: what can be written can be read.
+/// The bit length of the largest such integer, so that every value that can be written can also be read.
 const INTEGER_BITS_MAX: u64 = 217_706;
 
-/// What stands before a value of the type `as_is`.
+/// The JSON prefix of a value of type `as_is`.
 const AS_IS: &str = r#"{"type":"as_is","value":"#;
-/// Room for that, quotation marks and the closing brace.
+/// Capacity for that prefix, quotation marks and the closing brace.
 const TYPE_BYTES: usize = 32;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -39,12 +38,12 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true),
 );
 
-/// A stored value that this interface cannot show.
+/// A stored value that this interface cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an integer of more than {INTEGER_DIGITS_MAX} digits")]
 pub struct NotShown;
 
-/// The bytes in base64; blanks are skipped, as Ruby's encoder breaks lines.
+/// Decodes base64. Whitespace is skipped, because Ruby's encoder inserts line breaks.
 pub fn bytes_of_base64(text: &str) -> Option<Vec<u8>> {
     let text: Vec<u8> = text.bytes().filter(|b| !b.is_ascii_whitespace()).collect();
     BASE64.decode(text).ok()
@@ -55,12 +54,12 @@ pub fn base64_of_bytes(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
 
-/// Whether it has the form of a value with its type, be it a valid one or not.
+/// Whether `json` has the shape of a typed value, valid or not.
 pub(crate) fn is_typed(json: &Json) -> bool {
     matches!(json, Json::Object(members) if pair(members).is_some())
 }
 
-/// A client's `{"type": ..., "value": ...}`.
+/// Parses a typed value: `{"type": ..., "value": ...}`.
 pub fn value_of_typed(json: &Json) -> Result<Value, Reject> {
     let Json::Object(members) = json else {
         return Err(Reject::misshapen(format!(
@@ -69,7 +68,7 @@ pub fn value_of_typed(json: &Json) -> Result<Value, Reject> {
         )));
     };
     let Some((name, inner)) = pair(members) else {
-        return Err(Reject::invalid("a value has exactly the two members \"type\" and \"value\""));
+        return Err(Reject::invalid("a value must have exactly the two members \"type\" and \"value\""));
     };
     match (name, inner) {
         ("as_is", inner) => value_of_json(inner),
@@ -86,12 +85,12 @@ pub fn value_of_typed(json: &Json) -> Result<Value, Reject> {
     }
 }
 
-/// A client's value without a type.
+/// Parses an untyped value.
 pub fn value_of_json(json: &Json) -> Result<Value, Reject> {
     Ok(Value::encode(&data_of_json(json, 0)?))
 }
 
-/// A stored value for a client.
+/// Serializes a stored value as a typed value.
 pub fn typed_of_value(value: &Value) -> Result<Json, NotShown> {
     let mut out = String::with_capacity(value.as_bytes().len() + TYPE_BYTES);
     write_typed(&mut out, value)?;
@@ -114,7 +113,7 @@ fn typed(name: &str, value: Json) -> Json {
     Json::object([("type", Json::string(name)), ("value", value)])
 }
 
-/// What a JSON value is, for messages.
+/// Names the type of a JSON value, for error messages.
 pub fn kind(json: &Json) -> &'static str {
     match json {
         Json::Null => "null",
@@ -165,7 +164,7 @@ fn object(members: &[(String, Json)], level: usize) -> Result<BTreeMap<String, D
 
 fn number(text: &str) -> Result<Data, Reject> {
     if text.contains(['.', 'e', 'E']) {
-        return text.parse().map(Data::Double).map_err(|_| Reject::invalid("a number that is none"));
+        return text.parse().map(Data::Double).map_err(|_| Reject::invalid("invalid number"));
     }
     let count = text.len();
     if count > INTEGER_DIGITS_MAX {
@@ -173,23 +172,23 @@ fn number(text: &str) -> Result<Data, Reject> {
             "an integer of {count} digits, the limit is {INTEGER_DIGITS_MAX}"
         )));
     }
-    text.parse::<BigInt>().map(Data::Int).map_err(|_| Reject::invalid("a number that is none"))
+    text.parse::<BigInt>().map(Data::Int).map_err(|_| Reject::invalid("invalid number"))
 }
 
-/// An object that stands for something else.
+/// The meaning of a tagged object.
 enum Marked<'a> {
-    /// What JSON has no form for.
+    /// Data that JSON cannot represent.
     Data(Data),
-    /// An object that looks like a mark.
+    /// An escaped object that looks like a tagged one.
     Wrapped(&'a [(String, Json)]),
 }
 
-/// Outermost, bytes have a type of their own and need no mark.
+/// Recognizes a tagged object. At the top level, bytes have their own type and need no tag.
 fn marked(members: &[(String, Json)], is_outermost: bool) -> Option<Marked<'_>> {
     let (name, inner) = pair(members)?;
     match (name, inner) {
         ("as_bin", Json::String(text)) if !is_outermost => {
-            // Only the encoding that would be sent back.
+            // Accept only the canonical encoding, so that the value round-trips.
             let bytes = bytes_of_base64(text)?;
             (base64_of_bytes(&bytes) == *text).then_some(Marked::Data(Data::Bytes(bytes)))
         }
@@ -247,7 +246,7 @@ fn write_view(out: &mut String, view: View<'_>, is_outermost: bool) -> Result<()
     Ok(())
 }
 
-/// Whether [`marked`] would take the JSON of these members for a mark.
+/// Whether the JSON of these members would be parsed as a tagged object.
 fn looks_marked(mut members: Members<'_>, is_outermost: bool) -> bool {
     let (Some(("type", View::String(name))), Some(("value", inner)), None) =
         (members.next(), members.next(), members.next())
@@ -256,7 +255,7 @@ fn looks_marked(mut members: Members<'_>, is_outermost: bool) -> bool {
     };
     match (name, inner) {
         ("as_is", View::Object(inner)) => looks_marked(inner, is_outermost),
-        // These two are written as marks themselves.
+        // These two are serialized as tagged objects themselves.
         ("as_is", View::Bytes(_)) => !is_outermost,
         ("as_is", View::Double(d)) => !d.is_finite(),
         ("as_bin" | "as_double", View::String(text)) => {
@@ -267,7 +266,7 @@ fn looks_marked(mut members: Members<'_>, is_outermost: bool) -> bool {
     }
 }
 
-/// A double as Erlang writes it.
+/// Formats a double as Erlang does.
 fn double(d: f64) -> Json {
     if !d.is_finite() {
         let text = match (d.is_nan(), d.is_sign_negative()) {

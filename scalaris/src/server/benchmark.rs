@@ -1,4 +1,4 @@
-//! `run_benchmark_incr` and `run_benchmark_read`: a short load through this node, measured.
+//! `run_benchmark_incr` and `run_benchmark_read`: a short benchmark that runs through this node.
 //!
 //! Source: Scalaris, `bench:increment/2`, `bench:quorum_read/2`, `bench_json_helper`.
 
@@ -18,19 +18,19 @@ use tokio::time::Instant;
 
 const THREADS: usize = 10;
 const ITERATIONS: usize = 500;
-/// A thread that takes longer ends before its last iteration.
+/// The benchmark stops early after this time.
 const TIME_MAX: Duration = Duration::from_secs(30);
 /// One benchmark at a time.
 static RUNNING: Mutex<()> = Mutex::const_new(());
 
-/// What the threads did.
+/// The measurements of all threads.
 #[derive(Default)]
 struct Measured {
     times_ms: Vec<f64>,
     aborts: usize,
 }
 
-/// Keys that are deleted however a benchmark ends; its future is dropped when the client goes away.
+/// Deletes the benchmark's keys on drop, which also covers cancellation when the client disconnects.
 struct Removed<N: Node> {
     node: N,
     runtime: Handle,
@@ -49,7 +49,7 @@ impl<N: Node> Drop for Removed<N> {
                     Err(_) => false,
                 };
                 if !is_done {
-                    tracing::debug!(key, "the node stops: the key of a benchmark stays");
+                    tracing::debug!(key, "cannot delete a benchmark key: the node is stopping");
                 }
             }
         });
@@ -77,7 +77,7 @@ impl<N: Node> Server<N> {
         Ok(self.figures(&measured, wall_s))
     }
 
-    /// All threads in turn: one operation of each is under way at once.
+    /// Runs the simulated threads in lockstep, each with one operation in flight.
     async fn threads(
         &self,
         keys: &[String],

@@ -1,4 +1,4 @@
-//! What the ring and this process say of themselves: the page `monitor`, and the ring's size.
+//! Ring and process information: the page `monitor`, and the ring's size.
 
 use super::{Server, ok};
 use crate::call::MonitorCall;
@@ -11,15 +11,15 @@ use dht::{Reply, Request as Ask};
 use ring::members::MemberState;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A ring's size is waited for no longer than this, whatever is asked.
+/// The upper limit for a client's timeout when waiting for the ring's size.
 const RING_SIZE_WAIT_MAX: Duration = Duration::from_secs(300);
-/// Between two looks at the ring's size.
+/// The polling interval for the ring's size.
 const RING_SIZE_PAUSE: Duration = Duration::from_millis(100);
-/// There is no Erlang here; the member has to be a string.
+/// kvnode has no Erlang version, but clients require a string.
 pub(super) const ERLANG_VERSION: &str = "none";
 
 impl<N: Node> Server<N> {
-    /// The program as Scalaris' version.
+    /// The value reported as `scalaris_version`.
     pub(super) fn version(&self) -> Json {
         Json::String(format!("kvnode {}", self.facts().version))
     }
@@ -33,7 +33,7 @@ impl<N: Node> Server<N> {
         Ok(members)
     }
 
-    /// The nodes of this process.
+    /// The number of nodes in this process.
     pub(super) fn nodes_here(&self) -> usize {
         1 + self.node.process().map_or(0, |p| p.names().len())
     }
@@ -51,7 +51,7 @@ impl<N: Node> Server<N> {
                 let nodes = members.len();
                 Ok(ok(Json::object([("total_load", Json::integer(load)), ("nodes", Json::integer(nodes))])))
             }
-            // What other nodes measured is theirs to tell.
+            // Both report only this node's measurements.
             MonitorCall::NodePerformance | MonitorCall::ServicePerformance => {
                 Ok(ok(self.shared.latencies.json(self.node.seconds())))
             }

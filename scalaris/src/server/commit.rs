@@ -1,4 +1,4 @@
-//! The commit of a transaction's log: the one place that knows how many keys it takes.
+//! Commits a transaction log. Only this module distinguishes single-key from multi-key commits.
 
 use super::{Changed, Server};
 use crate::envelope::Error;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use store::{Change, Condition, Key, Seen};
 
 impl<N: Node> Server<N> {
-    /// Commits a log. A transaction of one key is a plain change on condition of what was seen.
+    /// Commits a log. A single-key transaction becomes a plain write, conditional on the version read.
     pub(super) async fn commit(&self, log: Log) -> Result<Outcome, Error> {
         let failed = log.failed_keys();
         if !failed.is_empty() {
@@ -64,7 +64,7 @@ impl<N: Node> Server<N> {
         }
     }
 
-    /// Whether a key that was only read is as it was.
+    /// Checks that a key that was only read is unchanged.
     async fn validate(&self, key: String, entry: &Entry) -> Result<Outcome, Error> {
         Ok(match self.get(&key).await? {
             Ok((value, version)) => {

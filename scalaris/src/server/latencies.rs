@@ -1,4 +1,4 @@
-//! How long operations took, for the last hour: count, sum and sum of squares in slots of ten seconds.
+//! Operation latencies of the last hour: count, sum and sum of squares in slots of ten seconds.
 
 use crate::json::Json;
 use core::time::Duration;
@@ -22,7 +22,7 @@ struct Slot {
 pub(super) struct Latencies(Mutex<VecDeque<Slot>>);
 
 impl Latencies {
-    /// Notes an operation that took so long, at this second.
+    /// Records the latency of an operation that finished at `now_s`.
     pub(super) fn note(&self, now_s: u64, took: Duration) {
         let (start_s, ms) = (now_s / SLOT_SECONDS * SLOT_SECONDS, took.as_secs_f64() * 1000.0);
         let mut slots = self.0.lock();
@@ -41,7 +41,7 @@ impl Latencies {
         }
     }
 
-    /// Averages and deviations in milliseconds, by the second in which their slot began.
+    /// Means and standard deviations in milliseconds, keyed by the start of their slot.
     pub(super) fn json(&self, now_s: u64) -> Json {
         let from_s = now_s.saturating_sub(SPAN_SECONDS);
         let slots = self.0.lock();

@@ -1,4 +1,4 @@
-//! Operations on keys: alone, as steps of a transaction, and the delete that counts replicas.
+//! Operations on keys: auto-commit operations, transaction steps, and the delete that reports replica counts.
 
 use super::{Changed, Server, as_outcome};
 use crate::call::{Edit, Operation, Request};
@@ -17,15 +17,15 @@ use std::collections::BTreeMap;
 use store::{Change, Condition, Data, Key, Refusal, Value};
 use tokio::time::Instant;
 
-/// Operations that commit by themselves, at once.
+/// The maximum number of concurrent operations in `req_list_commit_each`.
 const EACH_AT_ONCE: usize = 50;
-/// How often an edit of a text is tried again when the text changes meanwhile.
+/// The maximum number of attempts to edit a string as a list, if it changes concurrently.
 const EDITS_MAX: usize = 8;
-/// A delete waits at least so long: Scalaris counts whole seconds, and takes 0 for the next moment.
+/// The minimum timeout of a delete. Scalaris counts whole seconds, and treats 0 as the next tick.
 const DELETE_WAIT_MIN: Duration = Duration::from_secs(1);
 
 impl<N: Node> Server<N> {
-    /// One operation that commits by itself.
+    /// Executes one auto-commit operation.
     pub(super) async fn single(&self, key: &str, operation: &Operation) -> Result<Json, Error> {
         let began = Instant::now();
         let outcome = self.operation(key, operation).await?;
@@ -43,7 +43,7 @@ impl<N: Node> Server<N> {
         }
     }
 
-    /// What came of a read.
+    /// Converts the reply to a read into an outcome.
     pub(super) fn read(&self, key: &str, reply: Reply) -> Result<Outcome, Error> {
         Ok(match self.got(key, reply)? {
             Ok((value, _)) => value.map_or(Outcome::NotFound, Outcome::Value),
@@ -51,7 +51,7 @@ impl<N: Node> Server<N> {
         })
     }
 
-    /// The value and version of a key, or what the client is told instead.
+    /// Reads the value and version of a key, or returns the outcome to report instead.
     pub(super) async fn get(&self, key: &str) -> Result<Result<(Option<Value>, u64), Outcome>, Error> {
         let reply = self.ask(Ask::Get { key: Key::new(key.as_bytes()) }).await?;
         self.got(key, reply)
@@ -71,7 +71,7 @@ impl<N: Node> Server<N> {
             {
                 self.node.convert(transaction::text_bytes(text)).await;
                 match transaction::edit_text(&first, text, version, self.facts().value_bytes_max) {
-                    // A text is a list of characters: what is made of it replaces it, if it is still there.
+                    // A string is a list of characters. Replace it with the edited list, unless it has changed.
                     store::Outcome::Write(Some(list)) => {
                         change = Change::Put { value: list, condition: Condition::Version(version) };
                         continue;
@@ -104,13 +104,13 @@ impl<N: Node> Server<N> {
         }
         Err(refused(
             TOO_MANY_OPERATIONS,
-            "the request list is too long; nothing was done",
+            "the request list is too long; nothing was applied",
             &format!("it has {n} operations, the limit is {limit}"),
             "send it in several steps",
         ))
     }
 
-    /// Operations that commit by themselves, some at once; those on the same key in any order.
+    /// Executes auto-commit operations, several concurrently. Operations on the same key run in any order.
     pub(super) async fn commit_each(&self, operations: Vec<(String, Operation)>) -> Result<Json, Error> {
         self.check_length(operations.len())?;
         let mut results = Vec::with_capacity(operations.len());
@@ -120,7 +120,7 @@ impl<N: Node> Server<N> {
             for (outcome, (key, _)) in self.at_once(some).await.into_iter().zip(some) {
                 let outcome = as_outcome(outcome, key);
                 bytes += value_bytes(&outcome);
-                // The others were done: that one cannot be shown is said of it alone.
+                // The other operations were applied, so only this result reports that it cannot be returned.
                 let shown = if bytes > self.facts().values_bytes_max { None } else { outcome.json().ok() };
                 results.push(shown.unwrap_or_else(unshown));
             }
@@ -129,7 +129,7 @@ impl<N: Node> Server<N> {
         Ok(Json::Array(results))
     }
 
-    /// All of them under way at once.
+    /// Executes all operations concurrently.
     pub(super) async fn at_once(&self, some: &[(String, Operation)]) -> Vec<Result<Outcome, Error>> {
         let mut waiting: Vec<_> = some.iter().map(|(k, o)| Box::pin(self.operation(k, o))).collect();
         let mut outcomes: Vec<Option<Result<Outcome, Error>>> = some.iter().map(|_| None).collect();
@@ -158,11 +158,11 @@ impl<N: Node> Server<N> {
         } else {
             let reads = self.reads(&log, requests).await?;
             self.node.convert(transaction::edited_text_bytes(requests, &reads)).await;
-            // Each operation may take apart whatever was sent or read.
+            // Each operation may decode any value that was sent or read.
             self.node.convert_again(requests.len()).await;
             let outcomes = transaction::execute(&mut log, requests, reads, self.facts().value_bytes_max)
                 .map_err(too_much_edited)?;
-            // Before the commit: an error says that nothing was done.
+            // Serialize before the commit, because an error response means that nothing was applied.
             let mut results = self.shown(&outcomes)?;
             if transaction::commits(requests) {
                 results.extend(self.shown(&[self.commit(core::mem::take(&mut log)).await?])?);
@@ -173,7 +173,7 @@ impl<N: Node> Server<N> {
         Ok(Json::object([("tlog", Json::String(log.token())), ("results", Json::Array(results))]))
     }
 
-    /// Reads what a step needs; all reads are under way at once.
+    /// Reads the keys that a step needs, concurrently.
     async fn reads(&self, log: &Log, requests: &[Request]) -> Result<BTreeMap<String, Read>, Error> {
         let looked_at = transaction::keys_looked_at(requests);
         let (mut waiting, mut bytes) = (Vec::new(), 0);
@@ -189,7 +189,7 @@ impl<N: Node> Server<N> {
                     absent.push(key);
                     continue;
                 }
-                // That it is there is all that matters of what is written over.
+                // For a key that is only overwritten, existence matters but the value does not.
                 Ok((Some(_), version)) if !looked_at.contains(key.as_str()) => {
                     Read::State { value: Some(Value::encode(&Data::Null)), version }
                 }
@@ -210,7 +210,8 @@ impl<N: Node> Server<N> {
         Ok(reads)
     }
 
-    /// Reads keys that are not there as transactions do: their commit compares the number up to which that is known.
+    /// Reads missing keys transactionally, to get the index up to which they are known to be absent. The commit
+    /// validates against that index.
     async fn absent(&self, keys: Vec<String>) -> Result<BTreeMap<String, Read>, Error> {
         let steps = keys.iter().map(|k| Step { key: Key::new(k.as_bytes()), change: None }).collect();
         let reply = self.ask(Ask::Transact(Box::new(Transact { steps, ..Transact::default() }))).await?;
@@ -224,15 +225,15 @@ impl<N: Node> Server<N> {
         };
         let mut read = |key: &String| match entries.remove(&Key::new(key.as_bytes())) {
             Some(e) => Read::State { value: e.value.flatten(), version: e.seen.number() },
-            // Somebody has locked it for long.
+            // Another transaction has held the key's lock for too long.
             None => Read::Timeout,
         };
         let all: Vec<Read> = keys.iter().map(&mut read).collect();
         Ok(keys.into_iter().zip(all).collect())
     }
 
-    /// Deletes a key at all replicas. A delete is decided once and holds for every replica, so the answer
-    /// counts all of them or none.
+    /// Deletes a key. The delete is one consensus decision for all replicas, so the response counts either all of
+    /// them or none.
     pub(super) async fn delete(&self, key: &str, timeout: Duration) -> Result<Json, Error> {
         let replicas = usize::from(self.status().await?.replication_factor);
         let counted = |n: usize, word: &str| {
@@ -248,13 +249,13 @@ impl<N: Node> Server<N> {
         match changed {
             Changed::Done => Ok(counted(replicas, "ok")),
             Changed::Refused { refusal: Refusal::NotFound, .. } => Ok(counted(0, "undef")),
-            // What else keeps a key from being deleted is a transaction's hold on it.
+            // The only other reason to refuse a delete is a transaction's lock.
             Changed::Refused { .. } => Ok(counted(0, "locks_set")),
             Changed::Failed(f) => self.change_failed(f, key).map(|_| delete_timeout()),
         }
     }
 
-    /// Notes how long an operation took.
+    /// Records the latency of an operation.
     pub(super) fn took(&self, began: Instant) {
         self.shared.latencies.note(self.node.seconds(), began.elapsed());
     }
@@ -263,7 +264,7 @@ impl<N: Node> Server<N> {
         if let Reply::Value { value, version } = reply {
             return Ok(Ok((value, version)));
         }
-        // Transactions have held the key for long.
+        // Transactions have held the key's lock for too long.
         if matches!(reply, Reply::Refused { refusal: Refusal::Locked, .. }) {
             return Ok(Err(Outcome::Timeout));
         }
@@ -275,7 +276,7 @@ impl<N: Node> Server<N> {
     }
 
     fn shown(&self, outcomes: &[Outcome]) -> Result<Vec<Json>, Error> {
-        // The same long value may have been read a thousand times.
+        // The same large value may have been read a thousand times.
         if outcomes.iter().map(value_bytes).sum::<usize>() > self.facts().values_bytes_max {
             return Err(self.answer_too_long());
         }
@@ -285,9 +286,9 @@ impl<N: Node> Server<N> {
     fn answer_too_long(&self) -> Error {
         refused(
             TOO_MANY_OPERATIONS,
-            "the values of the request list are too long; nothing was done",
+            "the values of the request list are too long; nothing was applied",
             &format!(
-                "those that it reads have together more than {} MiB",
+                "the values that it reads total more than {} MiB",
                 self.facts().values_bytes_max >> 20
             ),
             "ask for fewer keys at once",
@@ -298,13 +299,13 @@ impl<N: Node> Server<N> {
 fn too_much_edited(e: TooMuchEdited) -> Error {
     refused(
         TOO_MANY_OPERATIONS,
-        "the request list edits long lists too often; nothing was done",
+        "the request list edits long lists too often; nothing was applied",
         &e.to_string(),
         "add and remove all items of a list in one operation",
     )
 }
 
-/// The length of the value that an outcome shows.
+/// The size of the value in an outcome.
 fn value_bytes(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Value(value) | Outcome::KeyChanged(value) => value.as_bytes().len(),
@@ -317,7 +318,7 @@ fn value_bytes(outcome: &Outcome) -> usize {
     }
 }
 
-/// The result of an operation whose value cannot be written as JSON, or is too much for the answer.
+/// The result of an operation whose value cannot be serialized as JSON, or does not fit in the response.
 fn unshown() -> Json {
     Json::object([("status", Json::string("fail")), ("reason", Json::string("not_shown"))])
 }
@@ -330,7 +331,7 @@ fn delete_timeout() -> Json {
     ])
 }
 
-/// Whether the text that an edit was to replace is not there any more: a missing key counts as the empty list.
+/// Whether the string that an edit was to replace changed concurrently. A missing key counts as the empty list.
 fn is_changed_meanwhile(edit: &Edit, refused: &Refusal) -> bool {
     match refused {
         Refusal::VersionDiffers => true,
@@ -349,7 +350,7 @@ fn single_committed(key: &str, operation: &Operation, outcome: Outcome) -> Vec<O
     match outcome {
         Outcome::Ok | Outcome::Value(_) => vec![outcome, Outcome::Ok],
         Outcome::NotFound if is_read => vec![outcome, Outcome::Ok],
-        // The operation itself can always be done; what failed is its commit.
+        // Buffering the write always succeeds; it is the commit that failed.
         Outcome::Timeout | Outcome::Abort(_) if !is_read => vec![Outcome::Ok, outcome],
         Outcome::NotFound
         | Outcome::NotAList

@@ -1,4 +1,4 @@
-//! A page as HTTP: which requests it takes, and how its answers look.
+//! The HTTP layer of a page: accepted methods, body limits and response headers.
 
 use super::Server;
 use crate::body::Kind;
@@ -15,7 +15,7 @@ const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 impl<N: Node> Server<N> {
-    /// Answers a request for `page`, of whose body it may leave a part.
+    /// Handles an HTTP request for `page`. It may leave part of the body unread.
     pub async fn answer<B>(&self, page: Page, head: &Parts, body: &mut B) -> Response<String>
     where
         B: BodyExt + Send + Unpin,
@@ -47,14 +47,14 @@ impl<N: Node> Server<N> {
         response
     }
 
-    /// The JSON that answers a body which was posted to `page`, and is within the limit.
+    /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
     pub async fn answer_body(&self, page: Page, kind: Kind, body: &[u8]) -> String {
         self.node.convert(body.len()).await;
         let calls = envelope::calls_within(page, kind, body, &|bytes| self.node.reserve(bytes));
         self.answer_calls(calls).await
     }
 
-    /// The same for a body that was taken apart already.
+    /// Returns the JSON response to a body that is already parsed.
     pub async fn answer_calls(&self, calls: Calls) -> String {
         let are_quick = match &calls {
             Calls::One(item) => is_quick(item),
@@ -73,7 +73,7 @@ impl<N: Node> Server<N> {
         B::Error: Into<Box<dyn core::error::Error + Send + Sync>>,
     {
         let limit = self.facts().body_bytes_max;
-        // A body of unknown length is refused as Scalaris does; one that announces too much is not waited for.
+        // As in Scalaris, a chunked body is rejected. An oversized body is rejected without reading it.
         let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
         let announced = body.size_hint().lower();
         let kind = Kind::of_header(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes));
@@ -115,7 +115,7 @@ fn is_quick(item: &Item) -> bool {
     }
 }
 
-/// What whoever may not ask is answered.
+/// The response to an unauthenticated or unauthorized caller.
 pub fn refusal(code: StatusCode, error: Error) -> Response<String> {
     let answer = envelope::answer(Json::Null, Err(error));
     respond(code, envelope::body_of(&Answers::One(Some(answer))))

@@ -1,7 +1,7 @@
-//! `range_read`: what the replicas between two positions hold, from every process of the ring.
+//! `range_read`: lists the replicas' contents between two ring positions, across all processes.
 //!
-//! Each process tells what its own nodes hold (`range_read_here`, a method of ours); the one that was asked puts
-//! the answers together. Below replication: a key is listed once for each replica.
+//! Each process reports its own nodes (`range_read_here`, a kvnode extension), and the process that received the
+//! call merges the results. It works below the replication layer: a key is listed once per replica.
 
 use super::Server;
 use crate::call::Page;
@@ -20,20 +20,20 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one process may take to read its own memory.
 const TIMEOUT_HERE: Duration = Duration::from_secs(4);
-/// An answer with more entries or bytes is refused: the range is to be cut.
+/// A result with more entries or bytes is rejected; the client must split the range.
 const ENTRIES_MAX: usize = 100_000;
 const BYTES_MAX: usize = 32 << 20;
 
-/// Entries, and whether everybody answered in time.
+/// The entries so far, and whether every node answered in time.
 struct Found {
     entries: Vec<(Position, Json)>,
-    /// The length of the values, about.
+    /// The approximate size of the values.
     bytes: usize,
     is_whole: bool,
 }
 
 impl<N: Node> Server<N> {
-    /// What the whole ring holds from `from` to `to`; the whole ring if they are equal.
+    /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
     pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
         let mut found = self.here(from, to).await?;
         let mut asked = vec![self.facts().client_addr];
@@ -75,13 +75,13 @@ impl<N: Node> Server<N> {
         Ok(shown(found))
     }
 
-    /// What the nodes of this process hold.
+    /// Lists the entries on the nodes of this process.
     pub(super) async fn range_read_here(&self, from: Position, to: Position) -> Result<Json, Error> {
         Ok(shown(self.here(from, to).await?))
     }
 
     async fn here(&self, from: Position, to: Position) -> Result<Found, Error> {
-        // A range that begins behind its end goes over the end of the ring.
+        // A range that starts after its end wraps around the ring.
         let ranges = match from < to {
             true => vec![(from, to)],
             false if from == to => vec![(0, Position::MAX)],
@@ -98,7 +98,7 @@ impl<N: Node> Server<N> {
     }
 }
 
-/// Reads one node's memory page by page; false if it stopped meanwhile.
+/// Scans one node page by page. Returns false if the node stopped during the scan.
 async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut Found) -> Result<bool, Error> {
     let mut after = None;
     loop {
@@ -140,7 +140,7 @@ fn check_size(found: &Found) -> Result<(), Error> {
     }
     Err(refused(
         VALUE_TOO_LONG,
-        "the range holds too much for one answer",
+        "the range holds too much data for one response",
         &format!("it is more than {ENTRIES_MAX} entries or {BYTES_MAX} bytes"),
         "read smaller ranges, from one position to the next",
     ))
@@ -155,7 +155,7 @@ fn shown(mut found: Found) -> Json {
     ])
 }
 
-/// The entries in an answer, or why the process refused; none if it is neither.
+/// Parses another process's HTTP response into entries or its error. Returns `None` if it is malformed.
 fn understood(answer: Vec<u8>) -> Option<Result<Found, Error>> {
     let text = String::from_utf8(answer).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
@@ -179,7 +179,7 @@ fn understood(answer: Vec<u8>) -> Option<Result<Found, Error>> {
     Some(Ok(Found { entries: positioned.collect::<Option<_>>()?, bytes: body.len(), is_whole }))
 }
 
-/// The error of another process, as it is.
+/// Parses another process's error, to pass it on unchanged.
 fn refusal(error: Json) -> Option<Error> {
     let mut error = members(error)?;
     let Json::Number(code) = take(&mut error, "code")? else { return None };

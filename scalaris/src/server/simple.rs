@@ -1,6 +1,6 @@
-//! The answer to a [`Simple`] call.
+//! The response to a [`FastPathCall`].
 //!
-//! Keeps: it is, byte for byte, that of [`Server::answer_calls`].
+//! Invariant: it is byte-for-byte identical to that of [`Server::answer_calls`].
 
 use super::Server;
 use crate::envelope::{self, Answers, Error};
@@ -13,7 +13,7 @@ use dht::Reply;
 use store::Refusal;
 
 impl<N: Node> Server<N> {
-    /// Makes `out` the JSON that answers the call, by the core's reply, which `took` so long.
+    /// Replaces `out` with the JSON response for the core's `reply`, and records `took` as the latency.
     pub fn answer_simple(&self, call: Simple, reply: Reply, took: Duration, out: &mut String) {
         let note = || self.shared.latencies.note(self.node.seconds(), took);
         let value = if let Reply::Value { value, .. } = &reply { value.as_ref() } else { None };

@@ -19,7 +19,7 @@ fn status(word: &str) -> Json {
     Json::object([("status", Json::string(word))])
 }
 
-/// How a process is named: the name of an Erlang node, made of the overlay address.
+/// Formats a process name like an Erlang node name, from the overlay address.
 fn process_name(overlay: SocketAddr) -> Json {
     Json::String(format!("kvnode_{}@{}", overlay.port(), overlay.ip()))
 }
@@ -64,8 +64,8 @@ impl<N: Node> Server<N> {
         self.node.process().ok_or_else(|| {
             refused(
                 NOT_IMPLEMENTED,
-                "this server does not start or end nodes; nothing was done",
-                "it was started without a process around it",
+                "this server does not start or stop nodes; nothing was changed",
+                "it was started without a process manager",
                 "use a node that 'kvnode' runs",
             )
         })
@@ -144,17 +144,17 @@ fn is_own(own: &Status, name: &str) -> bool {
     own.node.id.to_string() == name
 }
 
-/// The process answers clients through its first node; that one ends with the process.
+/// A process serves clients through its first node, which therefore cannot be stopped alone.
 fn own_node(name: &str) -> Error {
     refused(
         NOT_IMPLEMENTED,
-        "the first node of a process ends with the process; nothing was done",
-        &format!("{name} is the node through which this process answers"),
-        "end the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
+        "the first node of a process ends with the process; nothing was changed",
+        &format!("{name} is the node through which this process serves clients"),
+        "stop the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
     )
 }
 
-/// The memory that the process has now, by the kernel's account; 0 where there is none.
+/// The resident set size of the process, or 0 if the kernel does not report it.
 fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or_default();
