@@ -1,9 +1,9 @@
-//! A bank under faults: money moves between accounts, and whoever adds all of it up finds it all.
+//! The bank workload: concurrent transfers between accounts under faults must preserve the total.
 //!
-//! Keeps:
-//! 1. Every total of a committed read-only transaction is exact.
-//! 2. A transfer that was acknowledged is there at the end: its receipt was written with it.
-//! 3. At the end every account can be written at once: no lock is left.
+//! Invariants:
+//! 1. Every committed read-only transaction sees the exact total.
+//! 2. An acknowledged transfer is durable: the receipt written in the same transaction exists at the end.
+//! 3. At the end, every account can be written without delay: no lock has leaked.
 
 use crate::campaign::Campaign;
 use crate::door::Doors;
@@ -20,7 +20,7 @@ use store::Data;
 const ACCOUNTS: u64 = 1000;
 const BALANCE: i64 = 100;
 const CLIENTS: usize = 32;
-/// So many of the clients add all accounts up, again and again.
+/// The number of clients that repeatedly sum all accounts.
 const AUDITORS: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(10);
 const LOCK_FREE_WITHIN: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ struct Books {
     aborted: u64,
     unknown: u64,
     wrong: Vec<String>,
-    /// Of each client: the last acknowledged receipt, and those of unknown outcome after it.
+    /// Per client: the last acknowledged receipt, and later receipts whose outcome is unknown.
     receipts: Vec<(usize, i64, BTreeSet<i64>)>,
 }
 
@@ -153,7 +153,7 @@ async fn moved(tx: Transaction, pair: [String; 2], amount: i64, slip: String, n:
 }
 
 impl Campaign {
-    /// Rounds of kills and partitions while the bank is open.
+    /// Runs rounds of kills and network partitions under the bank workload.
     pub(crate) fn bank(&mut self) -> Res<()> {
         self.start()?;
         let doors = self.fleet.doors.clone();
@@ -185,8 +185,8 @@ impl Campaign {
         });
         let books = std::mem::take(&mut *books.lock().unwrap_or_else(PoisonError::into_inner));
         self.tally.count("transfers committed", books.transfers);
-        self.tally.count("totals added up by transactions", books.totals);
-        self.tally.count("transactions not done", books.aborted);
+        self.tally.count("totals read by transactions", books.totals);
+        self.tally.count("transactions not applied", books.aborted);
         self.tally.count("transactions of unknown outcome", books.unknown);
         if let Err(why) = self.close_bank(&doors, &books) {
             self.fail(self.options.rounds, &why);
@@ -210,7 +210,7 @@ impl Campaign {
         self.runtime.block_on(opened).map_err(|e| format!("the accounts cannot be opened: {e}"))
     }
 
-    /// What must hold when all is quiet again.
+    /// Checks the invariants after the workload and the faults have stopped.
     fn close_bank(&mut self, doors: &Doors, books: &Books) -> Res<()> {
         if let Some(wrong) = books.wrong.first() {
             return Err(format!("{} wrong totals: {wrong}", books.wrong.len()));
@@ -224,9 +224,9 @@ impl Campaign {
             slowest = slowest.max(began.elapsed());
             added.map_err(|e| format!("{} cannot be written: {e:?}", account(n)))?;
         }
-        self.tally.time("the slowest write of an account at rest", slowest);
+        self.tally.time("slowest write to an idle account", slowest);
         if slowest > LOCK_FREE_WITHIN {
-            return Err(format!("a write of an account at rest took {slowest:?}: a lock was left"));
+            return Err(format!("a write to an idle account took {slowest:?}: a lock has leaked"));
         }
         let answers = self.runtime.block_on(kv.batch(&accounts())).map_err(|e| e.to_string())?;
         let total = sum(&answers).map_err(|e| e.to_string())?;

@@ -1,4 +1,4 @@
-//! Rounds of a fault under load: each begins and ends at full strength, and its history is checked by itself.
+//! Rounds of fault injection under load. Each starts and ends fully replicated, and its history is checked alone.
 
 use crate::cold::Cold;
 use crate::fleet::Fleet;
@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// After a fault has ended, and after a node was lost of more than R, all must be well again this soon.
+/// The target for recovery after a fault ends, or after a ring of more than R nodes loses one.
 pub(crate) const HEAL_LIMIT: Duration = Duration::from_secs(10);
-/// Who is not well by then will not be.
+/// A round fails if the ring has not recovered after this time.
 const PATIENCE: Duration = Duration::from_secs(45);
 
 const DRAWN: [Fault; 8] = [
@@ -33,13 +33,13 @@ const DRAWN: [Fault; 8] = [
 const DRAWN_FOR_THE_BANK: [Fault; 6] =
     [Fault::Kill, Fault::Kill, Fault::One, Fault::Halves, Fault::OneWay, Fault::Partial];
 
-/// What a run came to.
+/// The results of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) rounds: u64,
     pub(crate) distributions: BTreeMap<String, Distribution>,
     pub(crate) counts: BTreeMap<String, u64>,
-    /// What must never happen.
+    /// One line for each failed round.
     pub(crate) failures: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ impl Tally {
         for (_, op) in history.iter() {
             self.count("operations", 1);
             match &op.outcome {
-                Outcome::Failed(why) => self.count(&format!("operations not done: {why}"), 1),
+                Outcome::Failed(why) => self.count(&format!("operations not applied: {why}"), 1),
                 Outcome::Unknown => self.count("operations of unknown outcome", 1),
                 Outcome::Value { .. } | Outcome::Changed { .. } | Outcome::Refused { .. } => {
                     self.count("operations answered", 1);
@@ -74,7 +74,7 @@ pub(crate) struct Campaign {
     pub(crate) draw: Draw,
     pub(crate) cold: Cold,
     pub(crate) tally: Tally,
-    /// What happens in the present round, for people.
+    /// The human-readable timeline of the current round.
     pub(crate) story: Vec<String>,
     began: Instant,
 }
@@ -99,7 +99,7 @@ impl Campaign {
         })
     }
 
-    /// Notes what happens, with its time.
+    /// Adds a timestamped event to the timeline.
     pub(crate) fn tell(&mut self, what: String) {
         self.story.push(format!("{:9.3} {what}", self.began.elapsed().as_secs_f64()));
     }
@@ -123,7 +123,7 @@ impl Campaign {
             if let Err(why) = result {
                 self.fail(round, &why);
                 let is_enough = self.tally.failures.len() >= self.options.failures_max;
-                // Accounts do not outlive a ring.
+                // The accounts would not survive recreating the ring.
                 if is_enough || self.options.fault == Fault::Bank {
                     return Ok(());
                 }
@@ -137,7 +137,7 @@ impl Campaign {
             }
         }
         let written = self.cold.len();
-        println!("reading the {written} keys that were left alone");
+        println!("reading the {written} cold keys");
         let all = self.cold.verify(&self.runtime, &self.fleet.doors, &mut self.draw, true);
         if let Err(why) = all {
             self.fail(self.options.rounds, &why);
@@ -166,7 +166,7 @@ impl Campaign {
         let checked = order::check(&history).map_err(|v| v.to_string());
         match &checked {
             Ok(undecided) => {
-                self.tally.count("keys whose search was given up", u64::try_from(*undecided).unwrap_or(0))
+                self.tally.count("keys with an inconclusive check", u64::try_from(*undecided).unwrap_or(0))
             }
             Err(_) => self.save("history", &history_text(&history)),
         }
@@ -179,14 +179,14 @@ impl Campaign {
         self.cold.verify(&self.runtime, &doors, &mut self.draw, false)
     }
 
-    /// Waits for full strength after the fault has ended.
+    /// Waits until the ring is fully replicated after the fault has ended.
     fn heal(&mut self) -> Res<()> {
         let took = self.fleet.wait_full_strength(PATIENCE)?;
         let pieces = (0..self.fleet.len()).filter_map(|p| self.fleet.status(p).ok()).map(|s| s.pieces).max();
-        self.tell(format!("full strength after {took:?}, at most {pieces:?} pieces at a node"));
-        let most = self.tally.counts.entry("pieces at a node at most".to_owned()).or_default();
+        self.tell(format!("fully replicated after {took:?}, at most {pieces:?} partitions per node"));
+        let most = self.tally.counts.entry("maximum partitions per node".to_owned()).or_default();
         *most = (*most).max(u64::from(pieces.unwrap_or(0)));
-        self.tally.time("time from the end of the fault to full strength", took);
+        self.tally.time("time from the end of the fault to full replication", took);
         if took > HEAL_LIMIT {
             self.tally.count("slow: not healed within 10 s", 1);
             println!("slow: {took:?}\n{}", self.story.join("\n"));
@@ -222,12 +222,12 @@ impl Campaign {
             Fault::Home => self.home(load),
             Fault::Stall => self.stall(),
             Fault::Rolling | Fault::Upgrade | Fault::Bank | Fault::Start => {
-                Err("not a fault of rounds".to_owned())
+                Err("this fault does not run in rounds".to_owned())
             }
         }
     }
 
-    /// Keeps what shows a failed round.
+    /// Records a failed round and saves its diagnostics.
     pub(crate) fn fail(&mut self, round: u64, why: &str) {
         let state = self.fleet.describe();
         let story = self.story.join("\n");
@@ -246,7 +246,7 @@ impl Campaign {
         }
     }
 
-    /// The totals, as a table of the documentation wants them.
+    /// Prints the totals in the form that the documentation's tables use.
     pub(crate) fn report(&self) {
         println!("\n{} rounds in {:.0} s", self.tally.rounds, self.began.elapsed().as_secs_f64());
         for (name, d) in &self.tally.distributions {

@@ -1,5 +1,5 @@
-//! Keys that are written once and then left alone while rounds of faults go over them: what a memory that was
-//! lost without anybody noticing would be missed by.
+//! Cold keys: written once, then left untouched through many rounds of faults. They reveal silent data loss that
+//! keys which are constantly overwritten would hide.
 
 use crate::door::Doors;
 use harness::Res;
@@ -42,7 +42,7 @@ impl Cold {
         }
     }
 
-    /// Reads some of them, or all, each at some node.
+    /// Reads back a sample of the keys, or all of them, each at a random node.
     pub(crate) fn verify(&self, runtime: &Runtime, doors: &Doors, draw: &mut Draw, all: bool) -> Res<()> {
         let keys: Vec<&String> = self.known.keys().collect();
         let chosen: Vec<&String> =

@@ -1,4 +1,4 @@
-//! The way to one node for clients.
+//! The client endpoints of the nodes under test.
 
 use client::{Client, Error};
 use std::collections::BTreeMap;
@@ -6,20 +6,20 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
-/// Longer than one attempt of a node needs, and short enough to see many calls in a round.
+/// Longer than one attempt takes, and short enough for many calls per round.
 const LOAD_DEADLINE: Duration = Duration::from_secs(2);
-/// A status is asked for anew rather than waited for.
+/// Short, because retrying a status request is better than waiting for it.
 const STATUS_DEADLINE: Duration = Duration::from_millis(700);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// One node as clients see it.
 #[derive(Debug)]
 pub(crate) struct Door {
-    /// Where it answers clients.
+    /// The node's client address.
     pub(crate) endpoint: String,
     /// Whether it is expected to serve now.
     is_open: watch::Sender<bool>,
-    /// By deadline.
+    /// Cached clients, by deadline.
     clients: Mutex<BTreeMap<Duration, Client>>,
 }
 
@@ -38,21 +38,21 @@ impl Door {
 
     /// Returns when the node is not expected to serve any more.
     pub(crate) async fn closed(&self) {
-        // The sender lives as long as this door.
+        // It cannot fail, because `self` holds the sender.
         let _ = self.is_open.subscribe().wait_for(|open| !*open).await;
     }
 
-    /// A client that asks this node and no other.
+    /// A client that uses only this node.
     pub(crate) async fn client(&self) -> Result<Client, Error> {
         self.client_with(LOAD_DEADLINE).await
     }
 
-    /// The same for questions that are soon asked again.
+    /// A client for polling this node, with a short deadline.
     pub(crate) async fn status_client(&self) -> Result<Client, Error> {
         self.client_with(STATUS_DEADLINE).await
     }
 
-    /// The same with this deadline.
+    /// A client that uses only this node, with the given deadline.
     pub(crate) async fn client_with(&self, deadline: Duration) -> Result<Client, Error> {
         let mut clients = self.clients.lock().await;
         if let Some(client) = clients.get(&deadline) {
@@ -69,7 +69,7 @@ impl Door {
     }
 }
 
-/// The doors of all nodes, by place.
+/// The endpoints of all nodes, by slot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Doors(Arc<RwLock<Vec<Arc<Door>>>>);
 
@@ -77,7 +77,7 @@ impl Doors {
     pub(crate) fn set(&self, place: usize, door: Arc<Door>) {
         let mut doors = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(d) = doors.get_mut(place) {
-            // Who waits for a node that is replaced waits no longer.
+            // Wake the clients that are waiting on the replaced node.
             d.set_open(false);
             *d = door;
         } else {

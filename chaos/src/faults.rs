@@ -1,4 +1,4 @@
-//! What is done to the nodes in a round.
+//! The faults that a round can inject.
 
 use crate::campaign::Campaign;
 use crate::options::Fault;
@@ -10,15 +10,15 @@ use harness::load::{Client as _, Fate};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// The survivors of a crash must be at full strength again within this.
+/// The survivors of a crash must be fully replicated again within this time.
 const SURVIVORS_PATIENCE: Duration = Duration::from_secs(45);
-/// A node answers within its `--operation-deadline`, 5 s, and a bit for a busy machine.
+/// A node's `--operation-deadline`, 5 s, plus slack for a busy machine.
 const ANSWER_LIMIT: Duration = Duration::from_secs(6);
-/// A partition that lasts so long is long enough for a question to come to its deadline.
+/// The duration range of a network partition that is long enough for a request to reach its deadline.
 const LONG_MS: (u64, u64) = (6700, 7500);
-/// Small packets are noticed, and told to all, within this.
+/// An MTU black hole must be detected and reported to all nodes within this time.
 const NAMED_WITHIN: Duration = Duration::from_secs(15);
-/// A node that is alone knows that it is after this.
+/// An isolated node has detected its isolation after this time.
 const KNOWS_AFTER: Duration = Duration::from_millis(1400);
 
 impl Campaign {
@@ -32,7 +32,7 @@ impl Campaign {
         self.tally.time(&format!("writes blocked, {what}"), blocked);
     }
 
-    /// kill -9 of one node, and what may follow it.
+    /// Kills one node with SIGKILL, then restarts or replaces it.
     pub(crate) fn kill(&mut self, load: &Load) -> Res<()> {
         let victim = self.any_place();
         let began = Instant::now();
@@ -45,15 +45,15 @@ impl Campaign {
                 self.fleet.start_at_others(victim)?;
                 self.fleet.wait_full_strength(SURVIVORS_PATIENCE)?;
                 self.note_blocked(load, "kill -9 and instant restart", began, Instant::now());
-                self.tally.time("time from kill -9 and instant restart to full strength", began.elapsed());
+                self.tally.time("time from kill -9 and instant restart to full replication", began.elapsed());
             }
             way => {
                 self.tell(format!("kill -9 of {victim}"));
                 self.fleet.kill(victim)?;
                 self.fleet.wait_full_strength(SURVIVORS_PATIENCE)?;
-                self.tell("full strength without it".to_owned());
+                self.tell("fully replicated without it".to_owned());
                 self.note_blocked(load, "kill -9", began, Instant::now());
-                self.tally.time("time from kill -9 to full strength of the others", began.elapsed());
+                self.tally.time("time from kill -9 to full replication of the others", began.elapsed());
                 let began = Instant::now();
                 if way == 1 {
                     self.fleet.move_away(victim)?;
@@ -62,13 +62,13 @@ impl Campaign {
                 self.fleet.start_at_others(victim)?;
                 self.fleet.wait_full_strength(SURVIVORS_PATIENCE)?;
                 self.note_blocked(load, "a node joins", began, Instant::now());
-                self.tally.time("time from start to full strength with a new node", began.elapsed());
+                self.tally.time("time from start to full replication with a new node", began.elapsed());
             }
         }
         Ok(())
     }
 
-    /// SIGSTOP of one node, for less or more than every time-out, and SIGCONT.
+    /// Pauses one node with SIGSTOP, for less or more than every timeout, then resumes it.
     pub(crate) fn pause(&mut self, load: &Load) -> Res<()> {
         let victim = self.any_place();
         let length =
@@ -127,8 +127,8 @@ impl Campaign {
         Ok(())
     }
 
-    /// Large packets between one node and the others are lost, as where an overlay network has a wrong MTU. The others must say
-    /// so, and from then on no call may fail, at that node neither.
+    /// Drops large packets between one node and the others, as in an overlay network with a wrong MTU. The others
+    /// must report it, and from then on no call may fail, not even at that node.
     pub(crate) fn packets(&mut self, load: &Load) -> Res<()> {
         let victim = self.any_place();
         let size = self.draw.pick(&[600, 999, 1300, 1450]).unwrap_or(999);
@@ -142,11 +142,11 @@ impl Campaign {
                 break;
             }
             if began.elapsed() > NAMED_WITHIN {
-                return Err(format!("nobody names {name} within {NAMED_WITHIN:?}: {findings:?}"));
+                return Err(format!("{name} was not reported within {NAMED_WITHIN:?}: {findings:?}"));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        self.tally.time("time until small packets are named", began.elapsed());
+        self.tally.time("time until the MTU problem is reported", began.elapsed());
         std::thread::sleep(Duration::from_secs(1));
         let named = Instant::now();
         std::thread::sleep(Duration::from_secs(4));
@@ -156,7 +156,7 @@ impl Campaign {
         if failed.is_empty() { Ok(()) } else { Err(format!("calls failed: {failed:?}")) }
     }
 
-    /// The directions that are cut, the places that clients should not count on, and a sentence.
+    /// Returns the links to cut (directed), the slots that clients should not rely on, and a description.
     fn shape(&mut self, shape: Fault) -> (Vec<(usize, usize)>, Vec<usize>, String) {
         let n = self.fleet.len();
         let mut order: Vec<usize> = (0..n).collect();
@@ -168,20 +168,20 @@ impl Campaign {
         match shape {
             Fault::Halves => {
                 let (few, many) = order.split_at(n / 2);
-                (both_ways(few, many), few.to_vec(), format!("{few:?} and {many:?} are apart"))
+                (both_ways(few, many), few.to_vec(), format!("{few:?} cut off from {many:?}"))
             }
             Fault::OneWay => match self.draw.below(3) {
-                0 => (others().map(|o| (a, o)).collect(), vec![a], format!("nobody hears {a}")),
-                1 => (others().map(|o| (o, a)).collect(), vec![a], format!("{a} hears nobody")),
-                _ => (vec![(a, b)], vec![a, b], format!("{b} does not hear {a}")),
+                0 => (others().map(|o| (a, o)).collect(), vec![a], format!("{a} cannot send")),
+                1 => (others().map(|o| (o, a)).collect(), vec![a], format!("{a} cannot receive")),
+                _ => (vec![(a, b)], vec![a, b], format!("{b} cannot receive from {a}")),
             },
             Fault::Partial if self.draw.chance(500) && n >= 5 => {
                 let (left, right) = order[1..].split_at(n / 2);
-                let what = format!("{left:?} and {right:?} are apart, both see {a}");
+                let what = format!("{left:?} cut off from {right:?}, both reach {a}");
                 (both_ways(left, right), left.to_vec(), what)
             }
             Fault::Partial => {
-                (both_ways(&[a], &[b]), vec![a], format!("{a} and {b} are apart, others see both"))
+                (both_ways(&[a], &[b]), vec![a], format!("{a} cut off from {b}, others reach both"))
             }
             Fault::One
             | Fault::Kill
@@ -194,14 +194,14 @@ impl Campaign {
             | Fault::Rolling
             | Fault::Upgrade
             | Fault::Bank
-            | Fault::Start => (both_ways(&[a], &order[1..]), vec![a], format!("{a} is alone")),
+            | Fault::Start => (both_ways(&[a], &order[1..]), vec![a], format!("{a} is isolated")),
         }
     }
 
-    /// A node that is alone has at most one replica of a key: it must say so, in time, and do nothing.
+    /// An isolated node has at most one replica of a key, so it must reject requests in time and apply nothing.
     fn ask_lonely(&mut self, place: usize) -> Res<()> {
         let Some(key) = self.cold.any() else { return Ok(()) };
-        // What the others have not missed yet may still be answered from before.
+        // Immediately after the cut, a request may still be answered from earlier state.
         std::thread::sleep(Duration::from_millis(200));
         let endpoint = format!("{}:{}", self.fleet.address(place), harness::process::CLIENT_PORT);
         let asked = |change: bool, after: Duration| {
@@ -227,21 +227,21 @@ impl Campaign {
             ("late write", asked(true, KNOWS_AFTER)),
         ];
         for (what, thread) in questions {
-            let (said, took) = thread.join().map_err(|_| "a question panicked".to_owned())??;
+            let (said, took) = thread.join().map_err(|_| "a request thread panicked".to_owned())??;
             let is_refused = said.contains("Unavailable");
-            // What is asked before the others are missed may be on its way to them.
+            // A write sent before the node detects its isolation may already be on its way to the peers.
             let is_unknown = what == "early write" && said.contains("DeadlineExceeded");
             if !(is_refused || is_unknown) || took > ANSWER_LIMIT {
-                return Err(format!("{what} at node {place}, which is alone, after {took:?}: {said}"));
+                return Err(format!("{what} at isolated node {place}, after {took:?}: {said}"));
             }
             let word = if is_refused { "unavailable" } else { "unknown" };
-            self.tally.count(&format!("{what}s at a lonely node answered {word}"), 1);
-            self.tally.time(&format!("time until a lonely node answers a {what}"), took);
+            self.tally.count(&format!("{what}s at an isolated node answered {word}"), 1);
+            self.tally.time(&format!("time until an isolated node answers a {what}"), took);
         }
         Ok(())
     }
 
-    /// The first node is killed and started again with itself to join, as a container's restart does.
+    /// Kills the first node and restarts it with only itself as seed, as a container restart does.
     pub(crate) fn home(&mut self, load: &Load) -> Res<()> {
         let ring = self.fleet.status(1)?.ring;
         let pause = if self.draw.chance(300) { Duration::ZERO } else { self.draw.millis(0, 3000) };
@@ -253,7 +253,7 @@ impl Campaign {
         self.fleet.start(0, &[own])?;
         let restarted = Instant::now();
         let mut seen = BTreeSet::new();
-        // Clients that know only the first node do not wait until all is well.
+        // Clients that know only the first node do not wait for the ring to recover.
         if let Some(d) = self.fleet.doors.all().first() {
             d.set_open(true);
         }
@@ -270,10 +270,10 @@ impl Campaign {
                 break;
             }
             if restarted.elapsed() > limit {
-                return Err(format!("the first node did not come home within {limit:?}; rings: {seen:?}"));
+                return Err(format!("the first node did not rejoin within {limit:?}; rings: {seen:?}"));
             }
         }
-        self.tally.time("time from its start to full strength", restarted.elapsed());
+        self.tally.time("time from its start to full replication", restarted.elapsed());
         self.note_blocked(load, "the first node restarts", began, Instant::now());
         if seen.iter().any(|r| *r != ring) {
             self.tally.count("the first node served in a ring of its own for a moment", 1);
@@ -282,7 +282,7 @@ impl Campaign {
         if now == ring { Ok(()) } else { Err(format!("the ring is {now}, and was {ring}")) }
     }
 
-    /// Nobody runs, or nobody hears anybody, for long.
+    /// Pauses all nodes, or takes all links down, for a long time.
     pub(crate) fn stall(&mut self) -> Res<()> {
         let places: Vec<usize> = (0..self.fleet.len()).collect();
         let length = self.options.stall;

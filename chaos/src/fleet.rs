@@ -1,4 +1,4 @@
-//! The nodes of a run: real processes, each in its place of the network.
+//! The nodes of a run: real processes, each in its own network namespace (its slot).
 
 use crate::door::{Door, Doors};
 use crate::network::{Cut, Narrow, Network, namespace};
@@ -28,7 +28,7 @@ pub(crate) enum Release {
 #[derive(Debug)]
 struct Member {
     address: Ipv4Addr,
-    /// What it runs from its next start on.
+    /// The release to run from the next start on.
     release: Release,
     child: Option<Child>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Places for `n` nodes; none is started yet.
+    /// Creates slots for `n` nodes, without starting any.
     pub(crate) fn new(n: usize, runtime: Arc<Runtime>, logs: PathBuf) -> Res<Fleet> {
         std::fs::create_dir_all(&logs).map_err(|e| format!("cannot make {}: {e}", logs.display()))?;
         let mut fleet = Fleet {
@@ -73,7 +73,7 @@ impl Fleet {
         self.members.len()
     }
 
-    /// Whether there are more nodes than a machine has processors for.
+    /// Whether there are more nodes than a typical machine has CPUs for.
     fn is_crowd(&self) -> bool {
         self.len() > 9
     }
@@ -90,14 +90,14 @@ impl Fleet {
         self.doors.all().iter().map(|d| d.endpoint.clone()).collect()
     }
 
-    /// Chooses, by place, the program that each node runs from its next start on.
+    /// Chooses, by slot, the program that each node runs from its next start on.
     pub(crate) fn use_release(&mut self, release_at: impl Fn(usize) -> Release) {
         for (place, member) in self.members.iter_mut().enumerate() {
             member.release = release_at(place);
         }
     }
 
-    /// Gives the place an address that no node had before, so that whatever starts there is a stranger.
+    /// Gives the slot an unused address, so that the ring does not recognize the next node that starts there.
     pub(crate) fn move_away(&mut self, place: usize) -> Res<()> {
         self.addresses_used += 1;
         let [high, low] = self.addresses_used.to_be_bytes();
@@ -122,7 +122,7 @@ impl Fleet {
         let path = self.logs.join(format!("{:04}-{place}-{address}-{release:?}.log", self.starts));
         let log = File::create(&path).map_err(|e| format!("cannot write {}: {e}", path.display()))?;
         let join: Vec<String> = join.iter().map(Ipv4Addr::to_string).collect();
-        // `ip netns exec` becomes the program, so signals reach the node itself.
+        // `ip netns exec` execs the program, so signals reach the node itself.
         let child = Command::new("ip")
             .args(["netns", "exec", &namespace(place)])
             .arg(program)
@@ -140,20 +140,20 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts a node that joins at the others.
+    /// Starts a node with all other nodes as seeds.
     pub(crate) fn start_at_others(&mut self, place: usize) -> Res<()> {
         let others: Vec<Ipv4Addr> =
             (0..self.len()).filter(|p| *p != place).map(|p| self.address(p)).collect();
         self.start(place, &others)
     }
 
-    /// Starts everybody; the first creates the ring.
+    /// Starts all nodes. The first one bootstraps the ring.
     pub(crate) fn start_all(&mut self) -> Res<()> {
         let first = self.address(0);
         (0..self.len()).try_for_each(|p| self.start(p, &[first]))
     }
 
-    /// A new ring with new nodes at new addresses, after whatever happened to the one before.
+    /// Clears all faults and replaces the ring with a new one at new addresses.
     pub(crate) fn start_over(&mut self) -> Res<()> {
         self.network.set_links(true)?;
         self.network.cut(&[], None)?;
@@ -165,7 +165,7 @@ impl Fleet {
         self.wait_full_strength(Duration::from_secs(30)).map(|_| ())
     }
 
-    /// Ends a node at once, without a word to anybody.
+    /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, place: usize) -> Res<()> {
         self.close(place);
         let Some(mut child) = self.members.get_mut(place).and_then(|m| m.child.take()) else { return Ok(()) };
@@ -185,7 +185,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until a node that was told to end has ended.
+    /// Waits for a signalled node to exit.
     pub(crate) fn wait_exit(&mut self, place: usize, limit: Duration) -> Res<ExitStatus> {
         let began = Instant::now();
         let Some(mut child) = self.members.get_mut(place).and_then(|m| m.child.take()) else {
@@ -203,25 +203,25 @@ impl Fleet {
         }
     }
 
-    /// Nodes that ended though nobody ended them.
+    /// Describes the nodes that exited unexpectedly.
     pub(crate) fn ended_by_themselves(&mut self) -> Vec<String> {
         let mut out = Vec::new();
         for (place, m) in self.members.iter_mut().enumerate() {
             if let Some(Ok(Some(status))) = m.child.as_mut().map(Child::try_wait) {
-                out.push(format!("node {place} at {} ended by itself: {status}", m.address));
+                out.push(format!("node {place} at {} exited unexpectedly: {status}", m.address));
                 m.child = None;
             }
         }
         out
     }
 
-    /// Packets in these directions, by place, are lost from now on, and no others.
+    /// Drops all packets in these directions, given by slot. Replaces all earlier filters.
     pub(crate) fn cut(&self, cuts: &[(usize, usize)]) -> Res<()> {
         let cuts: Vec<Cut> = cuts.iter().map(|(a, b)| (self.address(*a), self.address(*b))).collect();
         self.network.cut(&cuts, None)
     }
 
-    /// Larger packets than this between a node and the others are lost from now on, and no others.
+    /// Drops packets larger than `size` between one node and the others. Replaces all earlier filters.
     pub(crate) fn narrow(&self, place: usize, size: u16) -> Res<()> {
         let others = (0..self.len()).filter(|p| *p != place).map(|p| self.address(p)).collect();
         self.network.cut(&[], Some(Narrow { node: self.address(place), others, size }))
@@ -242,36 +242,36 @@ impl Fleet {
     }
 
     fn door(&self, place: usize) -> Res<Arc<Door>> {
-        self.doors.all().get(place).cloned().ok_or_else(|| format!("there is no place {place}"))
+        self.doors.all().get(place).cloned().ok_or_else(|| format!("there is no slot {place}"))
     }
 
-    /// What a node says of itself.
+    /// Fetches a node's status.
     pub(crate) fn status(&self, place: usize) -> Res<StatusResponse> {
         let door = self.door(place)?;
         self.runtime.block_on(async {
-            // Many nodes on one machine are slow to answer, and not to be kept busy by the question.
+            // Many nodes on one machine respond slowly, and quick retries would add to their load.
             let made = if self.is_crowd() { door.client().await } else { door.status_client().await };
             let kv = made.map_err(|e| format!("node {place}: {e}"))?;
             kv.status().await.map_err(|e| format!("node {place}: {e}"))
         })
     }
 
-    /// Waits until all that run see each other, and every key has all its replicas; how long that took. Clients
-    /// are sent to every node that is a member.
+    /// Waits until all running nodes see each other and every key is fully replicated, and returns how long that
+    /// took. Opens each node's endpoint to clients once the node is a member.
     pub(crate) fn wait_full_strength(&self, limit: Duration) -> Res<Duration> {
         let began = Instant::now();
         loop {
             match self.weakness() {
                 None => return Ok(began.elapsed()),
                 Some(why) if began.elapsed() >= limit => {
-                    return Err(format!("no full strength within {limit:?}: {why}"));
+                    return Err(format!("not fully replicated within {limit:?}: {why}"));
                 }
                 Some(_) => std::thread::sleep(if self.is_crowd() { PAUSE_OF_A_CROWD } else { PAUSE }),
             }
         }
     }
 
-    /// What is missing for full strength.
+    /// Why the ring is not fully replicated, if it is not.
     fn weakness(&self) -> Option<String> {
         let running = self.running();
         let mut rings = Vec::new();
@@ -316,7 +316,7 @@ impl Fleet {
         }
     }
 
-    /// Everything that every node says of itself, for people.
+    /// Dumps each node's status, members and ring, for diagnostics.
     pub(crate) fn describe(&self) -> String {
         let mut out = String::new();
         for place in self.running() {

@@ -1,9 +1,9 @@
-//! Real processes under real faults, in a network of their own, checked by what their clients saw.
+//! Fault injection on real processes in a private network, checked against the clients' histories.
 //!
-//! The histories are judged by the simulator's checkers: a key's operations have an order that agrees with real
-//! time, additions count once, lists keep every element, what was reported as not done never shows.
+//! The simulator's checkers verify the histories: each key is linearizable, additions are applied exactly once,
+//! lists lose no element, and an operation reported as not applied never takes effect.
 
-#![allow(clippy::disallowed_methods, reason = "this program lives in real time and uses real threads")]
+#![allow(clippy::disallowed_methods, reason = "this program uses real time and real threads")]
 
 mod bank;
 mod campaign;
@@ -28,7 +28,7 @@ use options::{Fault, Options, USAGE};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Asks whether this machine can run anything.
+/// A flag that only checks whether this machine supports a run.
 const CAN_RUN: &str = "--can-run";
 
 fn directory(options: &Options) -> PathBuf {

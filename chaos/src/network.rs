@@ -2,8 +2,8 @@
 //!
 //! Clients are in the bridge's own namespace, so that no filter between nodes touches them.
 //!
-//! Keeps:
-//! 1. All filters change in one step, so a partition has no moment at which half of it holds.
+//! Invariants:
+//! 1. All filters change atomically, so a network partition is never half applied.
 
 use harness::Res;
 use std::fmt::Write;
@@ -23,7 +23,7 @@ pub(crate) struct Network {
 /// A direction in which packets are lost.
 pub(crate) type Cut = (Ipv4Addr, Ipv4Addr);
 
-/// Larger packets than `size` are lost between a node and others.
+/// Drops packets larger than `size` between `node` and `others`.
 #[derive(Debug)]
 pub(crate) struct Narrow {
     pub(crate) node: Ipv4Addr,
@@ -45,7 +45,7 @@ pub(crate) fn namespace(place: usize) -> String {
 }
 
 impl Network {
-    /// Builds the bridge and so many namespaces, without addresses yet.
+    /// Builds the bridge and one namespace per slot, without addresses.
     pub(crate) fn build(places: usize) -> Res<Network> {
         let mounted = Command::new("mount").args(["-t", "tmpfs", "none", "/run"]).status();
         if !mounted.is_ok_and(|s| s.success()) {
@@ -61,21 +61,21 @@ impl Network {
             ip(&format!("link add v{place} type veth peer name eth0 netns {ns}"))?;
             ip(&format!("link set v{place} master br0 up"))?;
             ip(&format!("-n {ns} link set lo up"))?;
-            // What the kernel would cut into packets behind the filters is cut before them.
+            // Disable segmentation offload, so that the filters see packets at their real size.
             ip(&format!("-n {ns} link set eth0 gso_max_segs 1"))?;
             ip(&format!("-n {ns} link set eth0 up"))?;
         }
         Ok(Network { places })
     }
 
-    /// Gives a node's place this address, and takes away the one before.
+    /// Replaces a slot's address.
     pub(crate) fn set_address(&self, place: usize, address: Ipv4Addr) -> Res<()> {
         let ns = namespace(place);
         ip(&format!("-n {ns} addr flush dev eth0 scope global"))?;
         ip(&format!("-n {ns} addr add {address}/16 dev eth0"))
     }
 
-    /// From now on exactly these directions lose every packet, or the larger ones.
+    /// Replaces all filters: drops every packet on `cuts`, and large packets as `narrow` says.
     pub(crate) fn cut(&self, cuts: &[Cut], narrow: Option<Narrow>) -> Res<()> {
         let mut rules = String::from("table bridge chaos\ndelete table bridge chaos\ntable bridge chaos {\n");
         rules.push_str("chain forward {\ntype filter hook forward priority 0;\n");

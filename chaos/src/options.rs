@@ -1,19 +1,19 @@
-//! What a run is to do.
+//! Command-line options.
 
 use std::time::Duration;
 
 pub(crate) const USAGE: &str =
-    "kvnode-chaos: real processes under real faults, checked by what their clients saw
+    "kvnode-chaos: fault injection on real processes, checked against the clients' histories
 
-  --fault NAME       what happens in each round (all):
+  --fault NAME       the fault to inject in each round (all):
                        kill             kill -9 of one node; restarted in several ways
                        pause            SIGSTOP and SIGCONT of one node
                        restart          SIGTERM of one node, restarted at the same address
                        partition-one, partition-halves, partition-one-way, partition-partial
-                       packets          one node is reached by small packets only; it is named, and no call may fail
-                       all              one of the above, drawn
+                       packets          an MTU black hole at one node; it must be reported, then no call may fail
+                       all              one of the above, at random
                      or a campaign of its own:
-                       home             kill -9 of the first node, restarted with itself to join
+                       home             kill -9 of the first node, restarted with itself as the only seed
                        stall            all nodes paused at once, or all links down, for --stall
                        rolling          every node in turn stopped and started; no call may fail
                        upgrade          the same, from the last release to this one and back
@@ -22,17 +22,17 @@ pub(crate) const USAGE: &str =
   --versions NAME    current, or mixed: every second node runs the last release (current)
   --rounds N         how many rounds (10)
   --nodes N          how many nodes, 3 to 9 (5); up to 200 with --fault start
-  --seed S           what is drawn from (1)
-  --clients W,M      writers of one key each, and clients that do everything (24,8)
+  --seed S           random seed (1)
+  --clients W,M      single-key writers, and clients with a mixed workload (24,8)
   --stall SECONDS    how long a stall lasts (30)
-  --failures N       stop after so many failed rounds (3)
-  --limit SECONDS    the run ends after this, whatever happens (3600)
+  --failures N       stop after this many failed rounds (3)
+  --limit SECONDS    hard time limit for the run (3600)
 
-KVNODE_CHAOS_DIR names the directory for logs and evidence (target/chaos), WIRE_TEST_BINARY a program that is
-there already. tests/build-previous builds the last release, or WIRE_TEST_PREVIOUS_BINARY names its program.
-Exit code 77: this machine cannot give the namespaces that a run needs.";
+KVNODE_CHAOS_DIR names the directory for logs and diagnostics (target/chaos), and WIRE_TEST_BINARY a prebuilt
+kvnode. tests/build-previous builds the last release, or WIRE_TEST_PREVIOUS_BINARY names its binary.
+Exit code 77: this machine cannot create the namespaces that a run needs.";
 
-/// What happens in a round.
+/// The fault or campaign to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Kill,
@@ -78,7 +78,7 @@ pub(crate) struct Options {
     pub(crate) rounds: u64,
     pub(crate) nodes: usize,
     pub(crate) seed: u64,
-    /// Writers and mixers.
+    /// The numbers of single-key writers and of mixed-workload clients.
     pub(crate) clients: (usize, usize),
     pub(crate) stall: Duration,
     pub(crate) failures_max: usize,
@@ -101,7 +101,7 @@ impl Options {
         let mut args = args.iter();
         while let Some(flag) = args.next() {
             let value = args.next().ok_or_else(|| format!("{flag} needs a value\n\n{USAGE}"))?;
-            let wrong = || format!("{flag} {value}: not understood\n\n{USAGE}");
+            let wrong = || format!("{flag} {value}: invalid option or value\n\n{USAGE}");
             let number = |text: &str| text.parse::<u64>().map_err(|_| wrong());
             let size = |text: &str| text.parse::<usize>().map_err(|_| wrong());
             match flag.as_str() {
@@ -120,7 +120,7 @@ impl Options {
                 _ => return Err(wrong()),
             }
         }
-        // A fault of one node is to be a small one for the ring, and still to be noticed.
+        // The ring must be large enough to tolerate one faulty node, and small enough for the fault to matter.
         o.nodes = o.nodes.clamp(3, if o.fault == Fault::Start { 200 } else { 9 });
         Ok(o)
     }

@@ -1,8 +1,8 @@
-//! What clients did and saw, in the simulator's own words, so that its checkers judge it.
+//! Records client operations as a simulator history, so that the simulator's checkers can verify them.
 //!
-//! Keeps:
-//! 1. An operation's first moment is taken before it is sent and its last one after its answer came, so what the
-//!    history orders was ordered in truth.
+//! Invariants:
+//! 1. An operation is timestamped before it is sent and after its response arrives, so every order in the
+//!    history held in real time.
 
 use client::{Client, Error, Outcome as Fate};
 use ring::Time;
@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use store::{Change, Data, Key, Refusal, Value};
 
-/// What is answered later is not answered soon.
+/// An operation that is pending for longer counts as failed.
 const SOON: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Recorder {
         inner.1.complete(id, outcome, at);
     }
 
-    /// What began after a moment and was not answered, or not soon.
+    /// The operations that started after `moment` and failed or are overdue.
     pub(crate) fn failed_since(&self, moment: Instant) -> Vec<String> {
         let began = moment.saturating_duration_since(self.began);
         let began = Time::from_micros(u64::try_from(began.as_micros()).unwrap_or(u64::MAX));
@@ -55,18 +55,18 @@ impl Recorder {
         failed.map(|(key, op)| format!("{key:?}: {op}")).collect()
     }
 
-    /// Everything so far.
+    /// A copy of the history so far.
     pub(crate) fn history(&self) -> History {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
     }
 }
 
-/// Does one operation, and tells what came of it.
+/// Performs one operation and returns its outcome.
 pub(crate) async fn perform(kv: &Client, key: &str, action: &Action) -> Outcome {
     attempt(kv, key, action).await.unwrap_or_else(|e| failed(&e))
 }
 
-/// Does one operation; an error is an answer that shows nothing of the key.
+/// Performs one operation. Only errors that reveal nothing about the key's state are returned as errors.
 pub(crate) async fn attempt(kv: &Client, key: &str, action: &Action) -> Result<Outcome, Error> {
     let change = match action {
         Action::Get => {
@@ -101,7 +101,7 @@ fn elements(list: &Value) -> Vec<Value> {
     if let Data::List(items) = list.decode() { items.iter().map(Value::encode).collect() } else { Vec::new() }
 }
 
-/// The state of the key that an error shows, if it shows all of it.
+/// The key's state as revealed by an error, if the error reveals all of it.
 fn refused(e: &Error) -> Option<Outcome> {
     match e {
         Error::Conflict { detail, version, value: Some(value) } if detail.code == "KV-CON-003" => {
@@ -118,7 +118,7 @@ fn refused(e: &Error) -> Option<Outcome> {
     }
 }
 
-/// What an error leaves open.
+/// Classifies an error as "not applied" or "outcome unknown".
 pub(crate) fn failed(e: &Error) -> Outcome {
     match e.outcome() {
         Fate::Unknown => Outcome::Unknown,

@@ -1,5 +1,5 @@
-//! A rolling restart as an operator does it: one node after the other is told to leave, started again, and the
-//! next one waits until it is ready. Clients of the project's own kind must not notice.
+//! A rolling restart, as an operator would do it: each node is stopped gracefully and restarted, and must be ready
+//! before the next one stops. No call through `kvnode-client` may fail.
 
 use crate::campaign::Campaign;
 use crate::recorder::{Recorder, attempt, failed};
@@ -58,7 +58,7 @@ impl Caller {
 }
 
 impl Campaign {
-    /// So many passes over all nodes.
+    /// Runs one pass over all nodes per round.
     pub(crate) fn rolling(&mut self) -> Res<()> {
         self.start()?;
         for pass in 1..=self.options.rounds {
@@ -82,7 +82,7 @@ impl Campaign {
         let failures = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = Vec::new();
         for who in 0..self.options.clients.0 {
-            // Half of the clients ask whom they were told of, the others go to the home of a key.
+            // Half of the clients use only the configured endpoints; the others route to each key's node.
             let connecting = Client::builder(endpoints.clone()).routes_to_home(who % 2 == 0).connect();
             let caller = Caller {
                 who,

@@ -1,23 +1,23 @@
-//! The place where a run takes place: namespaces of its own for network, processes and mounts.
+//! Isolates a run in its own network, PID and mount namespaces.
 //!
-//! The program starts itself a second time inside. There it is process 1, so whichever way it ends (done, a
-//! panic, a signal, the death of the one outside), the kernel ends every process of the run, and with the last
-//! of them the network and its filters are gone. Nothing is left to clean up, and nothing of the machine is touched.
+//! The program re-executes itself inside them as PID 1. However it exits (normally, by panic or signal, or because
+//! the outer process died), the kernel kills every process of the run, which removes the network and its filters.
+//! No cleanup is needed, and the host is not modified.
 //!
-//! Relies on: root, `unshare`, `ip` and `nft`.
+//! Assumes: root, `unshare`, `ip` and `nft`.
 
 use harness::{Res, binary};
 use std::io::Read;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-/// The first argument of the program inside.
+/// The first argument of the inner process.
 pub(crate) const INSIDE: &str = "--inside";
-/// The exit code if the machine cannot give what a run needs.
+/// The exit code if the machine does not support a run.
 pub(crate) const SKIPPED: u8 = 77;
 
 const UNSHARE: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
-/// Tried once before anything else: what fails here is not to be had on this machine.
+/// A script that checks up front for every feature that a run needs.
 const PROBE: &str = "mount -t tmpfs none /run && mkdir /run/netns && ip netns add n0 && ip link add br0 type bridge && \
      ip link add v0 type veth peer name eth0 netns n0 && nft add table bridge chaos && \
      nft add chain bridge chaos forward '{ type filter hook forward priority 0; }'";
@@ -35,7 +35,7 @@ pub(crate) fn missing() -> Option<String> {
     }
 }
 
-/// Runs this program inside, with the same arguments.
+/// Re-executes this program inside the namespaces, with the same arguments.
 pub(crate) fn run_inside(args: &[String]) -> Res<ExitCode> {
     let me = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let mut child = Command::new("unshare")
@@ -47,20 +47,20 @@ pub(crate) fn run_inside(args: &[String]) -> Res<ExitCode> {
         .stdin(Stdio::piped())
         .spawn()
         .map_err(|e| format!("cannot run unshare: {e}"))?;
-    // Held until the end: when it closes, because this process is gone, the one inside ends.
+    // Held until the end. If this process dies, the pipe closes and the inner process exits.
     let pipe = child.stdin.take();
     let status = child.wait().map_err(|e| format!("cannot wait for the run: {e}"))?;
     drop(pipe);
     Ok(ExitCode::from(status.code().and_then(|c| u8::try_from(c).ok()).unwrap_or(1)))
 }
 
-/// Inside: ends this process, and so the run, when the one outside is gone or the time is over.
+/// Makes the inner process exit, ending the run, when the outer process dies or `limit` has passed.
 pub(crate) fn bind_life(limit: Duration) {
     std::thread::spawn(|| {
         let mut rest = Vec::new();
-        // Whatever the read says, nobody is at the other end any more.
+        // Whatever the result, the outer process is gone.
         let _ = std::io::stdin().read_to_end(&mut rest);
-        eprintln!("ended from outside");
+        eprintln!("the parent process has exited");
         std::process::exit(130);
     });
     std::thread::spawn(move || {

@@ -5,13 +5,13 @@ use harness::Res;
 use harness::grpc::{Grpc, text};
 use std::time::{Duration, Instant};
 
-/// Nodes of a large ring share few processors.
+/// The timeout grows with the ring, because its nodes share few CPUs.
 fn patience(nodes: usize) -> Duration {
     Duration::from_secs(20) + Duration::from_secs(1) * u32::try_from(nodes).unwrap_or(u32::MAX)
 }
 
 impl Campaign {
-    /// So many starts of a ring, each of nodes that were never there.
+    /// Bootstraps one new ring per round, at unused addresses.
     pub(crate) fn starts(&mut self) -> Res<()> {
         let within = patience(self.fleet.len());
         for _ in 0..self.options.rounds {
@@ -29,7 +29,7 @@ impl Campaign {
             self.tally
                 .time("time from start to the first committed write, at a joining node", began.elapsed());
             self.fleet.wait_full_strength(within)?;
-            self.tally.time("time from start to full strength", began.elapsed());
+            self.tally.time("time from start to full replication", began.elapsed());
             self.use_all()?;
             self.tally.rounds += 1;
             for place in 0..self.fleet.len() {

@@ -1,8 +1,8 @@
-//! Clients of all nodes at once.
+//! The client workload, spread over all nodes.
 //!
-//! *Writers* each write one key of their own, over and over, through nodes that are expected to serve: they tell
-//! for how long writes were blocked. *Mixers* do everything to a few shared keys, also through nodes that are cut
-//! off or dead. Keys are new in every round, so a round's history is whole.
+//! Each *writer* repeatedly writes its own key through nodes that are expected to serve, which measures how long
+//! writes were blocked. *Mixed* clients run every operation on a few shared keys, also through nodes that are
+//! partitioned or dead. Each round uses new keys, so its history is self-contained.
 
 use crate::door::{Door, Doors};
 use crate::recorder::{Recorder, perform};
@@ -86,7 +86,7 @@ impl Load {
         keys
     }
 
-    /// Ends the clients; then every key is read at every node, as the history's last word.
+    /// Stops the clients, then reads every key at every serving node to conclude the history.
     pub(crate) fn finish(&mut self, runtime: &Runtime, doors: &Doors) {
         self.stop.store(true, Ordering::Relaxed);
         runtime.block_on(async {
@@ -113,7 +113,7 @@ impl Load {
         });
     }
 
-    /// For how long a key of a writer could not be written between two moments, at the worst.
+    /// The longest time between `from` and `to` for which any writer could not write its key.
     pub(crate) fn blocked(&self, from: Instant, to: Instant) -> Duration {
         let acks = self.acks.lock().unwrap_or_else(PoisonError::into_inner);
         (0..self.writers)
@@ -138,7 +138,7 @@ fn own_key(prefix: &str, who: usize) -> String {
     format!("{prefix}-w{who}")
 }
 
-/// One operation through a node, as far as it can be reached.
+/// Performs one operation through a node, or fails if the node is unreachable.
 async fn through(door: &Door, key: &str, action: &Action) -> Outcome {
     match door.client().await {
         Ok(kv) => perform(&kv, key, action).await,
@@ -151,7 +151,7 @@ impl Worker {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    /// A value that nobody else writes.
+    /// Returns a unique value.
     fn value(&mut self) -> Value {
         self.written += 1;
         Value::string(&format!("{}.{}", self.who, self.written))
@@ -170,7 +170,7 @@ impl Worker {
             let id = self.recorder.invoke(self.who, &key, &action);
             let outcome = tokio::select! {
                 outcome = through(&door, &key, &action) => outcome,
-                // Nothing is to be expected any more of a node that is known to be gone.
+                // Stop waiting for a node that is known to be gone.
                 () = door.closed() => Outcome::Unknown,
             };
             if matches!(outcome, Outcome::Changed { .. }) {

@@ -1,5 +1,5 @@
-//! A few rounds of every kind, as a part of the test suite. Where namespaces cannot be had all of them are
-//! ignored, and named with the reason.
+//! Short chaos runs for the test suite. Where namespaces are unavailable, all of them are ignored and the reason
+//! is printed.
 
 use harness::binary;
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -54,7 +54,7 @@ fn missing() -> Option<String> {
 
 fn main() {
     let mut arguments = Arguments::from_args();
-    // They measure times, and share few cores with the nodes they start.
+    // The runs are timing-sensitive, and share few cores with the nodes that they start.
     arguments.test_threads = Some(1);
     let reason = if arguments.list { None } else { missing() };
     let mixed_reason = reason.clone().or_else(|| binary::previous_release().err());
