@@ -1,4 +1,4 @@
-//! The wire: frames between nodes as their connections carry them under load, and clients' values.
+//! Encoding and decoding of peer frames, as they occur under load, and of client values.
 
 use benches::{key, put, value};
 use bytes::{Bytes, BytesMut};
@@ -18,7 +18,7 @@ const BALLOT: Ballot = Ballot { round: 7, node: NodeId(0x0123_4567_89ab_cdef) };
 /// A write on its way to the leader.
 fn attempt(i: u32) -> Message {
     let Command::Do { ticket, action } = put(key(i), u64::from(i) + 1) else {
-        unreachable!("a put is done once");
+        unreachable!("a put is a session command");
     };
     let work = Work::Do(ticket, action);
     Message::Attempt {

@@ -6,7 +6,7 @@ use paxos::{Ballot, Membership, Outbox, Process, Replica, Snapshot};
 use ring::{NodeId, NodeRef};
 use store::Command;
 
-/// Three replicas whose messages arrive at once.
+/// Three replicas with instant message delivery.
 struct Three {
     processes: Vec<Process>,
     replicas: Vec<Replica<Command>>,
@@ -18,7 +18,7 @@ fn node(i: u16) -> NodeRef {
 }
 
 impl Three {
-    /// The first of them leads.
+    /// Creates the replicas and elects the first.
     fn new() -> Three {
         let nodes: Vec<NodeRef> = (0..3).map(|i| node(i + 1)).collect();
         let members = Membership { index: 1, nodes: nodes.clone() };
@@ -35,7 +35,7 @@ impl Three {
         three
     }
 
-    /// Carries messages until there are none.
+    /// Delivers messages until none is left.
     fn deliver(&mut self, from: usize, out: Outbox<Command>) {
         let mut waiting = vec![(from, out)];
         while let Some((from, mut out)) = waiting.pop() {

@@ -1,4 +1,4 @@
-//! What a write and a read cost three nodes in all but sockets: gateway, leader, log, records, and messages as bytes.
+//! The cost of writes and reads on three nodes, without sockets: gateway, leader, log, store and message codec.
 
 use benches::{key, value};
 use bytes::BytesMut;
@@ -11,18 +11,18 @@ use store::{Change, Condition};
 
 const NODES: u16 = 3;
 const KEYS: u32 = 4096;
-/// Operations under way at once, as many from each node.
+/// Concurrent operations, spread evenly over the nodes.
 const AT_ONCE: u32 = 63;
 const TURN: Duration = Duration::from_micros(200);
 
-/// A node, and what the others have sent it since its last turn.
+/// A node, and the messages sent to it since its last loop iteration.
 struct Member {
     core: DhtNode,
     me: NodeRef,
     coming: Vec<(NodeRef, BytesMut)>,
 }
 
-/// Nodes whose messages arrive in the next turn.
+/// Nodes whose messages arrive in the next loop iteration.
 struct Ring {
     now: Time,
     members: Vec<Member>,
@@ -62,7 +62,7 @@ impl Ring {
         }
     }
 
-    /// Every node takes what has come and sends what it has to say.
+    /// Runs one loop iteration on every node: handles its input and sends its output.
     fn turn(&mut self, passes: Duration) {
         self.now = self.now + passes;
         for at in 0..self.members.len() {
@@ -103,7 +103,7 @@ impl Ring {
         }
     }
 
-    /// Has every key used once.
+    /// Runs one request on every key.
     fn use_all(&mut self, request: impl Fn(u32) -> Request) {
         let before = self.answered;
         for i in 0..KEYS {
@@ -125,7 +125,7 @@ fn write(i: u32) -> Request {
 
 fn operations(c: &mut Criterion) {
     let mut ring = Ring::new();
-    // Each gateway opens its table in each partition first.
+    // Warm up, so that each gateway has a client session in each partition.
     (0..6).for_each(|_| ring.use_all(write));
     let mut group = c.benchmark_group("three-nodes");
     group.throughput(Throughput::Elements(u64::from(KEYS)));

@@ -1,4 +1,4 @@
-//! Placement: where a key lies, who should hold a partition, and where a newcomer settles.
+//! Placement: a key's partition, a partition's target members, and the position of a joining node.
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use ring::{Circle, NodeId, NodeRef, PartitionId, Partitions, Space, choose_position, wanted};

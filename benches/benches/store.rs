@@ -10,7 +10,7 @@ use store::{Answer, Change, Command, Data, Record, Records, Value};
 
 const KEYS: u32 = 10_000;
 
-/// Records of as many keys, written through the table of one gateway. Gives the last entry's index, too.
+/// Writes `KEYS` records through one client session. Also returns the index of the last entry.
 fn records() -> (Records, u64) {
     let mut all = Records::default();
     all.apply(1, &Command::Open { gateway: NodeId(1), nonce: 1 });

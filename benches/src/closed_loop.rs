@@ -1,4 +1,4 @@
-//! A closed loop: so many clients, each with one call outstanding, for a given time.
+//! A closed-loop load generator: a fixed number of clients, each with one call in flight, for a given time.
 
 use crate::echo::wire::EchoMessage;
 use crate::echo::wire::echo_client::EchoClient;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tls::ClientConfig;
 use tonic::transport::{Channel, Endpoint};
 
-/// What the clients do.
+/// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Calls the plain server.
@@ -38,11 +38,11 @@ pub enum Work {
     JsonRead,
 }
 
-/// Operations of a batch.
+/// Operations per batch.
 pub const BATCH: u32 = 100;
 
 impl Work {
-    /// Operations of one call.
+    /// Operations per call.
     pub fn operations(self) -> u32 {
         if matches!(self, Work::Batch | Work::BatchRead) { BATCH } else { 1 }
     }
@@ -57,8 +57,8 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Opens so many connections for gRPC to the servers in turn; those for JSON-RPC are opened by each run. With
-    /// `secure` all of them speak TLS.
+    /// Opens `connections` gRPC connections, round-robin over the servers. JSON-RPC connections are opened by
+    /// each run. With `secure`, all of them use TLS.
     pub async fn connect(
         addrs: Vec<SocketAddr>,
         connections: usize,
@@ -90,12 +90,12 @@ pub struct Shape {
     pub keys: u32,
 }
 
-/// What came of it.
+/// The results of a load run.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Calls answered with success.
+    /// The number of successful calls.
     pub done: u32,
-    /// Calls answered otherwise, and one of the reasons.
+    /// The number of failed calls.
     pub failed: u32,
     /// The first failure of some client.
     pub reason: Option<String>,
@@ -105,7 +105,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// What comes of a client that cannot begin.
+    /// The result of a client that failed to start.
     pub fn none(reason: String) -> Outcome {
         Outcome { failed: 1, reason: Some(reason), ..Outcome::default() }
     }
@@ -115,7 +115,7 @@ impl Outcome {
         f64::from(self.done) / self.elapsed.as_secs_f64()
     }
 
-    /// The latency below which this share of the calls was answered, in thousandths.
+    /// The latency quantile, given in thousandths: 990 is p99.
     pub fn latency(&self, per_mille: usize) -> Duration {
         let mut sorted = self.micros.clone();
         sorted.sort_unstable();
@@ -123,7 +123,7 @@ impl Outcome {
         Duration::from_micros(sorted.get(at).copied().map_or(0, u64::from))
     }
 
-    /// Adds what came of another client.
+    /// Adds another client's results.
     pub fn merge(&mut self, other: Outcome) {
         self.done += other.done;
         self.failed += other.failed;
@@ -227,13 +227,13 @@ pub async fn fill(keys: u32, shape: Shape, servers: &Servers) -> Result<(), Stri
         clients.spawn(async move {
             let step = usize::try_from(keys).unwrap_or(usize::MAX).min(shape.clients);
             for i in (number..keys).step_by(step) {
-                client.put(write_of(key_text(i))).await.map_err(|s| format!("filling: {s}"))?;
+                client.put(write_of(key_text(i))).await.map_err(|s| format!("preloading: {s}"))?;
             }
             Ok::<(), String>(())
         });
     }
     while let Some(one) = clients.join_next().await {
-        one.map_err(|e| format!("filling: {e}"))??;
+        one.map_err(|e| format!("preloading: {e}"))??;
     }
     Ok(())
 }
@@ -246,7 +246,7 @@ fn write_of(key: String) -> PutRequest {
     PutRequest { key, value: Some(value()), ..Default::default() }
 }
 
-/// Calls again and again, until that time.
+/// Repeats `call` until the given time.
 pub async fn repeat<F>(until: Instant, mut call: impl FnMut() -> F) -> Outcome
 where
     F: Future<Output = Result<(), String>>,
@@ -264,7 +264,7 @@ where
             Err(reason) => {
                 outcome.failed += 1;
                 outcome.reason.get_or_insert(reason);
-                // A server that refuses at once must not be asked in a busy loop.
+                // Back off, so that immediate failures do not cause a busy loop.
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
@@ -281,12 +281,12 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Of so many keys.
+    /// Creates a generator over `count` keys.
     pub fn new(seed: u64, count: u32) -> Keys {
         Keys { state: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1, count: count.max(1) }
     }
 
-    /// The next one.
+    /// Draws the next key.
     pub fn draw(&mut self) -> String {
         self.state ^= self.state << 13;
         self.state ^= self.state >> 7;

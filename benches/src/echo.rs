@@ -1,4 +1,4 @@
-//! A unary gRPC server that gives back what it gets, on tonic's own server with its defaults.
+//! The baseline: a unary gRPC echo server on tonic with its defaults.
 
 use crate::secure::Accepted;
 use std::error::Error;
@@ -29,7 +29,7 @@ impl Echo for Plain {
     }
 }
 
-/// Serves until the process ends, over TLS if there are files of a certificate.
+/// Serves until the process exits, over TLS if `files` is given.
 pub async fn serve(at: SocketAddr, files: Option<&Files>) -> Result<(), Box<dyn Error>> {
     let server = tonic::transport::Server::builder().add_service(EchoServer::new(Plain));
     let Some(files) = files else { return Ok(server.serve(at).await?) };
@@ -57,7 +57,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    /// `UPDATE_EXPECT=1 cargo test --workspace --lib echo` makes it anew: who builds this needs no generator.
+    /// `UPDATE_EXPECT=1 cargo test --workspace --lib echo` regenerates the code, so that builds need no generator.
     #[test]
     fn the_generated_service_is_that_of_the_proto_file() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -1,4 +1,4 @@
-//! As much of a client of JSON-RPC as a measurement needs: one connection that stays, and one call at a time.
+//! A minimal JSON-RPC client for benchmarks: one keep-alive connection, one call at a time.
 
 use crate::{VALUE_BYTES, secure};
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ pub fn read(key: &str) -> String {
     format!(r#"{{"jsonrpc":"2.0","method":"read","params":["{key}"],"id":0}}"#)
 }
 
-/// The length of an answer, once its head is there.
+/// The total length of an HTTP response, once its head is complete.
 fn length(answer: &[u8]) -> Result<Option<usize>, String> {
     let Some(end) = answer.windows(4).position(|w| w == b"\r\n\r\n") else { return Ok(None) };
     let head = String::from_utf8_lossy(answer.get(..end).unwrap_or_default()).to_lowercase();
@@ -38,7 +38,7 @@ fn length(answer: &[u8]) -> Result<Option<usize>, String> {
 }
 
 impl Connection {
-    /// Connects, over TLS if it is told how.
+    /// Connects, over TLS if `config` is given.
     pub async fn open(addr: SocketAddr, config: Option<Arc<ClientConfig>>) -> Result<Connection, String> {
         let socket = secure::open(addr, config).await.map_err(|e| format!("{addr}: {e}"))?;
         Ok(Connection { socket, answer: Vec::new() })

@@ -1,9 +1,8 @@
-//! What the benchmarks have in common: keys and records, the plain gRPC server, the load, and the count of
-//! processor time.
+//! Shared benchmark code: keys and records, the gRPC echo server, the load generator, and CPU time accounting.
 //!
-//! Keys have 16 bytes and values 128, as in the measurements of other systems that ours are compared with.
+//! Keys have 16 bytes and values 128, as in the benchmarks of other systems that kvnode is compared with.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
+#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
 pub mod closed_loop;
 pub mod echo;
@@ -33,7 +32,7 @@ pub fn value() -> Value {
     Value::bytes(&[b'v'; VALUE_BYTES])
 }
 
-/// What writes a key, as the `number`th operation of the gateway whose table is entry 1.
+/// A command that writes a key, with sequence number `number` in the client session opened at log index 1.
 pub fn put(key: Key, number: u64) -> Command {
     let change = Change::Put { value: value(), condition: Condition::Always };
     let ticket = Ticket { table: 1, number, low: number.saturating_sub(1) };

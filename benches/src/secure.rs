@@ -1,4 +1,4 @@
-//! Connections over TLS for both sides of a measurement.
+//! TLS connections for benchmark clients and servers.
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -21,7 +21,7 @@ pub fn files(folder: &Path) -> Files {
     Files { ca: file("ca.pem"), certificate: file("node.pem"), key: file("node-key.pem") }
 }
 
-/// Makes them anew, for servers at these addresses.
+/// Generates a new CA and a certificate for servers at these addresses.
 pub fn make(folder: &Path, names: &[String]) -> Res<Files> {
     let dir = folder.display().to_string();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -34,12 +34,12 @@ pub fn make(folder: &Path, names: &[String]) -> Res<Files> {
     Ok(files(folder))
 }
 
-/// How clients speak TLS.
+/// The clients' TLS configuration.
 pub fn config(files: &Files) -> Res<Arc<ClientConfig>> {
     files.load().and_then(|c| c.to_server(&[])).map_err(|e| e.to_string())
 }
 
-/// Connects, over TLS if it is told how.
+/// Connects, over TLS if `config` is given.
 pub async fn open(addr: SocketAddr, config: Option<Arc<ClientConfig>>) -> io::Result<Stream> {
     let socket = TcpStream::connect(addr).await?;
     socket.set_nodelay(true)?;
@@ -49,7 +49,7 @@ pub async fn open(addr: SocketAddr, config: Option<Arc<ClientConfig>>) -> io::Re
     }
 }
 
-/// Makes such connections for a channel to one server.
+/// Establishes TLS connections for a channel to one server.
 pub(crate) struct Connector {
     pub(crate) addr: SocketAddr,
     pub(crate) config: Arc<ClientConfig>,
@@ -70,7 +70,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A connection as tonic's server takes it.
+/// Adapts an accepted connection for tonic's server.
 pub(crate) struct Accepted(pub(crate) Stream);
 
 impl Connected for Accepted {

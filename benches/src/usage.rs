@@ -1,16 +1,16 @@
-//! Processor time and memory of other processes, from `/proc`.
+//! CPU time and memory of other processes, from `/proc`.
 
 use std::process::Command;
 use std::time::Duration;
 
-/// Of what the kernel counts processor time in.
+/// The tick rate in which the kernel reports CPU time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     ticks_per_second: u32,
 }
 
 impl Clock {
-    /// Asks the system.
+    /// Queries the tick rate with `getconf`.
     pub fn new() -> Result<Clock, String> {
         let out = Command::new("getconf").arg("CLK_TCK").output().map_err(|e| format!("getconf: {e}"))?;
         let text = String::from_utf8_lossy(&out.stdout);
@@ -46,7 +46,7 @@ pub fn resident_bytes(pids: &[u32]) -> Result<u64, String> {
         let kib: Option<u64> = status
             .lines()
             .find_map(|l| l.strip_prefix("VmRSS:")?.trim().strip_suffix("kB")?.trim().parse().ok());
-        sum += kib.ok_or_else(|| format!("{path} tells no VmRSS"))? * 1024;
+        sum += kib.ok_or_else(|| format!("{path} has no VmRSS"))? * 1024;
     }
     Ok(sum)
 }

@@ -1,15 +1,15 @@
-//! What a ring costs beside a plain gRPC server, measured in one run on one machine.
+//! Compares the cost of a ring with that of a plain gRPC server, in one run on one machine.
 //!
 //!     cargo run --release -p kvnode-benches --bin compare [-- --seconds 3 --rounds 5 --keys 10000 \
 //!         --clients 64 --connections 64 --rest 10 --tls 1 --only echo,batch --beside PROGRAM]
 //!
-//! One echo server and three nodes (R = 3) are started; the same clients load them in turn. The figure to
-//! compare is the processor time, user and system, of all servers per successful call: it hardly depends on
-//! what else the machine does, unlike throughput and latency. With `--tls 1` all connections speak TLS, those between the nodes
-//! and those of the echo server, too. `--only` names the kinds of work to do, so that a profiler sees nothing else. `--beside`
-//! names another build of kvnode, of which a second ring does the same work in turn with the first.
+//! Starts one echo server and three nodes (R = 3), and loads them alternately with the same clients. The figure to
+//! compare is the CPU time, user and system, of all servers per successful call: unlike throughput and latency, it
+//! hardly depends on other load on the machine. With `--tls 1`, all connections use TLS, including those between
+//! nodes and to the echo server. `--only` selects workloads, so that a profiler sees nothing else. `--beside` names
+//! another build of kvnode, which runs the same workloads in a second ring, alternating with the first.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
+#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
 use benches::closed_loop::{Outcome, Servers, Shape, Work, fill, run};
 use benches::usage::{Clock, resident_bytes};
@@ -32,7 +32,7 @@ const SERVE_ECHO: &str = "--serve-echo";
 const WARM_UP: Duration = Duration::from_secs(1);
 const REPLICAS: u32 = 3;
 
-/// What is measured, how it is called, and the most that it may cost as a multiple of the plain server.
+/// Each workload, its label, and its CPU budget as a multiple of the echo server's cost.
 const ROWS: [(Work, &str, f64); 7] = [
     (Work::Write, "write", 1.3),
     (Work::Read, "read", 1.2),
@@ -42,20 +42,20 @@ const ROWS: [(Work, &str, f64); 7] = [
     (Work::JsonWrite, "write over JSON-RPC", f64::INFINITY),
     (Work::JsonRead, "read over JSON-RPC", f64::INFINITY),
 ];
-/// The most that one client may wait for a write, as a multiple of the plain server's time.
+/// The budget for a single client's write latency, as a multiple of the echo server's.
 const ALONE_MAX: f64 = 2.0;
-/// The most that a node may use at rest, in percent of a processor.
+/// The budget for an idle node, in percent of one CPU.
 const REST_MAX: f64 = 0.3;
 
 struct Settings {
     /// Length of a round.
     seconds: u64,
-    /// How long the servers rest after all rounds, before processor time and memory are looked at again.
+    /// How long the servers idle after the last round, for measuring idle CPU time and memory.
     rest_seconds: u64,
     rounds: usize,
     shape: Shape,
     is_secure: bool,
-    /// The only work to be done.
+    /// If set, only these workloads run.
     only: Option<Vec<Work>>,
     /// Another program, measured in the same run.
     beside: Option<PathBuf>,
@@ -99,7 +99,7 @@ fn settings() -> Res<Settings> {
     Ok(all)
 }
 
-/// The echo server; ends with this value.
+/// The echo server's process, which is killed on drop.
 struct Echo {
     child: Child,
     at: SocketAddr,
@@ -107,7 +107,7 @@ struct Echo {
 
 impl Echo {
     fn start(certificates: Option<&Path>) -> Res<Echo> {
-        // This program is the echo server, too: nothing has to be built first, and it is never an older one.
+        // This program doubles as the echo server, which therefore needs no separate build and is never stale.
         let program = std::env::current_exe().map_err(|e| format!("cannot name this program: {e}"))?;
         let at = SocketAddr::from((loopback(250), ECHO_PORT));
         let child = Command::new(program)
@@ -126,7 +126,7 @@ impl Echo {
 
 impl Drop for Echo {
     fn drop(&mut self) {
-        // Nothing is left to do about a process that ended already.
+        // Errors mean that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -135,7 +135,7 @@ impl Drop for Echo {
 struct Row {
     work: Work,
     clients: usize,
-    /// The servers' processor time for each operation.
+    /// The servers' CPU time per operation.
     micros: f64,
     outcome: Outcome,
 }
@@ -157,7 +157,7 @@ impl Side {
 async fn measure(work: Work, shape: Shape, seconds: u64, side: &Side, clock: Clock) -> Res<Row> {
     let (servers, pids) = (&side.servers, &side.pids);
     if work == Work::Cas {
-        // JSON-RPC leaves texts where bytes are expected.
+        // The JSON-RPC workloads leave strings, but compare-and-set expects bytes.
         fill(shape.keys, shape, servers).await?;
     }
     run(work, shape, servers, WARM_UP).await;
@@ -176,12 +176,12 @@ fn median(mut all: Vec<f64>) -> f64 {
     all.get(all.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// What an operation costs the servers, in microseconds.
+/// The median CPU time per operation, in microseconds.
 fn cost(rows: &[Row], work: Work) -> f64 {
     median(rows.iter().filter(|r| r.work == work && r.clients > 1).map(|r| r.micros).collect())
 }
 
-/// How long one client alone waits, in microseconds.
+/// The median latency with a single client, in microseconds.
 fn alone(rows: &[Row], work: Work) -> f64 {
     let rows = rows.iter().filter(|r| r.work == work && r.clients == 1);
     median(rows.map(|r| r.outcome.latency(500).as_secs_f64() * 1e6).collect())
@@ -201,13 +201,13 @@ fn work_named(text: &str) -> Res<Work> {
     let names: Vec<String> = works.clone().map(name).collect();
     works
         .find(|work| name(*work) == text)
-        .ok_or_else(|| format!("--only {text}: it is one of {}", names.join(", ")))
+        .ok_or_else(|| format!("--only {text}: must be one of {}", names.join(", ")))
 }
 
 fn print_row(of: &str, row: &Row) {
     let o = &row.outcome;
     println!(
-        "{of:<6} {:<9} {:>2} clients {:>9.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   servers {:>6.1} µs an operation   {} failed{}",
+        "{of:<6} {:<9} {:>2} clients {:>9.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   server CPU {:>6.1} µs/op   {} failed{}",
         name(row.work),
         row.clients,
         o.per_second(),
@@ -223,38 +223,38 @@ fn verdict(value: f64, allowed: f64) -> String {
     if allowed.is_infinite() {
         return String::new();
     }
-    format!("{allowed} ({})", if value <= allowed { "kept" } else { "NOT KEPT" })
+    format!("{allowed} ({})", if value <= allowed { "met" } else { "NOT MET" })
 }
 
-/// The figures as they stand in `docs/speed.md`.
+/// Prints the tables for `docs/speed.md`.
 fn print_table(rows: &[Row], at_rest: f64) {
     let echo = cost(rows, Work::Echo);
-    println!("\n| | servers' processor time | times the echo | at most |\n|---|---|---|---|");
+    println!("\n| | server CPU time | relative to echo | budget |\n|---|---|---|---|");
     println!("| gRPC echo | {echo:.1} µs | 1 | |");
     for (work, name, allowed) in ROWS {
         let cost = cost(rows, work);
         println!("| {name} | {cost:.1} µs | {:.2} | {} |", cost / echo, verdict(cost / echo, allowed));
     }
     let echo = alone(rows, Work::Echo);
-    println!("\n| one client waits | | times the echo | at most |\n|---|---|---|---|");
+    println!("\n| single client | latency | relative to echo | budget |\n|---|---|---|---|");
     println!("| gRPC echo | {echo:.0} µs | 1 | |");
     for (work, name, allowed) in [(Work::Write, "write", ALONE_MAX), (Work::Read, "read", f64::INFINITY)] {
         let time = alone(rows, work);
         println!("| {name} | {time:.0} µs | {:.2} | {} |", time / echo, verdict(time / echo, allowed));
     }
-    println!("\na node at rest: {at_rest:.2} % of a processor, at most {}", verdict(at_rest, REST_MAX));
+    println!("\nan idle node: {at_rest:.2} % of one CPU, budget {}", verdict(at_rest, REST_MAX));
 }
 
-/// What this program costs as a part of what the other one does.
+/// Prints this build's cost relative to the other build's.
 fn print_beside(rows: &[Row], others: &[Row]) {
-    println!("\n| | this program | the other | part of it |\n|---|---|---|---|");
+    println!("\n| | this build | other build | ratio |\n|---|---|---|---|");
     for (work, name, _) in ROWS.into_iter().filter(|row| others.iter().any(|o| o.work == row.0)) {
         let (own, other) = (cost(rows, work), cost(others, work));
         println!("| {name} | {own:.1} µs | {other:.1} µs | {:.2} |", own / other);
     }
 }
 
-/// The processes under load: one plain, three of a ring.
+/// The processes under load: the echo server and a ring of three.
 struct Processes {
     echo: Echo,
     nodes: Vec<Node>,
@@ -271,7 +271,7 @@ impl Processes {
             let names: Vec<String> = [2, 3, 4, 5, 6, 7, 250].map(|last| loopback(last).to_string()).into();
             let files = secure::make(folder, &names)?;
             config = Some(secure::config(&files)?);
-            // Whoever waits for the nodes asks them without TLS.
+            // The readiness checks connect without TLS.
             env.push(("KVNODE_TLS", "optional".to_owned()));
             let named = [
                 ("KVNODE_CA_FILE", files.ca),
@@ -283,7 +283,7 @@ impl Processes {
         let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let (echo, nodes) = (Echo::start(folder.as_deref())?, start_ring_with(3, &env)?);
         for node in &nodes {
-            until("full strength", Duration::from_secs(20), || grpc::sees_full_strength(&node.endpoint()))?;
+            until("replication", Duration::from_secs(20), || grpc::sees_full_strength(&node.endpoint()))?;
         }
         let others =
             settings.beside.as_ref().map(|program| start_ring_of(program, 5..8, &env)).transpose()?;
@@ -349,7 +349,7 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
     let at_rest = resident_bytes(&ring.pids)?;
     println!("an empty node: {} MB", (empty / u64::from(REPLICAS)).div_ceil(1_000_000));
     println!(
-        "memory for a key and replica, with its {} bytes: {:.0} bytes after one write each, {:.0} at the end",
+        "memory per key and replica, with its {} bytes: {:.0} bytes after one write each, {:.0} at the end",
         KEY_BYTES + VALUE_BYTES,
         per_copy(empty, filled, settings),
         per_copy(empty, at_rest, settings),

@@ -1,12 +1,12 @@
-//! What transactions do when they meet: clients that all change the same keys, one transaction of many keys, and totals
-//! over all accounts of a bank that is open.
+//! Transactions under contention: hot keys, one transaction over many keys, and totals over all accounts of a bank
+//! during concurrent transfers.
 //!
 //!     cargo run --release -p kvnode-benches --bin contention [-- --seconds 5 --clients 16 --nodes 3]
 //!
-//! A ring of processes is started on this machine. Beside each count of hot keys stands the same done by AddOnNumber,
-//! which needs no transaction.
+//! Starts a ring of processes on this machine. Each hot-key run is repeated with AddOnNumber, which needs no
+//! transaction, as a baseline.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
+#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
 use client::{Client, Condition, Data, Error, Operation, Transaction, Value};
 use harness::Res;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const KEYS_OF_ONE: u64 = 10_000;
-/// Operations of one call.
+/// Operations per call.
 const CALL: u64 = 1000;
 const ACCOUNTS: u64 = 1000;
 const BALANCE: i64 = 100;
@@ -53,7 +53,7 @@ fn number(value: Option<&Value>) -> i64 {
     if let Some(Data::Int(i)) = data { i64::try_from(&i).unwrap_or(0) } else { 0 }
 }
 
-/// What clients did in a closed loop.
+/// The counters of closed-loop clients.
 #[derive(Debug, Default)]
 struct Tally {
     done: AtomicU64,
@@ -69,7 +69,7 @@ impl Tally {
         let micros = u128::max(took.as_micros(), 1);
         let again = u128::from(tried.saturating_sub(done)) * 1000 / u128::from(tried.max(1));
         println!(
-            "{what:<44} {:>7} a second   {:>3}.{} % tried again   slowest {:>9.3?}   {failed} given up",
+            "{what:<44} {:>7} per second   {:>3}.{} % retried   slowest {:>9.3?}   {failed} failed",
             u128::from(done) * 1_000_000 / micros,
             again / 10,
             again % 10,
@@ -101,7 +101,7 @@ fn hot(i: u64) -> String {
     format!("hot-{i}")
 }
 
-/// Adds one to each of so many keys, by reading and writing them.
+/// Increments each of the first `keys` hot keys by read-modify-write.
 async fn add_to_all(tx: Transaction, keys: u64) -> Result<(), Error> {
     let gets: Vec<Operation> = (0..keys).map(|i| Operation::get(&hot(i))).collect();
     let mut puts = Vec::new();
@@ -238,7 +238,7 @@ async fn bank(settings: &Settings, endpoints: &[String], auditors: u64) -> Res<(
     while let Some(ended) = clients.join_next().await {
         ended.map_err(|e| e.to_string())?;
     }
-    transfers.line(&format!("transfers by {TELLERS}, beside {auditors} that add up"), began.elapsed());
+    transfers.line(&format!("transfers by {TELLERS} clients, {auditors} auditors"), began.elapsed());
     if auditors > 0 {
         totals.line(&format!("totals over {ACCOUNTS} accounts"), began.elapsed());
     }

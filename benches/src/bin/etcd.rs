@@ -1,12 +1,12 @@
-//! What etcd's API costs a ring beside etcd itself, measured in one run on one machine.
+//! Compares a ring's etcd API with etcd itself, in one run on one machine.
 //!
 //!     cargo run --release -p kvnode-benches --bin etcd [-- --seconds 3 --rounds 3 --keys 10000 --clients 64 --events 200]
 //!
-//! Three members of the `etcd` that is installed and three nodes (R = 3) are started; the same clients load them in turn. etcd
-//! syncs its disk with each change, so its data are in `/dev/shm`: only work is compared. The figure to compare is the processor
-//! time, user and system, of all three servers per successful call.
+//! Starts three members of the installed `etcd` and three nodes (R = 3), and loads them alternately with the same
+//! clients. etcd fsyncs each change, so its data is in `/dev/shm` to keep the disk out of the comparison. The figure
+//! to compare is the CPU time, user and system, of all three servers per successful call.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
+#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
 use benches::VALUE_BYTES;
 use benches::closed_loop::{Keys, Outcome, repeat};
@@ -36,13 +36,13 @@ use tonic::transport::{Channel, Endpoint};
 
 const WARM_UP: Duration = Duration::from_secs(1);
 const STARTS_WITHIN: Duration = Duration::from_secs(30);
-/// The last numbers of the addresses of etcd's members.
+/// The last octets of the addresses of etcd's members.
 const MEMBERS: [u8; 3] = [202, 203, 204];
-/// Who waits for each event, on so many streams: as etcd's own benchmark has it, and each with one of its own.
+/// The watchers of each event. They share ten streams, as in etcd's own benchmark, and then have one each.
 const WATCHERS: usize = 1000;
 const STREAMS: [usize; 2] = [10, WATCHERS];
 
-/// What clients do.
+/// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Work {
     Put,
@@ -91,7 +91,7 @@ fn settings() -> Res<Settings> {
     Ok(all)
 }
 
-/// A member of etcd's cluster. Ends with this value.
+/// A member of the etcd cluster, which is killed on drop.
 struct Member {
     child: Child,
     at: SocketAddr,
@@ -99,13 +99,13 @@ struct Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // Nothing is left to do about a process that ended already.
+        // Errors mean that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The members, and where their data are until they have ended.
+/// The etcd cluster and its data directory, which is removed on drop.
 struct Members {
     all: Vec<Member>,
     data: PathBuf,
@@ -114,7 +114,7 @@ struct Members {
 impl Drop for Members {
     fn drop(&mut self) {
         self.all.clear();
-        // What is left is told nobody: it is gone with the next start of the machine.
+        // Errors are ignored: a reboot clears `/dev/shm`.
         let _ = std::fs::remove_dir_all(&self.data);
     }
 }
@@ -189,7 +189,7 @@ impl Side {
                 for i in (first..keys).step_by(step) {
                     while let Err(e) = kv.put(put(key_text(i))).await {
                         if began.elapsed() > STARTS_WITHIN {
-                            return Err(format!("filling: {e}"));
+                            return Err(format!("preloading keys: {e}"));
                         }
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
@@ -218,7 +218,7 @@ impl Side {
         sum
     }
 
-    /// Processor time of all servers for each call, in microseconds.
+    /// The CPU time of all servers per call, in microseconds.
     async fn cost(&self, work: Work, settings: Settings, clock: Clock) -> Res<f64> {
         self.load(work, settings.keys, WARM_UP).await;
         let before = clock.processor_time(&self.pids)?;
@@ -229,7 +229,7 @@ impl Side {
         }
         let micros = used.as_secs_f64() * 1e6 / f64::from(outcome.done);
         println!(
-            "{:<7}{:<13}{:>8.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   servers {micros:>6.1} µs a call   {} failed{}",
+            "{:<7}{:<13}{:>8.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   server CPU {micros:>6.1} µs/call   {} failed{}",
             self.name,
             format!("{work:?}"),
             outcome.per_second(),
@@ -241,8 +241,8 @@ impl Side {
         Ok(micros)
     }
 
-    /// Writes a key that all watchers wait for, again and again. Gives how long it took each time until the last one had heard,
-    /// and the servers' processor time for each write, both in microseconds.
+    /// Repeatedly writes a key that all watchers watch. Returns the median latency until the last watcher has the
+    /// event, and the servers' CPU time per write, both in microseconds.
     async fn tell(&self, streams: usize, events: u32, clock: Clock) -> Res<(f64, f64)> {
         let key = format!("watched-by-{streams}");
         let (hears, mut heard) = mpsc::unbounded_channel();
@@ -253,7 +253,7 @@ impl Side {
         let mut kv = KvClient::new(self.channels.first().ok_or("there are no connections")?.clone());
         let mut times = Vec::new();
         let mut before = Duration::ZERO;
-        // The first time, each tells that it has begun.
+        // Round 0 waits for each watch to be created.
         for round in 0..=events {
             let began = Instant::now();
             if round > 0 {
@@ -261,7 +261,7 @@ impl Side {
             }
             for _ in 0..WATCHERS {
                 let one = tokio::time::timeout(STARTS_WITHIN, heard.recv()).await;
-                one.map_err(|_| format!("{}: a watcher has heard nothing", self.name))?;
+                one.map_err(|_| format!("{}: a watcher received no event", self.name))?;
             }
             if round == 0 {
                 before = clock.processor_time(&self.pids)?;
@@ -274,7 +274,7 @@ impl Side {
     }
 }
 
-/// Opens a stream with so many watchers of a key, and tells of each event of each of them.
+/// Opens a stream with `watchers` watches on a key, and signals each creation and each event.
 async fn watch(channel: Channel, key: String, watchers: usize, hears: mpsc::UnboundedSender<()>) -> Res<()> {
     let (asks, asked) = mpsc::channel(watchers);
     for _ in 0..watchers {
@@ -293,7 +293,7 @@ async fn watch(channel: Channel, key: String, watchers: usize, hears: mpsc::Unbo
     Ok(())
 }
 
-/// One call after another.
+/// A closed-loop client.
 struct Client {
     work: Work,
     channel: Channel,
@@ -327,7 +327,7 @@ impl Client {
                     Work::RangeHundred => found(kv, hundred(key), 100).await,
                     Work::Txn => match kv.txn(swap(key)).await.map_err(text)?.into_inner().succeeded {
                         true => Ok(()),
-                        false => Err("the key is not there".to_owned()),
+                        false => Err("the key does not exist".to_owned()),
                     },
                 }
             }
@@ -343,7 +343,7 @@ fn put(key: String) -> PutRequest {
 /// All keys that differ from this one in their last two digits.
 fn hundred(mut key: String) -> RangeRequest {
     key.truncate(key.len().saturating_sub(2));
-    // Behind the digits comes the colon.
+    // In ASCII, the colon follows the digits.
     let end = format!("{key}:");
     RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }
 }
@@ -376,7 +376,7 @@ async fn renewals(channel: &Channel) -> Res<Renewals> {
     let mut leases = LeaseClient::new(channel.clone());
     let granted = leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await.map_err(text)?;
     let (id, (asks, asked)) = (granted.into_inner().id, mpsc::channel(1));
-    // etcd answers with a head only when it has something to say.
+    // etcd sends the response headers only with its first message.
     asks.send(LeaseKeepAliveRequest { id }).await.map_err(text)?;
     let answers = leases.lease_keep_alive(ReceiverStream::new(asked)).await.map_err(text)?.into_inner();
     let mut renewals = Renewals { id, asks, answers };
@@ -446,7 +446,7 @@ async fn compare(settings: Settings, members: &Members, nodes: &[Node]) -> Res<(
     }
     for (streams, times, costs) in told {
         print_row(&format!("an event to {WATCHERS} watchers on {streams} streams"), "µs", costs);
-        print_row("until the last of them has it", "µs", times);
+        print_row("latency to the last watcher", "µs", times);
     }
     Ok(())
 }

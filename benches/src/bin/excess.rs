@@ -1,11 +1,11 @@
-//! What very much at once costs a node, and those who use it meanwhile: a collection of ten million keys, ten thousand watchers, and
-//! as many that read nothing.
+//! The cost of extreme loads for a node and its other clients: a collection of ten million keys, ten thousand
+//! watchers, and as many watchers that never read their events.
 //!
 //!     cargo run --release -p kvnode-benches --bin excess [-- --keys 10000000 --watchers 10000]
 //!
-//! One node is started. Another client writes a small key again and again: how long it waits is what the rest costs others.
+//! Starts one node. A background client repeatedly writes a small key; its latency shows the impact on others.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
+#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
 use benches::usage::resident_bytes;
 use client::{Client, Collection, Edit, Range, Span, Value};
@@ -25,14 +25,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
-/// Keys that are written at once, and clients that do.
+/// Keys per edit, and the number of concurrent writers.
 const BATCH: u32 = 1000;
 const WRITERS: u32 = 4;
-/// What etcd's clients see.
+/// The collection that the etcd API serves.
 const COLLECTION: &str = "etcd";
-/// Connections of all watchers, as a node allows so many streams on each.
+/// The watchers need several connections, because a node limits the streams on each.
 const CONNECTIONS: u32 = 10;
-/// Events for those who read, and for those who do not.
+/// The number of events while the watchers read, and while they do not.
 const EVENTS: u32 = 100;
 const UNREAD_EVENTS: u32 = 10_000;
 
@@ -44,7 +44,7 @@ fn key(n: u32) -> String {
     format!("key/{n:08}")
 }
 
-/// A client that is in nobody's way, and how long it waited.
+/// The background client and its latencies.
 struct Other {
     waits: Arc<Mutex<Vec<Duration>>>,
     pid: u32,
@@ -67,7 +67,7 @@ impl Other {
         Other { waits, pid }
     }
 
-    /// Does something, and prints what it cost.
+    /// Runs `act` and prints its cost.
     async fn during<T>(&self, name: &str, act: impl Future<Output = Res<T>>) -> Res<T> {
         self.waits.lock().await.clear();
         let began = Instant::now();
@@ -108,7 +108,7 @@ async fn fill(all: &Collection, keys: u32) -> Res<()> {
     Ok(())
 }
 
-/// Goes through all keys by pages.
+/// Reads all keys page by page.
 async fn read_all(all: &Collection) -> Res<u64> {
     let (mut last, mut seen) = (String::new(), 0);
     loop {
@@ -122,7 +122,7 @@ async fn read_all(all: &Collection) -> Res<u64> {
     }
 }
 
-/// Opens so many streams, each with so many watchers of one key.
+/// Opens `streams` streams, each with `watchers` watches on one key.
 async fn watch(channel: &Channel, streams: u32, watchers: u32) -> Res<Vec<Streaming<WatchResponse>>> {
     let mut all = Vec::new();
     for _ in 0..streams {
@@ -138,7 +138,7 @@ async fn watch(channel: &Channel, streams: u32, watchers: u32) -> Res<Vec<Stream
         for _ in 0..watchers {
             answers.message().await.map_err(text)?;
         }
-        // The end of the requests does not end the stream.
+        // Closing the request side does not end the stream.
         all.push(answers);
     }
     Ok(all)
@@ -157,7 +157,7 @@ async fn watch_all(channels: &[Channel], streams: u32, watchers: u32) -> Res<Vec
     Ok(all)
 }
 
-/// Writes the watched key again and again, each time when all have heard of the time before.
+/// Repeatedly writes the watched key, each time after all watchers have received the previous event.
 async fn tell(all: &Collection, streams: &mut [Streaming<WatchResponse>], watchers: u32) -> Res<()> {
     for _ in 0..EVENTS {
         all.put("watched", &Value::string("now")).await.map_err(text)?;
@@ -190,7 +190,7 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
     let first = channels.first().ok_or("there is no connection")?.clone();
     let other = Other::begin(Client::connect([at]).await.map_err(text)?, node.pid());
     println!(
-        "| | time | memory of the node | small writes of others wait, p99 | at most |\n|---|---|---|---|---|"
+        "| | time | node memory | background write latency, p99 | max |\n|---|---|---|---|---|"
     );
     other.during("nothing", pause(3)).await?;
 
@@ -215,10 +215,10 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
     let compact = async {
         let now = all.put("watched", &Value::string("now")).await.map_err(text)?;
         all.compact(now).await.map_err(text)?;
-        // It is forgotten in parts, after the answer.
+        // Compaction proceeds incrementally after the response.
         pause(5).await
     };
-    other.during("forgetting their history, and 5 s", compact).await?;
+    other.during("compacting their history, plus 5 s", compact).await?;
 
     for (streams, each) in [(watchers / 100, 100), (watchers, 1)] {
         let name = format!("{watchers} watchers on {streams} streams");
@@ -237,7 +237,7 @@ fn main() -> std::process::ExitCode {
             let place = ["--keys", "--watchers"].iter().position(|f| pair.first().is_some_and(|w| w == f));
             let number = pair.get(1).and_then(|n| n.parse().ok()).filter(|n| *n >= 1000);
             let (Some(place), Some(number)) = (place.and_then(|p| sizes.get_mut(p)), number) else {
-                return Err(format!("{pair:?}: --keys and --watchers take a number from 1000 on"));
+                return Err(format!("{pair:?}: --keys and --watchers take a number of at least 1000"));
             };
             *place = number;
         }

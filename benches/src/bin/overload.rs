@@ -1,11 +1,11 @@
-//! Whether a node that is asked far more than it can do still answers its peers in time.
+//! Checks that an overloaded node still answers its peers in time.
 //!
 //!     ulimit -n 20000 && cargo run --release -p kvnode-benches --bin overload
 //!
-//! All clients ask one node of three. 64 of them leave the processors no time; then come ten and a hundred times as many. It fails
-//! if any node suspects another.
+//! All clients use one node of three. 64 clients saturate the CPUs; then ten and a hundred times as many follow.
+//! The run fails if any node suspects another.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark lives in real time")]
+#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
 use benches::closed_loop::{Servers, Shape, Work, fill, run};
 use harness::poll::ensure;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const FULL: Shape = Shape { clients: 64, connections: 64, keys: 10_000 };
 const ROUND: Duration = Duration::from_secs(4);
 
-/// How often any of them has suspected another.
+/// The total number of times that any node has suspected another.
 fn suspicions(nodes: &[Node]) -> Res<u64> {
     let of = |node: &Node| {
         let (_, page) = http::get(node.client_addr(), "/metrics")?;
@@ -24,7 +24,7 @@ fn suspicions(nodes: &[Node]) -> Res<u64> {
             let name = format!("kvnode_member_events_total{{event=\"{event}\"}} ");
             page.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok())
         };
-        count("up").ok_or("the metrics tell nothing of members")?;
+        count("up").ok_or("the member event metrics are missing")?;
         Ok(count("suspected").unwrap_or(0))
     };
     nodes.iter().map(of).sum()
@@ -36,7 +36,7 @@ async fn overload(nodes: &[Node]) -> Res<()> {
     let at_first = suspicions(nodes)?;
     let mut so_far = at_first;
     println!(
-        "| | clients | operations a second | p99 | failed calls | suspicions |\n|---|---|---|---|---|---|"
+        "| | clients | operations per second | p99 | failed calls | suspicions |\n|---|---|---|---|---|---|"
     );
     for work in [Work::Write, Work::Read, Work::JsonWrite, Work::JsonRead, Work::Batch] {
         for clients in [1, 10, 100].map(|times| times * FULL.clients) {
