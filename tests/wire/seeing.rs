@@ -44,13 +44,13 @@ pub(crate) fn quiet() -> Res<()> {
     Err(format!("an idle ring goes on writing, within {QUIET:?}:\n{said}"))
 }
 
-/// A node on a public address without users logs a warning in capitals. Must run in a private network.
+/// A node on a public address without users logs a prominent warning. Must run in a private network.
 pub(crate) fn open_to_the_world() -> Res<()> {
     // An address reserved for documentation, which no machine has.
     let ip = Ipv4Addr::new(203, 0, 113, 7);
     let added = Command::new("ip").args(["address", "add", &format!("{ip}/32"), "dev", "lo"]).status();
     ensure(added.is_ok_and(|s| s.success()), || format!("this network does not take {ip}"))?;
-    let (loud, listen) = ("ANYBODY WHO REACHES 203.0.113.7:8000", ip.to_string());
+    let (loud, listen) = ("PUBLIC ADDRESS: anyone who can reach 203.0.113.7:8000", ip.to_string());
     let mut node = Node::start_with(ip, &["--listen", &listen], &[])?;
     node.wait_ready()?;
     let warned = |node: &Node| node.log().lines().any(|l| l.contains(loud) && l.contains("WARN"));

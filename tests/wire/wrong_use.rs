@@ -143,7 +143,7 @@ pub(crate) fn two_rings_with_data() -> Res<()> {
 fn dissolves(lives: &Node, goes: &Node) -> Res<()> {
     let told = cli::run(&["dissolve", "--endpoint", &goes.endpoint()])?;
     ensure(told.code == Some(8), || format!("dissolve ended with {:?}: {}", told.code, told.stderr))?;
-    mentions(&told.stdout, &["about 1 keys", "nothing was done"])?;
+    mentions(&told.stdout, &["about 1 keys", "this was a dry run"])?;
     let kept = cli::get(&goes.endpoint(), "whose")?;
     ensure(kept == "other", || format!("a dry dissolve left {kept:?}"))?;
     let unnamed = cli::run(&["dissolve", "--endpoint", &goes.endpoint(), "--yes"])?;

@@ -87,7 +87,7 @@ async fn a_text_and_a_number_are_told_apart_and_the_message_says_how() {
     let r = on(&node, &["txn", "incr c"]).await;
     assert!(r.code == 4 && r.err.contains("--json"), "{}", r.err);
     let r = on(&node, &["cas", "--json", "c", "5", "6"]).await;
-    assert!(r.code == 4 && r.err.contains("the text \"5\"") && r.err.contains("--json"), "{}", r.err);
+    assert!(r.code == 4 && r.err.contains("the string \"5\"") && r.err.contains("--json"), "{}", r.err);
     on(&node, &["put", "c", "--json", "5"]).await;
     assert_eq!(on(&node, &["incr", "c"]).await.out, "6\n");
 }

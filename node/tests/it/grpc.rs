@@ -332,7 +332,7 @@ async fn connections_beyond_the_limit_are_told_so_and_make_room_for_others() {
     assert_eq!(a.get(get()).await.unwrap_err().code(), Code::NotFound);
     let e = c.get(get()).await.unwrap_err();
     assert_eq!((e.code(), fact(&e, "outcome").as_str()), (Code::ResourceExhausted, "not_done"), "{e:?}");
-    assert!(fact(&e, "fix").contains("--connections-max") && e.message().contains("2 connections"), "{e:?}");
+    assert!(fact(&e, "fix").contains("--connections-max") && e.message().contains("2 client connections"), "{e:?}");
     assert_eq!(http(node.addr, "GET", "/livez").await.0, 200, "probes are answered all the same");
     // The node cannot call a retried commit "not applied": an earlier attempt may have succeeded.
     for (repeated_commit, expected) in

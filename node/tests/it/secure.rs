@@ -367,7 +367,7 @@ fn the_usual_mistakes_are_told_with_names_and_dates() {
         ("expired.pem", "expired-key.pem", "KV-TLS-001", day.as_str()),
         ("early.pem", "early-key.pem", "KV-TLS-002", "valid from"),
         ("node.pem", "alice-key.pem", "KV-TLS-004", address(32).as_str()),
-        ("alice.pem", "alice-key.pem", "KV-TLS-008", "makes no node"),
+        ("alice.pem", "alice-key.pem", "KV-TLS-008", "cannot identify a node"),
     ] {
         let (exit, text) = starts(cert, key);
         assert!(exit == Some(7) && text.contains(code) && text.contains(cause), "{text}");
@@ -426,7 +426,7 @@ fn keys_are_for_their_owner_and_are_not_replaced_without_a_word() {
     let before = [content("ca-key.pem"), content("alice-key.pem")];
     for again in [&["authority"][..], &["client", "alice"]] {
         let (code, text) = folder.certs(again);
-        assert!(code == Some(2) && text.contains("is there already") && text.contains("--force"), "{text}");
+        assert!(code == Some(2) && text.contains("already exists") && text.contains("--force"), "{text}");
     }
     assert_eq!(before, [content("ca-key.pem"), content("alice-key.pem")]);
     folder.makes(&["client", "alice", "--force"]);

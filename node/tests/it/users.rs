@@ -168,13 +168,13 @@ fn status_dashboard_and_log_say_to_whom_a_node_is_open() {
     let bearer = format!("Authorization: Bearer {}\r\n", closed.root);
     for (sentence, node, headers, status) in [
         (
-            "clients need a name (2 in the users' file)",
+            "authentication is on (2 in the users file)",
             &closed.node,
             &*bearer,
             closed.client(&closed.root, &["status"]).1,
         ),
         (
-            "everybody on this machine may read, change and end everything",
+            "authentication is off: any local client has full access",
             &open,
             "",
             open.runs(&["status"]).1,
@@ -200,7 +200,7 @@ fn a_login_is_for_the_nodes_own_pages_and_what_administers_is_logged() {
     assert!(ring.http("POST /ui/api/put", &foreign, put).starts_with("HTTP/1.1 403"));
     let end = r#"{"method":"shutdown_nodes","params":[0],"id":0}"#;
     assert!(ring.http("POST /api/vm.yaws", &cookie, end).starts_with("HTTP/1.1 200"));
-    wait("it is logged", || ring.node.says().lines().any(|l| l.contains("root") && l.contains("end nodes")));
+    wait("it is logged", || ring.node.says().lines().any(|l| l.contains("root") && l.contains("stop nodes")));
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn a_new_users_file_holds_at_once_and_a_broken_one_changes_nothing() {
     wait("it may read more", may_read);
     let good = fs::read(&ring.file).unwrap();
     fs::write(&ring.file, "[users.shop]\nraed = [\"\"]\n").unwrap();
-    wait("it is said", || ring.node.says().contains("the one before holds"));
+    wait("it is said", || ring.node.says().contains("the previous version stays in force"));
     assert!(may_read());
     fs::write(&ring.file, good).unwrap();
     assert_eq!(ring.user(&["remove", "shop"]).0, Some(0));
