@@ -11,7 +11,7 @@ mod file;
 mod memory;
 mod parse;
 mod settings;
-mod shown;
+mod effective;
 
 pub use auto::{Picked, Why, reachable};
 pub use environment::{check_variables, check_variables_of_commands, environment, said};
@@ -19,7 +19,7 @@ pub use file::parse as parse_file;
 pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr};
 pub use settings::Settings;
 pub use settings::{VALUE_BYTES_TOP, files};
-pub use shown::{SettingShown, shown};
+pub use effective::{SettingShown, shown};
 
 use crate::error::Report;
 use crate::text::trimmed;

@@ -2,7 +2,7 @@
 
 pub mod config;
 pub mod error;
-pub mod facts;
+pub mod status;
 pub mod json;
 pub mod load;
 pub mod log_filter;

@@ -1,7 +1,7 @@
 //! Placement: a key's partition, a partition's target members, and the position of a joining node.
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use ring::{Circle, NodeId, NodeRef, PartitionId, Partitions, Space, choose_position, wanted};
+use ring::{Circle, NodeId, NodeRef, PartitionId, Partitions, Space, choose_position, placement};
 use std::hint::black_box;
 
 fn partitions() -> Partitions {

@@ -6,11 +6,11 @@
 //! 3. At the end, every account can be written without delay: no lock has leaked.
 
 use crate::campaign::Campaign;
-use crate::door::Doors;
+use crate::endpoint::Doors;
 use client::{Answer, Client, Condition, Error, Operation, Outcome, Transaction, Value};
 use harness::Res;
 use num_bigint::BigInt;
-use sim::draw::{Draw, Stream};
+use sim::rng::{Draw, Stream};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,12 +1,12 @@
 //! Rounds of fault injection under load. Each starts and ends fully replicated, and its history is checked alone.
 
-use crate::cold::Cold;
+use crate::cold_keys::Cold;
 use crate::fleet::Fleet;
 use crate::options::{Fault, Options};
 use crate::statistics::Distribution;
 use crate::workload::Load;
 use harness::Res;
-use sim::draw::{Draw, Stream};
+use sim::rng::{Draw, Stream};
 use sim::history::{History, Outcome};
 use sim::order;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The nodes of a run: real processes, each in its own network namespace (its slot).
 
-use crate::door::{Door, Doors};
+use crate::endpoint::{Door, Doors};
 use crate::network::{Cut, Narrow, Network, namespace};
 use client::v1::{Phase, StatusResponse};
 use harness::process::CLIENT_PORT;

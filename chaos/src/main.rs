@@ -7,8 +7,8 @@
 
 mod bank;
 mod campaign;
-mod cold;
-mod door;
+mod cold_keys;
+mod endpoint;
 mod faults;
 mod fleet;
 mod network;

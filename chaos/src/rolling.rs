@@ -6,7 +6,7 @@ use crate::recorder::{Recorder, attempt, failed};
 use client::Client;
 use harness::process::CLIENT_PORT;
 use harness::{Res, http};
-use sim::draw::{Draw, Stream};
+use sim::rng::{Draw, Stream};
 use sim::history::Action;
 use sim::order;
 use std::net::SocketAddr;

@@ -4,9 +4,9 @@
 //! writes were blocked. *Mixed* clients run every operation on a few shared keys, also through nodes that are
 //! partitioned or dead. Each round uses new keys, so its history is self-contained.
 
-use crate::door::{Door, Doors};
+use crate::endpoint::{Door, Doors};
 use crate::recorder::{Recorder, perform};
-use sim::draw::{Draw, Stream};
+use sim::rng::{Draw, Stream};
 use sim::history::{Action, Outcome};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -2,7 +2,7 @@
 
 use super::Target;
 use super::output::{Output, rows};
-use super::trouble::report;
+use super::client_error::report;
 use base::error::{self, Report};
 use base::load::{Load, Tallies, Tally};
 use clap::Args;

@@ -2,9 +2,9 @@
 
 use super::Target;
 use super::output::{Output, columns, rows};
-use super::trouble::report;
+use super::client_error::report;
 use base::error::{self, Exit, Report};
-use base::facts::{self, address_of, id_of, phase_word, state_word};
+use base::status::{self, address_of, id_of, phase_word, state_word};
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
@@ -72,10 +72,10 @@ impl Status {
         let mut plain = format!(
             "{}\nring {ring}\nnode {node} at {address}, {phase}, version {}, up {} s\n\
              {} using {} of {} bytes of memory on this node\n",
-            facts::sentence(&s),
+            status::sentence(&s),
             s.version,
             s.uptime_seconds,
-            facts::contents(s.keys, s.leases),
+            status::contents(s.keys, s.leases),
             s.bytes,
             s.bytes_max,
         );
@@ -86,11 +86,11 @@ impl Status {
         for f in &s.findings {
             plain.push_str(&format!("finding: {f}\n"));
         }
-        let notes = facts::notes(&s);
+        let notes = status::notes(&s);
         for n in &notes {
             plain.push_str(&format!("note: {n}\n"));
         }
-        let json = facts::status(&s);
+        let json = status::status(&s);
         let mut table: Vec<Vec<String>> = facts.into_iter().map(|(n, v)| vec![n.to_owned(), v]).collect();
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
         table.extend(notes.into_iter().map(|n| vec!["note".to_owned(), n]));
@@ -124,7 +124,7 @@ impl Members {
         }
         let head = &["NODE", "OVERLAY", "CLIENTS", "STATE", "KEYS", "BYTES", "HEARD", "RTT", "END"];
         let table = rows(head, table);
-        Ok(Output::new(columns(&table), facts::members(&members), table))
+        Ok(Output::new(columns(&table), status::members(&members), table))
     }
 }
 
@@ -145,7 +145,7 @@ impl Ring {
             ]);
         }
         let table = rows(&["SLOT", "FIRST", "LAST", "NODE", "OVERLAY", "STATE"], table);
-        Ok(Output::new(columns(&table), facts::ring(&ring), table))
+        Ok(Output::new(columns(&table), status::ring(&ring), table))
     }
 }
 
@@ -165,7 +165,7 @@ impl Locate {
             ]);
         }
         let table = rows(&["SLOT", "POSITION", "NODE", "OVERLAY", ""], table);
-        Ok(Output::new(columns(&table), facts::location(&self.key, &l), table))
+        Ok(Output::new(columns(&table), status::location(&self.key, &l), table))
     }
 }
 

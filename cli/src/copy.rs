@@ -12,20 +12,20 @@
 mod collections;
 mod leases;
 mod listing;
-mod moving;
+mod keys;
 mod progress;
 mod reader;
 mod writer;
 
 use super::output::{Output, rows};
-use super::trouble::report;
+use super::client_error::report;
 use super::{Target, endpoint};
 use base::error::{self, Exit, Report};
 use clap::Args;
 use client::Client;
 use collections::Collections;
 use listing::{Expiry, Listing, Ring};
-use moving::{Fate, Mover, Work};
+use keys::{Fate, Mover, Work};
 use progress::Progress;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 
 use super::flags::ServerFlags;
 use super::output::{Output, rows};
-use super::{Target, contained};
+use super::{Target, local_node};
 use base::config::{Host, Settings};
 use base::error::{Exit, Report};
 use clap::Args;
@@ -38,7 +38,7 @@ const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 impl Healthcheck {
     pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
         // Without an endpoint, use the local node's address, or the one that this environment would configure.
-        let settings = || match contained::server_layers() {
+        let settings = || match local_node::server_layers() {
             Some(layers) => Settings::from_layers(&layers),
             None => Settings::from_layers(&ServerFlags::default().layers()?),
         };

@@ -1,8 +1,8 @@
 //! `get`, `put`, `del`, `cas`, `incr`.
 
 use super::output::{Output, rows};
-use super::trouble::{not_found, report};
-use super::{Target, collected, json};
+use super::client_error::{not_found, report};
+use super::{Target, collection, json};
 use base::error::{self, Report};
 use base::text::decode;
 use clap::Args;
@@ -196,7 +196,7 @@ impl Get {
     pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
         let kv = target.connect().await?;
         let entry = match &self.collection {
-            Some(name) => collected::get(&kv, name, &self.key).await?,
+            Some(name) => collection::get(&kv, name, &self.key).await?,
             None => kv.get(&self.key).await.map_err(report)?,
         };
         let Some(entry) = entry else { return Err(not_found(&self.key)) };
@@ -235,7 +235,7 @@ impl Put {
         };
         let kv = target.connect().await?;
         let version = match (&self.collection, self.ttl) {
-            (Some(name), ttl) => collected::put(&kv, name, (&self.key, &value), condition, ttl).await?,
+            (Some(name), ttl) => collection::put(&kv, name, (&self.key, &value), condition, ttl).await?,
             (None, Some(ttl)) => kv.put_for(&self.key, value, condition, ttl).await.map_err(report)?,
             (None, None) => kv.put_if(&self.key, value, condition).await.map_err(report)?,
         };
@@ -248,7 +248,7 @@ impl Del {
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
         let kv = target.connect().await?;
         let done = match &self.collection {
-            Some(name) => collected::delete(&kv, name, &self.key, condition).await?,
+            Some(name) => collection::delete(&kv, name, &self.key, condition).await?,
             None => kv.delete_if(&self.key, condition).await.map_err(report)?,
         };
         if !done.existed {

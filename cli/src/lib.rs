@@ -5,8 +5,8 @@ mod bench;
 mod certs;
 mod child;
 mod cluster;
-mod collected;
-mod contained;
+mod collection;
+mod local_node;
 mod copy;
 mod dissolve;
 mod flags;
@@ -21,13 +21,13 @@ mod output;
 mod salvage;
 mod services;
 mod show;
-mod trouble;
+mod client_error;
 mod txn;
 mod user;
 
 use base::config::CLIENT_PORT;
 use base::config::SettingShown;
-use base::config::shown;
+use base::config::effective;
 use base::config::{Settings, check_variables_of_commands, environment, said};
 use base::error::{self, Exit, Report};
 use base::json;
@@ -202,9 +202,9 @@ enum Command {
     Incr(kv::Incr),
     /// List the keys of a collection in order, or list the collections
     #[command(alias = "list")]
-    Ls(collected::Ls),
+    Ls(collection::Ls),
     /// Stream the changes to a collection
-    Watch(collected::Watch),
+    Watch(collection::Watch),
     /// Run a command while holding a distributed lock
     Lock(lock::Lock),
     /// Register a service for as long as it is healthy

@@ -3,7 +3,7 @@
 //! Invariant: the node's credentials go only to a process that the caller named, to the node of this container, or to the address
 //! in the caller's own settings. The machine is never searched for one, since any local user can start a process called `kvnode`.
 
-use super::{Target, contained};
+use super::{Target, local_node};
 use base::config::{Layers, Settings};
 use base::error::{self, Report};
 use base::users::UsersFile;
@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 /// The node's settings, and the directory that their relative paths start from.
 fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Report> {
     let Some(pid) = pid else {
-        return Ok((contained::server_flags().unwrap_or_default().layers()?, PathBuf::new()));
+        return Ok((local_node::server_flags().unwrap_or_default().layers()?, PathBuf::new()));
     };
     let process = Path::new("/proc").join(pid.to_string());
-    let layers = contained::read_layers(&process).ok_or_else(|| {
+    let layers = local_node::read_layers(&process).ok_or_else(|| {
         Report::new(
             error::CANNOT_CONNECT,
             format!("cannot read the settings of process {pid}"),

@@ -5,7 +5,7 @@
 use super::Target;
 use super::child::{Deadline, Forward, GRACE, Running};
 use super::output::tell;
-use super::trouble::report;
+use super::client_error::report;
 use base::error::{self, Exit, Report, key_text};
 use base::signals::StopSignals;
 use clap::Args;

@@ -2,7 +2,7 @@
 
 use super::Target;
 use super::output::{Output, columns, rows};
-use super::trouble::report;
+use super::client_error::report;
 use base::error::{Exit, Report};
 use clap::Args;
 use serde_json::json;

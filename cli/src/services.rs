@@ -6,7 +6,7 @@ mod registration;
 use super::Target;
 use super::child::{Forward, Progress, Running};
 use super::output::{Output, rows};
-use super::trouble::report;
+use super::client_error::report;
 use base::error::{self, Exit, Report, key_text};
 use base::services::{COLLECTION, check_name, check_of, instance_of, key_of, value_of};
 use base::signals::StopSignals;

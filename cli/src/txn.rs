@@ -3,7 +3,7 @@
 use super::kv::{read_text, with_types};
 use super::operation::{Written, of_lines, operation};
 use super::output::{Output, rows};
-use super::trouble::report;
+use super::client_error::report;
 use super::{Target, json};
 use base::error::{Report, key_text};
 use clap::Args;

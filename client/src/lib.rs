@@ -29,7 +29,7 @@ mod pool;
 mod probe;
 mod replication;
 mod route;
-mod secure;
+mod tls_connector;
 mod transaction;
 
 pub use batch::{Answer, Operation};
@@ -50,7 +50,7 @@ use parking_lot::RwLock;
 use pool::Node;
 use proto::v1::cluster_client::ClusterClient;
 use route::Routes;
-use secure::{Scheme, Security};
+use tls_connector::{Scheme, Security};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};

@@ -4,7 +4,7 @@ use crate::Builder;
 use crate::channel::Channel;
 use crate::error::{Error, Failed, failed};
 use crate::probe::Probe;
-use crate::secure::{Connector, Refusal, Scheme, Security};
+use crate::tls_connector::{Connector, Refusal, Scheme, Security};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use std::error::Error as _;

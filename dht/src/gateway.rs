@@ -14,8 +14,8 @@
 //! Source: Lee et al. 2015 (RIFL); `docs/protocol.md`, on client sessions.
 
 mod acks;
-mod ask;
-mod lanes;
+mod operation;
+mod sessions;
 
 use crate::collections::Query;
 use crate::context::Context;
@@ -24,10 +24,10 @@ use crate::partition::Partition;
 use crate::replicas::Replicas;
 use crate::trace::Trace;
 use acks::Acks;
-pub(crate) use ask::{Ask, Asker, End};
+pub(crate) use operation::{Ask, Asker, End};
 use core::time::Duration;
-pub(crate) use lanes::LaneId;
-use lanes::Lanes;
+pub(crate) use sessions::LaneId;
+use sessions::Lanes;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use smallvec::SmallVec;

@@ -11,11 +11,11 @@
 //! 2. A serving node abandons its ring only in the step in which it joins the other, so it is always in one.
 //! 3. A node that has asked to join another ring admits no node meanwhile, so two nodes cannot swap rings.
 
-mod knocking;
+mod rejoin;
 
 use crate::api::{Event, Phase};
 use crate::context::Context;
-use crate::founding::{Founding, has_nothing};
+use crate::bootstrap::{Founding, has_nothing};
 use crate::message::{JoinRefusal, Message, Welcome};
 use crate::replicas::Replicas;
 use core::time::Duration;

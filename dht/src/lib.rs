@@ -5,27 +5,27 @@
 
 pub mod config;
 mod context;
-mod deaths;
-mod filling;
-mod founding;
+mod death_proof;
+mod snapshot_transfer;
+mod bootstrap;
 mod gateway;
 mod inspection;
 mod joining;
 mod leaving;
 mod limits;
 mod listing;
-mod moving;
+mod rebalance;
 pub mod node;
-mod pace;
+mod leader_eligibility;
 pub mod partition;
 mod reclaim;
 mod refusals;
 mod replicas;
 mod routing;
-mod salvage;
+mod forced_recovery;
 mod stalls;
 pub mod tx;
-mod views;
+mod status;
 
 pub use config::Config;
 pub use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId, Trace};

@@ -6,13 +6,13 @@
 //! 2. The proposals and leadership checks of a batch of inputs are sent together, at the first
 //!    [`DhtNode::poll_effect`].
 
-mod carrying;
+mod dispatch;
 
 use crate::api::{Effect, Failure, Phase, Reply, Request, RequestId};
 use crate::config::Config;
 use crate::context::Context;
-use crate::deaths::Deaths;
-use crate::filling::Fillings;
+use crate::death_proof::Deaths;
+use crate::snapshot_transfer::Fillings;
 use crate::gateway::{Ask, Asker, Gateway};
 use crate::inspection::Inspections;
 use crate::joining::Joining;
@@ -20,17 +20,17 @@ use crate::leaving::{self, Leaving};
 use crate::limits;
 use crate::listing::Listings;
 use crate::message::Message;
-use crate::moving::Moving;
-use crate::pace::Pace;
+use crate::rebalance::Moving;
+use crate::leader_eligibility::Pace;
 use crate::reclaim::Reclaim;
 use crate::replicas::Replicas;
 use crate::routing::Routing;
-use crate::salvage::Salvages;
+use crate::forced_recovery::Salvages;
 use crate::stalls::{LATE_AFTER, Stalls};
 use crate::trace::Trace;
 use crate::tx::Transactions;
 use crate::tx::report::TxReport;
-use crate::tx::watch::Watches;
+use crate::tx::recovery::Watches;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};

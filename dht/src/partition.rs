@@ -9,8 +9,8 @@
 //! Source: `docs/protocol.md`, "A partition's log".
 
 mod blocked;
-mod looking;
-mod reading;
+mod query;
+mod reads;
 
 use crate::context::Context;
 use crate::message::{Denial, Message, Outcome, Work};
@@ -18,12 +18,12 @@ use crate::replicas::Usage;
 use crate::trace::Trace;
 use blocked::{Behind, Blocked};
 use core::time::Duration;
-use looking::Follower;
+use query::Follower;
 use paxos::{Event, Index, Outbox, Replica};
-use reading::{Read, Wanted};
+use reads::{Read, Wanted};
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::{BTreeMap, VecDeque};
-use store::terms::{Mortal, Terms};
+use store::expiry::{Mortal, Terms};
 use store::{Action, Answer, Command, Key, Records, TxId};
 
 /// The sender of an attempt, to whom the reply goes.

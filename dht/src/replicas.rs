@@ -10,10 +10,10 @@
 //!
 //! Source: `docs/protocol.md`, "A partition's log".
 
-mod electing;
-mod ending;
+mod election;
+mod expiry;
 mod memory;
-mod turn;
+mod flush;
 
 pub(crate) use memory::Usage;
 
@@ -25,7 +25,7 @@ use paxos::{Event, Index, Membership, Outbox, Replica, Snapshot, Wait};
 use ring::{Circle, NodeId, NodeRef, PartitionId, PartitionMap, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
-use turn::Due;
+use flush::Due;
 
 /// A log this short is not truncated for size, since a snapshot would cost more than a few entries.
 const LOG_KEPT_MIN: u64 = 16;
@@ -118,7 +118,7 @@ impl Replicas {
     /// Creates this founder's share of the initial replicas of a new ring.
     pub(crate) fn found(&mut self, ctx: &mut Context, founders: &Circle) {
         for id in ctx.partitions.all() {
-            let nodes = ring::wanted::wanted(&ctx.partitions, id, founders);
+            let nodes = ring::placement::wanted(&ctx.partitions, id, founders);
             if nodes.iter().all(|n| n.id != ctx.me.id) {
                 continue;
             }

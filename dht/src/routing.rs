@@ -16,7 +16,7 @@ use crate::replicas::Replicas;
 use core::time::Duration;
 use rand_core::RngCore;
 use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
-use ring::finds::Finds;
+use ring::lookup_cache::Finds;
 use ring::members::{Member, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId, Slot, Time};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,9 @@
 //! The interface between the core and the process that drives it: requests, replies, effects and events.
 
-mod shown;
+mod status;
 
 pub use ring::members::Weakness;
-pub use shown::{
+pub use status::{
     DissolveReport, Held, Insight, InspectedReplica, Listed, Location, MemberView, PartitionView,
     ReplicaCounts, ReplicaSight, SalvageReport, Status,
 };

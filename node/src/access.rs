@@ -8,21 +8,21 @@
 //!    that bypass the core call [`Caller::authorize`] themselves.
 
 mod credentials;
-mod foreign;
-mod names;
-mod openness;
-mod rights;
+mod csrf;
+mod trusted_hosts;
+mod exposure;
+mod permissions;
 pub(crate) mod users;
 
 pub(crate) use credentials::{presented, set_cookie};
-pub(crate) use foreign::may_be_of_page;
-pub use rights::{Caller, Right};
+pub(crate) use csrf::may_be_of_page;
+pub use permissions::{Caller, Right};
 
 use crate::error::{self, Report};
 use crate::identity::CertificateNames;
 use core::time::Duration;
 use http::{Extensions, HeaderMap, Request};
-use names::Names;
+use trusted_hosts::Names;
 use parking_lot::RwLock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,7 +66,7 @@ impl Access {
 
     /// Refuses a request that a browser sent for another site's page.
     pub(crate) fn check_page<B>(&self, request: &Request<B>) -> Result<(), Report> {
-        foreign::check(&self.names, request.method(), request.uri(), request.headers())
+        csrf::check(&self.names, request.method(), request.uri(), request.headers())
     }
 
     /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one.

@@ -16,7 +16,7 @@ pub use watch::{News, Watch};
 
 use crate::access::{Caller, Right};
 use crate::handle::{Closed, NodeHandle};
-use crate::room::Room;
+use crate::memory_budget::Room;
 use core::time::Duration;
 use dht::collections::{LeaseView, Looked, Query, View};
 use dht::{Failure, Reply, Request};

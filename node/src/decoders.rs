@@ -6,7 +6,7 @@
 use crate::access::{presented, users::UsersFile};
 use crate::config::{Layers, SETTINGS, Settings, parse_file};
 use crate::text::trimmed;
-use crate::{budget, etcd, grpc};
+use crate::{request_budget, etcd, grpc};
 use base::json;
 use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
@@ -95,7 +95,7 @@ static TXN_REQUEST: LazyLock<MessageDescriptor> = LazyLock::new(|| {
 });
 
 fn budgeted<T>(input: &[u8], decode: impl FnOnce() -> T) -> T {
-    budget::within(BUDGET_FACTOR * input.len(), decode)
+    request_budget::within(BUDGET_FACTOR * input.len(), decode)
 }
 
 /// A gRPC request, preceded by a byte that selects the method.
@@ -116,8 +116,8 @@ fn gateway(bytes: &[u8]) {
 
 /// A JSON value as the dashboard accepts it.
 fn dashboard_json(bytes: &[u8]) {
-    let (tree_bytes, _) = budget::scan_json(bytes, |_| false);
-    if let (Ok(()), Ok(text)) = (budgeted(bytes, || budget::reserve(tree_bytes)), core::str::from_utf8(bytes))
+    let (tree_bytes, _) = request_budget::scan_json(bytes, |_| false);
+    if let (Ok(()), Ok(text)) = (budgeted(bytes, || request_budget::reserve(tree_bytes)), core::str::from_utf8(bytes))
     {
         let _ = json::parse(text);
     }
@@ -133,7 +133,7 @@ fn json_rpc(bytes: &[u8]) {
         Item::Notification => None,
     };
     let reserve =
-        |bytes| budget::reserve(bytes).map_err(|full| Error { code: 0, message: full.message, data: None });
+        |bytes| request_budget::reserve(bytes).map_err(|full| Error { code: 0, message: full.message, data: None });
     let answers = match budgeted(bytes, || calls_within(*page, body::Kind::Other, text, &reserve)) {
         Calls::One(item) => Answers::One(one(item)),
         Calls::Batch(items) => Answers::Batch(items.into_iter().filter_map(one).collect()),

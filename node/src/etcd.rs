@@ -6,10 +6,10 @@
 //!
 //! Source: the field numbers and texts of etcd 3.5. `docs/etcd.md` lists the differences.
 
-mod answer;
+mod responses;
 mod auth;
 mod cluster;
-mod direct;
+mod fast_path;
 mod dump;
 mod election;
 mod endpoint;
@@ -22,17 +22,17 @@ mod lock;
 mod maintenance;
 mod messages;
 mod outbox;
-mod problem;
+mod errors;
 mod queue;
-mod renewing;
+mod keep_alive;
 mod request;
 mod watch;
 
-pub(crate) use direct::Method;
+pub(crate) use fast_path::Method;
 pub(crate) use endpoint::Endpoint;
 pub(crate) use gateway::encode as encode_json;
 pub(crate) use leadership::requires_leader;
-pub(crate) use renewing::RENEWALS;
+pub(crate) use keep_alive::RENEWALS;
 pub(crate) use watch::WATCHES;
 
 use crate::access::Caller;
@@ -43,7 +43,7 @@ use core::sync::atomic::AtomicUsize;
 use dht::api::Phase;
 use dht::{Reply, Request as Ask};
 use leadership::Leadership;
-use problem::NOT_SERVING;
+use errors::NOT_SERVING;
 use proto::etcd::etcdserverpb::ResponseHeader;
 use proto::etcd::etcdserverpb::auth_server::AuthServer;
 use proto::etcd::etcdserverpb::cluster_server::ClusterServer;
@@ -72,7 +72,7 @@ struct Identity {
 
 impl Identity {
     fn header(self, revision: u64) -> ResponseHeader {
-        let (cluster_id, member_id, revision) = (self.ring, self.node, answer::number(revision));
+        let (cluster_id, member_id, revision) = (self.ring, self.node, responses::number(revision));
         ResponseHeader { cluster_id, member_id, revision, raft_term: TERM }
     }
 }

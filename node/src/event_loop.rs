@@ -14,18 +14,18 @@
 //!    start within [`BATCH_TIME_MAX`], plus one.
 
 mod alarm;
-mod asker;
+mod waiter;
 mod core;
-mod intake;
+mod admission;
 mod thread;
 
 use alarm::Alarm;
-use asker::{Answering, Asker, operation_kind};
-use intake::Intake;
+use waiter::{Answering, Asker, operation_kind};
+use admission::Intake;
 
 pub use self::core::Core;
-pub(crate) use asker::{Answer, Late};
-pub(crate) use intake::Ticket;
+pub(crate) use waiter::{Answer, Late};
+pub(crate) use admission::Ticket;
 pub use thread::{Begin, Running, run, start};
 
 use crate::metrics::{OperationKind, Traffic, outcome};

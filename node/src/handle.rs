@@ -7,8 +7,8 @@
 //! 3. Dropping a waiting future never cancels an operation: the core finishes it and the reply is discarded.
 
 use crate::access::Caller;
-use crate::aside;
-use crate::budget;
+use crate::offload;
+use crate::request_budget;
 use crate::error::Report;
 use crate::traces::Parent;
 use dht::{Reply, Request};
@@ -55,8 +55,8 @@ impl Pending {
     pub async fn answer(self) -> Result<Reply, Closed> {
         let reply = self.0.await.map_err(|_| Closed::NotAnswered)?;
         // The caller will convert the reply, which may be slow.
-        aside::convert(aside::size(&reply)).await;
-        budget::reserve_reply(&reply).map_err(|report| Closed::Refused(Box::new(report)))?;
+        offload::convert(offload::size(&reply)).await;
+        request_budget::reserve_reply(&reply).map_err(|report| Closed::Refused(Box::new(report)))?;
         Ok(reply)
     }
 }

@@ -7,28 +7,28 @@
 
 mod admission;
 mod authority;
-mod calls;
+mod http2;
 mod deadline;
 mod drain;
 mod frames;
-mod front;
+mod router;
 mod http1;
 mod inbound;
-mod kept;
-mod lingering;
+mod accounted_body;
+mod request_drain;
 mod liveness;
 mod pages;
-mod posts;
+mod http1_fast_path;
 mod readiness;
 mod refusal;
 mod relay;
-mod shown;
-mod silent;
+mod client_identity;
+mod idle_connections;
 mod stream;
 
 pub(crate) use deadline::late;
 pub use drain::Drain;
-pub(crate) use lingering::lingering;
+pub(crate) use request_drain::lingering;
 pub use readiness::{Check, PROBE_KEY, Readiness};
 pub(crate) use relay::{ClientBody, has_room};
 
@@ -36,15 +36,15 @@ use crate::dashboard::Dashboard;
 use crate::event_loop::EventLoop;
 use crate::grpc::{Api, ServerInfo};
 use crate::handle::NodeHandle;
-use crate::room::Share;
+use crate::memory_budget::Share;
 use crate::task;
 use admission::{Admission, Admitted, Places, REFUSAL_TIME};
-use calls::Calls;
+use http2::Calls;
 use core::pin::pin;
-use front::Front;
-use posts::Posts;
-use shown::Shown;
-use silent::Silent;
+use router::Front;
+use http1_fast_path::Posts;
+use client_identity::Shown;
+use idle_connections::Silent;
 use socket2::{SockFilter, SockRef};
 use std::io;
 use std::net::SocketAddr;
@@ -245,7 +245,7 @@ impl Clients {
             }
             (Protocol::Http2, stream) => {
                 let calls = Calls::new(Rc::clone(&self), front, event_loop, closing.clone());
-                let connection = async { calls::serve(stream, calls).await.map_err(io::Error::other) };
+                let connection = async { http2::serve(stream, calls).await.map_err(io::Error::other) };
                 limited(&admitted, &self.shutdown, &closing, connection).await
             }
         };

@@ -2,14 +2,14 @@
 //! permissions.
 
 use crate::access::{Caller, Right};
-use crate::aside;
-use crate::budget;
+use crate::offload;
+use crate::request_budget;
 use crate::error::Report;
 use crate::grpc::{Api, Problem, ServerInfo, VALUES_BYTES_MAX, closed, failure, refusal, unexpected};
 use crate::handle::NodeHandle;
-use crate::http::{BODY_TIME_MAX, ClientBody, lingering};
+use crate::http::{BODY_TIME_MAX, ClientBody, request_drain};
 use crate::moment::Moment;
-use crate::room::Share;
+use crate::memory_budget::Share;
 use crate::virtual_nodes::VirtualNodes;
 use bytes::Bytes;
 use core::time::Duration;
@@ -21,7 +21,7 @@ use scalaris::body::Kind;
 use scalaris::call::{Operation, VmCall};
 use scalaris::envelope::Error;
 use scalaris::error::Explained;
-use scalaris::simple::{Asked, Simple, asked};
+use scalaris::fast_path::{Asked, Simple, asked};
 use scalaris::{Call, Facts, Page, Server};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl JsonRpc {
         body: &[u8],
     ) -> Taken<'a> {
         let bytes = body.len();
-        let calls = match (bytes <= aside::TAKEN_APART_MAX).then(|| asked(page, kind, body)) {
+        let calls = match (bytes <= offload::TAKEN_APART_MAX).then(|| asked(page, kind, body)) {
             Some(Asked::Simple(call, request)) if self.0.node().handle.caller().may_ask(&request).is_ok() => {
                 return Taken::Simple(call, request);
             }
@@ -109,12 +109,12 @@ impl JsonRpc {
                 // The connection has one call at a time, so a quota for this call equals the connection's.
                 let lease = Share::new(&self.0.node().info.traffic.room).lease();
                 let answer = async move { this.0.answer_body(page, kind, &body).await };
-                return Taken::Other(here(runtime, budget::scope(lease, false, answer)));
+                return Taken::Other(here(runtime, request_budget::scope(lease, false, answer)));
             }
         };
         let this = Arc::clone(self);
         Taken::Other(here(runtime, async move {
-            aside::convert(bytes).await;
+            offload::convert(bytes).await;
             this.0.answer_calls(calls).await
         }))
     }
@@ -132,10 +132,10 @@ impl JsonRpc {
             self.tell(replied, &mut out);
             out
         };
-        if bytes <= aside::TAKEN_APART_MAX {
+        if bytes <= offload::TAKEN_APART_MAX {
             return tell();
         }
-        here(runtime, aside::convert(bytes).map(|()| tell())).await
+        here(runtime, offload::convert(bytes).map(|()| tell())).await
     }
 
     /// Answers a request for `page`.
@@ -150,7 +150,7 @@ fn here(
     runtime: &Handle,
     answer: impl Future<Output = String> + Send + 'static,
 ) -> LocalBoxFuture<'_, String> {
-    Box::pin(aside::answered_here(runtime, Box::pin(answer)))
+    Box::pin(offload::answered_here(runtime, Box::pin(answer)))
 }
 
 /// The response to a caller that is not authorized.
@@ -228,19 +228,19 @@ impl scalaris::Node for Node {
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Error> {
-        budget::reserve(bytes).map_err(|report| explained(&report))
+        request_budget::reserve(bytes).map_err(|report| explained(&report))
     }
 
     fn convert(&self, bytes: usize) -> impl Future<Output = ()> + Send {
-        aside::convert(bytes)
+        offload::convert(bytes)
     }
 
     fn convert_again(&self, n: usize) -> impl Future<Output = ()> + Send {
-        aside::convert_again(n)
+        offload::convert_again(n)
     }
 
     fn leave(&self) -> impl Future<Output = ()> + Send {
-        aside::leave()
+        offload::leave()
     }
 
     fn seconds(&self) -> u64 {

@@ -4,8 +4,8 @@
 
 pub mod access;
 mod allocator;
-mod aside;
-mod budget;
+mod offload;
+mod request_budget;
 mod buffer;
 pub mod collections;
 pub mod dashboard;
@@ -25,8 +25,8 @@ pub mod metrics;
 mod moment;
 mod notify;
 pub mod peer;
-mod pieces;
-mod room;
+mod slot_ranges;
+mod memory_budget;
 pub mod run;
 pub mod run_error;
 pub mod secure;
@@ -37,4 +37,4 @@ pub mod traces;
 pub mod virtual_nodes;
 mod welcome;
 
-pub use base::{config, error, facts, load, services, signals, text};
+pub use base::{config, error, status, load, services, signals, text};

@@ -1,12 +1,12 @@
 //! Logs: text on a terminal, JSON elsewhere, always on standard error.
 
-mod flood;
+mod rate_limit;
 mod tail;
 
 pub use base::log_filter::{LogSettings, OWN, START, filter};
 pub use tail::Tail;
 
-use flood::Flood;
+use rate_limit::Flood;
 
 use crate::welcome::IN_TERMINAL_ELSEWHERE;
 use std::io::IsTerminal;

@@ -1,7 +1,7 @@
 //! The server command: from checked settings to the running process.
 
 use crate::access::Access;
-use crate::aside::THREAD_KEEP_ALIVE;
+use crate::offload::THREAD_KEEP_ALIVE;
 use crate::config::{Host, Listen as ListenSetting, SettingShown, Settings};
 use crate::error::{INTERNAL, Report, SETTING_INVALID, lookup};
 use crate::logging::{self, LogFormat};

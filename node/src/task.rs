@@ -1,8 +1,8 @@
 //! Spawns boxed tasks, so that tokio's task machinery is compiled once instead of once per future type.
 
-mod seldom;
+mod wake_filter;
 
-pub(crate) use seldom::seldom;
+pub(crate) use wake_filter::seldom;
 
 use core::pin::Pin;
 use tokio::runtime::Handle;

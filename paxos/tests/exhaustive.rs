@@ -11,7 +11,7 @@ use paxos::{Entry, Index, Message, Outbox, Process, Replica};
 use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
 use std::sync::Arc;
-use support::stage::{A, B, C, Stage, node};
+use support::scripted::{A, B, C, Stage, node};
 
 /// Hashes a value's `Debug` output.
 #[derive(Default)]

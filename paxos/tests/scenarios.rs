@@ -3,7 +3,7 @@
 mod support;
 
 use paxos::{Body, Event, Refusal, Wait};
-use support::stage::{A, B, C, D, Stage, node};
+use support::scripted::{A, B, C, D, Stage, node};
 
 #[test]
 fn a_command_is_applied_everywhere_once_a_quorum_has_it() {

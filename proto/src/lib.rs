@@ -5,7 +5,7 @@
 pub mod client_api;
 pub mod codec;
 pub mod collections;
-pub mod direct;
+pub mod fast_path;
 pub mod peer;
 pub mod scan;
 pub mod transaction_log;

@@ -4,14 +4,14 @@
 //! placement hints. A partition's log is the authority on which nodes hold it (`docs/protocol.md`).
 
 pub mod chord;
-pub mod finds;
+pub mod lookup_cache;
 pub mod ident;
 pub mod members;
 pub mod partition;
 mod partition_map;
 pub mod space;
 pub mod time;
-pub mod wanted;
+pub mod placement;
 
 pub use chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
 pub use ident::{NodeId, NodeRef, RingId};
@@ -19,4 +19,4 @@ pub use partition::{PartitionId, Partitions};
 pub use partition_map::PartitionMap;
 pub use space::{Extent, Offset, Position, Slot, Space};
 pub use time::Time;
-pub use wanted::{Circle, choose_position, wanted, wanted_at, wanted_leader};
+pub use placement::{Circle, choose_position, wanted, wanted_at, wanted_leader};

@@ -18,7 +18,7 @@ pub mod outcome;
 mod parameters;
 pub mod scan;
 pub mod server;
-pub mod simple;
+pub mod fast_path;
 pub mod transaction;
 pub mod value;
 

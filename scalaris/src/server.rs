@@ -16,7 +16,7 @@ mod latencies;
 mod operations;
 mod page;
 mod range;
-mod simple;
+mod fast_path;
 mod vm;
 
 pub use page::refusal;

@@ -7,14 +7,14 @@
 //!    accept it from the sender's ring.
 //! 4. Every request gets exactly one reply, unless its process dies.
 
-mod mishaps;
+mod faults;
 mod residue;
-mod seeing;
+mod inspect;
 
 pub use residue::Residue;
 
 use crate::coverage::{Coverage, variant};
-use crate::draw::{Draw, Stream};
+use crate::rng::{Draw, Stream};
 use crate::invariants::{Violation, Watch, broken};
 use crate::machine::Machine;
 use crate::names;

@@ -1,6 +1,6 @@
 //! The collections workload and its history checker.
 
-pub(crate) mod broken;
+pub(crate) mod mutation;
 mod checker;
 mod workload;
 

@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. An invariant violation fails the test, and so does a wait that times out.
 
-use crate::broken::{Broken, Entry};
+use crate::mutation::{Broken, Entry};
 use crate::cluster::{Cluster, Note, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;

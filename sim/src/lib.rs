@@ -7,11 +7,11 @@
 //! Source: the safety and liveness phases of TigerBeetle's simulator; the method of FoundationDB's
 //! (Zhou et al. 2021).
 
-pub mod broken;
+pub mod mutation;
 pub mod cluster;
 pub mod collections;
 pub mod coverage;
-pub mod draw;
+pub mod rng;
 pub mod history;
 pub mod hosts;
 pub mod invariants;
@@ -26,7 +26,7 @@ pub mod queue;
 pub mod report;
 pub mod run;
 pub mod settings;
-pub mod strength;
+pub mod health;
 pub mod swarm;
 pub mod transactions;
 pub mod transcript;

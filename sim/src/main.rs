@@ -1,7 +1,7 @@
 //! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
-use sim::{Outcome, Profile, Scenario, Settings, broken, run_nodes, swarm};
+use sim::{Outcome, Profile, Scenario, Settings, mutation, run_nodes, swarm};
 use std::cell::RefCell;
 use std::io::Write;
 use std::process::ExitCode;
@@ -39,7 +39,7 @@ struct Options {
     ops: usize,
     scenario: Scenario,
     is_harsh: bool,
-    broken: Option<&'static broken::Entry>,
+    broken: Option<&'static mutation::Entry>,
     replicas: Option<u8>,
     threads: usize,
     failures_max: u64,
@@ -91,7 +91,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
             }
             "--break" => {
                 let rule =
-                    broken::find(&value).ok_or_else(|| format!("no rule {value}; the rules are:\n{}", rules()))?;
+                    mutation::find(&value).ok_or_else(|| format!("no rule {value}; the rules are:\n{}", rules()))?;
                 o.broken = Some(rule);
             }
             "--ops" => o.ops = size()?,
@@ -132,7 +132,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
 
 /// Lists the mutations, one per line.
 fn rules() -> String {
-    broken::RULES.iter().map(|r| format!("  {:20} {}\n", r.name, r.how)).collect()
+    mutation::RULES.iter().map(|r| format!("  {:20} {}\n", r.name, r.how)).collect()
 }
 
 thread_local! {

@@ -13,7 +13,7 @@
 mod nodes;
 
 use crate::cluster::{Cluster, Note, address};
-use crate::draw::Draw;
+use crate::rng::Draw;
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::network::FaultId;

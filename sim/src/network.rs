@@ -6,7 +6,7 @@
 //! 2. A cut link drops a message whether it was sent before or during the cut.
 //! 3. A node's messages to itself always arrive immediately.
 
-use crate::draw::Draw;
+use crate::rng::Draw;
 use crate::names;
 use core::time::Duration;
 use dht::Message;
@@ -232,7 +232,7 @@ impl Network {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::draw::Stream;
+    use crate::rng::Stream;
 
     fn addr(i: u8) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, i], 14195))

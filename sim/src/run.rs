@@ -11,11 +11,11 @@ mod clients;
 mod healed;
 mod scripts;
 
-use crate::broken::Broken;
+use crate::mutation::Broken;
 use crate::cluster::{Cluster, Note, Residue};
 use crate::collections;
 use crate::coverage::Coverage;
-use crate::draw::{Draw, Stream};
+use crate::rng::{Draw, Stream};
 use crate::history::{self, Action, History};
 use crate::invariants::{Violation, broken};
 use crate::machine::Machine;

@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. The seed, profile, scenario, node count and operation count identify a run.
 
-use crate::broken;
-use crate::draw::{Draw, Stream};
+use crate::mutation;
+use crate::rng::{Draw, Stream};
 use crate::network::Weather;
 use crate::swarm::{self, Swarm};
 use core::time::Duration;
@@ -101,7 +101,7 @@ pub struct Settings {
     /// The nemesis settings of a swarm run.
     pub swarm: Option<Swarm>,
     /// The mutation that all nodes run with, if any.
-    pub broken: Option<&'static broken::Entry>,
+    pub broken: Option<&'static mutation::Entry>,
 }
 
 impl Settings {

@@ -10,7 +10,7 @@
 //!
 //! Source: Groce, Zhang, Eide, Chen, Regehr 2012, Swarm Testing; TigerBeetle's simulator for the tunables.
 
-use crate::draw::{Draw, Stream};
+use crate::rng::{Draw, Stream};
 use crate::nemesis::Fault;
 use crate::network::Weather;
 use crate::settings::Scenario;

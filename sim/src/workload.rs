@@ -4,7 +4,7 @@
 //! 1. Every written value is unique, so a value identifies its writer.
 //! 2. Counters are only added to, lists only prepended to; registers see every other change.
 
-use crate::draw::Draw;
+use crate::rng::Draw;
 use crate::history::{Action, Outcome};
 use std::collections::BTreeMap;
 use store::{Change, Condition, Data, Key, Value};

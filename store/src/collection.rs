@@ -16,7 +16,7 @@ mod query;
 mod reclaim;
 #[cfg(test)]
 mod tests;
-mod travel;
+mod snapshot;
 mod txn;
 
 use history::History;

@@ -13,10 +13,10 @@
 use crate::change::{Change, Outcome};
 use crate::collections::Collections;
 use crate::command::{Action, Answer, Command, Ticket};
-use crate::filling::{Outgoing, Place};
+use crate::snapshot::{Outgoing, Place};
 use crate::key::Key;
 use crate::record::{Index, Record};
-use crate::tables::{Known, Tables};
+use crate::sessions::{Known, Tables};
 use crate::transaction::{Decision, Intent, Lock, OpId, Seen, TxId};
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};

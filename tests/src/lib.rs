@@ -17,7 +17,7 @@ pub mod docker;
 pub mod faults;
 pub mod grpc;
 pub mod http;
-pub mod large;
+pub mod large_ring;
 pub mod load;
 pub mod machines;
 pub mod poll;

@@ -3,7 +3,7 @@
 use harness::binary::{kvnode, scratch, workspace};
 use harness::process::{Node, ensure_free, loopback, start_ring_with};
 use harness::python::{BROWSER, interpreter, run};
-use harness::{Res, cli, large};
+use harness::{Res, cli, large_ring};
 use std::process::Command;
 
 /// Why no browser can be driven here.
@@ -22,7 +22,7 @@ pub(crate) fn dashboard() -> Res<()> {
     let nodes = start_ring_with(3, &[("KVNODE_ALLOW_BENCH", "true")])?;
     let spare = loopback(9);
     ensure_free(spare)?;
-    let large = large::start(loopback(10))?.to_string();
+    let large = large_ring::start(loopback(10))?.to_string();
     let program = kvnode()?.to_string_lossy().into_owned();
     let mut arguments =
         vec![scratch("screens")?.to_string_lossy().into_owned(), program, spare.to_string(), large];

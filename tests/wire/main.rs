@@ -7,12 +7,12 @@
 
 mod archive;
 mod browser;
-mod clients;
+mod scalaris_clients;
 mod clocks;
 mod connections;
 mod containers;
-mod copying;
-mod counting;
+mod copy_command;
+mod status_counts;
 mod debian;
 mod discovery;
 mod dns;
@@ -20,7 +20,7 @@ mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
 mod expansion;
-mod hosts;
+mod multi_host;
 mod kube_apiserver;
 mod kubernetes;
 mod malformed;
@@ -32,10 +32,10 @@ mod reflection;
 mod rejoin;
 mod resolvers;
 mod scalaris;
-mod seeing;
+mod observability;
 mod users_file;
 mod watches;
-mod wrong_use;
+mod usage_errors;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
 use harness::{Res, binary, docker, machines};
@@ -123,16 +123,16 @@ const CASES: &[Case] = &[
         Need::Nothing,
     ),
     case("rejoin::a_new_first_node_serves_clients_that_connect_early", rejoin::early_clients, Need::Nothing),
-    case("usage_errors::a_port_that_is_taken", wrong_use::port_taken, Need::Nothing),
-    case("usage_errors::an_address_of_another_machine", wrong_use::foreign_address, Need::Nothing),
-    case("usage_errors::a_host_that_does_not_resolve", wrong_use::unresolvable_host, Need::Nothing),
-    case("usage_errors::a_seed_that_is_not_a_kvnode", wrong_use::host_of_another_kind, Need::Nothing),
-    case("usage_errors::another_replication_factor", wrong_use::other_replication_factor, Need::Nothing),
-    case("usage_errors::a_key_that_is_too_long", wrong_use::key_too_long, Need::Nothing),
-    case("usage_errors::a_value_that_is_too_long", wrong_use::value_too_long, Need::Nothing),
-    case("usage_errors::two_rings_with_data", wrong_use::two_rings_with_data, Need::Nothing),
-    case("usage_errors::a_flag_or_variable_that_does_not_exist", wrong_use::unknown_setting, Need::Nothing),
-    case("usage_errors::a_key_that_is_not_there", wrong_use::missing_key, Need::Nothing),
+    case("usage_errors::a_port_that_is_taken", usage_errors::port_taken, Need::Nothing),
+    case("usage_errors::an_address_of_another_machine", usage_errors::foreign_address, Need::Nothing),
+    case("usage_errors::a_host_that_does_not_resolve", usage_errors::unresolvable_host, Need::Nothing),
+    case("usage_errors::a_seed_that_is_not_a_kvnode", usage_errors::host_of_another_kind, Need::Nothing),
+    case("usage_errors::another_replication_factor", usage_errors::other_replication_factor, Need::Nothing),
+    case("usage_errors::a_key_that_is_too_long", usage_errors::key_too_long, Need::Nothing),
+    case("usage_errors::a_value_that_is_too_long", usage_errors::value_too_long, Need::Nothing),
+    case("usage_errors::two_rings_with_data", usage_errors::two_rings_with_data, Need::Nothing),
+    case("usage_errors::a_flag_or_variable_that_does_not_exist", usage_errors::unknown_setting, Need::Nothing),
+    case("usage_errors::a_key_that_is_not_there", usage_errors::missing_key, Need::Nothing),
     case("usage_errors::malformed_requests", malformed::garbage, Need::Nothing),
     case("scalaris::json_rpc_and_grpc_share_one_store", scalaris::one_store, Need::Nothing),
     case("scalaris::virtual_nodes_are_added_and_removed", scalaris::virtual_nodes, Need::Nothing),
@@ -142,13 +142,13 @@ const CASES: &[Case] = &[
     case("scalaris::the_grpc_example_transfers_atomically", scalaris::grpc_example, Need::Python),
     case("reflection::a_client_discovers_the_api", reflection::learns, Need::Python),
     case("connections::grpcio_sees_no_error_when_a_node_stops", connections::grpcio, Need::Python),
-    case("observability::an_idle_ring_writes_no_log", seeing::quiet, Need::Nothing),
-    case("observability::the_log_on_the_dashboard_names_no_key", seeing::log_names_no_key, Need::Nothing),
-    case("observability::command_line_and_dashboard_agree", seeing::same_facts, Need::Nothing),
-    case("observability::a_public_port_without_authentication_warns", seeing::open_to_the_world, Need::Network),
-    case("observability::quorum_loss_is_reported_and_recovered", seeing::lost_majority, Need::Nothing),
-    case("observability::the_reported_fault_tolerance_holds", seeing::tolerated_is_true, Need::Nothing),
-    case("observability::the_dashboard_scales_to_a_thousand_nodes", seeing::large_ring, Need::Nothing),
+    case("observability::an_idle_ring_writes_no_log", observability::quiet, Need::Nothing),
+    case("observability::the_log_on_the_dashboard_names_no_key", observability::log_names_no_key, Need::Nothing),
+    case("observability::command_line_and_dashboard_agree", observability::same_facts, Need::Nothing),
+    case("observability::a_public_port_without_authentication_warns", observability::open_to_the_world, Need::Network),
+    case("observability::quorum_loss_is_reported_and_recovered", observability::lost_majority, Need::Nothing),
+    case("observability::the_reported_fault_tolerance_holds", observability::tolerated_is_true, Need::Nothing),
+    case("observability::the_dashboard_scales_to_a_thousand_nodes", observability::large_ring, Need::Nothing),
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
     case("watches::end_when_an_older_ring_is_recreated", watches::previous_release_recreated, Need::Previous),
     case("watches::end_when_their_ring_is_dissolved", watches::dissolved, Need::Nothing),
@@ -157,12 +157,12 @@ const CASES: &[Case] = &[
     case("dns::unbound_resolves_through_faults", resolvers::unbound, Need::Dns(&["unbound", "-V"])),
     case("dns::dnsmasq_resolves_and_fails_over", resolvers::dnsmasq, Need::Dns(&["dnsmasq", "-v"])),
     case("dns::haproxy_follows_srv_records", resolvers::haproxy, Need::Dns(&["haproxy", "-v"])),
-    case("copy_command::all_keys_go_into_another_ring", copying::same_version, Need::Nothing),
-    case("copy_command::an_older_ring_can_be_the_source", copying::older_version, Need::Older),
-    case("copy_command::collections_leases_and_ttls_are_copied", copying::everything, Need::Nothing),
-    case("copy_command::the_last_release_is_copied_with_a_warning", copying::last_release, Need::Previous),
-    case("status_counts::collections_and_leases_are_counted", counting::collections_and_leases, Need::Nothing),
-    case("status_counts::refused_writes_are_a_finding", counting::refused_writes, Need::Nothing),
+    case("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
+    case("copy_command::an_older_ring_can_be_the_source", copy_command::older_version, Need::Older),
+    case("copy_command::collections_leases_and_ttls_are_copied", copy_command::everything, Need::Nothing),
+    case("copy_command::the_last_release_is_copied_with_a_warning", copy_command::last_release, Need::Previous),
+    case("status_counts::collections_and_leases_are_counted", status_counts::collections_and_leases, Need::Nothing),
+    case("status_counts::refused_writes_are_a_finding", status_counts::refused_writes, Need::Nothing),
     case("users_file::an_edit_keeps_owner_and_symlink", users_file::keeps_owner_and_symlink, Need::Nothing),
     case("users_file::concurrent_edits_are_all_kept", users_file::concurrent_edits, Need::Nothing),
     case("users_file::streams_and_status_follow_it", users_file::streams_and_findings, Need::Nothing),
@@ -189,9 +189,9 @@ const CASES: &[Case] = &[
     case("containers::one_without_settings_is_usable", containers::lone, Need::Engine),
     case("containers::one_without_ipv6_serves_ipv4", containers::without_ipv6, Need::Engine),
     case("containers::the_compose_files_make_a_ring_with_tls", containers::composed_with_tls, Need::Compose),
-    case("multi_host::a_ring_survives_the_loss_of_any_host", hosts::by_run, Need::Engines),
-    case("multi_host::a_stack_is_updated_without_a_failed_call", hosts::as_stack, Need::Engines),
-    case("multi_host::both_ways_work_with_tls_and_users", hosts::secured, Need::Engines),
+    case("multi_host::a_ring_survives_the_loss_of_any_host", multi_host::by_run, Need::Engines),
+    case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),
+    case("multi_host::both_ways_work_with_tls_and_users", multi_host::secured, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
     case("debian::the_last_release_keeps_its_etcd_data", debian::from_last_release, Need::SystemdAndPrevious),
     case("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),

@@ -1,6 +1,6 @@
 //! Scalaris' JSON-RPC against rings of real processes, using only raw sockets.
 
-use crate::clients::{self, Habits, Player};
+use crate::scalaris_clients::{self, Habits, Player};
 use harness::grpc::Grpc;
 use harness::load::Client;
 use harness::poll::{ensure, until};
@@ -145,19 +145,19 @@ pub(crate) fn virtual_nodes() -> Res<()> {
 pub(crate) fn clients() -> Res<()> {
     let mut lone = start_ring(1)?.pop().ok_or("one node")?;
     let addrs = [lone.client_addr()];
-    let cases = clients::play(&addrs)?;
+    let cases = scalaris_clients::play(&addrs)?;
     ensure(cases > 25, || format!("only {cases} cases"))?;
     nodes_of_a_process(&addrs)?;
-    clients::play(&addrs)?;
+    scalaris_clients::play(&addrs)?;
     expect(&lone, "vm", "shutdown_vm", "[]", r#"{"status":"no_partner_found"}"#)?;
     expect(&lone, "vm", "kill_vm", "[]", OK)?;
     let (status, _) = lone.wait_exit(Duration::from_secs(5))?;
     ensure(status.code() == Some(137), || format!("it ended with {status}"))?;
     let three = start_ring(3)?;
     let addrs: Vec<_> = three.iter().map(Node::client_addr).collect();
-    clients::play(&addrs)?;
+    scalaris_clients::play(&addrs)?;
     nodes_of_a_process(&addrs)?;
-    clients::play(&addrs).map(drop)
+    scalaris_clients::play(&addrs).map(drop)
 }
 
 /// Adds virtual nodes to a process, removes them in every supported way, and lists the other processes.

@@ -5,7 +5,7 @@
 //!
 //! Invariant: leased keys are created one by one in their original order, because locks and elections queue by create revision.
 
-use super::super::trouble::report;
+use super::super::client_error::report;
 use super::leases::Leases;
 use super::reader::{Item, Reader};
 use super::writer::{Write, Writer};

@@ -3,7 +3,7 @@
 //! An acknowledged key is stored on a quorum of its replicas, so a scan of all live nodes finds it. A scan
 //! during rebalancing may miss keys, and is retried.
 
-use super::super::{Target, trouble::report};
+use super::super::{Target, client_error::report};
 use base::error::{self, Report};
 use client::v1::{HeldRequest, Member, member::State};
 use client::{Client, Error};

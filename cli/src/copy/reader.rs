@@ -3,7 +3,7 @@
 //! Invariant: keys are byte-exact. `kvnode.v1` replaces invalid UTF-8 with U+FFFD, so a collection with such keys is read through
 //! etcd's API, which is also the only way to write them.
 
-use super::super::trouble::report;
+use super::super::client_error::report;
 use base::error::{self, Report};
 use client::{Client, Error, Page, Range, Span, Value};
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};

@@ -1,6 +1,6 @@
 //! Writes a batch of changes to a collection of the destination, atomically and conditionally.
 
-use super::super::trouble::report;
+use super::super::client_error::report;
 use super::reader::{Item, not_served_to_etcd};
 use base::error::Report;
 use client::v1::RevokeRequest;

@@ -3,7 +3,7 @@
 //! Invariant: a request that meets a lock waits for the transaction's decision. A read returns the old value
 //! only if the transaction aborted, or was still undecided after the read arrived.
 
-use super::reading::{Wanted, seen};
+use super::reads::{Wanted, seen};
 use super::{Caller, Partition};
 use crate::context::Context;
 use crate::message::{Denial, Outcome};

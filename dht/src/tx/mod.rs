@@ -6,7 +6,7 @@
 //! 2. A job ends only when none of its locks can exist, or when its locks are left to transaction recovery.
 
 mod coordinator;
-pub(crate) mod watch;
+pub(crate) mod recovery;
 
 pub use messages::tx::{LogEntry, Step, TxLog, log, report};
 

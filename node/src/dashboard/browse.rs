@@ -9,7 +9,7 @@
 
 use super::keys::{Answer, problem, wrong};
 use crate::grpc::{Api, closed, unexpected};
-use crate::pieces::{self, Piece};
+use crate::slot_ranges::{self, Piece};
 use client::Client;
 use dht::api::MemberView;
 use dht::{Reply, Request};
@@ -47,7 +47,7 @@ impl View {
         let Reply::Status(status) = status else { return Err(problem(&unexpected(&status))) };
         let ring = ask(Request::Ring).await?;
         let Reply::Ring(partitions) = ring else { return Err(problem(&unexpected(&ring))) };
-        let pieces = pieces::of(&partitions);
+        let pieces = slot_ranges::of(&partitions);
         let members = ask(Request::Members).await?;
         let Reply::Members(members) = members else { return Err(problem(&unexpected(&members))) };
         let Some(space) = Space::new(status.replication_factor) else {

@@ -9,7 +9,7 @@
 //! Source: Scalaris, `docroot/index.yaws` and `src/webhelpers.erl`.
 
 use super::keys;
-use crate::budget;
+use crate::request_budget;
 use crate::error::{self, Report};
 use crate::grpc::Api;
 use http::{HeaderMap, header};
@@ -53,7 +53,7 @@ fn decoded(text: &str) -> Option<String> {
 
 /// Parses a URL-encoded request body.
 pub(super) fn parse(body: &str) -> Result<Form, Report> {
-    budget::reserve_text(body.len())?;
+    request_budget::reserve_text(body.len())?;
     let field = |name: &str| {
         let found = body.split('&').find_map(|pair| {
             let (n, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -3,7 +3,7 @@
 //! A value is sent as a type name and a string, so that JavaScript never rounds a large integer.
 
 use super::transact;
-use crate::budget;
+use crate::request_budget;
 use crate::error::{self, Report};
 use crate::grpc::{Api, Problem, closed, failure, refusal, unexpected};
 use base::json as typed;
@@ -42,11 +42,11 @@ pub(super) fn problem(p: &Problem) -> Answer {
 
 /// Checks the counts in a request's JSON and reserves the memory for parsing it.
 pub(super) fn admit(verb: &str, body: &[u8]) -> Result<(), Answer> {
-    let (tree_bytes, operations) = budget::scan_json(body, |array| {
+    let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
         verb == "transact" && array.depth == 1 && array.name == b"operations"
     });
     transact::check_operations(operations)?;
-    budget::reserve_text(body.len()).and_then(|()| budget::reserve(tree_bytes)).map_err(|r| report_json(&r))
+    request_budget::reserve_text(body.len()).and_then(|()| request_budget::reserve(tree_bytes)).map_err(|r| report_json(&r))
 }
 
 /// Encodes a value as its type name and a string, truncated if large.
@@ -95,8 +95,8 @@ pub(super) fn value_of(json: &Json) -> Result<Value, Answer> {
         },
         "null" => Data::Null,
         "json" => {
-            let (tree_bytes, _) = budget::scan_json(text.as_bytes(), |_| false);
-            budget::reserve(tree_bytes).map_err(|report| report_json(&report))?;
+            let (tree_bytes, _) = request_budget::scan_json(text.as_bytes(), |_| false);
+            request_budget::reserve(tree_bytes).map_err(|report| report_json(&report))?;
             return typed::parse(text).map_err(|e| wrong(format!("JSON: {e}")));
         }
         other => return Err(wrong(format!("unknown type \"{other}\""))),

@@ -25,9 +25,9 @@ pub use journal::{Entry, Journal};
 pub use recent::Recent;
 
 use crate::access::{Caller, Right, set_cookie};
-use crate::aside;
+use crate::offload;
 use crate::error::{self, Report};
-use crate::facts;
+use crate::status;
 use crate::grpc::Api;
 use crate::http::{BODY_TIME_MAX, Readiness};
 use crate::metrics::{self, Said};
@@ -226,8 +226,8 @@ impl Dashboard {
             checks.iter().map(|c| json!({ "name": c.name, "ok": c.is_ok, "reason": c.reason })).collect();
         let info = self.api.info();
         Some(json!({
-            "status": facts::status(&status),
-            "members": facts::members(&members)["members"],
+            "status": status::status(&status),
+            "members": status::members(&members)["members"],
             "inside": inside(&insight, info.messages_waiting()),
             "ready": checks,
             "rates": info.history.rates().json(),
@@ -236,7 +236,7 @@ impl Dashboard {
 
     async fn ring(&self) -> Option<Json> {
         let answer = Cluster::ring(&self.api, tonic::Request::new(RingRequest {})).await.ok()?;
-        Some(facts::ring(&answer.into_inner()))
+        Some(status::ring(&answer.into_inner()))
     }
 
     async fn read(&self, verb: &str, query: Option<&str>) -> keys::Answer {
@@ -301,7 +301,7 @@ impl Dashboard {
             Ok(body) => body,
             Err(report) => return keys::report_json(&report),
         };
-        aside::convert(body.len()).await;
+        offload::convert(body.len()).await;
         if let Err(refusal) = keys::admit(verb, &body) {
             return refusal;
         }
@@ -342,7 +342,7 @@ impl Dashboard {
             Ok(body) => body,
             Err(report) => return refused(&report),
         };
-        aside::convert(body.len()).await;
+        offload::convert(body.len()).await;
         let form = match core::str::from_utf8(&body)
             .map_err(|e| forms::malformed(e.to_string()))
             .and_then(forms::parse)
@@ -359,7 +359,7 @@ impl Dashboard {
         let key = body.get("key").and_then(Json::as_str).unwrap_or_default().to_owned();
         let request = LocateRequest { key: key.clone() };
         match Cluster::locate(&self.api, tonic::Request::new(request)).await {
-            Ok(l) => (200, facts::location(&key, &l.into_inner())),
+            Ok(l) => (200, status::location(&key, &l.into_inner())),
             Err(s) => status_json(&s),
         }
     }

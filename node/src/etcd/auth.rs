@@ -4,7 +4,7 @@
 //! it. Users cannot be managed through this API, and there are no roles.
 
 use super::Etcd;
-use super::problem::missing;
+use super::errors::missing;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;

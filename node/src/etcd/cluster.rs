@@ -1,7 +1,7 @@
 //! `etcdserverpb.Cluster`. It is read-only, since nodes join and leave the ring on their own.
 
 use super::Etcd;
-use super::problem::{NOT_SERVING, TIMED_OUT, missing};
+use super::errors::{NOT_SERVING, TIMED_OUT, missing};
 use dht::api::{Location, MemberView};
 use dht::{Reply, Request as Ask};
 use proto::etcd::etcdserverpb::cluster_server::Cluster;

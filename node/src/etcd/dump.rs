@@ -1,7 +1,7 @@
 //! Reads all keys at one revision, page by page, for `Snapshot` and `HashKV`.
 
 use super::Etcd;
-use super::problem::trouble;
+use super::errors::trouble;
 use crate::collections::Trouble;
 use dht::collections::{Looked, Query, View};
 use sha2::{Digest, Sha256};

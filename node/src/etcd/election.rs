@@ -1,7 +1,7 @@
 //! Server-side elections: `v3electionpb.Election`.
 
-use super::answer::{key_value, number};
-use super::problem::trouble;
+use super::responses::{key_value, number};
+use super::errors::trouble;
 use super::queue::{Place, bytes, queue, uncoded};
 use super::{Etcd, request};
 use crate::task;

@@ -1,12 +1,12 @@
 //! Authenticates etcd requests, and routes each to a gRPC service or the JSON gateway.
 
 use super::gateway::{self, Gateway};
-use super::problem::{INVALID_TOKEN, NO_NAME};
+use super::errors::{INVALID_TOKEN, NO_NAME};
 use super::{Etcd, MESSAGE_BYTES_MAX, WATCHES, requires_leader};
 use crate::access::Caller;
-use crate::aside::Asked;
+use crate::offload::Asked;
 use crate::grpc::Api;
-use crate::http::{ClientBody, Readiness, lingering};
+use crate::http::{ClientBody, Readiness, request_drain};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use std::io;

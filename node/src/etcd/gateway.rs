@@ -10,7 +10,7 @@ use super::messages::Messages;
 use super::{Endpoint, Etcd};
 use crate::grpc::{Problem, request_check};
 use crate::http::{BODY_TIME_MAX, ClientBody, Readiness};
-use crate::{aside, budget, task};
+use crate::{offload, request_budget, task};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -207,7 +207,7 @@ async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result
     if !method.is_server_streaming() {
         let message = first.unwrap_or_default();
         let tally = Schema::get().scan_type(output.full_name(), &message).unwrap_or_default();
-        budget::reserve_answer(DYNAMIC_TREE_FACTOR * tally.decoded_bytes).map_err(Problem::from)?;
+        request_budget::reserve_answer(DYNAMIC_TREE_FACTOR * tally.decoded_bytes).map_err(Problem::from)?;
         let text = written(&output, message)?;
         return Ok(respond(StatusCode::OK, JSON, text.to_string()));
     }
@@ -244,7 +244,7 @@ async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, 
     let body = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
     let body = body.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?.to_bytes();
-    aside::convert(body.len()).await;
+    offload::convert(body.len()).await;
     encode(&body, kind)
 }
 
@@ -252,9 +252,9 @@ async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, 
 pub(crate) fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
     let is_txn = kind.name() == "TxnRequest";
     let (tree_bytes, operations) =
-        budget::scan_json(body, |array| is_txn && matches!(array.name, b"compare" | b"success" | b"failure"));
+        request_budget::scan_json(body, |array| is_txn && matches!(array.name, b"compare" | b"success" | b"failure"));
     Endpoint::check_operations(operations)?;
-    budget::reserve_text(body.len()).and_then(|()| budget::reserve(tree_bytes)).map_err(Problem::from)?;
+    request_budget::reserve_text(body.len()).and_then(|()| request_budget::reserve(tree_bytes)).map_err(Problem::from)?;
     let invalid = |e: &dyn std::error::Error| Status::invalid_argument(e.to_string());
     let mut messages = BytesMut::new();
     let mut add = |json: Json| {

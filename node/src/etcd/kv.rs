@@ -1,7 +1,7 @@
 //! Keys: `etcdserverpb.KV`.
 
-use super::problem::trouble;
-use super::{Etcd, answer, request};
+use super::errors::trouble;
+use super::{Etcd, responses, request};
 use crate::collections::Trouble;
 use proto::etcd::etcdserverpb::kv_server::Kv;
 use proto::etcd::etcdserverpb::{
@@ -35,7 +35,7 @@ fn just(op: Op) -> Edit {
 pub(super) fn put(r: &PutRequest) -> Result<Change<PutResponse>, Status> {
     request::check_length(r)?;
     let answer = |header, edited| match one_done(edited)? {
-        Done::Put { before } => Ok(answer::put(header, before.as_ref())),
+        Done::Put { before } => Ok(responses::put(header, before.as_ref())),
         Done::Range(_) | Done::Deleted { .. } | Done::Txn(_) => Err(trouble(Trouble::Unexpected)),
     };
     Ok(Change { edit: just(request::put(r)?), answer })
@@ -43,7 +43,7 @@ pub(super) fn put(r: &PutRequest) -> Result<Change<PutResponse>, Status> {
 
 pub(super) fn delete(r: &DeleteRangeRequest) -> Result<Change<DeleteRangeResponse>, Status> {
     let answer = |header, edited| match one_done(edited)? {
-        Done::Deleted { count, before } => Ok(answer::deleted(header, count, &before)),
+        Done::Deleted { count, before } => Ok(responses::deleted(header, count, &before)),
         Done::Range(_) | Done::Put { .. } | Done::Txn(_) => Err(trouble(Trouble::Unexpected)),
     };
     Ok(Change { edit: just(request::delete(r)?), answer })
@@ -53,7 +53,7 @@ pub(super) fn txn(r: &TxnRequest) -> Result<Change<TxnResponse>, Status> {
     request::check_length(r)?;
     let answer = |header, edited: Edited| {
         let revision = edited.revision;
-        Ok(answer::txn(header, revision, &txn_done(edited)?))
+        Ok(responses::txn(header, revision, &txn_done(edited)?))
     };
     Ok(Change { edit: Edit::Txn(request::txn(r, request::OPERATIONS_MAX)?), answer })
 }
@@ -87,7 +87,7 @@ impl Kv for Etcd {
         } else {
             self.collections().range(&self.collection, range).await.map_err(trouble)?
         };
-        Ok(Response::new(answer::range(self.header(ranged.revision).await?, &ranged)))
+        Ok(Response::new(responses::range(self.header(ranged.revision).await?, &ranged)))
     }
 
     async fn put(&self, r: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

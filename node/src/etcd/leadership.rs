@@ -11,7 +11,7 @@
 //! Source: `monitorLeader` in etcd's `api/v3rpc/interceptor.go`.
 
 use super::Etcd;
-use super::problem::{NO_LEADER, STOPPED, trouble};
+use super::errors::{NO_LEADER, STOPPED, trouble};
 use crate::collections::{Collections, Trouble};
 use crate::handle::NodeHandle;
 use crate::http::PROBE_KEY;

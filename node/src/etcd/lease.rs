@@ -1,8 +1,8 @@
 //! Leases: `etcdserverpb.Lease`.
 
 use super::Etcd;
-use super::answer::number;
-use super::problem::{TTL_TOO_LARGE, trouble};
+use super::responses::number;
+use super::errors::{TTL_TOO_LARGE, trouble};
 use crate::task;
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::lease_server::Lease;

@@ -1,8 +1,8 @@
 //! Status, alarms, hashes and snapshots: `etcdserverpb.Maintenance`.
 
-use super::answer::{key_value, number};
+use super::responses::{key_value, number};
 use super::dump::Dump;
-use super::problem::{NO_LEADER, NOT_SERVING, missing, trouble};
+use super::errors::{NO_LEADER, NOT_SERVING, missing, trouble};
 use super::{Etcd, TERM};
 use crate::collections::Collections;
 use crate::task;

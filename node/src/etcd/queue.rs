@@ -4,8 +4,8 @@
 //! Source: etcd's `client/v3/concurrency`.
 
 use super::Etcd;
-use super::answer::number;
-use super::problem::trouble;
+use super::responses::number;
+use super::errors::trouble;
 use crate::collections::Trouble;
 use bytes::Bytes;
 use core::pin::pin;

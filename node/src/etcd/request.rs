@@ -2,7 +2,7 @@
 //!
 //! Source: etcd's `api/v3rpc/key.go`, for the checks and their order.
 
-use super::problem::{
+use super::errors::{
     EMPTY_KEY, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_LARGE, TOO_MANY_OPERATIONS, VALUE_PROVIDED,
 };
 use bytes::Bytes;

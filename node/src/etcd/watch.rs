@@ -12,12 +12,12 @@
 //!    cannot confirm that its view is current.
 //! 4. Live events are encoded once for all watchers of a node that receive the same ones.
 
-use super::answer::{event, number};
+use super::responses::{event, number};
 use super::outbox::{Outbox, Taken};
-use super::problem::{COMPACTED, trouble};
+use super::errors::{COMPACTED, trouble};
 use super::{Etcd, Identity, MESSAGE_BYTES_MAX as REQUEST_BYTES_MAX, request};
 use crate::collections::{Hub, Listener, News, Trouble, is_from_earlier_ring};
-use crate::room::{Lease, Share};
+use crate::memory_budget::{Lease, Share};
 use crate::task;
 use bytes::Bytes;
 use core::future::poll_fn;

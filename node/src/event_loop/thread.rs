@@ -2,7 +2,7 @@
 
 use super::alarm::Alarm;
 use super::{Clock, Core, EventLoop, Ticket};
-use crate::aside;
+use crate::offload;
 use crate::handle::Call;
 use crate::http::Clients;
 use crate::peer::{Hear, Peers, serve_peers};
@@ -76,9 +76,9 @@ pub fn start(mut begin: Begin) -> io::Result<Running> {
     let stop = CancellationToken::new();
     let stopped = stop.clone();
     std::thread::Builder::new().name("kvnode-loop".to_owned()).spawn(move || {
-        aside::keep_this_thread_free();
+        offload::keep_this_thread_free();
         let mut runtime = Builder::new_current_thread();
-        runtime.enable_all().thread_keep_alive(aside::THREAD_KEEP_ALIVE);
+        runtime.enable_all().thread_keep_alive(offload::THREAD_KEEP_ALIVE);
         let runtime = runtime.build_local(LocalOptions::default());
         let ended = runtime.and_then(|runtime| {
             let ended = runtime.block_on(async {

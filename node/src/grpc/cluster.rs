@@ -1,11 +1,11 @@
 //! `kvnode.v1.Cluster`.
 
-use super::problem::{closed, failure, phase_text, unexpected};
+use super::errors::{closed, failure, phase_text, unexpected};
 use super::{Api, Problem};
 use crate::error::{self, Report};
 use crate::peer::{PACKETS_FIX, PeerError};
-use crate::pieces::{self, Piece};
-use base::facts::contents;
+use crate::slot_ranges::{self, Piece};
+use base::status::contents;
 use dht::api::{MemberView, Phase, Status as NodeStatus, Weakness};
 use dht::{Reply, Request as Ask};
 use proto::v1::cluster_server::Cluster;
@@ -247,7 +247,7 @@ impl Cluster for Api {
         let replication_factor = u32::from(self.node_status().await?.replication_factor);
         let reply = self.ask(Ask::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply).into()) };
-        let pieces = pieces::of(&partitions).iter().map(piece).collect();
+        let pieces = slot_ranges::of(&partitions).iter().map(piece).collect();
         Ok(Response::new(v1::RingResponse { replication_factor, pieces }))
     }
 

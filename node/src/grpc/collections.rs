@@ -4,13 +4,13 @@
 //! another node, or not at all, because undelivered revisions were compacted.
 
 use super::kv::malformed;
-use super::problem::failure;
+use super::errors::failure;
 use super::{Api, Problem, closed, unexpected};
-use crate::aside;
-use crate::budget;
+use crate::offload;
+use crate::request_budget;
 use crate::collections::{Trouble, Watch};
 use crate::error::{self, Code, Report, size_text};
-use crate::room::Share;
+use crate::memory_budget::Share;
 use crate::task;
 use core::time::Duration;
 use dht::Reply;
@@ -303,10 +303,10 @@ impl Api {
             for revision in next.revisions {
                 let (bytes, share) = (revision.size_bytes(), share.clone());
                 let convert = move || {
-                    let trees = share.reserve(budget::revision_tree_bytes(&revision));
+                    let trees = share.reserve(request_budget::revision_tree_bytes(&revision));
                     trees.map(|trees| (revision_to_wire(&revision), trees))
                 };
-                let (made, _trees) = match aside::convert_at_once(bytes, convert).await {
+                let (made, _trees) = match offload::convert_at_once(bytes, convert).await {
                     Ok(converted) => converted,
                     Err(report) => return report.into(),
                 };

@@ -3,7 +3,7 @@
 //! Each operation has a `prepare` step that builds the core's request, and a `finish` step that builds the
 //! response. The unary methods and `Batch` share both.
 
-use super::problem::{closed, failure, not_found, refusal, unexpected, value_too_long, version_of_nothing};
+use super::errors::{closed, failure, not_found, refusal, unexpected, value_too_long, version_of_nothing};
 use super::{Api, Problem};
 use crate::error::{self, Report, size_text};
 use crate::traces::Parent;

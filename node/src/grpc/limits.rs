@@ -3,10 +3,10 @@
 //! A request over a count limit gets the same error as from the check after decoding, which still covers short requests.
 
 use super::kv::check_operations;
-use super::problem::failure;
+use super::errors::failure;
 use super::transactions::{EXECUTE, refusal_before_decoding};
 use super::{Problem, ServerInfo};
-use crate::budget;
+use crate::request_budget;
 use crate::etcd::Endpoint;
 use dht::Failure;
 use proto::codec::malformed;
@@ -45,7 +45,7 @@ pub(crate) fn request_check(info: &ServerInfo) -> RequestCheck {
 
 /// Checks the counts, and reserves the decoded size in the current call's budget.
 pub(crate) fn admit(path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
-    budget::reserve(check_counts(path, message, operations_max)?).map_err(|report| match path {
+    request_budget::reserve(check_counts(path, message, operations_max)?).map_err(|report| match path {
         EXECUTE => refusal_before_decoding(message, report).into(),
         _ => Problem::from(report).into(),
     })

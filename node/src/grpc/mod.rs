@@ -6,20 +6,20 @@
 
 mod cluster;
 mod collections;
-mod direct;
-mod found;
-mod held;
+mod fast_path;
+mod large_get;
+mod local_keys;
 mod kv;
 mod limits;
-mod problem;
+mod errors;
 mod transactions;
 
 pub(crate) use collections::trouble;
-pub(crate) use direct::{Asked, Method, Responder, framed};
+pub(crate) use fast_path::{Asked, Method, Responder, framed};
 pub(crate) use kv::VALUES_BYTES_MAX;
 pub(crate) use limits::{admit, check_counts, request_check};
-pub(crate) use problem::{CONFLICT_VALUE_BYTES_MAX, phase_text};
-pub use problem::{Problem, closed, failure, refusal, unexpected};
+pub(crate) use errors::{CONFLICT_VALUE_BYTES_MAX, phase_text};
+pub use errors::{Problem, closed, failure, refusal, unexpected};
 pub(crate) use transactions::{NoRoom, TRANSACTION_BYTES_MAX, check_log_keys};
 
 use crate::access::{Access, Caller};

@@ -3,9 +3,9 @@
 //! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
 use super::kv::{InList, VALUES_BYTES_MAX, answer_too_long, fits, malformed};
-use super::problem::{closed, failure, transaction_conflict, unexpected};
+use super::errors::{closed, failure, transaction_conflict, unexpected};
 use super::{Api, Problem};
-use crate::budget;
+use crate::request_budget;
 use crate::config::VALUE_BYTES_TOP;
 use crate::error::{LOG_MALFORMED, REQUEST_MALFORMED, Report, TOO_MANY_CONNECTIONS};
 use crate::traces::Parent;
@@ -137,7 +137,7 @@ pub(crate) fn check_log_keys(log: &[u8]) -> Result<(), Failure> {
 }
 
 fn decode_log(r: &ExecuteRequest) -> Result<TxLog, Problem> {
-    let reserve = || budget::reserve(transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(Problem::from);
+    let reserve = || request_budget::reserve(transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(Problem::from);
     if let Err(refused) = check_log_keys(&r.log).map_err(|f| failure(&f, "")).and_then(|()| reserve()) {
         let unknown = Failure::Unknown { waited: Duration::ZERO };
         return Err(if r.repeated_commit { failure(&unknown, "") } else { refused });

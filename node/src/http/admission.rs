@@ -6,7 +6,7 @@
 //! When all slots are taken, the connection that has been idle longest is evicted for a new one.
 
 use crate::grpc::{NoRoom, Problem};
-use crate::room::Share;
+use crate::memory_budget::Share;
 use core::time::Duration;
 use http::Response;
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! The probe endpoints `/livez` and `/readyz`.
 
-use super::front::unknown_path;
+use super::router::unknown_path;
 use super::readiness::{Check, Readiness};
 use crate::error::{self, Report};
 use bytes::Bytes;

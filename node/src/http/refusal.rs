@@ -1,7 +1,7 @@
 //! Rejects a request in the error format of its protocol.
 
-use super::front::is_grpc;
-use super::{ClientBody, lingering, pages};
+use super::router::is_grpc;
+use super::{ClientBody, request_drain, pages};
 use crate::dashboard::Dashboard;
 use crate::error::Report;
 use crate::grpc::Problem;

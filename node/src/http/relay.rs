@@ -1,9 +1,9 @@
 //! Relays HTTP/2 calls between the event loop's thread, which owns the connection, and the slow-path runtime.
 
 use super::Front;
-use crate::aside;
+use crate::offload;
 use crate::grpc::Problem;
-use crate::room::Lease;
+use crate::memory_budget::Lease;
 use bytes::Bytes;
 use core::convert::Infallible;
 use core::future::poll_fn;
@@ -145,7 +145,7 @@ pub(super) async fn answer_from(
     let answer = front.answer(request);
     // The stream may be long-lived, so keep nothing else in memory.
     drop(front);
-    deliver(Box::pin(async move { aside::elsewhere(&runtime, answer).await }), false, respond).await;
+    deliver(Box::pin(async move { offload::elsewhere(&runtime, answer).await }), false, respond).await;
 }
 
 async fn deliver<F>(mut answer: Pin<Box<F>>, is_head: bool, mut respond: SendResponse<Bytes>)

@@ -1,7 +1,7 @@
 //! The counters that the event loop and the peer transport update.
 
 use crate::dashboard::Recent;
-use crate::room::Room;
+use crate::memory_budget::Room;
 use dht::api::TxOutcome;
 use dht::counters::MessageKind;
 use dht::{Event, Failure, Reply};

@@ -2,9 +2,9 @@
 
 use super::connect::take_and_send;
 use super::handshake::{GreetingError, ONLY_TLS, read_greeting, shown, write_greeting};
-use super::turns::Turn;
+use super::frame_budget::Turn;
 use super::{Hear, PeerInput, Peers, frame};
-use crate::aside::{convert_at_once, is_large};
+use crate::offload::{convert_at_once, is_large};
 use crate::buffer::rewind;
 use crate::task;
 use bytes::{Buf, BytesMut};

@@ -8,7 +8,7 @@ use super::connect::{Connection, connect, until_wider};
 use super::frame::Frames;
 use super::writer::{Writer, split};
 use super::{Hear, PeerError, PeerInput, Peers};
-use crate::aside;
+use crate::offload;
 use crate::task;
 use bytes::Buf;
 use core::cell::RefCell;
@@ -104,7 +104,7 @@ impl Link {
             Some(open)
                 if (to == open.peer.id || to == NodeId::ANY)
                     && state.queue.is_empty()
-                    && !aside::is_large(size) =>
+                    && !offload::is_large(size) =>
             {
                 open.frames.put(&message, trace, peers, open.peer);
             }
@@ -120,7 +120,7 @@ impl Link {
     /// Trims an overfull queue, large messages first, so that a few values cannot displace control traffic.
     fn drop_some(&self, state: &mut State, peers: &Peers) {
         while state.bytes > peers.options.queue_bytes_max && state.queue.len() > 1 {
-            let long = state.queue.iter().position(|i| aside::is_large(i.size));
+            let long = state.queue.iter().position(|i| offload::is_large(i.size));
             let Some(dropped) = state.queue.remove(long.unwrap_or(0)) else { break };
             state.bytes -= dropped.size;
             peers.sub_waiting(1);
@@ -360,7 +360,7 @@ async fn write_all_messages(
             let size = items.iter().map(|i| i.size).sum();
             let waiting = open.frames.messages() + items.len();
             let turn =
-                async { if aside::is_large(size) { Some(peers.going.take(size).await) } else { None } };
+                async { if offload::is_large(size) { Some(peers.going.take(size).await) } else { None } };
             let turn = tokio::select! {
                 turn = turn => turn,
                 cause = &mut ended => {
@@ -431,14 +431,14 @@ async fn encoded(
     peer: NodeRef,
 ) -> Frames {
     let peers = Arc::clone(peers);
-    if aside::is_large(size) {
+    if offload::is_large(size) {
         frames.reserve(size);
     }
     let encode = move || {
         items.iter().for_each(|i| frames.put(&i.message, i.trace, &peers, peer));
         frames
     };
-    aside::convert_at_once(size, encode).await
+    offload::convert_at_once(size, encode).await
 }
 
 /// The peer sends nothing after the handshake. Reading only detects that the connection has closed.

@@ -22,7 +22,7 @@ mod frame;
 mod handshake;
 mod link;
 mod transport;
-mod turns;
+mod frame_budget;
 mod writer;
 
 pub use accept::serve_peers;

@@ -1,7 +1,7 @@
 //! The sending half of the transport, and the state that all peer connections share.
 
 use super::link::{self, Link};
-use super::turns::Turns;
+use super::frame_budget::Turns;
 use super::{Hear, PeerError, PeerOptions};
 use crate::metrics::Traffic;
 use crate::secure::Secure;

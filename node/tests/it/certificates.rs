@@ -5,7 +5,7 @@
     reason = "tests live in real time and fail by panicking"
 )]
 
-use crate::secure::{Folder, Node, Said, address, curl, run, wait};
+use crate::encryption::{Folder, Node, Said, address, curl, run, wait};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;

@@ -278,7 +278,7 @@ async fn the_ring_is_shown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_leave_when_they_are_told_to_but_the_last() {
-    let ring = crate::common::three::ring().await;
+    let ring = crate::common::in_process_ring::ring().await;
     let at = async |i: usize, args: &[&str]| {
         kvnode(None, &[("KVNODE_ENDPOINT", &ring.clients[i])], args, b"").await
     };

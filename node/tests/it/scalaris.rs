@@ -7,7 +7,7 @@
     reason = "tests use real time and fail by panicking"
 )]
 
-use crate::common::three::ring_with;
+use crate::common::in_process_ring::ring_with;
 use crate::common::{DEAD_KEY, FLEETING_KEY, FakeNode, LOST_KEY, fake_node, fake_node_here, serve_failing};
 use dht::Failure;
 use dht::api::Phase;

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test fails by panicking, in real time")]
 
 use crate::common::http_get;
-use crate::common::three::ring_with;
+use crate::common::in_process_ring::ring_with;
 use client::{Client, Value};
 use kvnode::run::Settings;
 use kvnode::traces::{PER_MILLION, TraceSettings};

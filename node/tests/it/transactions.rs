@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test fails by panicking, in real time")]
 
-use crate::common::three::ring;
+use crate::common::in_process_ring::ring;
 use client::{Client, Condition, Data, Error, Value};
 use proto::v1;
 use proto::v1::operation::Kind as Op;

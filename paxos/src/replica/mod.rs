@@ -15,22 +15,22 @@
 //!
 //! Source: Lamport 2001, Paxos made simple; Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine.
 
-mod electing;
-mod following;
-mod leading;
-mod members;
+mod election;
+mod follower;
+mod leader;
+mod reconfiguration;
 
 use crate::entry::{Ballot, Command, Entry, Index, Membership};
 use crate::log::Log;
 use crate::message::{Body, Message};
 use crate::process::Process;
-use electing::Candidate;
-use leading::Leader;
-use members::Newcomer;
+use election::Candidate;
+use leader::Leader;
+use reconfiguration::Newcomer;
 use ring::{NodeId, NodeRef};
 use std::sync::Arc;
 
-pub use members::Refusal;
+pub use reconfiguration::Refusal;
 
 /// Collects a replica's outgoing messages and events. One outbox is reused for many replicas.
 #[derive(Debug)]
@@ -320,15 +320,15 @@ impl<C> Replica<C> {
                 if !self.is_member(process) || !self.members.contains(from.id) => {}
             Body::Prepare { ballot, chosen } => self.on_prepare(process, from, ballot, chosen, out),
             Body::Promise { ballot, chosen, after, entries } => {
-                self.on_promise(process, from, ballot, electing::Promise { chosen, after, entries }, out);
+                self.on_promise(process, from, ballot, election::Promise { chosen, after, entries }, out);
             }
             Body::Refused { ballot, promised } => self.on_refused(ballot, promised, out),
             Body::Accept { ballot, after, entries, chosen, everywhere, question } => {
-                let accept = following::Accept { ballot, after, entries, chosen, everywhere, question };
+                let accept = follower::Accept { ballot, after, entries, chosen, everywhere, question };
                 self.on_accept(process, from, accept, out);
             }
             Body::Accepted { ballot, up_to, chosen, is_missing, number, question } => {
-                let vote = leading::Vote { up_to, chosen, is_missing, number, question };
+                let vote = leader::Vote { up_to, chosen, is_missing, number, question };
                 self.on_accepted(process, from, ballot, &vote, out);
             }
             Body::TakeOver if self.leader() == Some(from) => {

@@ -1,7 +1,7 @@
 //! State shared by all simulated processes: the clock, the RNG, the oracle and process liveness.
 
 use super::breach::Breach;
-use super::draw::Draw;
+use super::rng::Draw;
 use super::message::{Call, Outcome, Say};
 use super::oracle::Oracle;
 use super::plan::Plan;

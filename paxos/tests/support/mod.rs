@@ -13,13 +13,13 @@
 
 pub mod breach;
 pub mod context;
-pub mod draw;
+pub mod rng;
 pub mod message;
-pub mod mishaps;
+pub mod faults;
 pub mod node;
 pub mod oracle;
 pub mod plan;
-pub mod stage;
+pub mod scripted;
 pub mod world;
 
 pub use breach::Breach;

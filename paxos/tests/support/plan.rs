@@ -1,6 +1,6 @@
 //! The parameters of a schedule: which faults occur, and how often.
 
-use super::draw::Draw;
+use super::rng::Draw;
 
 /// Times are in milliseconds, and probabilities in thousandths.
 pub struct Plan {

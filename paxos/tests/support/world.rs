@@ -3,9 +3,9 @@
 
 use super::breach::{self, Breach};
 use super::context::{Context, PARTITIONS, number};
-use super::draw::Draw;
+use super::rng::Draw;
 use super::message::{Call, Outcome, Say, Work};
-use super::mishaps::draw_wanted;
+use super::faults::draw_wanted;
 use super::node::Node;
 use super::oracle::{Log, Oracle};
 use super::plan::Plan;

@@ -21,17 +21,17 @@
 //! Source: Stoica et al. 2001, Chord; Zave 2017, Reasoning about Identifier Spaces: How to Make Chord Correct;
 //! Shafaat, Ghodsi, Haridi 2009, Dealing with network partitions in structured overlay networks (merging).
 
-mod ask;
+mod queries;
 mod fingers;
 mod lookup;
 mod message;
 mod neighbours;
-mod pace;
+mod backoff;
 mod peer;
 mod route;
 #[cfg(test)]
 mod tests;
-mod upkeep;
+mod maintenance;
 
 pub use message::{ChordMessage, ChordOutput};
 pub use peer::Peer;
@@ -39,12 +39,12 @@ pub use peer::Peer;
 use crate::ident::{NodeId, NodeRef};
 use crate::space::Position;
 use crate::time::Time;
-use ask::{Asks, Expired};
+use queries::{Asks, Expired};
 use core::time::Duration;
 use fingers::Fingers;
 use lookup::{Lookups, Purpose};
 use neighbours::{Around, Neighbours};
-use pace::Pace;
+use backoff::Pace;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use std::collections::VecDeque;

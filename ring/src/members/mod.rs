@@ -27,17 +27,17 @@ mod probing;
 mod table;
 #[cfg(test)]
 mod tests;
-mod weak;
+mod degraded;
 
 pub use detector::DetectorConfig;
 pub use gossip::Gossip;
 pub use info::{MemberInfo, MemberState};
 pub use table::Member;
-pub use weak::{Weakness, weak};
+pub use degraded::{Weakness, weak};
 
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
-use crate::wanted::Circle;
+use crate::placement::Circle;
 use core::cmp::Reverse;
 use exchange::Relay;
 use gossip::News;

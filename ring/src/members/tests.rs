@@ -1,7 +1,7 @@
 //! A small seeded network simulation for member tables, with delay, loss, link failures and pauses.
 
-mod alone;
-mod many;
+mod single_node;
+mod cluster;
 
 use super::*;
 use crate::space::Position;

@@ -5,7 +5,7 @@
 //! 2. A key with a lease is deleted only by the expiry of that lease.
 
 use super::checker::{Range as SeenRange, Renewal, Seen, Told, Write};
-use crate::draw::Draw;
+use crate::rng::Draw;
 use core::time::Duration;
 use dht::collections::{Query, View};
 use dht::{Failure, Reply, Request};

@@ -9,7 +9,7 @@
 //! 2. Transfers preserve the total of all accounts.
 
 use super::history::{Fate, Read, Txn, Write};
-use crate::draw::Draw;
+use crate::rng::Draw;
 use dht::api::{Transact, TxOutcome};
 use dht::tx::{Step, TxLog};
 use dht::{Failure, Reply, Request};

@@ -5,7 +5,7 @@ use dht::api::{Transact, TxOutcome};
 use dht::tx::Step;
 use dht::{Failure, Reply, Request, RequestId};
 use sim::cluster::address;
-use sim::draw::{Draw, Stream};
+use sim::rng::{Draw, Stream};
 use sim::hosts::{Hosts, get};
 use std::collections::BTreeMap;
 use store::{Change, Key, OpId, SessionId, Value};

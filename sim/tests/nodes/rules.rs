@@ -2,7 +2,7 @@
 
 use dht::partition::Partition;
 use dht::{Config, RequestId};
-use sim::broken::find;
+use sim::mutation::find;
 use sim::cluster::address;
 use sim::history::{Action, History, Outcome};
 use sim::hosts::Hosts;

@@ -8,7 +8,7 @@ use dht::{DhtNode, Reply, Request, RequestId};
 use num_bigint::BigInt;
 use ring::NodeId;
 use sim::cluster::{Cluster, Note};
-use sim::draw::{Draw, Stream};
+use sim::rng::{Draw, Stream};
 use sim::network::Weather;
 use sim::{Profile, Scenario, Settings};
 use std::collections::BTreeMap;

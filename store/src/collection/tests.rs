@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::{Action, Answer, Command, Ticket};
-use crate::filling::Filling;
+use crate::snapshot::Filling;
 use crate::records::Records;
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -3,7 +3,7 @@
 #![allow(dead_code, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
 pub(crate) mod http2;
-pub(crate) mod three;
+pub(crate) mod in_process_ring;
 
 use dht::api::{
     Held, Insight, Location, MemberView, PartitionView, Phase, ReplicaCounts, Status, Transact, Transacted,

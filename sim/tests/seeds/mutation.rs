@@ -1,6 +1,6 @@
 //! Mutation testing: seeded runs must detect each deliberately violated rule.
 
-use sim::broken::{Entry, RULES};
+use sim::mutation::{Entry, RULES};
 use sim::{Settings, run_nodes};
 
 /// A mutation must be detected within this many seeds.

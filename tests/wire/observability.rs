@@ -3,7 +3,7 @@
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN, loopback, start_ring};
-use harness::{Res, cli, http, large};
+use harness::{Res, cli, http, large_ring};
 use serde_json::{Value as Json, json};
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -315,7 +315,7 @@ fn salvage(node: &Node) -> Res<()> {
 
 /// Bounds the data sent to the dashboard of a ring of a thousand nodes.
 pub(crate) fn large_ring() -> Res<()> {
-    let at = large::start(loopback(20))?;
+    let at = large_ring::start(loopback(20))?;
     let ((events, first), _) = until("the large ring is told", READY_WITHIN, || {
         let (events, bytes) = http::events(at, "/events", &["state", "ring"])?;
         let members = parsed(&events[0])?["members"].as_array().map_or(0, Vec::len);

@@ -4,12 +4,12 @@ use super::{Caller, Partition, Taken, Wanted};
 use crate::collections::{LeaseView, Looked, Query, View};
 use crate::context::Context;
 use crate::message::Outcome;
-use crate::views::{LINEAGE_SHIFT, lineage};
+use crate::status::{LINEAGE_SHIFT, lineage};
 use core::time::Duration;
 use paxos::Index;
 use ring::Time;
 use store::collection::{HistoryMax, Until};
-use store::terms::{Mortal, Terms};
+use store::expiry::{Mortal, Terms};
 use store::{Action, Change, Command, Edit, Fault, Key, LeaseId};
 
 /// The approximate size limit of one batch of changes.

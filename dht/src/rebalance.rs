@@ -13,7 +13,7 @@
 
 use crate::context::Context;
 use crate::counters::RoundKind;
-use crate::filling::Fillings;
+use crate::snapshot_transfer::Fillings;
 use crate::message::Message;
 use crate::replicas::Replicas;
 use core::time::Duration;

@@ -2,8 +2,8 @@
 
 use super::DhtNode;
 use crate::api::{Event, Failure, Phase, Reply};
-use crate::deaths::Shown;
-use crate::filling::Fillings;
+use crate::death_proof::Shown;
+use crate::snapshot_transfer::Fillings;
 use crate::gateway::{Asker, End};
 use crate::inspection;
 use crate::leaving;
@@ -11,7 +11,7 @@ use crate::listing;
 use crate::message::{Denial, Message, Outcome};
 use crate::partition::Caller;
 use crate::replicas::News;
-use crate::salvage;
+use crate::forced_recovery;
 use core::time::Duration;
 use ring::members::{MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
@@ -111,12 +111,12 @@ impl DhtNode {
                 ctx.send(from, Message::Listed { listing, listed });
             }
             Message::Listed { listing, listed } => self.listings.on_listed(ctx, from.id, listing, listed),
-            Message::Survey { survey } => salvage::answer(ctx, &self.replicas, from, survey),
+            Message::Survey { survey } => forced_recovery::answer(ctx, &self.replicas, from, survey),
             Message::Surveyed { survey, holdings, is_last } => {
                 self.salvages.on_surveyed(ctx, from, survey, holdings, is_last);
             }
             Message::Salvage { partition, lost, begin } => {
-                salvage::go_on_alone(ctx, &mut self.replicas, partition, lost, begin);
+                forced_recovery::go_on_alone(ctx, &mut self.replicas, partition, lost, begin);
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::collections::{Frame, Patch};
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::records::Records;
-use crate::tables::{Table, Tables};
+use crate::sessions::{Table, Tables};
 use crate::transaction::{Decision, Locked, OpId};
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};

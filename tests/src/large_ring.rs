@@ -13,7 +13,7 @@ use kvnode::handle::NodeHandle;
 use kvnode::http::Clients;
 use kvnode::peer::{PeerOptions, Peers};
 use ring::members::{MemberInfo, MemberState};
-use ring::{Circle, NodeId, NodeRef, Partitions, RingId, Space, choose_position, wanted};
+use ring::{Circle, NodeId, NodeRef, Partitions, RingId, Space, choose_position, placement};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! Invariant: each call scans a bounded number of keys and returns a response of bounded size, with a cursor
 //! for the next call.
 
-use super::problem::{closed, unexpected};
+use super::errors::{closed, unexpected};
 use super::{Api, Problem};
 use crate::access::Right;
 use crate::error::{self, Report};

@@ -14,7 +14,7 @@ use crate::error::Report;
 use crate::etcd;
 use crate::event_loop::{EventLoop, Ticket};
 use crate::grpc::{Asked, Method, Responder};
-use crate::room::Lease;
+use crate::memory_budget::Lease;
 use crate::task;
 use crate::traces::parent_in;
 use bytes::{Bytes, BytesMut};

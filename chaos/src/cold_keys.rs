@@ -1,9 +1,9 @@
 //! Cold keys: written once, then left untouched through many rounds of faults. They reveal silent data loss that
 //! keys which are constantly overwritten would hide.
 
-use crate::door::Doors;
+use crate::endpoint::Doors;
 use harness::Res;
-use sim::draw::Draw;
+use sim::rng::Draw;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Value;

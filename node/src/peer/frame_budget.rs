@@ -1,6 +1,6 @@
 //! Bounds the memory used by large peer frames, and counts it against the node's memory budget.
 
-use crate::room::{Lease, Room, Share};
+use crate::memory_budget::{Lease, Room, Share};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -1,9 +1,9 @@
 //! The fast path for `LeaseKeepAlive`: a stream's renewals are answered in order on the event loop's thread.
 
 use super::Etcd;
-use super::answer::number;
+use super::responses::number;
 use super::endpoint::Endpoint;
-use super::problem::{TOO_LARGE, trouble};
+use super::errors::{TOO_LARGE, trouble};
 use crate::access::Caller;
 use crate::collections::{Trouble, renewed};
 use crate::event_loop::{EventLoop, Ticket};

@@ -2,17 +2,17 @@
 //!
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
-use super::found::{found, found_nested};
+use super::large_get::{found, found_nested};
 use super::kv::{Finisher, InList, Prepared, Results, VALUES_BYTES_MAX, fits};
 use super::{Api, Problem, check_counts};
 use crate::access::Caller;
 use crate::allocator::reclaim_freed_blocks;
-use crate::aside;
-use crate::budget;
+use crate::offload;
+use crate::request_budget;
 use crate::error::Report;
 use crate::event_loop::{EventLoop, Late};
 use crate::http::late;
-use crate::room::{Lease, Share};
+use crate::memory_budget::{Lease, Share};
 use crate::traces::Parent;
 use bytes::{BufMut, Bytes, BytesMut};
 use core::cell::RefCell;
@@ -23,7 +23,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use prost::Message;
 use proto::codec;
-use proto::direct::{self, Usual};
+use proto::fast_path::{self, Usual};
 use proto::v1::{BatchRequest, BatchResponse, Operation};
 use std::rc::Rc;
 use store::{Condition, Value};
@@ -225,11 +225,11 @@ impl Api {
     ) {
         let call = Call { api: self, event_loop, asked, responder };
         match method {
-            Method::Get => match direct::get(&message) {
+            Method::Get => match fast_path::get(&message) {
                 Some(Usual::Get { key }) => call.ask(self.get_of(key)),
                 _ => call.one(message, Api::prepare_get),
             },
-            Method::Put => match direct::put(&message) {
+            Method::Put => match fast_path::put(&message) {
                 Some(Usual::Put { key, value }) => call.ask(self.put_of(key, value, Condition::Always)),
                 _ => call.one(message, Api::prepare_put),
             },
@@ -245,14 +245,14 @@ impl Api {
 impl Api {
     /// Decodes a batch and prepares each of its operations.
     fn operations(&self, message: Bytes) -> Result<Vec<Result<InList, Problem>>, Status> {
-        let Some(parts) = direct::batch(&message) else {
+        let Some(parts) = fast_path::batch(&message) else {
             check_counts("/kvnode.v1.Kv/Batch", &message, self.info.batch_operations_max)?;
             let request = BatchRequest::decode(message).map_err(|e| codec::malformed(&e))?;
             self.check_batch(request.operations.len())?;
             return Ok(request.operations.into_iter().map(|o| self.operation(o)).collect());
         };
         self.check_batch(parts.len())?;
-        let one = |bytes: &[u8]| match direct::operation(bytes) {
+        let one = |bytes: &[u8]| match fast_path::operation(bytes) {
             Some(Usual::Get { key }) => Ok(self.get_of(key).map(InList::from)),
             Some(Usual::Put { key, value }) => {
                 Ok(self.put_of(key, value, Condition::Always).map(InList::from))
@@ -293,12 +293,12 @@ impl Call<'_> {
                 return responder.send_status(late(asked.within.unwrap_or_default()).into());
             };
             if let Reply::Value { value: Some(value), version } = &reply
-                && aside::is_large(value.as_bytes().len())
+                && offload::is_large(value.as_bytes().len())
                 && let Some(parts) = found(value, *version)
             {
                 return responder.send_parts(parts);
             }
-            let is_much = aside::is_much(&reply);
+            let is_much = offload::is_much(&reply);
             if is_much && let Reply::Value { value: Some(value), version } = reply {
                 return responder.send_nested(value, version);
             }
@@ -379,8 +379,8 @@ impl Batch {
         }
         if let Part::Reply(_, reply) = &part {
             this.value_bytes += value_bytes(reply);
-            this.nested_bytes += aside::size(reply);
-            this.is_much |= this.nested_bytes > aside::TAKEN_APART_MAX || aside::is_large(this.value_bytes);
+            this.nested_bytes += offload::size(reply);
+            this.is_much |= this.nested_bytes > offload::TAKEN_APART_MAX || offload::is_large(this.value_bytes);
         }
         if let Some(place) = this.parts.get_mut(i) {
             *place = part;
@@ -431,7 +431,7 @@ fn response(parts: Vec<Part>, trees: Option<&Lease>) -> Result<BatchResponse, Pr
     for part in parts {
         match part {
             Part::Reply(finish, reply) => {
-                match trees.map_or(Ok(()), |lease| lease.grow_answer(budget::reply_tree_bytes(&reply))) {
+                match trees.map_or(Ok(()), |lease| lease.grow_answer(request_budget::reply_tree_bytes(&reply))) {
                     Ok(()) => results.add_reply(finish, reply)?,
                     Err(report) => results.add(Err(report.into()))?,
                 }

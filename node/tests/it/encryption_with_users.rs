@@ -5,7 +5,7 @@
     reason = "tests use real time and fail by panicking"
 )]
 
-use crate::secure::{Folder, Node, Said, address, curl, run, wait};
+use crate::encryption::{Folder, Node, Said, address, curl, run, wait};
 use client::{Client, Edit, Span, Value};
 use std::io::Write;
 use std::net::TcpStream;

@@ -7,7 +7,7 @@ use crate::envelope::{self, Answers, Error};
 use crate::error::not_shown;
 use crate::node::Node;
 use crate::outcome::Outcome;
-use crate::simple::Simple;
+use crate::fast_path::Simple;
 use core::time::Duration;
 use dht::Reply;
 use store::Refusal;

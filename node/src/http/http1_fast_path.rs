@@ -9,15 +9,15 @@
 //! 2. Calls are answered in order, each before the next one starts.
 
 mod head;
-mod line;
+mod shared_socket;
 
 use super::stream::Stream;
 use super::{Clients, Front, HALF_CLOSED_MAX, HEAD_TIMEOUT};
 use crate::buffer::rewind;
 use crate::event_loop::{EventLoop, Ticket};
 use crate::jsonrpc::{JsonRpc, Replied, Taken};
-use crate::room::{Lease, Share};
-use crate::task::seldom;
+use crate::memory_budget::{Lease, Share};
+use crate::task::wake_filter;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
 use core::future::poll_fn;
@@ -27,9 +27,9 @@ use core::time::Duration;
 use dht::Request;
 use head::Head;
 use httparse::Status;
-use line::{Left, Line};
+use shared_socket::{Left, Line};
 use ring::Time;
-use scalaris::simple::Simple;
+use scalaris::fast_path::Simple;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -3,18 +3,18 @@
 //! The `kvnode.v1` services are called directly, without middleware. Everything else is dispatched through a
 //! short table.
 
-use super::kept::kept;
+use super::accounted_body::kept;
 use super::refusal::refuse;
-use super::{ClientBody, Readiness, Shown, admission, deadline, lingering, pages};
+use super::{ClientBody, Readiness, Shown, admission, deadline, request_drain, pages};
 use crate::access::Caller;
-use crate::aside::{self, Asked};
-use crate::budget;
+use crate::offload::{self, Asked};
+use crate::request_budget;
 use crate::dashboard::Dashboard;
 use crate::error::{self, Report};
 use crate::etcd::Endpoint;
 use crate::grpc::{Api, NoRoom, Problem, TRANSACTION_BYTES_MAX, request_check};
 use crate::jsonrpc::JsonRpc;
-use crate::room::Share;
+use crate::memory_budget::Share;
 use core::convert::Infallible;
 use core::pin::Pin;
 use core::time::Duration;
@@ -200,7 +200,7 @@ impl Front {
         let lease = request.body().lease().unwrap_or_else(|| share.lease());
         let builds_value_trees = request.uri().path().starts_with("/kvnode.v1.");
         request.extensions_mut().insert(self.request_check.clone());
-        let answer = budget::scope(lease.clone(), builds_value_trees, self.begin(request));
+        let answer = request_budget::scope(lease.clone(), builds_value_trees, self.begin(request));
         Box::pin(async move { answer.await.map(|response| kept(response, lease, share, is_grpc)) })
     }
 
@@ -226,16 +226,16 @@ impl Front {
             let answer = (service.handler)(&self.api.on_behalf_of(caller), request);
             return timely(
                 deadline,
-                aside::answered(async move { answer.await.map(|r| explained(r, limit)) }),
+                offload::answered(async move { answer.await.map(|r| explained(r, limit)) }),
             );
         }
         if Endpoint::serves(path) {
             let etcd = Arc::clone(&self.etcd);
-            return timely(deadline, aside::answered(async move { Ok(etcd.answer(request).await) }));
+            return timely(deadline, offload::answered(async move { Ok(etcd.answer(request).await) }));
         }
         if let Some(page) = scalaris::Page::at(path) {
             let scalaris = self.scalaris.on_behalf_of(caller);
-            return Box::pin(aside::answered(async move { Ok(scalaris.answer(page, request).await) }));
+            return Box::pin(offload::answered(async move { Ok(scalaris.answer(page, request).await) }));
         }
         if is_grpc(&request) {
             let status: Status = Problem::from(unknown_path(path)).into();
@@ -249,7 +249,7 @@ impl Front {
                 true => Arc::new(self.dashboard.on_behalf_of(caller)),
                 false => Arc::clone(&self.dashboard),
             };
-            return Box::pin(aside::answered(async move {
+            return Box::pin(offload::answered(async move {
                 let (head, mut body) = request.into_parts();
                 let answer = dashboard.answer(Request::from_parts(head, &mut body)).await;
                 Ok(lingering(answer, body))

@@ -15,7 +15,7 @@ use crate::api::{Event, Phase, Reply, RequestId, SalvageReport};
 use crate::context::Context;
 use crate::message::{Holding, Message};
 use crate::replicas::Replicas;
-use crate::views::{LINEAGE_SHIFT, lineage};
+use crate::status::{LINEAGE_SHIFT, lineage};
 use core::time::Duration;
 use paxos::{Index, Membership};
 use rand_core::RngCore;

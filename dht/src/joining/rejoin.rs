@@ -8,7 +8,7 @@
 use super::{ForeignRing, HEARD_WITHIN, Joining, may_dissolve, probation};
 use crate::api::{Event, Phase};
 use crate::context::Context;
-use crate::founding::{Founding, has_nothing};
+use crate::bootstrap::{Founding, has_nothing};
 use crate::message::{Message, RingInfo};
 use crate::replicas::Replicas;
 use rand_core::RngCore;

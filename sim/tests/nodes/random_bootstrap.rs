@@ -4,7 +4,7 @@ use core::time::Duration;
 use dht::{Reply, Request, RequestId};
 use ring::{NodeId, RingId, Time};
 use sim::cluster::address;
-use sim::draw::{Draw, Stream};
+use sim::rng::{Draw, Stream};
 use sim::hosts::Hosts;
 use sim::network::Weather;
 use std::collections::{BTreeMap, BTreeSet};

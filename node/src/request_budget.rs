@@ -6,7 +6,7 @@
 
 use crate::error::Report;
 use crate::grpc::CONFLICT_VALUE_BYTES_MAX;
-use crate::room::{Lease, Room, Share};
+use crate::memory_budget::{Lease, Room, Share};
 use dht::Reply;
 use dht::collections::View;
 use proto::client_api::wire_tree_bytes;

@@ -3,7 +3,7 @@
 use super::Cluster;
 use crate::machine::Machine;
 use crate::process::Process;
-use crate::strength::Strength;
+use crate::health::Strength;
 use core::time::Duration;
 use dht::RequestId;
 use ring::{NodeId, NodeRef, RingId};

@@ -1,7 +1,7 @@
 //! Response bodies that count against the memory budget until the client has received them.
 
 use crate::grpc::Problem;
-use crate::room::{Lease, Share};
+use crate::memory_budget::{Lease, Share};
 use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};

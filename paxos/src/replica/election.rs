@@ -1,6 +1,6 @@
 //! Leader election (Paxos phase 1): a candidate collects promises and recovers possibly decided entries.
 
-use super::leading::{Follower, Leader};
+use super::leader::{Follower, Leader};
 use super::{Event, Outbox, Replica, Role, Wait, ends_membership};
 use crate::entry::{Ballot, Command, Entry, Index};
 use crate::message::Body;

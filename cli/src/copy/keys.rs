@@ -1,6 +1,6 @@
 //! Copies a batch of plain keys from one ring to another.
 
-use super::super::trouble::report;
+use super::super::client_error::report;
 use super::listing::Expiry;
 use base::error::{self, Report};
 use client::{Client, Condition, Entry, Error, Operation, Value};

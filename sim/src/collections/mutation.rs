@@ -1,6 +1,6 @@
 //! Mutations of collection requests and query results.
 
-use crate::broken::Rule;
+use crate::mutation::Rule;
 use dht::Message;
 use dht::collections::{Query, View};
 use dht::message::{Outcome, Work};

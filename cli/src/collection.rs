@@ -1,7 +1,7 @@
 //! Commands on collections: `ls`, `watch`, and `get`, `put` and `del` with `--collection`.
 
 use super::output::{Format, Output, rows, tell};
-use super::trouble::report;
+use super::client_error::report;
 use super::{Target, cannot_print, json};
 use base::error::{self, Exit, Report, key_text};
 use clap::Args;

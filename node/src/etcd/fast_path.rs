@@ -4,9 +4,9 @@
 
 use super::endpoint::Endpoint;
 use super::kv::{self, Change};
-use super::problem::{TOO_MANY_OPERATIONS, trouble};
-use super::{Identity, answer, request};
-use crate::aside;
+use super::errors::{TOO_MANY_OPERATIONS, trouble};
+use super::{Identity, responses, request};
+use crate::offload;
 use crate::collections::{Trouble, edited, first_page, page, read_only_txn};
 use crate::event_loop::{EventLoop, Late};
 use crate::grpc::{Asked, Responder, check_counts};
@@ -128,7 +128,7 @@ impl Call<'_> {
                 });
                 return;
             }
-            responder.send_made(aside::is_much(&reply), aside::size(&reply), move || {
+            responder.send_made(offload::is_much(&reply), offload::size(&reply), move || {
                 let edited = edited(reply).map_err(trouble)?;
                 answer(Some(identity.header(edited.revision)), edited)
             });
@@ -149,7 +149,7 @@ impl Call<'_> {
                 let (is_much, bytes) = (is_much(&page.items), page.items.iter().map(Item::size_bytes).sum());
                 responder.send_made(is_much, bytes, move || {
                     let ranged = range.arrange(page);
-                    Ok::<_, Status>(answer::range(Some(identity.header(ranged.revision)), &ranged))
+                    Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
                 });
             }
             Ok(page) => {
@@ -163,7 +163,7 @@ impl Call<'_> {
                     let bytes = ranged.iter().flat_map(|r| &r.items).map(Item::size_bytes).sum();
                     responder.send_made(true, bytes, move || {
                         let ranged = ranged.map_err(trouble)?;
-                        Ok::<_, Status>(answer::range(Some(identity.header(ranged.revision)), &ranged))
+                        Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
                     });
                 });
             }
@@ -191,5 +191,5 @@ fn is_much(items: &[Item]) -> bool {
         let is_plain = item.value.as_ref().is_none_or(|v| matches!(v.type_name(), "string" | "bytes"));
         item.size_bytes() * if is_plain { 1 } else { TAKEN_APART }
     };
-    aside::is_large(items.iter().map(weight).sum())
+    offload::is_large(items.iter().map(weight).sum())
 }

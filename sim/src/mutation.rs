@@ -11,7 +11,7 @@ mod rules;
 
 pub use rules::{Entry, RULES, Rule, find};
 
-use crate::collections::broken::Shown;
+use crate::collections::mutation::Shown;
 use crate::machine::Machine;
 use crate::settings::Settings;
 use core::mem;
