@@ -6,30 +6,30 @@
 
 mod auto;
 mod derived;
+mod effective;
 mod environment;
 mod file;
 mod memory;
 mod parse;
 mod settings;
-mod effective;
 
-pub use auto::{Picked, Why, reachable};
-pub use environment::{check_variables, check_variables_of_commands, environment, said};
+pub use auto::{AddressReason, AutoAddress, reachable};
+pub use effective::{EffectiveSetting, effective_settings};
+pub use environment::{check_client_variables, check_variables, env_value, environment};
 pub use file::parse as parse_file;
 pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr};
 pub use settings::Settings;
-pub use settings::{VALUE_BYTES_TOP, files};
-pub use effective::{SettingShown, shown};
+pub use settings::{VALUE_BYTES_CEILING, files};
 
-use crate::error::Report;
+use crate::error::Diagnostic;
 use crate::text::trimmed;
 use core::fmt;
-use environment::of_image;
+use environment::image_default;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The default port for peer traffic.
-pub const OVERLAY_PORT: u16 = 14195;
+pub const PEER_PORT: u16 = 14195;
 /// The default port for clients.
 pub const CLIENT_PORT: u16 = 8000;
 /// The default port of etcd clients.
@@ -53,7 +53,7 @@ pub struct Setting {
 }
 
 /// Settings that apply to both the server and client commands.
-pub const SHARED: [&str; 3] = ["ca-file", "cert-file", "key-file"];
+pub const SHARED_SETTINGS: [&str; 3] = ["ca-file", "cert-file", "key-file"];
 
 /// Every setting of the server.
 pub const SETTINGS: &[Setting] = &[
@@ -312,7 +312,7 @@ impl fmt::Display for Origin {
 pub struct Layers {
     values: BTreeMap<&'static str, (String, Origin)>,
     /// Warnings about suspicious but valid settings.
-    remarks: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Layers {
@@ -324,8 +324,8 @@ impl Layers {
         flags: &BTreeMap<&'static str, String>,
         env: &BTreeMap<String, String>,
         path: Option<&Path>,
-    ) -> Result<Layers, Report> {
-        let mut remarks = check_variables(env)?;
+    ) -> Result<Layers, Diagnostic> {
+        let mut warnings = check_variables(env)?;
         let file = match path {
             Some(path) => file::read(path)?,
             None => BTreeMap::new(),
@@ -333,18 +333,19 @@ impl Layers {
         let mut values = BTreeMap::new();
         for s in SETTINGS {
             let from_env = || {
-                let set = |name: &&'static str| said(env, name).map(|v| (v.to_owned(), Origin::Env(name)));
+                let set =
+                    |name: &&'static str| env_value(env, name).map(|v| (v.to_owned(), Origin::Env(name)));
                 s.env.iter().find_map(set)
             };
             let from_file = || file.get(s.name).filter(|(v, _)| !v.is_empty()).cloned();
             let value = (flags.get(s.name).map(|v| (trimmed(v).to_owned(), Origin::Flag)))
                 .or_else(from_env)
                 .or_else(from_file)
-                .or_else(|| of_image(s.name, env))
+                .or_else(|| image_default(s.name, env))
                 .unwrap_or_else(|| (s.default.to_owned(), Origin::Default));
             values.insert(s.name, value);
         }
-        let mut layers = Layers { values, remarks: Vec::new() };
+        let mut layers = Layers { values, warnings: Vec::new() };
         derived::fit_failure_detector(&mut layers);
         let is_empty = |name: &str| layers.get(name).0.split(',').all(|part| trimmed(part).is_empty());
         if is_empty("join") && boolean(layers.get("create").0) != Ok(true) {
@@ -352,7 +353,7 @@ impl Layers {
                 let variable = ["JOIN_IP", "KVNODE_JOIN"].into_iter().find(|n| env.contains_key(*n));
                 variable.map(str::to_owned).or_else(|| file.get("join").map(|(_, origin)| origin.to_string()))
             });
-            remarks.extend(set_by.map(|by| {
+            warnings.extend(set_by.map(|by| {
                 format!("{by} is set but empty, so this node bootstraps its own ring; list nodes of the ring to join, or unset it")
             }));
         }
@@ -360,11 +361,11 @@ impl Layers {
             && let Some(name) = ["LISTEN_ADDRESS", "KVNODE_LISTEN"].into_iter().find(|n| env.contains_key(*n))
         {
             let default = layers.get("listen").0;
-            remarks.push(format!(
+            warnings.push(format!(
                 "{name} is set but empty, so this node listens on {default} and is reachable only from this machine"
             ));
         }
-        Ok(Layers { remarks, ..layers })
+        Ok(Layers { warnings, ..layers })
     }
 
     /// The text of a setting and its origin.
@@ -374,12 +375,12 @@ impl Layers {
 
     /// Replaces a setting's value and returns the previous one.
     pub fn replace(&mut self, name: &str, text: String) -> String {
-        self.values.get_mut(name).map_or(String::new(), |(said, _)| core::mem::replace(said, text))
+        self.values.get_mut(name).map_or(String::new(), |(current, _)| core::mem::replace(current, text))
     }
 
     /// Warnings about suspicious but valid settings, one sentence each.
-    pub fn remarks(&self) -> &[String] {
-        &self.remarks
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 }
 
@@ -412,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_image_says_is_the_last_word_before_the_default() {
+    fn image_defaults_rank_between_the_file_and_builtin_defaults() {
         let path = std::env::temp_dir().join(format!("kvnode-image-{}.toml", std::process::id()));
         std::fs::write(&path, "listen = \"10.0.0.3\"").expect("written");
         let e = env(&[("KVNODE_DEFAULT_LISTEN", "auto"), ("KVNODE_DEFAULT_HTTP_LISTEN", "0.0.0.0")]);
@@ -423,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn one_rule_holds_for_flags_variables_and_the_file() {
+    fn values_are_trimmed_alike_in_flags_variables_and_the_file() {
         let path = std::env::temp_dir().join(format!("kvnode-trim-{}.toml", std::process::id()));
         for (name, variable, value) in [
             ("listen", "LISTEN_ADDRESS", "10.2.1.4"),
@@ -452,12 +453,12 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_list_of_hosts_never_makes_a_ring_without_a_word() {
+    fn an_empty_join_list_produces_a_warning() {
         let path = std::env::temp_dir().join(format!("kvnode-empty-{}.toml", std::process::id()));
         std::fs::write(&path, "join = []").unwrap();
         let none = BTreeMap::new();
         let said = |flags: &BTreeMap<_, _>, e: &[(&str, &str)], path: Option<&Path>| {
-            Layers::resolve(flags, &env(e), path).expect("valid").remarks().join("; ")
+            Layers::resolve(flags, &env(e), path).expect("valid").warnings().join("; ")
         };
         for empty in ["", " ", "\"\"", ",", "\r"] {
             let remark = said(&none, &[("JOIN_IP", empty)], None);

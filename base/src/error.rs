@@ -6,7 +6,7 @@
 //! 1. A code is never reused with another meaning. A test checks that codes are unique.
 //! 2. Each code says whether the operation was not applied or its outcome is unknown: see [`Outcome`].
 
-use crate::text::visible;
+use crate::text::escape_controls;
 use core::fmt;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// The value used in gRPC metadata and JSON.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Outcome::NotDone => "not_done",
             Outcome::Unknown => "unknown",
@@ -258,7 +258,7 @@ pub fn lookup(code: &str) -> Option<&'static Code> {
 
 /// A user-facing error, with its code, cause and fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct Diagnostic {
     /// Its entry in the catalogue.
     pub code: &'static Code,
     /// One sentence: what failed.
@@ -268,35 +268,35 @@ pub struct Report {
     /// What to do, as a command or a setting.
     pub fix: String,
     /// Additional named details, such as the key and its version.
-    pub facts: BTreeMap<String, String>,
+    pub details: BTreeMap<String, String>,
 }
 
-impl Report {
+impl Diagnostic {
     /// Creates a diagnostic without details. Control characters are escaped, since the texts may quote input.
     pub fn new(
         code: &'static Code,
         message: impl Into<String>,
         cause: impl Into<String>,
         fix: impl Into<String>,
-    ) -> Report {
-        let text = |t: String| visible(&t);
-        Report {
+    ) -> Diagnostic {
+        let text = |t: String| escape_controls(&t);
+        Diagnostic {
             code,
             message: text(message.into()),
             cause: text(cause.into()),
             fix: text(fix.into()),
-            facts: BTreeMap::new(),
+            details: BTreeMap::new(),
         }
     }
 
     /// Adds a named detail.
-    pub fn with(mut self, name: &str, value: impl fmt::Display) -> Report {
-        self.facts.insert(name.to_owned(), value.to_string());
+    pub fn with(mut self, name: &str, value: impl fmt::Display) -> Diagnostic {
+        self.details.insert(name.to_owned(), value.to_string());
         self
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -306,7 +306,7 @@ impl fmt::Display for Report {
     }
 }
 
-impl std::error::Error for Report {}
+impl std::error::Error for Diagnostic {}
 
 /// Formats a duration for display: "250ms", "5s", "1.5s".
 pub fn duration_text(d: Duration) -> String {
@@ -328,8 +328,8 @@ pub fn size_text(bytes: u64) -> String {
 }
 
 /// Formats text for a message: on one line, truncated to 80 characters.
-pub fn short(text: &str) -> String {
-    let mut shown = visible(&text.chars().take(80).collect::<String>());
+pub fn abbreviate(text: &str) -> String {
+    let mut shown = escape_controls(&text.chars().take(80).collect::<String>());
     if text.chars().nth(80).is_some() {
         shown.push('…');
     }

@@ -3,7 +3,7 @@
 //! JSON has no byte strings, so they are written as `{"$bytes": "<base64>"}`, at any depth. Integers of more
 //! than 60 000 digits are written as `{"$hex": "<digits>"}`.
 
-use crate::text::look_alike;
+use crate::text::look_alike_hint;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
@@ -70,7 +70,7 @@ pub fn read(text: &str) -> Result<Json, String> {
     serde_json::from_str(text).map_err(|e| {
         let lines = text.split_inclusive('\n').take(e.line().saturating_sub(1));
         let at = lines.map(str::len).sum::<usize>() + e.column().saturating_sub(1);
-        format!("{e}{}", look_alike(text, at))
+        format!("{e}{}", look_alike_hint(text, at))
     })
 }
 

@@ -2,12 +2,12 @@
 
 pub mod config;
 pub mod error;
-pub mod status;
 pub mod json;
 pub mod load;
 pub mod log_filter;
 pub mod security;
 pub mod services;
 pub mod signals;
+pub mod status;
 pub mod text;
 pub mod users;

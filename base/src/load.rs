@@ -3,7 +3,7 @@
 //! Each client has one operation in flight at a time. Latencies are therefore those seen at that concurrency,
 //! and no operation is dropped while the ring is slow.
 
-use crate::error::{self, Report};
+use crate::error::{self, Diagnostic};
 use client::{Client, Condition, Error, Operation, Outcome, Value};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
@@ -16,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 /// The histogram's upper bound. Higher latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 120_000_000;
 /// Clients share this many shards of statistics: each takes about 300 KB, and contention stays low.
-const TALLIES: usize = 4;
+const STATS_SHARDS: usize = 4;
 
 /// Counts and latencies for one kind of operation.
 #[derive(Clone, Debug)]
-pub struct Tally {
+pub struct OperationStats {
     latency_us: Histogram<u64>,
     /// Operations that succeeded.
     pub done: u64,
@@ -32,16 +32,16 @@ pub struct Tally {
     pub first_error: Option<String>,
 }
 
-impl Tally {
+impl OperationStats {
     /// Creates empty statistics.
-    pub fn new() -> Result<Tally, Report> {
+    pub fn new() -> Result<OperationStats, Diagnostic> {
         let latency_us = Histogram::new_with_max(LATENCY_US_MAX, 3).map_err(|e| {
-            Report::new(error::INTERNAL, "cannot create a histogram", e.to_string(), "please report this")
+            Diagnostic::new(error::INTERNAL, "cannot create a histogram", e.to_string(), "please report this")
         })?;
-        Ok(Tally { latency_us, done: 0, not_done: 0, unknown: 0, first_error: None })
+        Ok(OperationStats { latency_us, done: 0, not_done: 0, unknown: 0, first_error: None })
     }
 
-    fn count(&mut self, took: Duration, result: Result<(), Error>) {
+    fn record(&mut self, took: Duration, result: Result<(), Error>) {
         let e = match result {
             Ok(()) => {
                 self.done += 1;
@@ -57,7 +57,7 @@ impl Tally {
         self.first_error.get_or_insert_with(|| e.to_string());
     }
 
-    fn add(&mut self, other: &Tally) {
+    fn add(&mut self, other: &OperationStats) {
         // This cannot fail: both histograms have the same bounds.
         let _ = self.latency_us.add(&other.latency_us);
         self.done += other.done;
@@ -69,7 +69,7 @@ impl Tally {
     }
 
     /// The difference from `before`, an earlier snapshot of the same statistics.
-    pub fn since(&self, before: &Tally) -> Tally {
+    pub fn since(&self, before: &OperationStats) -> OperationStats {
         let mut rest = self.clone();
         // This cannot fail: every earlier sample is also in this histogram.
         let _ = rest.latency_us.subtract(&before.latency_us);
@@ -80,7 +80,7 @@ impl Tally {
     }
 
     /// The sum of both statistics.
-    pub fn with(mut self, other: &Tally) -> Tally {
+    pub fn merged(mut self, other: &OperationStats) -> OperationStats {
         self.add(other);
         self
     }
@@ -105,10 +105,10 @@ impl Tally {
 }
 
 /// xorshift64*, which is random enough for generating load.
-struct Dice(u64);
+struct Xorshift(u64);
 
-impl Dice {
-    fn roll(&mut self) -> u64 {
+impl Xorshift {
+    fn next_u64(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
@@ -118,7 +118,7 @@ impl Dice {
 
 /// The parameters of a benchmark.
 #[derive(Clone, Debug)]
-pub struct Load {
+pub struct BenchLoad {
     /// The key prefix.
     pub prefix: String,
     /// The number of keys, which are accessed uniformly.
@@ -133,18 +133,18 @@ pub struct Load {
 
 /// Live read and write statistics. Clones share the same counters.
 #[derive(Clone, Debug)]
-pub struct Tallies(Arc<[Mutex<[Tally; 2]>]>);
+pub struct LoadStats(Arc<[Mutex<[OperationStats; 2]>]>);
 
-impl Tallies {
+impl LoadStats {
     /// Creates empty statistics.
-    pub fn new() -> Result<Tallies, Report> {
-        let one = |_| Ok(Mutex::new([Tally::new()?, Tally::new()?]));
-        Ok(Tallies((0..TALLIES).map(one).collect::<Result<_, Report>>()?))
+    pub fn new() -> Result<LoadStats, Diagnostic> {
+        let one = |_| Ok(Mutex::new([OperationStats::new()?, OperationStats::new()?]));
+        Ok(LoadStats((0..STATS_SHARDS).map(one).collect::<Result<_, Diagnostic>>()?))
     }
 
     /// The totals so far, as `[reads, writes]`.
-    pub fn total(&self) -> Result<[Tally; 2], Report> {
-        let mut total = [Tally::new()?, Tally::new()?];
+    pub fn total(&self) -> Result<[OperationStats; 2], Diagnostic> {
+        let mut total = [OperationStats::new()?, OperationStats::new()?];
         for part in self.0.iter() {
             let part = part.lock();
             total.iter_mut().zip(part.iter()).for_each(|(t, p)| t.add(p));
@@ -153,7 +153,7 @@ impl Tallies {
     }
 }
 
-impl Load {
+impl BenchLoad {
     fn key(&self, i: u64) -> String {
         format!("{}{i:010}", self.prefix)
     }
@@ -163,7 +163,11 @@ impl Load {
     }
 
     /// Applies an operation to every key, in batches.
-    async fn on_all(&self, client: &Client, operation: impl Fn(&str) -> Operation) -> Result<(), Error> {
+    async fn for_all_keys(
+        &self,
+        client: &Client,
+        operation: impl Fn(&str) -> Operation,
+    ) -> Result<(), Error> {
         let batch = u64::try_from((1 << 20) / (self.value_bytes + 64)).unwrap_or(1).clamp(1, 200);
         let mut first = 0;
         while first < self.keys {
@@ -180,23 +184,30 @@ impl Load {
     /// Writes every key.
     pub async fn prepare(&self, client: &Client) -> Result<(), Error> {
         let value = self.value();
-        self.on_all(client, |key| Operation::put(key, &value, Condition::Always)).await
+        self.for_all_keys(client, |key| Operation::put(key, &value, Condition::Always)).await
     }
 
     /// Removes every key.
     pub async fn clear(&self, client: &Client) -> Result<(), Error> {
-        self.on_all(client, |key| Operation::delete(key, Condition::Always)).await
+        self.for_all_keys(client, |key| Operation::delete(key, Condition::Always)).await
     }
 
-    async fn one(self, client: Client, tallies: Tallies, i: u32, until: Instant, stop: CancellationToken) {
-        let mut dice = Dice(u64::from(i + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-        let Some(tally) = usize::try_from(i).ok().and_then(|i| tallies.0.get(i % TALLIES)) else { return };
+    async fn run_client(
+        self,
+        client: Client,
+        stats: LoadStats,
+        i: u32,
+        until: Instant,
+        stop: CancellationToken,
+    ) {
+        let mut rng = Xorshift(u64::from(i + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let Some(tally) = usize::try_from(i).ok().and_then(|i| stats.0.get(i % STATS_SHARDS)) else { return };
         // A resolution of one thousandth is enough for the read/write mix.
         let share = (0..=1000u32).rev().find(|n| f64::from(*n) <= self.ratio * 1000.0).unwrap_or(0);
         let value = self.value();
         while Instant::now() < until && !stop.is_cancelled() {
-            let key = self.key((dice.roll() >> 16) % self.keys);
-            let is_read = (dice.roll() >> 20) % 1000 < u64::from(share);
+            let key = self.key((rng.next_u64() >> 16) % self.keys);
+            let is_read = (rng.next_u64() >> 20) % 1000 < u64::from(share);
             let began = Instant::now();
             let result = if is_read {
                 client.get(&key).await.map(|_| ())
@@ -205,7 +216,7 @@ impl Load {
             };
             let took = began.elapsed();
             let [reads, writes] = &mut *tally.lock();
-            if is_read { reads.count(took, result) } else { writes.count(took, result) }
+            if is_read { reads.record(took, result) } else { writes.record(took, result) }
         }
     }
 
@@ -215,13 +226,13 @@ impl Load {
         &self,
         clients: &[Client],
         duration: Duration,
-        tallies: &Tallies,
+        stats: &LoadStats,
         stop: &CancellationToken,
     ) {
         let until = Instant::now() + duration;
         let mut loops: JoinSet<()> = (0..self.clients)
             .zip(clients.iter().cycle())
-            .map(|(i, client)| self.clone().one(client.clone(), tallies.clone(), i, until, stop.clone()))
+            .map(|(i, client)| self.clone().run_client(client.clone(), stats.clone(), i, until, stop.clone()))
             .collect();
         while loops.join_next().await.is_some() {}
     }

@@ -10,7 +10,7 @@ use crate::config::suggestion;
 use crate::text::trimmed;
 
 /// The crates of this program.
-pub const OWN: [&str; 11] =
+pub const OWN_CRATES: [&str; 11] =
     ["kvnode", "base", "cli", "dht", "messages", "ring", "paxos", "store", "proto", "client", "jsonrpc"];
 
 /// The logging configuration.
@@ -19,11 +19,11 @@ pub struct LogSettings {
     /// A level or per-module levels, as returned by [`filter`].
     pub filter: String,
     /// Warnings to log at startup.
-    pub remarks: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The target of the startup line, which is logged at every level except `off`.
-pub const START: &str = "kvnode::start";
+pub const STARTUP_TARGET: &str = "kvnode::start";
 
 /// Accepted level names and the levels they map to. The numbers are those of `RUST_LOG`.
 const LEVELS: &[(&str, &str)] = &[
@@ -58,16 +58,16 @@ const LEVELS: &[(&str, &str)] = &[
     ("5", "trace"),
 ];
 /// Names for verbose logging that mean different levels in different systems.
-const UNCLEAR: &[&str] = &["verbose", "all", "fine", "finer", "finest", "full"];
+const AMBIGUOUS_LEVELS: &[&str] = &["verbose", "all", "fine", "finer", "finest", "full"];
 
 fn level(word: &str) -> Option<&'static str> {
     let word = word.to_ascii_lowercase();
     LEVELS.iter().find(|(name, _)| *name == word).map(|(_, level)| *level)
 }
 
-fn no_level(word: &str) -> String {
+fn unknown_level_error(word: &str) -> String {
     let near = match word.to_ascii_lowercase().as_str() {
-        w if UNCLEAR.contains(&w) => Some("debug"),
+        w if AMBIGUOUS_LEVELS.contains(&w) => Some("debug"),
         w => suggestion(w, LEVELS.iter().map(|(name, _)| *name)).and_then(level),
     };
     let hint = near.map_or_else(|| "use".to_owned(), |n| format!("did you mean {n}? Use"));
@@ -75,7 +75,7 @@ fn no_level(word: &str) -> String {
 }
 
 /// Splits a filter at the commas outside a span's `[...]`.
-fn parts(text: &str) -> Vec<&str> {
+fn directives(text: &str) -> Vec<&str> {
     let (mut parts, mut begin, mut depth) = (Vec::new(), 0, 0u32);
     for (i, c) in text.char_indices() {
         match c {
@@ -95,8 +95,8 @@ fn parts(text: &str) -> Vec<&str> {
 /// Normalizes a filter to the syntax of `Targets`. Span filters are dropped, since this program has no spans.
 /// If other programs read the same value (`is_shared`, for `RUST_LOG`), unknown module names are accepted.
 pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
-    let (mut whole, mut modules, mut is_about_us) = (None, Vec::new(), false);
-    for part in parts(text) {
+    let (mut default_level, mut modules, mut is_about_us) = (None, Vec::new(), false);
+    for part in directives(text) {
         let end_of_span = part.rfind(']').unwrap_or(0);
         let (target, word) = match part.get(end_of_span..).and_then(|rest| rest.find('=')) {
             Some(at) => part.split_at(end_of_span + at),
@@ -104,32 +104,35 @@ pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
         };
         let word = trimmed(word.trim_start_matches('='));
         if let (Some(level), true) = (level(target), word.is_empty()) {
-            whole = Some(level);
+            default_level = Some(level);
             continue;
         }
         let name = target.split(['[', ':']).next().unwrap_or_default().trim();
-        let is_own = name.is_empty() || OWN.contains(&name);
+        let is_own = name.is_empty() || OWN_CRATES.contains(&name);
         if !is_own
             && !is_shared
-            && (word.is_empty() && !target.contains("::") || suggestion(name, OWN).is_some())
+            && (word.is_empty() && !target.contains("::") || suggestion(name, OWN_CRATES).is_some())
         {
-            return Err(match suggestion(name, OWN).filter(|_| !word.is_empty() || target.contains("::")) {
-                Some(near) => format!("\"{name}\" is not a module; did you mean {near}?"),
-                None => no_level(target),
-            });
+            return Err(
+                match suggestion(name, OWN_CRATES).filter(|_| !word.is_empty() || target.contains("::")) {
+                    Some(near) => format!("\"{name}\" is not a module; did you mean {near}?"),
+                    None => unknown_level_error(target),
+                },
+            );
         }
         let module = target.split('[').next().unwrap_or_default().trim();
         is_about_us |= is_own && !module.is_empty();
-        let level = if word.is_empty() { "trace" } else { level(word).ok_or_else(|| no_level(word))? };
+        let level =
+            if word.is_empty() { "trace" } else { level(word).ok_or_else(|| unknown_level_error(word))? };
         if !module.is_empty() {
             modules.push(format!("{module}={level}"));
         }
     }
-    let whole = whole.unwrap_or(if is_about_us { "error" } else { "info" });
-    if whole != "off" {
-        modules.push(format!("{START}=info"));
+    let default_level = default_level.unwrap_or(if is_about_us { "error" } else { "info" });
+    if default_level != "off" {
+        modules.push(format!("{STARTUP_TARGET}=info"));
     }
-    modules.insert(0, whole.to_owned());
+    modules.insert(0, default_level.to_owned());
     Ok(modules.join(","))
 }
 
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_no_level_is_an_error_with_the_nearest_one() {
+    fn an_unknown_level_is_an_error_with_a_suggestion() {
         for (text, near) in [
             ("inof", "info"),
             ("verbose", "debug"),

@@ -4,7 +4,7 @@ use tls::Files;
 
 /// Which connections the peer and client ports accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Accepts {
+pub enum TlsMode {
     /// TLS and plain text, for migrating a running ring to TLS.
     Both,
     /// TLS only. Client certificates are optional.
@@ -13,13 +13,13 @@ pub enum Accepts {
     ClientCertificates,
 }
 
-impl Accepts {
+impl TlsMode {
     /// Parses the value of `--tls`.
-    pub fn parse(text: &str) -> Result<Accepts, String> {
+    pub fn parse(text: &str) -> Result<TlsMode, String> {
         match text {
-            "optional" => Ok(Accepts::Both),
-            "" | "required" => Ok(Accepts::Tls),
-            "mutual" => Ok(Accepts::ClientCertificates),
+            "optional" => Ok(TlsMode::Both),
+            "" | "required" => Ok(TlsMode::Tls),
+            "mutual" => Ok(TlsMode::ClientCertificates),
             _ => Err(format!("\"{text}\" is not one of optional, required, mutual")),
         }
     }
@@ -27,9 +27,9 @@ impl Accepts {
 
 /// The node's TLS configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Security {
+pub struct TlsSettings {
     /// The CA certificate, and the node's own certificate and key.
     pub files: Files,
     /// Which connections are accepted.
-    pub accepts: Accepts,
+    pub mode: TlsMode,
 }

@@ -54,7 +54,7 @@ const TIMERS: [i32; 3] = [16, 26, 27];
 /// send SIGRTMIN+3 to stop a container.
 pub const REAL_TIME: RangeInclusive<i32> = 35..=64;
 /// SIGUSR1, SIGUSR2, SIGIO and SIGXFSZ. The last would kill the process when its log reaches the size limit.
-const OTHERS: [i32; 4] = [10, 12, 29, 25];
+const NON_STOP_SIGNALS: [i32; 4] = [10, 12, 29, 25];
 
 /// All shutdown signals.
 fn stops() -> impl Iterator<Item = (StopSignal, i32)> {
@@ -80,19 +80,19 @@ impl StopSignal {
 pub struct StopSignals {
     stops: Vec<(StopSignal, Signal)>,
     others: Vec<(i32, Signal)>,
-    asked: Asked,
+    state: ShutdownState,
 }
 
 /// The shutdown signals received so far.
 #[derive(Clone, Copy, Debug, Default)]
-struct Asked {
+struct ShutdownState {
     has_begun: bool,
     is_deliberate: bool,
 }
 
-impl Asked {
+impl ShutdownState {
     /// Records a signal and returns whether to act on it: the first signal, and any repeated deliberate one.
-    fn takes(&mut self, signal: StopSignal) -> bool {
+    fn on_signal(&mut self, signal: StopSignal) -> bool {
         let is_first = !self.has_begun;
         let is_second = signal.is_deliberate() && self.is_deliberate;
         self.has_begun = true;
@@ -107,7 +107,7 @@ fn ignored(status: &str) -> u64 {
     mask.and_then(|m| u64::from_str_radix(m.trim(), 16).ok()).unwrap_or(0)
 }
 
-fn is_heard(number: i32, ignored: u64) -> bool {
+fn is_handled(number: i32, ignored: u64) -> bool {
     let is_always = number == 2 || number == 15;
     let bit = u32::try_from(number - 1).unwrap_or(63);
     is_always || ignored.checked_shr(bit).unwrap_or(0) & 1 == 0
@@ -117,20 +117,20 @@ fn is_heard(number: i32, ignored: u64) -> bool {
 /// always SIGINT and SIGTERM.
 pub fn not_ignored(numbers: impl IntoIterator<Item = i32>) -> Vec<i32> {
     let ignored = ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
-    numbers.into_iter().filter(|number| is_heard(*number, ignored)).collect()
+    numbers.into_iter().filter(|number| is_handled(*number, ignored)).collect()
 }
 
 impl StopSignals {
     /// Installs the handlers, which replace the signals' default actions.
     pub fn new() -> io::Result<StopSignals> {
         let ignored = ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
-        let hear = |number| signal(SignalKind::from_raw(number));
-        let stops = stops().filter(|(_, number)| is_heard(*number, ignored));
-        let others = OTHERS.into_iter().filter(|number| is_heard(*number, ignored));
+        let register = |number| signal(SignalKind::from_raw(number));
+        let stops = stops().filter(|(_, number)| is_handled(*number, ignored));
+        let others = NON_STOP_SIGNALS.into_iter().filter(|number| is_handled(*number, ignored));
         Ok(StopSignals {
-            stops: stops.map(|(s, number)| Ok((s, hear(number)?))).collect::<io::Result<_>>()?,
-            others: others.map(|number| Ok((number, hear(number)?))).collect::<io::Result<_>>()?,
-            asked: Asked::default(),
+            stops: stops.map(|(s, number)| Ok((s, register(number)?))).collect::<io::Result<_>>()?,
+            others: others.map(|number| Ok((number, register(number)?))).collect::<io::Result<_>>()?,
+            state: ShutdownState::default(),
         })
     }
 
@@ -144,7 +144,7 @@ impl StopSignals {
             }
             for (stop, signal) in &mut self.stops {
                 while signal.poll_recv(cx).is_ready() {
-                    if self.asked.takes(*stop) {
+                    if self.state.on_signal(*stop) {
                         return Poll::Ready(*stop);
                     }
                 }
@@ -160,20 +160,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_parent_ignores_stays_ignored_but_for_the_two_that_scripts_send() {
+    fn inherited_ignores_are_kept_except_for_sigint_and_sigterm() {
         let status = "Name:\tkvnode\nSigIgn:\t0000000000001007\nSigCgt:\t0\n";
         let mask = ignored(status);
-        assert!(!is_heard(1, mask) && !is_heard(3, mask), "nohup, and a shell's background");
-        assert!(is_heard(2, mask) && is_heard(15, mask) && is_heard(30, mask));
+        assert!(!is_handled(1, mask) && !is_handled(3, mask), "nohup, and a shell's background");
+        assert!(is_handled(2, mask) && is_handled(15, mask) && is_handled(30, mask));
         assert_eq!(ignored("Name:\tkvnode\n"), 0);
     }
 
     #[test]
-    fn only_who_asks_twice_ends_a_node_that_hands_over() {
+    fn only_a_second_deliberate_signal_interrupts_a_graceful_leave() {
         use StopSignal::{Hangup, Interrupt, Power, Terminate};
         let taken = |all: &[StopSignal]| {
-            let mut asked = Asked::default();
-            all.iter().map(|s| asked.takes(*s)).collect::<Vec<_>>()
+            let mut asked = ShutdownState::default();
+            all.iter().map(|s| asked.on_signal(*s)).collect::<Vec<_>>()
         };
         assert_eq!(taken(&[Interrupt, Interrupt]), [true, true]);
         assert_eq!(taken(&[Terminate, Hangup, Power, Terminate]), [true, false, false, true]);

@@ -14,13 +14,13 @@ pub fn address_of(n: Option<&v1::Node>) -> String {
 }
 
 /// The lowercase name of a node's phase.
-pub fn phase_word(p: i32) -> String {
+pub fn phase_name(p: i32) -> String {
     let name = v1::Phase::try_from(p).unwrap_or(v1::Phase::Unspecified).as_str_name();
     name.trim_start_matches("PHASE_").to_ascii_lowercase()
 }
 
 /// The lowercase name of a member's state.
-pub fn state_word(s: i32) -> String {
+pub fn state_name(s: i32) -> String {
     let name = v1::member::State::try_from(s).unwrap_or(v1::member::State::Unspecified).as_str_name();
     name.trim_start_matches("STATE_").to_ascii_lowercase()
 }
@@ -39,7 +39,7 @@ pub fn contents(keys: u64, leases: u64) -> String {
 }
 
 /// The ring's health in one sentence.
-pub fn sentence(s: &v1::StatusResponse) -> String {
+pub fn health_summary(s: &v1::StatusResponse) -> String {
     format!(
         "{}, {}, can lose {}",
         plural(s.members_alive, "node"),
@@ -61,8 +61,8 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
 /// The status of the node and its ring.
 pub fn status(s: &v1::StatusResponse) -> Json {
     json!({
-        "sentence": sentence(s),
-        "node": id_of(s.node.as_ref()), "address": address_of(s.node.as_ref()), "phase": phase_word(s.phase),
+        "sentence": health_summary(s),
+        "node": id_of(s.node.as_ref()), "address": address_of(s.node.as_ref()), "phase": phase_name(s.phase),
         "ring": s.ring, "version": s.version, "uptime_seconds": s.uptime_seconds,
         "members_alive": s.members_alive, "members_lost": s.members_lost,
         "replication_factor": s.replication_factor, "tolerated_failures": s.tolerated_failures,
@@ -78,7 +78,7 @@ pub fn members(members: &[v1::Member]) -> Json {
     let one = |m: &v1::Member| {
         json!({
             "node": id_of(m.node.as_ref()), "overlay_address": address_of(m.node.as_ref()),
-            "client_address": m.client_address, "state": state_word(m.state), "keys": m.keys, "bytes": m.bytes,
+            "client_address": m.client_address, "state": state_name(m.state), "keys": m.keys, "bytes": m.bytes,
             "heard_ago_milliseconds": m.heard_ago_milliseconds,
             "round_trip_microseconds": m.round_trip_microseconds, "end": m.end, "is_self": m.is_self,
         })

@@ -22,7 +22,7 @@ pub fn trimmed(text: &str) -> &str {
 }
 
 /// Escapes control characters, as in `\r` or `\u{1b}`, so that the text fits on one line.
-pub fn visible(text: &str) -> String {
+pub fn escape_controls(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {
@@ -35,7 +35,7 @@ pub fn visible(text: &str) -> String {
 }
 
 /// Escapes invalid UTF-8 (`\xFF`) and control characters (`\u{1b}`) other than newline and tab.
-pub fn in_terminal(bytes: &[u8]) -> String {
+pub fn escape_for_terminal(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -52,7 +52,7 @@ pub fn in_terminal(bytes: &[u8]) -> String {
 
 /// Why bytes could not be decoded as text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotText {
+pub enum EncodingError {
     /// An invalid UTF-8 byte.
     #[error("line {line}: the byte 0x{byte:02X}{} is not UTF-8", latin(*byte))]
     Byte {
@@ -63,7 +63,7 @@ pub enum NotText {
     },
     /// The input appears to be UTF-16 but has no byte order mark.
     #[error("it looks like {0} without a byte order mark")]
-    Unmarked(&'static str),
+    MissingBom(&'static str),
     /// The encoding is unsupported or malformed.
     #[error("it is {0}")]
     Encoding(&'static str),
@@ -75,14 +75,14 @@ pub enum NotText {
     },
 }
 
-impl NotText {
+impl EncodingError {
     /// The suggested fix.
     pub fn fix(&self) -> &'static str {
         match self {
-            NotText::Byte { .. } => {
+            EncodingError::Byte { .. } => {
                 "save it as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8 FILE (substitute its actual encoding)"
             }
-            NotText::Unmarked(_) | NotText::Encoding(_) | NotText::Nul { .. } => {
+            EncodingError::MissingBom(_) | EncodingError::Encoding(_) | EncodingError::Nul { .. } => {
                 "save it as UTF-8, or convert it: iconv -f UTF-16LE -t UTF-8 FILE (substitute its actual encoding)"
             }
         }
@@ -96,9 +96,9 @@ fn latin(byte: u8) -> impl fmt::Display {
 }
 
 /// Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark. The mark is removed.
-pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
+pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     if bytes.starts_with(b"\xff\xfe\0\0") || bytes.starts_with(b"\0\0\xfe\xff") {
-        return Err(NotText::Encoding("UTF-32"));
+        return Err(EncodingError::Encoding("UTF-32"));
     }
     if let Some(rest) = bytes.strip_prefix(b"\xff\xfe") {
         return utf_16(rest, u16::from_le_bytes);
@@ -107,26 +107,26 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
         return utf_16(rest, u16::from_be_bytes);
     }
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    if let Some(name) = unmarked(bytes) {
-        return Err(NotText::Unmarked(name));
+    if let Some(name) = detect_utf_16(bytes) {
+        return Err(EncodingError::MissingBom(name));
     }
     let text = core::str::from_utf8(bytes).map_err(|e| {
         let at = e.valid_up_to();
-        NotText::Byte { line: line_at(bytes, at), byte: bytes.get(at).copied().unwrap_or_default() }
+        EncodingError::Byte { line: line_at(bytes, at), byte: bytes.get(at).copied().unwrap_or_default() }
     })?;
     match text.find('\0') {
-        Some(at) => Err(NotText::Nul { line: line_at(bytes, at) }),
-        None => Ok(with_lines(text.to_owned())),
+        Some(at) => Err(EncodingError::Nul { line: line_at(bytes, at) }),
+        None => Ok(normalize_line_endings(text.to_owned())),
     }
 }
 
 /// Some programs end lines with a carriage return alone.
-fn with_lines(text: String) -> String {
+fn normalize_line_endings(text: String) -> String {
     if text.contains('\n') { text } else { text.replace('\r', "\n") }
 }
 
 /// A suffix for a parse error at byte offset `at`, if the character there is not ASCII but may look like it.
-pub fn look_alike(text: &str, at: usize) -> String {
+pub fn look_alike_hint(text: &str, at: usize) -> String {
     match text.get(at..).and_then(|rest| rest.chars().next()) {
         Some(c) if !c.is_ascii() => {
             let shown = if c.is_whitespace() || c.is_control() { String::new() } else { format!("{c}, ") };
@@ -143,17 +143,17 @@ fn line_at(bytes: &[u8], at: usize) -> usize {
     1 + bytes.iter().take(at).filter(|b| **b == b'\n').count()
 }
 
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
+fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|p| unit(*p))).collect();
     match text {
-        Ok(text) if rest.is_empty() => Ok(with_lines(text)),
-        _ => Err(NotText::Encoding("truncated or invalid UTF-16")),
+        Ok(text) if rest.is_empty() => Ok(normalize_line_endings(text)),
+        _ => Err(EncodingError::Encoding("truncated or invalid UTF-16")),
     }
 }
 
 /// Western text in UTF-16 has a zero in every other byte.
-fn unmarked(bytes: &[u8]) -> Option<&'static str> {
+fn detect_utf_16(bytes: &[u8]) -> Option<&'static str> {
     let (pairs, _) = bytes.get(..bytes.len().min(512))?.as_chunks::<2>();
     let half = pairs.len() / 2;
     let zeros = |at: usize| pairs.iter().filter(|p| p.get(at) == Some(&0)).count();
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_around_a_value_is_no_part_of_it() {
+    fn surrounding_whitespace_and_quotes_are_trimmed() {
         for text in [
             "10.2.1.3",
             " 10.2.1.3 ",
@@ -196,17 +196,17 @@ mod tests {
 
     #[test]
     fn control_characters_are_shown_and_letters_stay() {
-        assert_eq!(visible("ä\r\n\u{1b}[1m \"x\""), "ä\\r\\n\\u{1b}[1m \"x\"");
+        assert_eq!(escape_controls("ä\r\n\u{1b}[1m \"x\""), "ä\\r\\n\\u{1b}[1m \"x\"");
     }
 
     #[test]
-    fn a_terminal_is_given_lines_and_no_commands() {
-        assert_eq!(in_terminal(b"K\xc3\xb6ln\t1\n"), "Köln\t1\n");
-        assert_eq!(in_terminal(b"\x1b]0;title\x07\r\n\xff"), "\\u{1b}]0;title\\u{7}\\r\n\\xFF");
+    fn terminal_escape_sequences_are_escaped() {
+        assert_eq!(escape_for_terminal(b"K\xc3\xb6ln\t1\n"), "Köln\t1\n");
+        assert_eq!(escape_for_terminal(b"\x1b]0;title\x07\r\n\xff"), "\\u{1b}]0;title\\u{7}\\r\n\\xFF");
     }
 
     #[test]
-    fn a_text_is_read_as_its_mark_says() {
+    fn the_byte_order_mark_selects_the_encoding() {
         let text = "{\"ort\": \"Köln 😀\"}\r\n";
         let le: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let be: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -218,27 +218,30 @@ mod tests {
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text));
         }
-        assert_eq!(decode(&le), Err(NotText::Unmarked("UTF-16LE")));
-        assert_eq!(decode(&be), Err(NotText::Unmarked("UTF-16BE")));
+        assert_eq!(decode(&le), Err(EncodingError::MissingBom("UTF-16LE")));
+        assert_eq!(decode(&be), Err(EncodingError::MissingBom("UTF-16BE")));
         assert_eq!(decode(b""), Ok(String::new()));
         assert_eq!(decode(b"a\rb\r").as_deref(), Ok("a\nb\n"));
     }
 
     #[test]
     fn a_character_that_only_looks_right_is_named() {
-        assert!(look_alike("{“a”: 1}", 1).contains("“, U+201C"));
-        assert!(look_alike("a\u{a0}= 1", 1).contains("found U+00A0"));
-        assert_eq!((look_alike("ab", 1), look_alike("ab", 2), look_alike("ä", 1)), Default::default());
+        assert!(look_alike_hint("{“a”: 1}", 1).contains("“, U+201C"));
+        assert!(look_alike_hint("a\u{a0}= 1", 1).contains("found U+00A0"));
+        assert_eq!(
+            (look_alike_hint("ab", 1), look_alike_hint("ab", 2), look_alike_hint("ä", 1)),
+            Default::default()
+        );
     }
 
     #[test]
-    fn what_is_no_text_is_named_with_its_place() {
+    fn encoding_errors_report_their_line() {
         let latin = decode(b"a = 1\nort = \"K\xf6ln\"\n").expect_err("Latin-1");
-        assert_eq!(latin, NotText::Byte { line: 2, byte: 0xf6 });
+        assert_eq!(latin, EncodingError::Byte { line: 2, byte: 0xf6 });
         assert!(latin.to_string().contains("line 2") && latin.to_string().contains('ö'), "{latin}");
-        assert!(matches!(decode(b"a\xff\xfe"), Err(NotText::Byte { line: 1, byte: 0xff })));
-        assert!(matches!(decode(b"abc\ndef\0"), Err(NotText::Nul { line: 2 })));
-        assert!(matches!(decode(b"\xff\xfea"), Err(NotText::Encoding(_))));
-        assert!(matches!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(NotText::Encoding("UTF-32"))));
+        assert!(matches!(decode(b"a\xff\xfe"), Err(EncodingError::Byte { line: 1, byte: 0xff })));
+        assert!(matches!(decode(b"abc\ndef\0"), Err(EncodingError::Nul { line: 2 })));
+        assert!(matches!(decode(b"\xff\xfea"), Err(EncodingError::Encoding(_))));
+        assert!(matches!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(EncodingError::Encoding("UTF-32"))));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a file with any invalid or unknown content is rejected as a whole.
 
-use crate::error::{self, Report};
+use crate::error::{self, Diagnostic};
 use crate::text::decode;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -19,9 +19,9 @@ use std::path::Path;
 pub const ANONYMOUS: &str = "anonymous";
 /// The reserved user name for requests between the nodes of a ring.
 pub const NODES: &str = "nodes";
-const HASH: &str = "sha256:";
+const HASH_PREFIX: &str = "sha256:";
 /// Makes a leaked token recognizable.
-const TOKEN: &str = "kvnode_";
+const TOKEN_PREFIX: &str = "kvnode_";
 
 /// The contents of the users file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,13 +30,13 @@ pub struct UsersFile {
     /// The token with which nodes query each other for the dashboard's ring-wide views.
     pub nodes: String,
     /// The users, by name.
-    pub users: BTreeMap<String, Entry>,
+    pub users: BTreeMap<String, UserEntry>,
 }
 
 /// One user's credentials and permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Entry {
+pub struct UserEntry {
     /// The hashes of the user's tokens.
     pub tokens: Vec<String>,
     /// The client certificate names that authenticate as this user.
@@ -52,59 +52,59 @@ pub struct Entry {
 }
 
 /// Generates a random token.
-pub fn draw_token() -> Result<String, Report> {
+pub fn generate_token() -> Result<String, Diagnostic> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|e| {
-        Report::new(
+        Diagnostic::new(
             error::INTERNAL,
             "cannot generate a token",
             e.to_string(),
             "check the system's random number source",
         )
     })?;
-    Ok(format!("{TOKEN}{}", URL_SAFE_NO_PAD.encode(bytes)))
+    Ok(format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
 }
 
 /// The hash that is stored in the file for a token.
 pub fn hash_of(token: &str) -> String {
-    Sha256::digest(token).iter().fold(HASH.to_owned(), |mut text, byte| {
+    Sha256::digest(token).iter().fold(HASH_PREFIX.to_owned(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
     })
 }
 
-fn refused(shown: &str, cause: String, fix: impl Into<String>) -> Report {
-    Report::new(error::FILE_UNREADABLE, format!("cannot use the users file {shown}"), cause, fix)
+fn unusable_file(display_path: &str, cause: String, fix: impl Into<String>) -> Diagnostic {
+    Diagnostic::new(error::FILE_UNREADABLE, format!("cannot use the users file {display_path}"), cause, fix)
 }
 
 impl UsersFile {
     /// Reads and validates the file at `path`.
-    pub fn read(path: &Path) -> Result<UsersFile, Report> {
-        let shown = path.display().to_string();
+    pub fn read(path: &Path) -> Result<UsersFile, Diagnostic> {
+        let display_path = path.display().to_string();
         let bytes = std::fs::read(path).map_err(|e| {
             let fix = if e.kind() == std::io::ErrorKind::PermissionDenied {
                 "give the user or a group of this process read access to the file"
             } else {
                 "pass a readable file with --users FILE (KVNODE_USERS); 'kvnode user add' creates one"
             };
-            refused(&shown, e.to_string(), fix)
+            unusable_file(&display_path, e.to_string(), fix)
         })?;
-        UsersFile::parse(&bytes, &shown)
+        UsersFile::parse(&bytes, &display_path)
     }
 
     /// Parses and validates a file's contents. The second argument is its path, for messages.
-    pub fn parse(bytes: &[u8], shown: &str) -> Result<UsersFile, Report> {
-        let text = decode(bytes).map_err(|e| refused(shown, e.to_string(), e.fix()))?;
+    pub fn parse(bytes: &[u8], display_path: &str) -> Result<UsersFile, Diagnostic> {
+        let text = decode(bytes).map_err(|e| unusable_file(display_path, e.to_string(), e.fix()))?;
         let file: UsersFile = toml::from_str(&text).map_err(|e: toml::de::Error| {
             let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
             let line = 1 + before.matches('\n').count();
-            refused(
-                shown,
+            unusable_file(
+                display_path,
                 format!("line {line}: {}", e.message()),
                 "see docs/security.md, or edit the file with 'kvnode user'",
             )
         })?;
-        file.check().map_err(|cause| refused(shown, cause, "fix it with 'kvnode user'"))?;
+        file.check().map_err(|cause| unusable_file(display_path, cause, "fix it with 'kvnode user'"))?;
         Ok(file)
     }
 
@@ -125,9 +125,9 @@ impl UsersFile {
                     false => format!("the user {name} has neither a token nor a certificate"),
                 });
             }
-            for sign in entry.tokens.iter().chain(&entry.certificates) {
-                if let Some(other) = known.insert(sign, name) {
-                    return Err(format!("{other} and {name} share a credential: {sign}"));
+            for credential in entry.tokens.iter().chain(&entry.certificates) {
+                if let Some(other) = known.insert(credential, name) {
+                    return Err(format!("{other} and {name} share a credential: {credential}"));
                 }
             }
         }
@@ -135,10 +135,10 @@ impl UsersFile {
     }
 
     /// Serializes the file.
-    pub fn text(&self) -> Result<String, Report> {
+    pub fn text(&self) -> Result<String, Diagnostic> {
         let head = "# Users and permissions, for --users on every node. Written by 'kvnode user'; see docs/security.md.\n";
         toml::to_string(self).map(|t| format!("{head}{t}")).map_err(|e| {
-            Report::new(error::INTERNAL, "cannot serialize the users file", e.to_string(), "report it")
+            Diagnostic::new(error::INTERNAL, "cannot serialize the users file", e.to_string(), "report it")
         })
     }
 }
@@ -146,7 +146,7 @@ impl UsersFile {
 /// Whether `text` has the format of a token hash.
 pub fn is_hash(text: &str) -> bool {
     let is_digit = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
-    text.strip_prefix(HASH).is_some_and(|h| h.len() == 64 && h.bytes().all(is_digit))
+    text.strip_prefix(HASH_PREFIX).is_some_and(|h| h.len() == 64 && h.bytes().all(is_digit))
 }
 
 #[cfg(test)]
@@ -155,9 +155,10 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_file_is_read_as_it_was_written_and_nonsense_is_named() {
-        let token = draw_token().unwrap();
-        let alice = Entry { tokens: vec![hash_of(&token)], write: vec!["a/".into()], ..Entry::default() };
+    fn the_file_round_trips_and_invalid_entries_are_reported() {
+        let token = generate_token().unwrap();
+        let alice =
+            UserEntry { tokens: vec![hash_of(&token)], write: vec!["a/".into()], ..UserEntry::default() };
         let file = UsersFile { nodes: "n".into(), users: BTreeMap::from([("alice".into(), alice)]) };
         let text = file.text().unwrap();
         assert_eq!(UsersFile::parse(text.as_bytes(), "f").unwrap(), file);

@@ -4,55 +4,68 @@ use benches::{key, put, value};
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use dht::Message;
-use dht::message::{Outcome, Work};
-use paxos::{Ballot, Body, Entry};
+use dht::message::{AttemptResult, PartitionOp};
+use paxos::{Ballot, Entry, PaxosBody};
 use proto::client_api::{value_from_wire, value_to_wire};
-use proto::peer::{put_ring, put_traced_message, take_traced_frame};
+use proto::peer::{decode_frame, put_ring, put_traced_message};
 use ring::{NodeId, PartitionId, RingId};
 use std::hint::black_box;
 use std::sync::Arc;
-use store::{Answer, Command};
+use store::{Command, CommandResult};
 
 const BALLOT: Ballot = Ballot { round: 7, node: NodeId(0x0123_4567_89ab_cdef) };
 
 /// A write on its way to the leader.
 fn attempt(i: u32) -> Message {
-    let Command::Do { ticket, action } = put(key(i), u64::from(i) + 1) else {
+    let Command::Execute { seq: ticket, action } = put(key(i), u64::from(i) + 1) else {
         unreachable!("a put is a session command");
     };
-    let work = Work::Do(ticket, action);
+    let work = PartitionOp::Execute(ticket, action);
     Message::Attempt {
         partition: PartitionId(i),
         operation: u64::from(i),
         attempt: 1,
-        waits: true,
-        number: 0,
-        work,
+        waits_for_locks: true,
+        promise_count: 0,
+        op: work,
     }
 }
 
 fn answered(i: u32) -> Message {
-    let outcome = Outcome::Applied(Answer::Done { version: 1000 + u64::from(i), value: None });
-    Message::Answered { operation: u64::from(i), attempt: 1, outcome }
+    let outcome = AttemptResult::Applied(CommandResult::Done { version: 1000 + u64::from(i), value: None });
+    Message::AttemptReply { operation: u64::from(i), attempt: 1, result: outcome }
 }
 
-fn log(i: u32, body: Body<Command>) -> Message {
-    Message::Log { partition: PartitionId(i), message: paxos::Message { membership: 3, body } }
+fn log(i: u32, body: PaxosBody<Command>) -> Message {
+    Message::Log { partition: PartitionId(i), message: paxos::PaxosMessage { membership: 3, body } }
 }
 
 /// One write from a leader to a member.
 fn accept(i: u32) -> Message {
     let after = 1000 + u64::from(i);
-    let command = paxos::Command::Apply(put(key(i), u64::from(i) + 1));
-    let entries = vec![Arc::new(Entry { by: BALLOT, command })];
-    let body = Body::Accept { ballot: BALLOT, after, entries, chosen: after, everywhere: after, question: 9 };
+    let command = paxos::EntryPayload::Apply(put(key(i), u64::from(i) + 1));
+    let entries = vec![Arc::new(Entry { created_by: BALLOT, command })];
+    let body = PaxosBody::Accept {
+        ballot: BALLOT,
+        after,
+        entries,
+        chosen: after,
+        chosen_by_all: after,
+        check_id: 9,
+    };
     log(i, body)
 }
 
 fn accepted(i: u32) -> Message {
     let (up_to, is_missing) = (1001 + u64::from(i), false);
-    let body =
-        Body::Accepted { ballot: BALLOT, up_to, chosen: up_to - 1, is_missing, number: 0, question: 9 };
+    let body = PaxosBody::Accepted {
+        ballot: BALLOT,
+        up_to,
+        chosen: up_to - 1,
+        has_gap: is_missing,
+        promise_count: 0,
+        check_id: 9,
+    };
     log(i, body)
 }
 
@@ -80,7 +93,7 @@ fn frames(c: &mut Criterion) {
                 b.iter(|| frame(black_box(&messages)))
             });
             group.bench_function(BenchmarkId::new("decode", &kind), |b| {
-                b.iter(|| take_traced_frame(black_box(bytes.clone())).expect("it was encoded here"));
+                b.iter(|| decode_frame(black_box(bytes.clone())).expect("it was encoded here"));
             });
         }
     }

@@ -2,13 +2,13 @@
 
 use benches::{key, put};
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use paxos::{Ballot, Membership, Outbox, Process, Replica, Snapshot};
+use paxos::{Ballot, LogSnapshot, Membership, Outbox, ProcessState, Replica};
 use ring::{NodeId, NodeRef};
 use store::Command;
 
 /// Three replicas with instant message delivery.
-struct Three {
-    processes: Vec<Process>,
+struct ReplicaGroup {
+    processes: Vec<ProcessState>,
     replicas: Vec<Replica<Command>>,
     decided: u64,
 }
@@ -17,21 +17,27 @@ fn node(i: u16) -> NodeRef {
     NodeRef { id: NodeId(u64::from(i)), addr: ([127, 0, 0, 1], i).into() }
 }
 
-impl Three {
+impl ReplicaGroup {
     /// Creates the replicas and elects the first.
-    fn new() -> Three {
+    fn new() -> ReplicaGroup {
         let nodes: Vec<NodeRef> = (0..3).map(|i| node(i + 1)).collect();
         let members = Membership { index: 1, nodes: nodes.clone() };
-        let filled =
-            || Replica::filled(Snapshot { index: 1, members: members.clone(), led_by: Ballot::default() });
-        let processes = nodes.iter().map(|n| Process::new(*n)).collect();
-        let mut three = Three { processes, replicas: nodes.iter().map(|_| filled()).collect(), decided: 0 };
+        let filled = || {
+            Replica::from_snapshot(LogSnapshot {
+                index: 1,
+                members: members.clone(),
+                led_by: Ballot::default(),
+            })
+        };
+        let processes = nodes.iter().map(|n| ProcessState::new(*n)).collect();
+        let mut three =
+            ReplicaGroup { processes, replicas: nodes.iter().map(|_| filled()).collect(), decided: 0 };
         let mut out = Outbox::default();
         if let (Some(leader), Some(process)) = (three.replicas.first_mut(), three.processes.first_mut()) {
-            leader.elect(process, &mut out);
+            leader.campaign(process, &mut out);
         }
         three.deliver(0, out);
-        assert!(three.replicas.first().is_some_and(Replica::serves), "the first was elected");
+        assert!(three.replicas.first().is_some_and(Replica::is_serving), "the first was elected");
         three
     }
 
@@ -73,7 +79,7 @@ impl Three {
 fn writes(c: &mut Criterion) {
     let mut group = c.benchmark_group("log-of-three");
     for count in [1u64, 64] {
-        let mut three = Three::new();
+        let mut three = ReplicaGroup::new();
         let (before, mut written) = (three.decided, 0);
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::new("write", count), |b| {

@@ -5,21 +5,21 @@ use bytes::BytesMut;
 use core::time::Duration;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use dht::{Config, DhtNode, Effect, Reply, Request, RequestId};
-use proto::peer::{put_ring, put_traced_message, take_traced_frame};
+use proto::peer::{decode_frame, put_ring, put_traced_message};
 use ring::{NodeId, NodeRef, RingId, Time};
 use store::{Change, Condition};
 
 const NODES: u16 = 3;
 const KEYS: u32 = 4096;
 /// Concurrent operations, spread evenly over the nodes.
-const AT_ONCE: u32 = 63;
-const TURN: Duration = Duration::from_micros(200);
+const CONCURRENCY: u32 = 63;
+const ITERATION_TIME: Duration = Duration::from_micros(200);
 
 /// A node, and the messages sent to it since its last loop iteration.
 struct Member {
     core: DhtNode,
     me: NodeRef,
-    coming: Vec<(NodeRef, BytesMut)>,
+    inbox: Vec<(NodeRef, BytesMut)>,
 }
 
 /// Nodes whose messages arrive in the next loop iteration.
@@ -40,22 +40,22 @@ impl Ring {
         let member = |me: &NodeRef| Member {
             core: DhtNode::new(Config::default(), *me, None, me.id.0, now),
             me: *me,
-            coming: refs.iter().map(|from| (*from, BytesMut::new())).collect(),
+            inbox: refs.iter().map(|from| (*from, BytesMut::new())).collect(),
         };
         let mut ring =
             Ring { now, members: refs.iter().map(member).collect(), ring: None, asked: 0, answered: 0 };
         let first = refs.first().map(|n| n.addr);
         for at in 0..refs.len() {
             let seeds = first.into_iter().collect();
-            ring.ask(at, Request::Start { seeds, creates_at_once: at == 0, replication_factor: None });
+            ring.submit(at, Request::Start { seeds, skip_probation: at == 0, replication_factor: None });
         }
         while ring.now < Time::from_micros(20_000_000) {
-            ring.turn(Duration::from_millis(1));
+            ring.run_iteration(Duration::from_millis(1));
         }
         ring
     }
 
-    fn ask(&mut self, at: usize, request: Request) {
+    fn submit(&mut self, at: usize, request: Request) {
         self.asked += 1;
         if let Some(member) = self.members.get_mut(at) {
             member.core.handle_request(self.now, RequestId(self.asked), request);
@@ -63,14 +63,14 @@ impl Ring {
     }
 
     /// Runs one loop iteration on every node: handles its input and sends its output.
-    fn turn(&mut self, passes: Duration) {
+    fn run_iteration(&mut self, passes: Duration) {
         self.now = self.now + passes;
         for at in 0..self.members.len() {
-            let Some(Member { core, coming, .. }) = self.members.get_mut(at) else { continue };
+            let Some(Member { core, inbox: coming, .. }) = self.members.get_mut(at) else { continue };
             for (from, bytes) in coming.iter_mut().filter(|(_, bytes)| !bytes.is_empty()) {
-                let taken = take_traced_frame(bytes.split().freeze()).expect("what was written can be read");
+                let taken = decode_frame(bytes.split().freeze()).expect("what was written can be read");
                 for message in taken.messages {
-                    if core.hears(taken.ring, &message) {
+                    if core.accepts(taken.ring, &message) {
                         core.handle_message(self.now, *from, message);
                     }
                 }
@@ -87,7 +87,7 @@ impl Ring {
             match effect {
                 Effect::Send { to, message, trace } => {
                     let receiver = self.members.iter_mut().find(|m| m.me.addr == to.addr);
-                    let buffer = receiver.and_then(|m| m.coming.get_mut(at)).map(|(_, bytes)| bytes);
+                    let buffer = receiver.and_then(|m| m.inbox.get_mut(at)).map(|(_, bytes)| bytes);
                     let Some(buffer) = buffer else { continue };
                     if buffer.is_empty() {
                         put_ring(buffer, self.ring);
@@ -104,16 +104,16 @@ impl Ring {
     }
 
     /// Runs one request on every key.
-    fn use_all(&mut self, request: impl Fn(u32) -> Request) {
+    fn run_on_all_keys(&mut self, request: impl Fn(u32) -> Request) {
         let before = self.answered;
         for i in 0..KEYS {
-            self.ask(usize::try_from(i % u32::from(NODES)).unwrap_or(0), request(i));
-            if i % AT_ONCE == 0 {
-                self.turn(TURN);
+            self.submit(usize::try_from(i % u32::from(NODES)).unwrap_or(0), request(i));
+            if i % CONCURRENCY == 0 {
+                self.run_iteration(ITERATION_TIME);
             }
         }
         for _ in 0..10 {
-            self.turn(TURN);
+            self.run_iteration(ITERATION_TIME);
         }
         assert_eq!(self.answered - before, u64::from(KEYS), "every operation was answered");
     }
@@ -126,11 +126,11 @@ fn write(i: u32) -> Request {
 fn operations(c: &mut Criterion) {
     let mut ring = Ring::new();
     // Warm up, so that each gateway has a client session in each partition.
-    (0..6).for_each(|_| ring.use_all(write));
+    (0..6).for_each(|_| ring.run_on_all_keys(write));
     let mut group = c.benchmark_group("three-nodes");
     group.throughput(Throughput::Elements(u64::from(KEYS)));
-    group.bench_function("write", |b| b.iter(|| ring.use_all(write)));
-    group.bench_function("read", |b| b.iter(|| ring.use_all(|i| Request::Get { key: key(i) })));
+    group.bench_function("write", |b| b.iter(|| ring.run_on_all_keys(write)));
+    group.bench_function("read", |b| b.iter(|| ring.run_on_all_keys(|i| Request::Get { key: key(i) })));
     group.finish();
 }
 

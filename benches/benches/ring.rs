@@ -1,7 +1,7 @@
 //! Placement: a key's partition, a partition's target members, and the position of a joining node.
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use ring::{Circle, NodeId, NodeRef, PartitionId, Partitions, Space, choose_position, placement};
+use ring::{HashRing, NodeId, NodeRef, PartitionId, Partitions, Space, choose_position, compute_placement};
 use std::hint::black_box;
 
 fn partitions() -> Partitions {
@@ -10,8 +10,8 @@ fn partitions() -> Partitions {
         .expect("the defaults of a ring are allowed")
 }
 
-fn circle(partitions: &Partitions, n: u64) -> Circle {
-    let mut circle = Circle::new();
+fn circle(partitions: &Partitions, n: u64) -> HashRing {
+    let mut circle = HashRing::new();
     for i in 1..=n {
         let node = NodeRef { id: NodeId(i), addr: ([127, 0, 0, 1], 1).into() };
         circle.insert(choose_position(&circle, partitions, node.id, i), node);
@@ -38,7 +38,7 @@ fn placement(c: &mut Criterion) {
             let circle = circle(&partitions, n);
             group.bench_function(BenchmarkId::from_parameter(n), |b| {
                 if name == "wanted" {
-                    b.iter(|| wanted(&partitions, black_box(PartitionId(77)), &circle));
+                    b.iter(|| compute_placement(&partitions, black_box(PartitionId(77)), &circle));
                 } else {
                     b.iter(|| choose_position(&circle, &partitions, black_box(NodeId(0)), 1));
                 }

@@ -6,18 +6,18 @@ use num_bigint::BigInt;
 use ring::NodeId;
 use std::collections::BTreeMap;
 use std::hint::black_box;
-use store::{Answer, Change, Command, Data, Record, Records, Value};
+use store::{Change, Command, CommandResult, Data, Record, Records, Value};
 
 const KEYS: u32 = 10_000;
 
 /// Writes `KEYS` records through one client session. Also returns the index of the last entry.
 fn records() -> (Records, u64) {
     let mut all = Records::default();
-    all.apply(1, &Command::Open { gateway: NodeId(1), nonce: 1 });
+    all.apply(1, &Command::OpenSession { gateway: NodeId(1), nonce: 1 });
     for i in 0..KEYS {
         let number = u64::from(i) + 1;
         let answer = all.apply(1 + number, &put(key(i), number));
-        assert!(matches!(answer, Answer::Done { .. }), "a write: {answer:?}");
+        assert!(matches!(answer, CommandResult::Done { .. }), "a write: {answer:?}");
     }
     (all, 1 + u64::from(KEYS))
 }
@@ -55,7 +55,7 @@ fn partition(c: &mut Criterion) {
     let (mut all, mut index) = records();
     let middle = key(KEYS / 2);
     let mut group = c.benchmark_group("records-10000");
-    group.bench_function("look", |b| b.iter(|| all.look(black_box(&middle)).record.is_some()));
+    group.bench_function("look", |b| b.iter(|| all.lookup(black_box(&middle)).record.is_some()));
     let mut next = || {
         index += 1;
         (index, put(middle.clone(), index))

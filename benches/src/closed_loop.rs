@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum BenchWorkload {
     /// Calls the plain server.
     Echo,
     /// Writes a key.
@@ -41,10 +41,10 @@ pub enum Work {
 /// Operations per batch.
 pub const BATCH: u32 = 100;
 
-impl Work {
+impl BenchWorkload {
     /// Operations per call.
     pub fn operations(self) -> u32 {
-        if matches!(self, Work::Batch | Work::BatchRead) { BATCH } else { 1 }
+        if matches!(self, BenchWorkload::Batch | BenchWorkload::BatchRead) { BATCH } else { 1 }
     }
 }
 
@@ -81,7 +81,7 @@ impl Servers {
 
 /// The size of the load.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
+pub struct LoadShape {
     /// Calls outstanding at once.
     pub clients: usize,
     /// Connections they share, spread over the endpoints.
@@ -92,7 +92,7 @@ pub struct Shape {
 
 /// The results of a load run.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct LoadResult {
     /// The number of successful calls.
     pub done: u32,
     /// The number of failed calls.
@@ -104,10 +104,10 @@ pub struct Outcome {
     micros: Vec<u32>,
 }
 
-impl Outcome {
+impl LoadResult {
     /// The result of a client that failed to start.
-    pub fn none(reason: String) -> Outcome {
-        Outcome { failed: 1, reason: Some(reason), ..Outcome::default() }
+    pub fn failed_to_start(reason: String) -> LoadResult {
+        LoadResult { failed: 1, reason: Some(reason), ..LoadResult::default() }
     }
 
     /// Successful calls per second.
@@ -124,7 +124,7 @@ impl Outcome {
     }
 
     /// Adds another client's results.
-    pub fn merge(&mut self, other: Outcome) {
+    pub fn merge(&mut self, other: LoadResult) {
         self.done += other.done;
         self.failed += other.failed;
         self.reason = self.reason.take().or(other.reason);
@@ -133,7 +133,7 @@ impl Outcome {
 }
 
 /// Loads the servers for `time`.
-pub async fn run(work: Work, shape: Shape, servers: &Servers, time: Duration) -> Outcome {
+pub async fn run(work: BenchWorkload, shape: LoadShape, servers: &Servers, time: Duration) -> LoadResult {
     let started = Instant::now();
     let until = started + time;
     let mut clients = tokio::task::JoinSet::new();
@@ -142,7 +142,7 @@ pub async fn run(work: Work, shape: Shape, servers: &Servers, time: Duration) ->
         let mut keys = Keys::new(number, shape.keys);
         let kv = KvClient::new(channel.clone());
         match work {
-            Work::Echo => {
+            BenchWorkload::Echo => {
                 let client = EchoClient::new(channel.clone());
                 clients.spawn(repeat(until, move || {
                     let message = EchoMessage { key: keys.draw(), value: vec![b'v'; VALUE_BYTES].into() };
@@ -150,21 +150,21 @@ pub async fn run(work: Work, shape: Shape, servers: &Servers, time: Duration) ->
                     async move { client.echo(message).await.map(|_| ()).map_err(|s| s.to_string()) }
                 }));
             }
-            Work::Write => {
+            BenchWorkload::Write => {
                 clients.spawn(repeat(until, move || {
                     let request = write_of(keys.draw());
                     let mut client = kv.clone();
                     async move { client.put(request).await.map(|_| ()).map_err(|s| s.to_string()) }
                 }));
             }
-            Work::Read => {
+            BenchWorkload::Read => {
                 clients.spawn(repeat(until, move || {
                     let request = GetRequest { key: keys.draw() };
                     let mut client = kv.clone();
                     async move { client.get(request).await.map(|_| ()).map_err(|s| s.to_string()) }
                 }));
             }
-            Work::Cas => {
+            BenchWorkload::Cas => {
                 clients.spawn(repeat(until, move || {
                     let request =
                         TestAndSetRequest { key: keys.draw(), old: Some(value()), new: Some(value()) };
@@ -172,28 +172,35 @@ pub async fn run(work: Work, shape: Shape, servers: &Servers, time: Duration) ->
                     async move { client.test_and_set(request).await.map(|_| ()).map_err(|s| s.to_string()) }
                 }));
             }
-            Work::Batch | Work::BatchRead => {
+            BenchWorkload::Batch | BenchWorkload::BatchRead => {
                 clients.spawn(repeat(until, move || {
                     let kind = |key| {
-                        if work == Work::Batch { Op::Put(write_of(key)) } else { Op::Get(GetRequest { key }) }
+                        if work == BenchWorkload::Batch {
+                            Op::Put(write_of(key))
+                        } else {
+                            Op::Get(GetRequest { key })
+                        }
                     };
                     let operation = |key| Operation { kind: Some(kind(key)) };
                     let operations = (0..BATCH).map(|_| operation(keys.draw())).collect();
                     batch(kv.clone(), BatchRequest { operations })
                 }));
             }
-            Work::JsonWrite | Work::JsonRead => {
+            BenchWorkload::JsonWrite | BenchWorkload::JsonRead => {
                 let (addr, secure) = (*addr, servers.secure.clone());
                 clients.spawn(async move {
                     let connection = match Connection::open(addr, secure).await {
                         Ok(connection) => connection,
-                        Err(reason) => return Outcome::none(reason),
+                        Err(reason) => return LoadResult::failed_to_start(reason),
                     };
                     let connection = std::sync::Arc::new(tokio::sync::Mutex::new(connection));
                     repeat(until, move || {
                         let key = keys.draw();
-                        let body =
-                            if work == Work::JsonRead { json_rpc::read(&key) } else { json_rpc::write(&key) };
+                        let body = if work == BenchWorkload::JsonRead {
+                            json_rpc::read(&key)
+                        } else {
+                            json_rpc::write(&key)
+                        };
                         let connection = std::sync::Arc::clone(&connection);
                         async move { connection.lock().await.call(&body).await }
                     })
@@ -202,7 +209,7 @@ pub async fn run(work: Work, shape: Shape, servers: &Servers, time: Duration) ->
             }
         }
     }
-    let mut sum = Outcome::default();
+    let mut sum = LoadResult::default();
     while let Some(one) = clients.join_next().await {
         sum.merge(one.unwrap_or_default());
     }
@@ -220,7 +227,7 @@ async fn batch(mut client: KvClient<Channel>, request: BatchRequest) -> Result<(
 }
 
 /// Writes every key once.
-pub async fn fill(keys: u32, shape: Shape, servers: &Servers) -> Result<(), String> {
+pub async fn preload(keys: u32, shape: LoadShape, servers: &Servers) -> Result<(), String> {
     let mut clients = tokio::task::JoinSet::new();
     for (number, channel) in (0u32..).zip(servers.channels.iter().cycle().take(shape.clients)) {
         let mut client = KvClient::new(channel.clone());
@@ -247,11 +254,11 @@ fn write_of(key: String) -> PutRequest {
 }
 
 /// Repeats `call` until the given time.
-pub async fn repeat<F>(until: Instant, mut call: impl FnMut() -> F) -> Outcome
+pub async fn repeat<F>(until: Instant, mut call: impl FnMut() -> F) -> LoadResult
 where
     F: Future<Output = Result<(), String>>,
 {
-    let mut outcome = Outcome::default();
+    let mut outcome = LoadResult::default();
     let mut now = Instant::now();
     while now < until {
         let answer = call().await;

@@ -3,13 +3,13 @@
 use crate::{VALUE_BYTES, secure};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tls::{ClientConfig, Stream};
+use tls::{ClientConfig, MaybeTlsStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// A connection to a server.
 #[derive(Debug)]
 pub struct Connection {
-    socket: Stream,
+    socket: MaybeTlsStream,
     answer: Vec<u8>,
 }
 

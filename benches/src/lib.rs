@@ -10,7 +10,7 @@ pub mod json_rpc;
 pub mod secure;
 pub mod usage;
 
-use store::{Action, Change, Command, Condition, Key, Ticket, Value};
+use store::{Action, Change, Command, Condition, Key, SessionSeq, Value};
 
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 16;
@@ -35,6 +35,6 @@ pub fn value() -> Value {
 /// A command that writes a key, with sequence number `number` in the client session opened at log index 1.
 pub fn put(key: Key, number: u64) -> Command {
     let change = Change::Put { value: value(), condition: Condition::Always };
-    let ticket = Ticket { table: 1, number, low: number.saturating_sub(1) };
-    Command::Do { ticket, action: Action::Change { key, change, value_bytes_max: 1 << 20 } }
+    let ticket = SessionSeq { session: 1, seq: number, acked_up_to: number.saturating_sub(1) };
+    Command::Execute { seq: ticket, action: Action::Change { key, change, value_bytes_max: 1 << 20 } }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use tls::{ClientConfig, Files, Stream};
+use tls::{ClientConfig, Files, MaybeTlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::Uri;
@@ -40,12 +40,12 @@ pub fn config(files: &Files) -> Res<Arc<ClientConfig>> {
 }
 
 /// Connects, over TLS if `config` is given.
-pub async fn open(addr: SocketAddr, config: Option<Arc<ClientConfig>>) -> io::Result<Stream> {
+pub async fn open(addr: SocketAddr, config: Option<Arc<ClientConfig>>) -> io::Result<MaybeTlsStream> {
     let socket = TcpStream::connect(addr).await?;
     socket.set_nodelay(true)?;
     match config {
         Some(config) => tls::connect(config, &addr.ip().to_string(), socket).await,
-        None => Ok(Stream::Plain(socket)),
+        None => Ok(MaybeTlsStream::Plain(socket)),
     }
 }
 
@@ -56,9 +56,9 @@ pub(crate) struct Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+    type Response = TokioIo<MaybeTlsStream>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<MaybeTlsStream>>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -71,7 +71,7 @@ impl Service<Uri> for Connector {
 }
 
 /// Adapts an accepted connection for tonic's server.
-pub(crate) struct Accepted(pub(crate) Stream);
+pub(crate) struct Accepted(pub(crate) MaybeTlsStream);
 
 impl Connected for Accepted {
     type ConnectInfo = ();

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 /// The tick rate in which the kernel reports CPU time.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
+pub struct CpuClock {
     ticks_per_second: u32,
 }
 
-impl Clock {
+impl CpuClock {
     /// Queries the tick rate with `getconf`.
-    pub fn new() -> Result<Clock, String> {
+    pub fn new() -> Result<CpuClock, String> {
         let out = Command::new("getconf").arg("CLK_TCK").output().map_err(|e| format!("getconf: {e}"))?;
         let text = String::from_utf8_lossy(&out.stdout);
         let ticks_per_second = text.trim().parse().map_err(|_| format!("getconf CLK_TCK gave {text:?}"))?;
-        Ok(Clock { ticks_per_second })
+        Ok(CpuClock { ticks_per_second })
     }
 
     /// User and system time of all threads of these processes since they began.
-    pub fn processor_time(&self, pids: &[u32]) -> Result<Duration, String> {
+    pub fn cpu_time(&self, pids: &[u32]) -> Result<Duration, String> {
         let mut ticks = 0u32;
         for pid in pids {
             let path = format!("/proc/{pid}/stat");

@@ -6,11 +6,11 @@
 //! 3. At the end, every account can be written without delay: no lock has leaked.
 
 use crate::campaign::Campaign;
-use crate::endpoint::Doors;
+use crate::endpoint::NodeEndpoints;
 use client::{Answer, Client, Condition, Error, Operation, Outcome, Transaction, Value};
 use harness::Res;
 use num_bigint::BigInt;
-use sim::rng::{Draw, Stream};
+use sim::rng::{RngStream, SimRng};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,7 +27,7 @@ const LOCK_FREE_WITHIN: Duration = Duration::from_secs(1);
 
 /// What the bank's clients saw.
 #[derive(Debug, Default)]
-struct Books {
+struct BankLedger {
     transfers: u64,
     totals: u64,
     aborted: u64,
@@ -67,24 +67,24 @@ fn expected() -> BigInt {
 }
 
 #[derive(Debug)]
-struct Teller {
+struct BankClient {
     who: usize,
-    doors: Doors,
+    endpoints: NodeEndpoints,
     stop: Arc<AtomicBool>,
-    books: Arc<Mutex<Books>>,
-    draw: Draw,
+    books: Arc<Mutex<BankLedger>>,
+    draw: SimRng,
 }
 
-impl Teller {
+impl BankClient {
     async fn client(&mut self) -> Option<Client> {
-        let open = self.doors.open();
+        let open = self.endpoints.open();
         let is_any = open.is_empty() || self.draw.chance(50);
-        let doors = if is_any { self.doors.all() } else { open };
-        let door = self.draw.pick(&doors)?;
-        door.client_with(DEADLINE).await.ok()
+        let endpoints = if is_any { self.endpoints.all() } else { open };
+        let node = self.draw.pick(&endpoints)?;
+        node.client_with(DEADLINE).await.ok()
     }
 
-    fn note<T>(&self, result: &Result<T, Error>) -> bool {
+    fn record_result<T>(&self, result: &Result<T, Error>) -> bool {
         let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
             Ok(_) => return true,
@@ -99,7 +99,7 @@ impl Teller {
             tokio::time::sleep(Duration::from_millis(200)).await;
             let Some(kv) = self.client().await else { continue };
             let result = kv.transaction(|tx| async move { sum(&tx.run(&accounts()).await?) }).await;
-            if self.note(&result)
+            if self.record_result(&result)
                 && let Ok(total) = result
             {
                 let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,9 +121,12 @@ impl Teller {
             let amount = i64::try_from(self.draw.between(1, 9)).unwrap_or(1);
             last += 1;
             let (slip, n) = (receipt(self.who), last);
-            let result =
-                kv.transaction(|tx| moved(tx, [account(from), account(to)], amount, slip.clone(), n)).await;
-            if self.note(&result) {
+            let result = kv
+                .transaction(|tx| {
+                    transfer_with_receipt(tx, [account(from), account(to)], amount, slip.clone(), n)
+                })
+                .await;
+            if self.record_result(&result) {
                 done = n;
                 open.clear();
                 self.books.lock().unwrap_or_else(PoisonError::into_inner).transfers += 1;
@@ -137,7 +140,13 @@ impl Teller {
 }
 
 /// Moves money and leaves a receipt.
-async fn moved(tx: Transaction, pair: [String; 2], amount: i64, slip: String, n: i64) -> Result<(), Error> {
+async fn transfer_with_receipt(
+    tx: Transaction,
+    pair: [String; 2],
+    amount: i64,
+    slip: String,
+    n: i64,
+) -> Result<(), Error> {
     let [from, to] = pair;
     let mut balances = Vec::new();
     for answer in tx.run(&[Operation::get(&from), Operation::get(&to)]).await? {
@@ -156,19 +165,19 @@ impl Campaign {
     /// Runs rounds of kills and network partitions under the bank workload.
     pub(crate) fn bank(&mut self) -> Res<()> {
         self.start()?;
-        let doors = self.fleet.doors.clone();
-        self.open_accounts(&doors)?;
-        let (stop, books) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Books::default())));
+        let endpoints = self.fleet.node_endpoints.clone();
+        self.open_accounts(&endpoints)?;
+        let (stop, books) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BankLedger::default())));
         let mut tasks = Vec::new();
         for who in 0..CLIENTS {
             let draw_seed =
                 self.options.seed.wrapping_mul(7919).wrapping_add(u64::try_from(who).unwrap_or(0));
-            let teller = Teller {
+            let teller = BankClient {
                 who,
-                doors: doors.clone(),
+                endpoints: endpoints.clone(),
                 stop: Arc::clone(&stop),
                 books: Arc::clone(&books),
-                draw: Draw::new(draw_seed, Stream::Transactions),
+                draw: SimRng::new(draw_seed, RngStream::Transactions),
             };
             tasks.push(if who < AUDITORS {
                 self.runtime.spawn(teller.audit())
@@ -188,19 +197,19 @@ impl Campaign {
         self.tally.count("totals read by transactions", books.totals);
         self.tally.count("transactions not applied", books.aborted);
         self.tally.count("transactions of unknown outcome", books.unknown);
-        if let Err(why) = self.close_bank(&doors, &books) {
+        if let Err(why) = self.check_bank(&endpoints, &books) {
             self.fail(self.options.rounds, &why);
         }
         Ok(())
     }
 
-    fn open_accounts(&mut self, doors: &Doors) -> Res<()> {
-        let door = doors.open().first().cloned().ok_or("no node serves")?;
+    fn open_accounts(&mut self, endpoints: &NodeEndpoints) -> Res<()> {
+        let node = endpoints.open().first().cloned().ok_or("no node serves")?;
         let puts: Vec<Operation> = (0..ACCOUNTS)
             .map(|n| Operation::put(&account(n), &Value::int(BALANCE), Condition::Always))
             .collect();
         let opened = async {
-            let kv = door.client_with(DEADLINE).await?;
+            let kv = node.client_with(DEADLINE).await?;
             kv.transaction(|tx| {
                 let puts = puts.clone();
                 async move { tx.run(&puts).await?.into_iter().try_for_each(|a| a.map(drop)) }
@@ -211,12 +220,12 @@ impl Campaign {
     }
 
     /// Checks the invariants after the workload and the faults have stopped.
-    fn close_bank(&mut self, doors: &Doors, books: &Books) -> Res<()> {
+    fn check_bank(&mut self, endpoints: &NodeEndpoints, books: &BankLedger) -> Res<()> {
         if let Some(wrong) = books.wrong.first() {
             return Err(format!("{} wrong totals: {wrong}", books.wrong.len()));
         }
-        let door = doors.open().last().cloned().ok_or("no node serves")?;
-        let kv = self.runtime.block_on(door.client_with(DEADLINE)).map_err(|e| e.to_string())?;
+        let node = endpoints.open().last().cloned().ok_or("no node serves")?;
+        let kv = self.runtime.block_on(node.client_with(DEADLINE)).map_err(|e| e.to_string())?;
         let mut slowest = Duration::ZERO;
         for n in 0..ACCOUNTS {
             let began = Instant::now();

@@ -1,14 +1,14 @@
 //! Rounds of fault injection under load. Each starts and ends fully replicated, and its history is checked alone.
 
-use crate::cold_keys::Cold;
+use crate::cold_keys::ColdKeys;
 use crate::fleet::Fleet;
-use crate::options::{Fault, Options};
+use crate::options::{ChaosFault, Options};
 use crate::statistics::Distribution;
 use crate::workload::Load;
 use harness::Res;
-use sim::rng::{Draw, Stream};
-use sim::history::{History, Outcome};
+use sim::history::{ClientOutcome, History};
 use sim::order;
+use sim::rng::{RngStream, SimRng};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,24 +18,30 @@ use tokio::runtime::Runtime;
 /// The target for recovery after a fault ends, or after a ring of more than R nodes loses one.
 pub(crate) const HEAL_LIMIT: Duration = Duration::from_secs(10);
 /// A round fails if the ring has not recovered after this time.
-const PATIENCE: Duration = Duration::from_secs(45);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
 
-const DRAWN: [Fault; 8] = [
-    Fault::Kill,
-    Fault::Kill,
-    Fault::Pause,
-    Fault::Restart,
-    Fault::One,
-    Fault::Halves,
-    Fault::OneWay,
-    Fault::Partial,
+const RANDOM_FAULTS: [ChaosFault; 8] = [
+    ChaosFault::Kill,
+    ChaosFault::Kill,
+    ChaosFault::Pause,
+    ChaosFault::Restart,
+    ChaosFault::One,
+    ChaosFault::Halves,
+    ChaosFault::OneWay,
+    ChaosFault::Partial,
 ];
-const DRAWN_FOR_THE_BANK: [Fault; 6] =
-    [Fault::Kill, Fault::Kill, Fault::One, Fault::Halves, Fault::OneWay, Fault::Partial];
+const BANK_FAULTS: [ChaosFault; 6] = [
+    ChaosFault::Kill,
+    ChaosFault::Kill,
+    ChaosFault::One,
+    ChaosFault::Halves,
+    ChaosFault::OneWay,
+    ChaosFault::Partial,
+];
 
 /// The results of a run.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct CampaignStats {
     pub(crate) rounds: u64,
     pub(crate) distributions: BTreeMap<String, Distribution>,
     pub(crate) counts: BTreeMap<String, u64>,
@@ -43,7 +49,7 @@ pub(crate) struct Tally {
     pub(crate) failures: Vec<String>,
 }
 
-impl Tally {
+impl CampaignStats {
     pub(crate) fn time(&mut self, name: &str, d: Duration) {
         self.distributions.entry(name.to_owned()).or_default().add(d);
     }
@@ -56,9 +62,11 @@ impl Tally {
         for (_, op) in history.iter() {
             self.count("operations", 1);
             match &op.outcome {
-                Outcome::Failed(why) => self.count(&format!("operations not applied: {why}"), 1),
-                Outcome::Unknown => self.count("operations of unknown outcome", 1),
-                Outcome::Value { .. } | Outcome::Changed { .. } | Outcome::Refused { .. } => {
+                ClientOutcome::Failed(why) => self.count(&format!("operations not applied: {why}"), 1),
+                ClientOutcome::Unknown => self.count("operations of unknown outcome", 1),
+                ClientOutcome::Value { .. }
+                | ClientOutcome::Changed { .. }
+                | ClientOutcome::Refused { .. } => {
                     self.count("operations answered", 1);
                 }
             }
@@ -71,11 +79,11 @@ pub(crate) struct Campaign {
     pub(crate) options: Options,
     pub(crate) runtime: Arc<Runtime>,
     pub(crate) fleet: Fleet,
-    pub(crate) draw: Draw,
-    pub(crate) cold: Cold,
-    pub(crate) tally: Tally,
+    pub(crate) draw: SimRng,
+    pub(crate) cold: ColdKeys,
+    pub(crate) tally: CampaignStats,
     /// The human-readable timeline of the current round.
-    pub(crate) story: Vec<String>,
+    pub(crate) timeline: Vec<String>,
     began: Instant,
 }
 
@@ -91,17 +99,17 @@ impl Campaign {
             options,
             fleet: Fleet::new(options.nodes, Arc::clone(&runtime), directory)?,
             runtime,
-            draw: Draw::new(options.seed, Stream::Nemesis),
-            cold: Cold::default(),
-            tally: Tally::default(),
-            story: Vec::new(),
+            draw: SimRng::new(options.seed, RngStream::Nemesis),
+            cold: ColdKeys::default(),
+            tally: CampaignStats::default(),
+            timeline: Vec::new(),
             began: Instant::now(),
         })
     }
 
     /// Adds a timestamped event to the timeline.
-    pub(crate) fn tell(&mut self, what: String) {
-        self.story.push(format!("{:9.3} {what}", self.began.elapsed().as_secs_f64()));
+    pub(crate) fn log_event(&mut self, what: String) {
+        self.timeline.push(format!("{:9.3} {what}", self.began.elapsed().as_secs_f64()));
     }
 
     pub(crate) fn sleep(&mut self, low_ms: u64, high_ms: u64) {
@@ -111,34 +119,34 @@ impl Campaign {
     /// Starts all nodes.
     pub(crate) fn start(&mut self) -> Res<()> {
         self.fleet.start_all()?;
-        self.fleet.wait_full_strength(Duration::from_secs(30)).map(|_| ())
+        self.fleet.wait_fully_replicated(Duration::from_secs(30)).map(|_| ())
     }
 
     /// All rounds of a run.
     pub(crate) fn rounds(&mut self) -> Res<()> {
         for round in 1..=self.options.rounds {
-            self.story.clear();
+            self.timeline.clear();
             let result = self.round(round);
             self.tally.rounds += 1;
             if let Err(why) = result {
                 self.fail(round, &why);
                 let is_enough = self.tally.failures.len() >= self.options.failures_max;
                 // The accounts would not survive recreating the ring.
-                if is_enough || self.options.fault == Fault::Bank {
+                if is_enough || self.options.fault == ChaosFault::Bank {
                     return Ok(());
                 }
-                self.cold.forget();
+                self.cold.clear();
                 self.fleet.start_over()?;
             }
             if round.is_multiple_of(10) {
                 println!("{:6.0} s: {round} rounds", self.began.elapsed().as_secs_f64());
-                let last = self.story.last().map(String::as_str).unwrap_or_default();
+                let last = self.timeline.last().map(String::as_str).unwrap_or_default();
                 println!("  {last}");
             }
         }
         let written = self.cold.len();
         println!("reading the {written} cold keys");
-        let all = self.cold.verify(&self.runtime, &self.fleet.doors, &mut self.draw, true);
+        let all = self.cold.verify(&self.runtime, &self.fleet.node_endpoints, &mut self.draw, true);
         if let Err(why) = all {
             self.fail(self.options.rounds, &why);
         }
@@ -146,21 +154,21 @@ impl Campaign {
     }
 
     fn round(&mut self, round: u64) -> Res<()> {
-        let doors = self.fleet.doors.clone();
-        self.cold.write(&self.runtime, &doors, round, &mut self.draw);
+        let endpoints = self.fleet.node_endpoints.clone();
+        self.cold.write(&self.runtime, &endpoints, round, &mut self.draw);
         let seed = self.options.seed.wrapping_mul(1_000_003).wrapping_add(round);
         let prefix = format!("{}-{round}", self.options.seed);
-        let mut load = Load::start(&self.runtime, &doors, prefix, seed, self.options.clients);
+        let mut load = Load::start(&self.runtime, &endpoints, prefix, seed, self.options.clients);
         self.sleep(300, 900);
         let happened = self.inject(&load);
-        let strong = match happened {
-            Ok(()) => self.heal(),
+        let recovered = match happened {
+            Ok(()) => self.wait_for_recovery(),
             Err(e) => Err(e),
         };
-        if strong.is_ok() {
+        if recovered.is_ok() {
             self.sleep(100, 300);
         }
-        load.finish(&self.runtime, &doors);
+        load.finish(&self.runtime, &endpoints);
         let history = load.recorder.history();
         self.tally.count_history(&history);
         let checked = order::check(&history).map_err(|v| v.to_string());
@@ -170,58 +178,60 @@ impl Campaign {
             }
             Err(_) => self.save("history", &history_text(&history)),
         }
-        let ended = self.fleet.ended_by_themselves();
+        let ended = self.fleet.unexpected_exits();
         if !ended.is_empty() {
             return Err(ended.join("; "));
         }
         checked?;
-        strong?;
-        self.cold.verify(&self.runtime, &doors, &mut self.draw, false)
+        recovered?;
+        self.cold.verify(&self.runtime, &endpoints, &mut self.draw, false)
     }
 
     /// Waits until the ring is fully replicated after the fault has ended.
-    fn heal(&mut self) -> Res<()> {
-        let took = self.fleet.wait_full_strength(PATIENCE)?;
+    fn wait_for_recovery(&mut self) -> Res<()> {
+        let took = self.fleet.wait_fully_replicated(RECOVERY_TIMEOUT)?;
         let pieces = (0..self.fleet.len()).filter_map(|p| self.fleet.status(p).ok()).map(|s| s.pieces).max();
-        self.tell(format!("fully replicated after {took:?}, at most {pieces:?} partitions per node"));
+        self.log_event(format!("fully replicated after {took:?}, at most {pieces:?} partitions per node"));
         let most = self.tally.counts.entry("maximum partitions per node".to_owned()).or_default();
         *most = (*most).max(u64::from(pieces.unwrap_or(0)));
         self.tally.time("time from the end of the fault to full replication", took);
         if took > HEAL_LIMIT {
             self.tally.count("slow: not healed within 10 s", 1);
-            println!("slow: {took:?}\n{}", self.story.join("\n"));
+            println!("slow: {took:?}\n{}", self.timeline.join("\n"));
         }
         Ok(())
     }
 
     fn inject(&mut self, load: &Load) -> Res<()> {
-        let drawn: &[Fault] = match self.options.fault {
-            Fault::All => &DRAWN,
-            Fault::Bank => &DRAWN_FOR_THE_BANK,
-            Fault::Kill
-            | Fault::Pause
-            | Fault::Restart
-            | Fault::One
-            | Fault::Halves
-            | Fault::OneWay
-            | Fault::Partial
-            | Fault::Packets
-            | Fault::Home
-            | Fault::Stall
-            | Fault::Rolling
-            | Fault::Upgrade
-            | Fault::Start => &[],
+        let drawn: &[ChaosFault] = match self.options.fault {
+            ChaosFault::All => &RANDOM_FAULTS,
+            ChaosFault::Bank => &BANK_FAULTS,
+            ChaosFault::Kill
+            | ChaosFault::Pause
+            | ChaosFault::Restart
+            | ChaosFault::One
+            | ChaosFault::Halves
+            | ChaosFault::OneWay
+            | ChaosFault::Partial
+            | ChaosFault::Packets
+            | ChaosFault::Home
+            | ChaosFault::Stall
+            | ChaosFault::Rolling
+            | ChaosFault::Upgrade
+            | ChaosFault::Start => &[],
         };
         let fault = self.draw.pick(drawn).unwrap_or(self.options.fault);
         match fault {
-            Fault::Kill | Fault::All => self.kill(load),
-            Fault::Pause => self.pause(load),
-            Fault::Restart => self.restart(),
-            Fault::One | Fault::Halves | Fault::OneWay | Fault::Partial => self.partition(fault, load),
-            Fault::Packets => self.packets(load),
-            Fault::Home => self.home(load),
-            Fault::Stall => self.stall(),
-            Fault::Rolling | Fault::Upgrade | Fault::Bank | Fault::Start => {
+            ChaosFault::Kill | ChaosFault::All => self.kill(load),
+            ChaosFault::Pause => self.pause(load),
+            ChaosFault::Restart => self.restart(),
+            ChaosFault::One | ChaosFault::Halves | ChaosFault::OneWay | ChaosFault::Partial => {
+                self.partition(fault, load)
+            }
+            ChaosFault::Packets => self.packets(load),
+            ChaosFault::Home => self.restart_first_node(load),
+            ChaosFault::Stall => self.stall(),
+            ChaosFault::Rolling | ChaosFault::Upgrade | ChaosFault::Bank | ChaosFault::Start => {
                 Err("this fault does not run in rounds".to_owned())
             }
         }
@@ -230,7 +240,7 @@ impl Campaign {
     /// Records a failed round and saves its diagnostics.
     pub(crate) fn fail(&mut self, round: u64, why: &str) {
         let state = self.fleet.describe();
-        let story = self.story.join("\n");
+        let story = self.timeline.join("\n");
         let text = format!("round {round}, {:?}\n{story}\n{why}\n\n{state}", self.options);
         self.save(&format!("failed-{round}"), &text);
         let short: String = why.chars().take(6000).collect();

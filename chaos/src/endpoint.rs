@@ -14,7 +14,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// One node as clients see it.
 #[derive(Debug)]
-pub(crate) struct Door {
+pub(crate) struct NodeEndpoint {
     /// The node's client address.
     pub(crate) endpoint: String,
     /// Whether it is expected to serve now.
@@ -23,9 +23,9 @@ pub(crate) struct Door {
     clients: Mutex<BTreeMap<Duration, Client>>,
 }
 
-impl Door {
-    pub(crate) fn new(endpoint: String) -> Arc<Door> {
-        Arc::new(Door { endpoint, is_open: watch::Sender::new(false), clients: Mutex::default() })
+impl NodeEndpoint {
+    pub(crate) fn new(endpoint: String) -> Arc<NodeEndpoint> {
+        Arc::new(NodeEndpoint { endpoint, is_open: watch::Sender::new(false), clients: Mutex::default() })
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -71,25 +71,25 @@ impl Door {
 
 /// The endpoints of all nodes, by slot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Doors(Arc<RwLock<Vec<Arc<Door>>>>);
+pub(crate) struct NodeEndpoints(Arc<RwLock<Vec<Arc<NodeEndpoint>>>>);
 
-impl Doors {
-    pub(crate) fn set(&self, place: usize, door: Arc<Door>) {
-        let mut doors = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(d) = doors.get_mut(place) {
+impl NodeEndpoints {
+    pub(crate) fn set(&self, slot: usize, node: Arc<NodeEndpoint>) {
+        let mut endpoints = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(d) = endpoints.get_mut(slot) {
             // Wake the clients that are waiting on the replaced node.
             d.set_open(false);
-            *d = door;
+            *d = node;
         } else {
-            doors.push(door);
+            endpoints.push(node);
         }
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Door>> {
+    pub(crate) fn all(&self) -> Vec<Arc<NodeEndpoint>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn open(&self) -> Vec<Arc<Door>> {
+    pub(crate) fn open(&self) -> Vec<Arc<NodeEndpoint>> {
         self.all().into_iter().filter(|d| d.is_open()).collect()
     }
 }

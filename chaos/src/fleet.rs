@@ -1,7 +1,7 @@
 //! The nodes of a run: real processes, each in its own network namespace (its slot).
 
-use crate::endpoint::{Door, Doors};
-use crate::network::{Cut, Narrow, Network, namespace};
+use crate::endpoint::{NodeEndpoint, NodeEndpoints};
+use crate::network::{Cut, Network, PacketSizeLimit, namespace};
 use client::v1::{Phase, StatusResponse};
 use harness::process::CLIENT_PORT;
 use harness::{Res, binary};
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-const PAUSE: Duration = Duration::from_millis(20);
-const PAUSE_OF_A_CROWD: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_LARGE_RING: Duration = Duration::from_secs(2);
 
 /// Which program a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ struct Member {
 #[derive(Debug)]
 pub(crate) struct Fleet {
     /// Where clients find the nodes.
-    pub(crate) doors: Doors,
+    pub(crate) node_endpoints: NodeEndpoints,
     network: Network,
     members: Vec<Member>,
     runtime: Arc<Runtime>,
@@ -50,7 +50,7 @@ impl Fleet {
     pub(crate) fn new(n: usize, runtime: Arc<Runtime>, logs: PathBuf) -> Res<Fleet> {
         std::fs::create_dir_all(&logs).map_err(|e| format!("cannot make {}: {e}", logs.display()))?;
         let mut fleet = Fleet {
-            doors: Doors::default(),
+            node_endpoints: NodeEndpoints::default(),
             network: Network::build(n)?,
             members: Vec::new(),
             runtime,
@@ -58,13 +58,13 @@ impl Fleet {
             addresses_used: 0,
             starts: 0,
         };
-        for place in 0..n {
+        for slot in 0..n {
             fleet.members.push(Member {
                 address: Ipv4Addr::UNSPECIFIED,
                 release: Release::Current,
                 child: None,
             });
-            fleet.move_away(place)?;
+            fleet.assign_new_address(slot)?;
         }
         Ok(fleet)
     }
@@ -74,7 +74,7 @@ impl Fleet {
     }
 
     /// Whether there are more nodes than a typical machine has CPUs for.
-    fn is_crowd(&self) -> bool {
+    fn is_large(&self) -> bool {
         self.len() > 9
     }
 
@@ -82,49 +82,49 @@ impl Fleet {
         &self.logs
     }
 
-    pub(crate) fn address(&self, place: usize) -> Ipv4Addr {
-        self.members.get(place).map_or(Ipv4Addr::UNSPECIFIED, |m| m.address)
+    pub(crate) fn address(&self, slot: usize) -> Ipv4Addr {
+        self.members.get(slot).map_or(Ipv4Addr::UNSPECIFIED, |m| m.address)
     }
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.doors.all().iter().map(|d| d.endpoint.clone()).collect()
+        self.node_endpoints.all().iter().map(|d| d.endpoint.clone()).collect()
     }
 
     /// Chooses, by slot, the program that each node runs from its next start on.
     pub(crate) fn use_release(&mut self, release_at: impl Fn(usize) -> Release) {
-        for (place, member) in self.members.iter_mut().enumerate() {
-            member.release = release_at(place);
+        for (slot, member) in self.members.iter_mut().enumerate() {
+            member.release = release_at(slot);
         }
     }
 
     /// Gives the slot an unused address, so that the ring does not recognize the next node that starts there.
-    pub(crate) fn move_away(&mut self, place: usize) -> Res<()> {
+    pub(crate) fn assign_new_address(&mut self, slot: usize) -> Res<()> {
         self.addresses_used += 1;
         let [high, low] = self.addresses_used.to_be_bytes();
         let address = Ipv4Addr::new(10, 77, high + 1, low);
-        self.network.set_address(place, address)?;
-        if let Some(m) = self.members.get_mut(place) {
+        self.network.set_address(slot, address)?;
+        if let Some(m) = self.members.get_mut(slot) {
             m.address = address;
         }
-        self.doors.set(place, Door::new(format!("{address}:{CLIENT_PORT}")));
+        self.node_endpoints.set(slot, NodeEndpoint::new(format!("{address}:{CLIENT_PORT}")));
         Ok(())
     }
 
     /// Starts a node that joins at these addresses.
-    pub(crate) fn start(&mut self, place: usize, join: &[Ipv4Addr]) -> Res<()> {
-        let address = self.address(place);
-        let release = self.members.get(place).map_or(Release::Current, |m| m.release);
+    pub(crate) fn start(&mut self, slot: usize, join: &[Ipv4Addr]) -> Res<()> {
+        let address = self.address(slot);
+        let release = self.members.get(slot).map_or(Release::Current, |m| m.release);
         let program = match release {
             Release::Current => binary::kvnode()?.to_owned(),
             Release::Previous => binary::previous_release()?,
         };
         self.starts += 1;
-        let path = self.logs.join(format!("{:04}-{place}-{address}-{release:?}.log", self.starts));
+        let path = self.logs.join(format!("{:04}-{slot}-{address}-{release:?}.log", self.starts));
         let log = File::create(&path).map_err(|e| format!("cannot write {}: {e}", path.display()))?;
         let join: Vec<String> = join.iter().map(Ipv4Addr::to_string).collect();
         // `ip netns exec` execs the program, so signals reach the node itself.
         let child = Command::new("ip")
-            .args(["netns", "exec", &namespace(place)])
+            .args(["netns", "exec", &namespace(slot)])
             .arg(program)
             .args(["--listen", &address.to_string(), "--join", &join.join(",")])
             .env_clear()
@@ -134,17 +134,16 @@ impl Fleet {
             .stderr(log)
             .spawn()
             .map_err(|e| format!("cannot start a node: {e}"))?;
-        if let Some(m) = self.members.get_mut(place) {
+        if let Some(m) = self.members.get_mut(slot) {
             m.child = Some(child);
         }
         Ok(())
     }
 
     /// Starts a node with all other nodes as seeds.
-    pub(crate) fn start_at_others(&mut self, place: usize) -> Res<()> {
-        let others: Vec<Ipv4Addr> =
-            (0..self.len()).filter(|p| *p != place).map(|p| self.address(p)).collect();
-        self.start(place, &others)
+    pub(crate) fn start_and_join(&mut self, slot: usize) -> Res<()> {
+        let others: Vec<Ipv4Addr> = (0..self.len()).filter(|p| *p != slot).map(|p| self.address(p)).collect();
+        self.start(slot, &others)
     }
 
     /// Starts all nodes. The first one bootstraps the ring.
@@ -157,58 +156,58 @@ impl Fleet {
     pub(crate) fn start_over(&mut self) -> Res<()> {
         self.network.set_links(true)?;
         self.network.cut(&[], None)?;
-        for place in 0..self.len() {
-            self.kill(place)?;
-            self.move_away(place)?;
+        for slot in 0..self.len() {
+            self.kill(slot)?;
+            self.assign_new_address(slot)?;
         }
         self.start_all()?;
-        self.wait_full_strength(Duration::from_secs(30)).map(|_| ())
+        self.wait_fully_replicated(Duration::from_secs(30)).map(|_| ())
     }
 
     /// Kills a node with SIGKILL.
-    pub(crate) fn kill(&mut self, place: usize) -> Res<()> {
-        self.close(place);
-        let Some(mut child) = self.members.get_mut(place).and_then(|m| m.child.take()) else { return Ok(()) };
-        child.kill().map_err(|e| format!("cannot kill node {place}: {e}"))?;
-        child.wait().map(|_| ()).map_err(|e| format!("cannot wait for node {place}: {e}"))
+    pub(crate) fn kill(&mut self, slot: usize) -> Res<()> {
+        self.close(slot);
+        let Some(mut child) = self.members.get_mut(slot).and_then(|m| m.child.take()) else { return Ok(()) };
+        child.kill().map_err(|e| format!("cannot kill node {slot}: {e}"))?;
+        child.wait().map(|_| ()).map_err(|e| format!("cannot wait for node {slot}: {e}"))
     }
 
     /// Sends a node a signal by name.
-    pub(crate) fn signal(&self, place: usize, name: &str) -> Res<()> {
-        let Some(child) = self.members.get(place).and_then(|m| m.child.as_ref()) else {
-            return Err(format!("node {place} does not run"));
+    pub(crate) fn signal(&self, slot: usize, name: &str) -> Res<()> {
+        let Some(child) = self.members.get(slot).and_then(|m| m.child.as_ref()) else {
+            return Err(format!("node {slot} does not run"));
         };
         let sent = Command::new("kill").args(["-s", name, &child.id().to_string()]).status();
         match sent {
             Ok(s) if s.success() => Ok(()),
-            other => Err(format!("kill -s {name} of node {place}: {other:?}")),
+            other => Err(format!("kill -s {name} of node {slot}: {other:?}")),
         }
     }
 
     /// Waits for a signalled node to exit.
-    pub(crate) fn wait_exit(&mut self, place: usize, limit: Duration) -> Res<ExitStatus> {
+    pub(crate) fn wait_exit(&mut self, slot: usize, limit: Duration) -> Res<ExitStatus> {
         let began = Instant::now();
-        let Some(mut child) = self.members.get_mut(place).and_then(|m| m.child.take()) else {
-            return Err(format!("node {place} does not run"));
+        let Some(mut child) = self.members.get_mut(slot).and_then(|m| m.child.take()) else {
+            return Err(format!("node {slot} does not run"));
         };
         loop {
             match child.try_wait() {
                 Ok(Some(status)) => return Ok(status),
-                Ok(None) if began.elapsed() < limit => std::thread::sleep(PAUSE),
+                Ok(None) if began.elapsed() < limit => std::thread::sleep(POLL_INTERVAL),
                 other => {
                     let _ = child.kill();
-                    return Err(format!("node {place} did not end within {limit:?}: {other:?}"));
+                    return Err(format!("node {slot} did not end within {limit:?}: {other:?}"));
                 }
             }
         }
     }
 
     /// Describes the nodes that exited unexpectedly.
-    pub(crate) fn ended_by_themselves(&mut self) -> Vec<String> {
+    pub(crate) fn unexpected_exits(&mut self) -> Vec<String> {
         let mut out = Vec::new();
-        for (place, m) in self.members.iter_mut().enumerate() {
+        for (slot, m) in self.members.iter_mut().enumerate() {
             if let Some(Ok(Some(status))) = m.child.as_mut().map(Child::try_wait) {
-                out.push(format!("node {place} at {} exited unexpectedly: {status}", m.address));
+                out.push(format!("node {slot} at {} exited unexpectedly: {status}", m.address));
                 m.child = None;
             }
         }
@@ -222,17 +221,17 @@ impl Fleet {
     }
 
     /// Drops packets larger than `size` between one node and the others. Replaces all earlier filters.
-    pub(crate) fn narrow(&self, place: usize, size: u16) -> Res<()> {
-        let others = (0..self.len()).filter(|p| *p != place).map(|p| self.address(p)).collect();
-        self.network.cut(&[], Some(Narrow { node: self.address(place), others, size }))
+    pub(crate) fn limit_packet_size(&self, slot: usize, size: u16) -> Res<()> {
+        let others = (0..self.len()).filter(|p| *p != slot).map(|p| self.address(p)).collect();
+        self.network.cut(&[], Some(PacketSizeLimit { node: self.address(slot), others, size }))
     }
 
     pub(crate) fn set_links(&self, is_up: bool) -> Res<()> {
         self.network.set_links(is_up)
     }
 
-    pub(crate) fn close(&self, place: usize) {
-        if let Some(d) = self.doors.all().get(place) {
+    pub(crate) fn close(&self, slot: usize) {
+        if let Some(d) = self.node_endpoints.all().get(slot) {
             d.set_open(false);
         }
     }
@@ -241,43 +240,45 @@ impl Fleet {
         (0..self.len()).filter(|p| self.members.get(*p).is_some_and(|m| m.child.is_some())).collect()
     }
 
-    fn door(&self, place: usize) -> Res<Arc<Door>> {
-        self.doors.all().get(place).cloned().ok_or_else(|| format!("there is no slot {place}"))
+    fn node_endpoint(&self, slot: usize) -> Res<Arc<NodeEndpoint>> {
+        self.node_endpoints.all().get(slot).cloned().ok_or_else(|| format!("there is no slot {slot}"))
     }
 
     /// Fetches a node's status.
-    pub(crate) fn status(&self, place: usize) -> Res<StatusResponse> {
-        let door = self.door(place)?;
+    pub(crate) fn status(&self, slot: usize) -> Res<StatusResponse> {
+        let node = self.node_endpoint(slot)?;
         self.runtime.block_on(async {
             // Many nodes on one machine respond slowly, and quick retries would add to their load.
-            let made = if self.is_crowd() { door.client().await } else { door.status_client().await };
-            let kv = made.map_err(|e| format!("node {place}: {e}"))?;
-            kv.status().await.map_err(|e| format!("node {place}: {e}"))
+            let made = if self.is_large() { node.client().await } else { node.status_client().await };
+            let kv = made.map_err(|e| format!("node {slot}: {e}"))?;
+            kv.status().await.map_err(|e| format!("node {slot}: {e}"))
         })
     }
 
     /// Waits until all running nodes see each other and every key is fully replicated, and returns how long that
     /// took. Opens each node's endpoint to clients once the node is a member.
-    pub(crate) fn wait_full_strength(&self, limit: Duration) -> Res<Duration> {
+    pub(crate) fn wait_fully_replicated(&self, limit: Duration) -> Res<Duration> {
         let began = Instant::now();
         loop {
-            match self.weakness() {
+            match self.replication_problem() {
                 None => return Ok(began.elapsed()),
                 Some(why) if began.elapsed() >= limit => {
                     return Err(format!("not fully replicated within {limit:?}: {why}"));
                 }
-                Some(_) => std::thread::sleep(if self.is_crowd() { PAUSE_OF_A_CROWD } else { PAUSE }),
+                Some(_) => {
+                    std::thread::sleep(if self.is_large() { POLL_INTERVAL_LARGE_RING } else { POLL_INTERVAL })
+                }
             }
         }
     }
 
     /// Why the ring is not fully replicated, if it is not.
-    fn weakness(&self) -> Option<String> {
+    fn replication_problem(&self) -> Option<String> {
         let running = self.running();
         let mut rings = Vec::new();
         let mut first = None;
-        for place in &running {
-            let s = match self.status(*place) {
+        for slot in &running {
+            let s = match self.status(*slot) {
                 Ok(s) => s,
                 Err(e) => {
                     first.get_or_insert(e);
@@ -285,7 +286,7 @@ impl Fleet {
                 }
             };
             if s.phase() == Phase::Member
-                && let Ok(d) = self.door(*place)
+                && let Ok(d) = self.node_endpoint(*slot)
                 && !d.is_open()
             {
                 d.set_open(true);
@@ -299,7 +300,7 @@ impl Fleet {
                 && s.tolerated_failures >= tolerated;
             if !is_full {
                 first.get_or_insert(format!(
-                    "node {place} is {:?}, holds {} partitions, sees {} alive and {} lost, can lose {}; findings: {:?}",
+                    "node {slot} is {:?}, holds {} partitions, sees {} alive and {} lost, can lose {}; findings: {:?}",
                     s.phase(), s.pieces, s.members_alive,
                     s.members_lost,
                     s.tolerated_failures,
@@ -319,17 +320,17 @@ impl Fleet {
     /// Dumps each node's status, members and ring, for diagnostics.
     pub(crate) fn describe(&self) -> String {
         let mut out = String::new();
-        for place in self.running() {
-            let door = self.door(place);
+        for slot in self.running() {
+            let node = self.node_endpoint(slot);
             let said = self.runtime.block_on(async {
-                let kv = door?.status_client().await.map_err(|e| e.to_string())?;
+                let kv = node?.status_client().await.map_err(|e| e.to_string())?;
                 let status = kv.status().await.map_err(|e| e.to_string())?;
                 let members = kv.members().await.map_err(|e| e.to_string())?;
                 let ring = kv.ring().await.map_err(|e| e.to_string())?;
                 Ok::<String, String>(format!("{status:#?}\n{members:#?}\n{ring:#?}"))
             });
             out.push_str(
-                &format!("== node {place} at {}\n{said:?}\n", self.address(place)).replace("\\n", "\n"),
+                &format!("== node {slot} at {}\n{said:?}\n", self.address(slot)).replace("\\n", "\n"),
             );
         }
         out

@@ -24,7 +24,7 @@ mod workload;
 use campaign::Campaign;
 use fleet::Release;
 use harness::{Res, binary};
-use options::{Fault, Options, USAGE};
+use options::{ChaosFault, Options, USAGE};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -38,18 +38,18 @@ fn directory(options: &Options) -> PathBuf {
 }
 
 fn run_here(options: Options) -> Res<ExitCode> {
-    sandbox::bind_life(options.limit);
+    sandbox::spawn_watchdogs(options.limit);
     let mut campaign = Campaign::new(options, directory(&options))?;
     if options.is_mixed {
         campaign.fleet.use_release(|place| if place % 2 == 0 { Release::Previous } else { Release::Current });
     }
-    if options.fault == Fault::Bank {
+    if options.fault == ChaosFault::Bank {
         campaign.bank()?;
-    } else if options.fault == Fault::Rolling {
+    } else if options.fault == ChaosFault::Rolling {
         campaign.rolling()?;
-    } else if options.fault == Fault::Upgrade {
+    } else if options.fault == ChaosFault::Upgrade {
         campaign.upgrade()?;
-    } else if options.fault == Fault::Start {
+    } else if options.fault == ChaosFault::Start {
         campaign.starts()?;
     } else {
         campaign.start()?;

@@ -17,7 +17,7 @@ const HUB: &str = "10.77.0.1/16";
 /// The network of a run.
 #[derive(Debug)]
 pub(crate) struct Network {
-    places: usize,
+    slots: usize,
 }
 
 /// A direction in which packets are lost.
@@ -25,7 +25,7 @@ pub(crate) type Cut = (Ipv4Addr, Ipv4Addr);
 
 /// Drops packets larger than `size` between `node` and `others`.
 #[derive(Debug)]
-pub(crate) struct Narrow {
+pub(crate) struct PacketSizeLimit {
     pub(crate) node: Ipv4Addr,
     pub(crate) others: Vec<Ipv4Addr>,
     pub(crate) size: u16,
@@ -40,8 +40,8 @@ fn ip(args: &str) -> Res<()> {
 }
 
 /// The name of a node's namespace.
-pub(crate) fn namespace(place: usize) -> String {
-    format!("n{place}")
+pub(crate) fn namespace(slot: usize) -> String {
+    format!("n{slot}")
 }
 
 impl Network {
@@ -55,34 +55,34 @@ impl Network {
         ip("link add br0 type bridge")?;
         ip(&format!("addr add {HUB} dev br0"))?;
         ip("link set br0 up")?;
-        for place in 0..places {
-            let ns = namespace(place);
+        for slot in 0..places {
+            let ns = namespace(slot);
             ip(&format!("netns add {ns}"))?;
-            ip(&format!("link add v{place} type veth peer name eth0 netns {ns}"))?;
-            ip(&format!("link set v{place} master br0 up"))?;
+            ip(&format!("link add v{slot} type veth peer name eth0 netns {ns}"))?;
+            ip(&format!("link set v{slot} master br0 up"))?;
             ip(&format!("-n {ns} link set lo up"))?;
             // Disable segmentation offload, so that the filters see packets at their real size.
             ip(&format!("-n {ns} link set eth0 gso_max_segs 1"))?;
             ip(&format!("-n {ns} link set eth0 up"))?;
         }
-        Ok(Network { places })
+        Ok(Network { slots: places })
     }
 
     /// Replaces a slot's address.
-    pub(crate) fn set_address(&self, place: usize, address: Ipv4Addr) -> Res<()> {
-        let ns = namespace(place);
+    pub(crate) fn set_address(&self, slot: usize, address: Ipv4Addr) -> Res<()> {
+        let ns = namespace(slot);
         ip(&format!("-n {ns} addr flush dev eth0 scope global"))?;
         ip(&format!("-n {ns} addr add {address}/16 dev eth0"))
     }
 
     /// Replaces all filters: drops every packet on `cuts`, and large packets as `narrow` says.
-    pub(crate) fn cut(&self, cuts: &[Cut], narrow: Option<Narrow>) -> Res<()> {
+    pub(crate) fn cut(&self, cuts: &[Cut], narrow: Option<PacketSizeLimit>) -> Res<()> {
         let mut rules = String::from("table bridge chaos\ndelete table bridge chaos\ntable bridge chaos {\n");
         rules.push_str("chain forward {\ntype filter hook forward priority 0;\n");
         for (from, to) in cuts {
             let _ = writeln!(rules, "ip saddr {from} ip daddr {to} drop");
         }
-        if let Some(Narrow { node, others, size }) = narrow {
+        if let Some(PacketSizeLimit { node, others, size }) = narrow {
             for other in others {
                 let _ = writeln!(rules, "ip saddr {node} ip daddr {other} ip length > {size} drop");
                 let _ = writeln!(rules, "ip saddr {other} ip daddr {node} ip length > {size} drop");
@@ -106,6 +106,6 @@ impl Network {
     /// Takes every link down, or up again.
     pub(crate) fn set_links(&self, is_up: bool) -> Res<()> {
         let state = if is_up { "up" } else { "down" };
-        (0..self.places).try_for_each(|p| ip(&format!("link set v{p} {state}")))
+        (0..self.slots).try_for_each(|p| ip(&format!("link set v{p} {state}")))
     }
 }

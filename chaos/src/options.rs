@@ -34,7 +34,7 @@ Exit code 77: this machine cannot create the namespaces that a run needs.";
 
 /// The fault or campaign to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum ChaosFault {
     Kill,
     Pause,
     Restart,
@@ -52,27 +52,27 @@ pub(crate) enum Fault {
     Start,
 }
 
-pub(crate) const NAMES: [(&str, Fault); 15] = [
-    ("kill", Fault::Kill),
-    ("pause", Fault::Pause),
-    ("restart", Fault::Restart),
-    ("partition-one", Fault::One),
-    ("partition-halves", Fault::Halves),
-    ("partition-one-way", Fault::OneWay),
-    ("partition-partial", Fault::Partial),
-    ("packets", Fault::Packets),
-    ("all", Fault::All),
-    ("home", Fault::Home),
-    ("stall", Fault::Stall),
-    ("rolling", Fault::Rolling),
-    ("upgrade", Fault::Upgrade),
-    ("bank", Fault::Bank),
-    ("start", Fault::Start),
+pub(crate) const NAMES: [(&str, ChaosFault); 15] = [
+    ("kill", ChaosFault::Kill),
+    ("pause", ChaosFault::Pause),
+    ("restart", ChaosFault::Restart),
+    ("partition-one", ChaosFault::One),
+    ("partition-halves", ChaosFault::Halves),
+    ("partition-one-way", ChaosFault::OneWay),
+    ("partition-partial", ChaosFault::Partial),
+    ("packets", ChaosFault::Packets),
+    ("all", ChaosFault::All),
+    ("home", ChaosFault::Home),
+    ("stall", ChaosFault::Stall),
+    ("rolling", ChaosFault::Rolling),
+    ("upgrade", ChaosFault::Upgrade),
+    ("bank", ChaosFault::Bank),
+    ("start", ChaosFault::Start),
 ];
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
-    pub(crate) fault: Fault,
+    pub(crate) fault: ChaosFault,
     /// Whether every second node runs the last release.
     pub(crate) is_mixed: bool,
     pub(crate) rounds: u64,
@@ -88,7 +88,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn parse(args: &[String]) -> Result<Options, String> {
         let mut o = Options {
-            fault: Fault::All,
+            fault: ChaosFault::All,
             is_mixed: false,
             rounds: 10,
             nodes: 5,
@@ -121,7 +121,7 @@ impl Options {
             }
         }
         // The ring must be large enough to tolerate one faulty node, and small enough for the fault to matter.
-        o.nodes = o.nodes.clamp(3, if o.fault == Fault::Start { 200 } else { 9 });
+        o.nodes = o.nodes.clamp(3, if o.fault == ChaosFault::Start { 200 } else { 9 });
         Ok(o)
     }
 }
@@ -137,7 +137,7 @@ mod tests {
             Options::parse(&args)
         };
         let o = parse("--fault partition-halves --rounds 7 --clients 3,2").unwrap();
-        assert_eq!((o.fault, o.rounds, o.clients), (Fault::Halves, 7, (3, 2)));
+        assert_eq!((o.fault, o.rounds, o.clients), (ChaosFault::Halves, 7, (3, 2)));
         assert_eq!(parse("--nodes 100 --fault start").unwrap().nodes, 100);
         assert_eq!(parse("--nodes 100").unwrap().nodes, 9);
         assert!(parse("--fault earthquake").is_err());

@@ -6,13 +6,13 @@
 
 use client::{Client, Error, Outcome as Fate};
 use ring::Time;
-use sim::history::{Action, History, Outcome};
+use sim::history::{ClientAction, ClientOutcome, History};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use store::{Change, Data, Key, Refusal, Value};
+use store::{Change, ChangeRefusal, Data, Key, Value};
 
 /// An operation that is pending for longer counts as failed.
-const SOON: Duration = Duration::from_secs(2);
+const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Recorder {
@@ -29,14 +29,14 @@ impl Recorder {
         Time::from_micros(u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn invoke(&self, who: usize, key: &str, action: &Action) -> usize {
+    pub(crate) fn invoke(&self, who: usize, key: &str, action: &ClientAction) -> usize {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.0 += 1;
         let at = (inner.0, self.now());
         inner.1.invoke(who, Key::new(key.as_bytes()), action.clone(), at)
     }
 
-    pub(crate) fn complete(&self, id: usize, outcome: Outcome) {
+    pub(crate) fn complete(&self, id: usize, outcome: ClientOutcome) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.0 += 1;
         let at = (inner.0, self.now());
@@ -49,7 +49,7 @@ impl Recorder {
         let began = Time::from_micros(u64::try_from(began.as_micros()).unwrap_or(u64::MAX));
         let (history, now) = (self.history(), self.now());
         let failed = history.iter().filter(|(_, op)| {
-            let is_late = op.completed.is_none() && now.since(op.times.0) > SOON;
+            let is_late = op.completed.is_none() && now.since(op.times.0) > OVERDUE_AFTER;
             op.times.0 >= began && (is_late || op.completed.is_some() && !op.outcome.is_answered())
         });
         failed.map(|(key, op)| format!("{key:?}: {op}")).collect()
@@ -62,33 +62,35 @@ impl Recorder {
 }
 
 /// Performs one operation and returns its outcome.
-pub(crate) async fn perform(kv: &Client, key: &str, action: &Action) -> Outcome {
+pub(crate) async fn perform(kv: &Client, key: &str, action: &ClientAction) -> ClientOutcome {
     attempt(kv, key, action).await.unwrap_or_else(|e| failed(&e))
 }
 
 /// Performs one operation. Only errors that reveal nothing about the key's state are returned as errors.
-pub(crate) async fn attempt(kv: &Client, key: &str, action: &Action) -> Result<Outcome, Error> {
+pub(crate) async fn attempt(kv: &Client, key: &str, action: &ClientAction) -> Result<ClientOutcome, Error> {
     let change = match action {
-        Action::Get => {
+        ClientAction::Get => {
             let entry = kv.get(key).await?;
             let (value, version) = entry.map_or((None, 0), |e| (Some(e.value), e.version));
-            return Ok(Outcome::Value { value, version });
+            return Ok(ClientOutcome::Value { value, version });
         }
-        Action::Change(change) => change,
+        ClientAction::Change(change) => change,
     };
-    let done = |version| Outcome::Changed { version, value: None };
+    let done = |version| ClientOutcome::Changed { version, value: None };
     let result = match change {
         Change::Put { value, condition } | Change::PutFor { value, condition, .. } => {
             kv.put_if(key, value.clone(), *condition).await.map(done)
         }
         Change::Delete { condition } => kv.delete_if(key, *condition).await.map(|d| match d.existed {
             true => done(d.version),
-            false => Outcome::Refused { refusal: Refusal::NotFound, version: d.version, value: None },
+            false => {
+                ClientOutcome::Refused { refusal: ChangeRefusal::NotFound, version: d.version, value: None }
+            }
         }),
         Change::TestAndSet { old, new } => kv.test_and_set(key, old.clone(), new.clone()).await.map(done),
         Change::AddOnNumber { by } => {
             let sum = kv.add_on_number(key, by.clone()).await;
-            sum.map(|(version, value)| Outcome::Changed { version, value })
+            sum.map(|(version, value)| ClientOutcome::Changed { version, value })
         }
         Change::AddDelOnList { add, remove } => {
             kv.add_del_on_list(key, &elements(add), &elements(remove)).await.map(done)
@@ -102,13 +104,15 @@ fn elements(list: &Value) -> Vec<Value> {
 }
 
 /// The key's state as revealed by an error, if the error reveals all of it.
-fn refused(e: &Error) -> Option<Outcome> {
+fn refused(e: &Error) -> Option<ClientOutcome> {
     match e {
         Error::Conflict { detail, version, value: Some(value) } if detail.code == "KV-CON-003" => {
             let value = Some(value.clone());
-            Some(Outcome::Refused { refusal: Refusal::ValueDiffers, version: *version, value })
+            Some(ClientOutcome::Refused { refusal: ChangeRefusal::ValueDiffers, version: *version, value })
         }
-        Error::NotFound(_) => Some(Outcome::Refused { refusal: Refusal::NotFound, version: 0, value: None }),
+        Error::NotFound(_) => {
+            Some(ClientOutcome::Refused { refusal: ChangeRefusal::NotFound, version: 0, value: None })
+        }
         Error::Conflict { .. }
         | Error::WrongType(_)
         | Error::Rejected(_)
@@ -119,10 +123,10 @@ fn refused(e: &Error) -> Option<Outcome> {
 }
 
 /// Classifies an error as "not applied" or "outcome unknown".
-pub(crate) fn failed(e: &Error) -> Outcome {
+pub(crate) fn failed(e: &Error) -> ClientOutcome {
     match e.outcome() {
-        Fate::Unknown => Outcome::Unknown,
-        Fate::NotDone => Outcome::Failed(match e.detail() {
+        Fate::Unknown => ClientOutcome::Unknown,
+        Fate::NotDone => ClientOutcome::Failed(match e.detail() {
             Some(d) => d.code.clone(),
             None => "cannot connect".to_owned(),
         }),

@@ -6,9 +6,9 @@ use crate::recorder::{Recorder, attempt, failed};
 use client::Client;
 use harness::process::CLIENT_PORT;
 use harness::{Res, http};
-use sim::rng::{Draw, Stream};
-use sim::history::Action;
+use sim::history::ClientAction;
 use sim::order;
+use sim::rng::{RngStream, SimRng};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,17 +19,17 @@ const KEYS: u64 = 40;
 const READY_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
-struct Caller {
+struct RollingClient {
     who: usize,
     prefix: String,
     kv: Client,
     recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
     failures: Arc<Mutex<Vec<String>>>,
-    draw: Draw,
+    draw: SimRng,
 }
 
-impl Caller {
+impl RollingClient {
     async fn call(mut self) {
         let mut written = 0u64;
         while !self.stop.load(Ordering::Relaxed) {
@@ -37,12 +37,12 @@ impl Caller {
             let n = self.draw.below(KEYS);
             written += 1;
             let (kind, action) = match self.draw.below(4) {
-                0 => ('c', Action::Change(Change::AddOnNumber { by: Value::int(1) })),
+                0 => ('c', ClientAction::Change(Change::AddOnNumber { by: Value::int(1) })),
                 1 | 2 => {
                     let value = Value::string(&format!("{}.{written}", self.who));
-                    ('r', Action::Change(Change::Put { value, condition: Condition::Always }))
+                    ('r', ClientAction::Change(Change::Put { value, condition: Condition::Always }))
                 }
-                _ => ('r', Action::Get),
+                _ => ('r', ClientAction::Get),
             };
             let key = format!("{}-{kind}{n}", self.prefix);
             let began = Instant::now();
@@ -62,7 +62,7 @@ impl Campaign {
     pub(crate) fn rolling(&mut self) -> Res<()> {
         self.start()?;
         for pass in 1..=self.options.rounds {
-            self.story.clear();
+            self.timeline.clear();
             if let Err(why) = self.pass(pass) {
                 self.fail(pass, &why);
                 if self.tally.failures.len() >= self.options.failures_max {
@@ -84,22 +84,22 @@ impl Campaign {
         for who in 0..self.options.clients.0 {
             // Half of the clients use only the configured endpoints; the others route to each key's node.
             let connecting = Client::builder(endpoints.clone()).routes_to_home(who % 2 == 0).connect();
-            let caller = Caller {
+            let caller = RollingClient {
                 who,
                 prefix: format!("{}-{pass}", self.options.seed),
                 kv: self.runtime.block_on(connecting).map_err(|e| e.to_string())?,
                 recorder: Arc::clone(&recorder),
                 stop: Arc::clone(&stop),
                 failures: Arc::clone(&failures),
-                draw: Draw::new(
+                draw: SimRng::new(
                     pass.wrapping_mul(4099).wrapping_add(u64::try_from(who).unwrap_or(0)),
-                    Stream::Workload,
+                    RngStream::Workload,
                 ),
             };
             tasks.push(self.runtime.spawn(caller.call()));
         }
         self.sleep(500, 1000);
-        let result = (0..self.fleet.len()).try_for_each(|place| self.roll(place));
+        let result = (0..self.fleet.len()).try_for_each(|slot| self.roll(slot));
         self.sleep(500, 1000);
         stop.store(true, Ordering::Relaxed);
         self.runtime.block_on(async {
@@ -121,26 +121,26 @@ impl Campaign {
         }
     }
 
-    fn roll(&mut self, place: usize) -> Res<()> {
-        self.tell(format!("SIGTERM of {place}"));
-        self.fleet.signal(place, "TERM")?;
+    fn roll(&mut self, slot: usize) -> Res<()> {
+        self.log_event(format!("SIGTERM of {slot}"));
+        self.fleet.signal(slot, "TERM")?;
         let began = Instant::now();
-        let status = self.fleet.wait_exit(place, Duration::from_secs(15))?;
+        let status = self.fleet.wait_exit(slot, Duration::from_secs(15))?;
         self.tally.time("time to leave", began.elapsed());
         if status.code() != Some(0) {
-            return Err(format!("node {place}, told to leave, ended with {status}"));
+            return Err(format!("node {slot}, told to leave, ended with {status}"));
         }
-        self.tell(format!("{place} has left; it is started again"));
+        self.log_event(format!("{slot} has left; it is started again"));
         let began = Instant::now();
-        self.fleet.start_at_others(place)?;
-        let at = SocketAddr::from((self.fleet.address(place), CLIENT_PORT));
+        self.fleet.start_and_join(slot)?;
+        let at = SocketAddr::from((self.fleet.address(slot), CLIENT_PORT));
         while !http::get(at, "/readyz").is_ok_and(|(status, _)| status == 200) {
             if began.elapsed() > READY_WITHIN {
-                return Err(format!("node {place} is not ready within {READY_WITHIN:?}"));
+                return Err(format!("node {slot} is not ready within {READY_WITHIN:?}"));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        self.tell(format!("{place} is ready"));
+        self.log_event(format!("{slot} is ready"));
         self.tally.time("time from start to ready", began.elapsed());
         Ok(())
     }

@@ -55,7 +55,7 @@ pub(crate) fn run_inside(args: &[String]) -> Res<ExitCode> {
 }
 
 /// Makes the inner process exit, ending the run, when the outer process dies or `limit` has passed.
-pub(crate) fn bind_life(limit: Duration) {
+pub(crate) fn spawn_watchdogs(limit: Duration) {
     std::thread::spawn(|| {
         let mut rest = Vec::new();
         // Whatever the result, the outer process is gone.

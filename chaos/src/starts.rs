@@ -6,18 +6,19 @@ use harness::grpc::{Grpc, text};
 use std::time::{Duration, Instant};
 
 /// The timeout grows with the ring, because its nodes share few CPUs.
-fn patience(nodes: usize) -> Duration {
+fn start_timeout(nodes: usize) -> Duration {
     Duration::from_secs(20) + Duration::from_secs(1) * u32::try_from(nodes).unwrap_or(u32::MAX)
 }
 
 impl Campaign {
     /// Bootstraps one new ring per round, at unused addresses.
     pub(crate) fn starts(&mut self) -> Res<()> {
-        let within = patience(self.fleet.len());
+        let within = start_timeout(self.fleet.len());
         for _ in 0..self.options.rounds {
             let began = Instant::now();
             self.fleet.start_all()?;
-            let endpoint = self.fleet.doors.all().get(1).map(|d| d.endpoint.clone()).unwrap_or_default();
+            let endpoint =
+                self.fleet.node_endpoints.all().get(1).map(|d| d.endpoint.clone()).unwrap_or_default();
             let client = Grpc::new(&endpoint)?;
             while client.put_value("first", text("write")).is_err() {
                 if began.elapsed() > within {
@@ -28,22 +29,22 @@ impl Campaign {
             }
             self.tally
                 .time("time from start to the first committed write, at a joining node", began.elapsed());
-            self.fleet.wait_full_strength(within)?;
+            self.fleet.wait_fully_replicated(within)?;
             self.tally.time("time from start to full replication", began.elapsed());
-            self.use_all()?;
+            self.check_every_node()?;
             self.tally.rounds += 1;
             for place in 0..self.fleet.len() {
                 self.fleet.kill(place)?;
-                self.fleet.move_away(place)?;
+                self.fleet.assign_new_address(place)?;
             }
         }
         Ok(())
     }
 
     /// Writes a key at every node, and reads it at the next one.
-    fn use_all(&mut self) -> Res<()> {
-        let doors = self.fleet.doors.all();
-        for (place, (at, next)) in doors.iter().zip(doors.iter().cycle().skip(1)).enumerate() {
+    fn check_every_node(&mut self) -> Res<()> {
+        let endpoints = self.fleet.node_endpoints.all();
+        for (place, (at, next)) in endpoints.iter().zip(endpoints.iter().cycle().skip(1)).enumerate() {
             let (key, value) = (format!("place-{place}"), text(&at.endpoint));
             let began = Instant::now();
             let written = Grpc::new(&at.endpoint)?.put_value(&key, value.clone());

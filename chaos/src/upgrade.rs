@@ -29,7 +29,7 @@ impl Campaign {
         self.start()?;
         for round in 1..=self.options.rounds {
             for (pass, release) in [(2 * round - 1, Release::Current), (2 * round, Release::Previous)] {
-                self.story.clear();
+                self.timeline.clear();
                 if let Err(why) = self.switch_to(release, pass) {
                     self.fail(round, &format!("switching to {release:?}: {why}"));
                     return Ok(());
@@ -41,7 +41,7 @@ impl Campaign {
     }
 
     fn switch_to(&mut self, release: Release, pass: u64) -> Res<()> {
-        self.cold.write(&self.runtime, &self.fleet.doors, pass, &mut self.draw);
+        self.cold.write(&self.runtime, &self.fleet.node_endpoints, pass, &mut self.draw);
         let connecting = Client::builder(self.fleet.endpoints()).connect();
         let kv = self.runtime.block_on(connecting).map_err(|e| e.to_string())?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -53,7 +53,7 @@ impl Campaign {
         let checked = self.runtime.block_on(client).map_err(|e| e.to_string())?;
         restarted?;
         self.tally.count("transactions, each with a watched write", checked.map_err(|e| e.to_string())?);
-        self.cold.verify(&self.runtime, &self.fleet.doors, &mut self.draw, true)
+        self.cold.verify(&self.runtime, &self.fleet.node_endpoints, &mut self.draw, true)
     }
 }
 

@@ -4,10 +4,10 @@
 //! writes were blocked. *Mixed* clients run every operation on a few shared keys, also through nodes that are
 //! partitioned or dead. Each round uses new keys, so its history is self-contained.
 
-use crate::endpoint::{Door, Doors};
+use crate::endpoint::{NodeEndpoint, NodeEndpoints};
 use crate::recorder::{Recorder, perform};
-use sim::rng::{Draw, Stream};
-use sim::history::{Action, Outcome};
+use sim::history::{ClientAction, ClientOutcome};
+use sim::rng::{RngStream, SimRng};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -37,17 +37,17 @@ pub(crate) struct Load {
 struct Worker {
     who: usize,
     prefix: String,
-    doors: Doors,
+    endpoints: NodeEndpoints,
     recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
-    draw: Draw,
+    draw: SimRng,
     written: u64,
 }
 
 impl Load {
     pub(crate) fn start(
         runtime: &Runtime,
-        doors: &Doors,
+        endpoints: &NodeEndpoints,
         prefix: String,
         seed: u64,
         (writers, mixers): (usize, usize),
@@ -61,10 +61,10 @@ impl Load {
             let worker = Worker {
                 who,
                 prefix: prefix.clone(),
-                doors: doors.clone(),
+                endpoints: endpoints.clone(),
                 recorder: Arc::clone(&recorder),
                 stop: Arc::clone(&stop),
-                draw: Draw::new(draw_seed, Stream::Workload),
+                draw: SimRng::new(draw_seed, RngStream::Workload),
                 written: 0,
             };
             tasks.push(if who < writers {
@@ -87,7 +87,7 @@ impl Load {
     }
 
     /// Stops the clients, then reads every key at every serving node to conclude the history.
-    pub(crate) fn finish(&mut self, runtime: &Runtime, doors: &Doors) {
+    pub(crate) fn finish(&mut self, runtime: &Runtime, endpoints: &NodeEndpoints) {
         self.stop.store(true, Ordering::Relaxed);
         runtime.block_on(async {
             for task in self.tasks.drain(..) {
@@ -97,12 +97,12 @@ impl Load {
         });
         let keys = self.keys();
         let mut readers = Vec::new();
-        for (i, door) in doors.open().into_iter().enumerate() {
+        for (i, node) in endpoints.open().into_iter().enumerate() {
             let (keys, recorder) = (keys.clone(), Arc::clone(&self.recorder));
             readers.push(runtime.spawn(async move {
                 for key in keys {
-                    let id = recorder.invoke(1000 + i, &key, &Action::Get);
-                    recorder.complete(id, through(&door, &key, &Action::Get).await);
+                    let id = recorder.invoke(1000 + i, &key, &ClientAction::Get);
+                    recorder.complete(id, perform_via(&node, &key, &ClientAction::Get).await);
                 }
             }));
         }
@@ -139,15 +139,15 @@ fn own_key(prefix: &str, who: usize) -> String {
 }
 
 /// Performs one operation through a node, or fails if the node is unreachable.
-async fn through(door: &Door, key: &str, action: &Action) -> Outcome {
-    match door.client().await {
+async fn perform_via(node: &NodeEndpoint, key: &str, action: &ClientAction) -> ClientOutcome {
+    match node.client().await {
         Ok(kv) => perform(&kv, key, action).await,
-        Err(_) => Outcome::Failed("cannot connect".to_owned()),
+        Err(_) => ClientOutcome::Failed("cannot connect".to_owned()),
     }
 }
 
 impl Worker {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
@@ -159,21 +159,21 @@ impl Worker {
 
     async fn write_one_key(mut self, acks: Arc<Mutex<Vec<(usize, Instant)>>>) {
         let key = own_key(&self.prefix, self.who);
-        while self.goes_on() {
+        while self.is_running() {
             tokio::time::sleep(WRITER_PAUSE).await;
-            let Some(door) = self.draw.pick(&self.doors.open()) else { continue };
+            let Some(node) = self.draw.pick(&self.endpoints.open()) else { continue };
             let action = if self.draw.chance(150) {
-                Action::Get
+                ClientAction::Get
             } else {
-                Action::Change(Change::Put { value: self.value(), condition: Condition::Always })
+                ClientAction::Change(Change::Put { value: self.value(), condition: Condition::Always })
             };
             let id = self.recorder.invoke(self.who, &key, &action);
             let outcome = tokio::select! {
-                outcome = through(&door, &key, &action) => outcome,
+                outcome = perform_via(&node, &key, &action) => outcome,
                 // Stop waiting for a node that is known to be gone.
-                () = door.closed() => Outcome::Unknown,
+                () = node.closed() => ClientOutcome::Unknown,
             };
-            if matches!(outcome, Outcome::Changed { .. }) {
+            if matches!(outcome, ClientOutcome::Changed { .. }) {
                 let mut acks = acks.lock().unwrap_or_else(PoisonError::into_inner);
                 acks.push((self.who, Instant::now()));
             }
@@ -183,19 +183,19 @@ impl Worker {
 
     async fn mix(mut self) {
         let mut seen: Option<Value> = None;
-        while self.goes_on() {
+        while self.is_running() {
             tokio::time::sleep(self.draw.millis(2, 30)).await;
-            let open = self.doors.open();
+            let open = self.endpoints.open();
             let is_any = open.is_empty() || self.draw.chance(100);
-            let doors = if is_any { self.doors.all() } else { open };
-            let Some(door) = self.draw.pick(&doors) else { continue };
+            let endpoints = if is_any { self.endpoints.all() } else { open };
+            let Some(node) = self.draw.pick(&endpoints) else { continue };
             let (key, action) = self.plan(&mut seen);
             let id = self.recorder.invoke(self.who, &key, &action);
-            let outcome = through(&door, &key, &action).await;
-            if let Some((Some(value), _)) = outcome.sight() {
+            let outcome = perform_via(&node, &key, &action).await;
+            if let Some((Some(value), _)) = outcome.observed_state() {
                 seen = Some(value.clone());
             }
-            let is_failed = matches!(outcome, Outcome::Failed(_));
+            let is_failed = matches!(outcome, ClientOutcome::Failed(_));
             self.recorder.complete(id, outcome);
             if is_failed {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -203,17 +203,17 @@ impl Worker {
         }
     }
 
-    fn plan(&mut self, seen: &mut Option<Value>) -> (String, Action) {
+    fn plan(&mut self, seen: &mut Option<Value>) -> (String, ClientAction) {
         let key = |kind: char, n: u64| format!("{}-{kind}{n}", self.prefix);
         let list = |items: Vec<Data>| Value::encode(&Data::List(items));
-        let put = |value| Action::Change(Change::Put { value, condition: Condition::Always });
+        let put = |value| ClientAction::Change(Change::Put { value, condition: Condition::Always });
         match self.draw.below(20) {
             0..=9 => {
                 let key = key('r', self.draw.below(REGISTERS));
                 let action = match (self.draw.below(10), seen.take()) {
                     (0..=3, _) => put(self.value()),
-                    (4..=5, Some(old)) => Action::Change(Change::TestAndSet { old, new: self.value() }),
-                    (_, _) => Action::Get,
+                    (4..=5, Some(old)) => ClientAction::Change(Change::TestAndSet { old, new: self.value() }),
+                    (_, _) => ClientAction::Get,
                 };
                 (key, action)
             }
@@ -221,23 +221,23 @@ impl Worker {
                 let key = key('d', self.draw.below(DELETED));
                 let action = match self.draw.below(4) {
                     0..=1 => put(self.value()),
-                    2 => Action::Change(Change::Delete { condition: Condition::Always }),
-                    _ => Action::Get,
+                    2 => ClientAction::Change(Change::Delete { condition: Condition::Always }),
+                    _ => ClientAction::Get,
                 };
                 (key, action)
             }
             12..=15 => {
                 let key = key('c', self.draw.below(COUNTERS));
-                let add = Action::Change(Change::AddOnNumber { by: Value::int(1) });
-                (key, if self.draw.chance(700) { add } else { Action::Get })
+                let add = ClientAction::Change(Change::AddOnNumber { by: Value::int(1) });
+                (key, if self.draw.chance(700) { add } else { ClientAction::Get })
             }
             _ => {
                 let key = key('l', self.draw.below(LISTS));
                 if self.draw.chance(400) {
-                    return (key, Action::Get);
+                    return (key, ClientAction::Get);
                 }
                 let add = list(vec![self.value().decode()]);
-                (key, Action::Change(Change::AddDelOnList { add, remove: list(Vec::new()) }))
+                (key, ClientAction::Change(Change::AddDelOnList { add, remove: list(Vec::new()) }))
             }
         }
     }

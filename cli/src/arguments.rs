@@ -1,13 +1,13 @@
 //! Argument handling beyond clap: non-UTF-8 arguments, and values that look like flags.
 
 use super::Cli;
-use base::error::{self, Report};
+use base::error::{self, Diagnostic};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory};
 use std::ffi::OsString;
 
 /// Flags that consume the next argument as their value.
-const WITH_VALUE: &[&str] = &[
+const FLAGS_WITH_VALUE: &[&str] = &[
     "-o",
     "--output",
     "--endpoint",
@@ -23,7 +23,7 @@ const WITH_VALUE: &[&str] = &[
     "--key-file",
 ];
 /// Commands that accept arbitrary values.
-const WRITERS: &[&str] = &["put", "set", "cas"];
+const WRITE_COMMANDS: &[&str] = &["put", "set", "cas"];
 
 /// How many arguments are examined for a hint. Each one costs a parse of the command line.
 const CANDIDATES_MAX: usize = 32;
@@ -39,7 +39,7 @@ pub(super) fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
 
 /// If a help flag follows the key of a write command, reorders the arguments so that it is parsed as a value.
 fn help_as_value(args: &[OsString]) -> Option<Vec<OsString>> {
-    let command = args.iter().position(|a| WRITERS.iter().any(|w| a == w))?;
+    let command = args.iter().position(|a| WRITE_COMMANDS.iter().any(|w| a == w))?;
     let (before, after) = args.split_at(command + 1);
     let (mut flags, mut values) = (Vec::new(), Vec::new());
     let mut after = after.iter();
@@ -51,7 +51,7 @@ fn help_as_value(args: &[OsString]) -> Option<Vec<OsString>> {
         }
         if text.starts_with('-') && text.len() > 1 && !asks_for_help {
             flags.push(arg.clone());
-            if WITH_VALUE.contains(&text) {
+            if FLAGS_WITH_VALUE.contains(&text) {
                 flags.extend(after.next().cloned());
             }
         } else {
@@ -110,10 +110,10 @@ pub(super) fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<S
 }
 
 /// The error for an argument that is not UTF-8.
-pub(super) fn not_text(args: &[OsString]) -> Report {
+pub(super) fn invalid_utf_8(args: &[OsString]) -> Diagnostic {
     let wrong = args.iter().skip(1).find(|a| a.to_str().is_none());
     let shown = wrong.map_or_else(|| "an argument".to_owned(), |a| format!("{a:?}"));
-    Report::new(
+    Diagnostic::new(
         error::USAGE,
         "an argument is not UTF-8",
         format!("{shown} contains an invalid byte; the command was not run"),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_for_help_behind_a_key_is_a_value() {
+    fn a_help_flag_after_the_key_is_a_value() {
         for (text, expected) in [
             ("kvnode put k -h", Some("-h")),
             ("kvnode put k --help", Some("--help")),
@@ -162,10 +162,10 @@ mod tests {
     }
 
     #[test]
-    fn an_argument_that_is_no_text_is_named() {
+    fn a_non_utf_8_argument_is_reported() {
         let mut args = args("kvnode put k");
         args.push(OsString::from_vec(b"K\xf6ln".to_vec()));
         assert_eq!(matches(&args).expect_err("no text").kind(), ErrorKind::InvalidUtf8);
-        assert!(not_text(&args).cause.contains("K\\xF6ln"), "{}", not_text(&args));
+        assert!(invalid_utf_8(&args).cause.contains("K\\xF6ln"), "{}", invalid_utf_8(&args));
     }
 }

@@ -1,10 +1,10 @@
 //! `bench`: the command-line front end of `base::load`.
 
-use super::Target;
+use super::ClientOptions;
+use super::client_error::diagnose;
 use super::output::{Output, rows};
-use super::client_error::report;
-use base::error::{self, Report};
-use base::load::{Load, Tallies, Tally};
+use base::error::{self, Diagnostic};
+use base::load::{BenchLoad, LoadStats, OperationStats};
 use clap::Args;
 use client::Client;
 use serde_json::{Value as Json, json};
@@ -43,7 +43,7 @@ pub(super) struct Bench {
     route: bool,
 }
 
-fn tally_json(t: &Tally, took: Duration) -> Json {
+fn stats_json(t: &OperationStats, took: Duration) -> Json {
     let latency: serde_json::Map<String, Json> =
         t.quantiles().into_iter().map(|(n, v)| (n.to_owned(), v.into())).collect();
     json!({
@@ -53,7 +53,7 @@ fn tally_json(t: &Tally, took: Duration) -> Json {
     })
 }
 
-fn tally_row(t: &Tally, name: &str, took: Duration) -> Vec<String> {
+fn stats_row(t: &OperationStats, name: &str, took: Duration) -> Vec<String> {
     let mut row = vec![name.to_owned(), t.done.to_string(), t.per_second(took).to_string()];
     row.extend(t.quantiles().iter().map(|(_, us)| format!("{us}")));
     row.extend([t.not_done.to_string(), t.unknown.to_string()]);
@@ -61,9 +61,9 @@ fn tally_row(t: &Tally, name: &str, took: Duration) -> Vec<String> {
 }
 
 impl Bench {
-    fn check(&self) -> Result<(), Report> {
+    fn check(&self) -> Result<(), Diagnostic> {
         let wrong = |what: &str, cause: String| {
-            Err(Report::new(
+            Err(Diagnostic::new(
                 error::USAGE,
                 format!("--{what} is not valid"),
                 cause,
@@ -80,7 +80,7 @@ impl Bench {
     }
 
     /// Connects one client per endpoint. The load generator assigns them round-robin.
-    async fn connect(&self, target: &Target) -> Result<Vec<Client>, Report> {
+    async fn connect(&self, target: &ClientOptions) -> Result<Vec<Client>, Diagnostic> {
         let mut clients = Vec::new();
         let endpoints = target.endpoints();
         for endpoint in &endpoints {
@@ -89,15 +89,15 @@ impl Bench {
                 .client([endpoint].into_iter().chain(others).cloned())
                 .connections(self.connections)
                 .routes_to_home(self.route);
-            clients.push(builder.connect().await.map_err(report)?);
+            clients.push(builder.connect().await.map_err(diagnose)?);
         }
         Ok(clients)
     }
 
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         self.check()?;
         let clients = self.connect(target).await?;
-        let load = Load {
+        let load = BenchLoad {
             prefix: "bench-".to_owned(),
             keys: self.keys,
             value_bytes: self.value_size,
@@ -105,17 +105,23 @@ impl Bench {
             ratio: self.ratio,
         };
         if let (Some(first), false) = (clients.first(), self.no_preload) {
-            load.prepare(first).await.map_err(report)?;
+            load.prepare(first).await.map_err(diagnose)?;
         }
-        let tallies = Tallies::new()?;
+        let stats = LoadStats::new()?;
         let began = Instant::now();
-        load.run(&clients, self.duration, &tallies, &CancellationToken::new()).await;
+        load.run(&clients, self.duration, &stats, &CancellationToken::new()).await;
         let took = began.elapsed();
-        let [reads, writes] = tallies.total()?;
+        let [reads, writes] = stats.total()?;
         Ok(self.result(&target.endpoints(), &reads, &writes, took))
     }
 
-    fn result(&self, endpoints: &[String], reads: &Tally, writes: &Tally, took: Duration) -> Output {
+    fn result(
+        &self,
+        endpoints: &[String],
+        reads: &OperationStats,
+        writes: &OperationStats,
+        took: Duration,
+    ) -> Output {
         let head = [
             "",
             "DONE",
@@ -128,7 +134,7 @@ impl Bench {
             "NOT DONE",
             "UNKNOWN",
         ];
-        let table = rows(&head, vec![tally_row(reads, "reads", took), tally_row(writes, "writes", took)]);
+        let table = rows(&head, vec![stats_row(reads, "reads", took), stats_row(writes, "writes", took)]);
         let all =
             format!("{} clients, {} keys, values of {} bytes", self.clients, self.keys, self.value_size);
         let plain = format!("{all}, {:.1} s\n{}", took.as_secs_f64(), super::output::columns(&table));
@@ -136,7 +142,7 @@ impl Bench {
             "clients": self.clients, "keys": self.keys, "value_size": self.value_size, "ratio": self.ratio,
             "endpoints": endpoints, "seconds": took.as_secs_f64(),
             "per_second": reads.per_second(took) + writes.per_second(took),
-            "reads": tally_json(reads, took), "writes": tally_json(writes, took),
+            "reads": stats_json(reads, took), "writes": stats_json(writes, took),
         });
         let mut output = Output::new(plain, json, table);
         let first = reads.first_error.as_ref().or(writes.first_error.as_ref());

@@ -5,7 +5,7 @@
 //! 2. Each file is written atomically, the key before its certificate, since nodes reload them on change.
 
 use super::output::{Output, rows};
-use base::error::{self, Code, Report};
+use base::error::{self, Code, Diagnostic};
 use clap::{Args, Subcommand};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -23,23 +23,23 @@ const AUTHORITY_DAYS: u32 = 3650;
 /// Allows for clock skew on other machines.
 const BACKDATED: Duration = Duration::hours(1);
 /// Added to every node certificate, for local clients.
-const NAMES_OF_EACH_NODE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Create a CA, and issue node and client certificates.
 #[derive(Debug, Args)]
 pub(super) struct Certs {
     #[command(subcommand)]
-    what: What,
+    what: CertsCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum CertsCommand {
     /// Create the ring's CA: ca.pem for all nodes and clients, and ca-key.pem,
     /// which signs certificates and should be stored separately
     #[command(after_help = "Examples:\n  kvnode certs authority\n  kvnode certs authority --dir /etc/kvnode")]
     Authority {
         #[command(flatten)]
-        place: Place,
+        place: OutputOptions,
     },
     /// Issue a certificate for one or more nodes: node.pem and node-key.pem
     #[command(after_help = "Examples:\n  kvnode certs node 10.2.1.3 10.2.1.4 10.2.1.5\n  \
@@ -52,7 +52,7 @@ enum What {
         #[arg(long, default_value = "node", value_name = "FILE")]
         out: String,
         #[command(flatten)]
-        leaf: Leaf,
+        leaf: LeafOptions,
     },
     /// Issue a client certificate: NAME.pem and NAME-key.pem
     #[command(after_help = "Examples:\n  kvnode certs client alice\n  kvnode certs client backup --days 30")]
@@ -60,12 +60,12 @@ enum What {
         /// Client name, used as the certificate's common name
         name: String,
         #[command(flatten)]
-        leaf: Leaf,
+        leaf: LeafOptions,
     },
 }
 
 #[derive(Debug, Args)]
-struct Place {
+struct OutputOptions {
     /// Directory for the CA and output files
     #[arg(long, default_value = ".", value_name = "DIR")]
     dir: PathBuf,
@@ -75,34 +75,34 @@ struct Place {
 }
 
 #[derive(Debug, Args)]
-struct Leaf {
+struct LeafOptions {
     /// Validity in days
     #[arg(long, default_value_t = 365, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=AUTHORITY_DAYS as i64))]
     days: u32,
     #[command(flatten)]
-    place: Place,
+    place: OutputOptions,
 }
 
-fn failed(code: &'static Code, cause: impl ToString, fix: &str) -> Report {
-    Report::new(code, "cannot create the certificate", cause.to_string(), fix)
+fn failed(code: &'static Code, cause: impl ToString, fix: &str) -> Diagnostic {
+    Diagnostic::new(code, "cannot create the certificate", cause.to_string(), fix)
 }
 
-fn of_rcgen(e: rcgen::Error) -> Report {
+fn rcgen_error(e: rcgen::Error) -> Diagnostic {
     failed(error::INTERNAL, e, "check the names and the CA files")
 }
 
 impl Certs {
-    pub(super) fn run(self) -> Result<Output, Report> {
+    pub(super) fn run(self) -> Result<Output, Diagnostic> {
         match self.what {
-            What::Authority { place } => {
+            CertsCommand::Authority { place } => {
                 let params = authority()?;
-                let key = KeyPair::generate().map_err(of_rcgen)?;
-                let certificate = params.self_signed(&key).map_err(of_rcgen)?;
+                let key = KeyPair::generate().map_err(rcgen_error)?;
+                let certificate = params.self_signed(&key).map_err(rcgen_error)?;
                 place.write(AUTHORITY, &key, &certificate.pem())
             }
-            What::Node { names, out, leaf } => {
+            CertsCommand::Node { names, out, leaf } => {
                 let mut all = names.clone();
-                all.extend(NAMES_OF_EACH_NODE.iter().map(|n| (*n).to_owned()).filter(|n| !names.contains(n)));
+                all.extend(LOOPBACK_NAMES.iter().map(|n| (*n).to_owned()).filter(|n| !names.contains(n)));
                 let mut params = CertificateParams::new(all).map_err(|e| {
                     failed(
                         error::USAGE,
@@ -113,25 +113,25 @@ impl Certs {
                 params.extended_key_usages =
                     vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
                 let name = names.first().cloned().unwrap_or_default();
-                leaf.make(&out, name, params)
+                leaf.issue(&out, name, params)
             }
-            What::Client { name, leaf } => {
+            CertsCommand::Client { name, leaf } => {
                 let mut params = CertificateParams::default();
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
                 let file = name.clone();
-                leaf.make(&file, name, params)
+                leaf.issue(&file, name, params)
             }
         }
     }
 }
 
-fn named(name: String) -> DistinguishedName {
+fn common_name(name: String) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);
     subject
 }
 
-fn valid(params: &mut CertificateParams, days: u32) -> Result<(), Report> {
+fn set_validity(params: &mut CertificateParams, days: u32) -> Result<(), Diagnostic> {
     let now = OffsetDateTime::from_unix_timestamp(tls::now());
     let now = now.map_err(|e| failed(error::INTERNAL, e, "correct the system clock"))?;
     params.not_before = now - BACKDATED;
@@ -139,47 +139,51 @@ fn valid(params: &mut CertificateParams, days: u32) -> Result<(), Report> {
     Ok(())
 }
 
-fn authority() -> Result<CertificateParams, Report> {
+fn authority() -> Result<CertificateParams, Diagnostic> {
     // A random name distinguishes this CA from others in error messages.
     let number = getrandom::u32().map_err(|e| failed(error::INTERNAL, e, "retry the command"))?;
     let mut params = CertificateParams::default();
-    params.distinguished_name = named(format!("kvnode authority {number:08x}"));
+    params.distinguished_name = common_name(format!("kvnode authority {number:08x}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    valid(&mut params, AUTHORITY_DAYS)?;
+    set_validity(&mut params, AUTHORITY_DAYS)?;
     Ok(params)
 }
 
-impl Leaf {
-    fn make(&self, file: &str, name: String, mut params: CertificateParams) -> Result<Output, Report> {
-        params.distinguished_name = named(name);
+impl LeafOptions {
+    fn issue(&self, file: &str, name: String, mut params: CertificateParams) -> Result<Output, Diagnostic> {
+        params.distinguished_name = common_name(name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        valid(&mut params, self.days)?;
+        set_validity(&mut params, self.days)?;
         let read = |path: PathBuf| {
             let fix = "create a CA with 'kvnode certs authority', or pass its directory with --dir";
             fs::read_to_string(&path)
                 .map_err(|e| failed(error::FILE_UNREADABLE, format!("{}: {e}", path.display()), fix))
         };
         let [certificate, key] = self.place.paths(AUTHORITY);
-        let (certificate, key) = (read(certificate)?, KeyPair::from_pem(&read(key)?).map_err(of_rcgen)?);
-        let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(of_rcgen)?;
-        let key = KeyPair::generate().map_err(of_rcgen)?;
-        let made = params.signed_by(&key, &issuer).map_err(of_rcgen)?;
+        let (certificate, key) = (read(certificate)?, KeyPair::from_pem(&read(key)?).map_err(rcgen_error)?);
+        let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(rcgen_error)?;
+        let key = KeyPair::generate().map_err(rcgen_error)?;
+        let made = params.signed_by(&key, &issuer).map_err(rcgen_error)?;
         self.place.write(file, &key, &made.pem())
     }
 }
 
-impl Place {
+impl OutputOptions {
     /// The paths of a certificate and its key.
     fn paths(&self, name: &str) -> [PathBuf; 2] {
         [self.dir.join(format!("{name}.pem")), self.dir.join(format!("{name}-key.pem"))]
     }
 
-    fn write(&self, name: &str, key: &KeyPair, certificate: &str) -> Result<Output, Report> {
+    fn write(&self, name: &str, key: &KeyPair, certificate: &str) -> Result<Output, Diagnostic> {
         if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
-            let cause = format!("\"{}\" is not a valid file name", error::short(name));
-            return Err(failed(error::USAGE, cause, "choose another name, and pass the directory with --dir"));
+            let cause = format!("\"{}\" is not a valid file name", error::abbreviate(name));
+            return Err(failed(
+                error::USAGE,
+                cause,
+                "choose another name, and pass the directory with --dir",
+            ));
         }
         let [certificate_path, key_path] = self.paths(name);
         if let Some(there) = [&key_path, &certificate_path].into_iter().find(|p| !self.force && p.exists()) {

@@ -26,9 +26,9 @@ pub(super) use control::Deadline;
 pub(super) use exec::RunUnder;
 pub(super) use guard::{GRACE, Guard};
 
-use super::output::tell;
-use base::error::{Exit, Report};
-use control::{Channel, Event, Order};
+use super::output::print_stderr;
+use base::error::{Diagnostic, Exit};
+use control::{Channel, GuardCommand, GuardEvent};
 use exec::{cannot_run, this_program};
 use rustix::process::Signal;
 use signals::Signals;
@@ -77,12 +77,12 @@ impl Running {
         variables: &[(&str, String)],
         forward: Forward,
         deadline: Option<Deadline>,
-    ) -> Result<Running, Report> {
+    ) -> Result<Running, Diagnostic> {
         let start = || -> io::Result<Running> {
             let (signals, child_exits) = (Signals::new()?, unix::signal(SignalKind::child())?);
             let tree = Tree::adopt()?;
             let (guard, guard_stdin) = Channel::open()?;
-            guard.send(&Order::Deadline(deadline));
+            guard.send(&GuardCommand::Deadline(deadline));
             let mut process = this_program();
             process.args(["guard", "--"]).args(command).stdin(guard_stdin);
             process.envs(variables.iter().map(|(name, value)| (name, value))).spawn()?;
@@ -93,7 +93,7 @@ impl Running {
 
     /// Replaces the deadline.
     pub(super) fn extend(&self, deadline: Deadline) {
-        self.guard.send(&Order::Deadline(Some(deadline)));
+        self.guard.send(&GuardCommand::Deadline(Some(deadline)));
     }
 
     /// Whether the guard stopped the command because of its deadline.
@@ -107,13 +107,13 @@ impl Running {
             tokio::select! {
                 biased;
                 event = self.guard.receive() => match event {
-                    Some(Event::Exited(code)) => {
+                    Some(GuardEvent::Exited(code)) => {
                         self.exit_code = Some(code);
                         return Progress::Stopping;
                     }
-                    Some(Event::Expired) => self.has_expired = true,
-                    Some(Event::Warning(text)) => tell(text),
-                    Some(Event::Finished) => return Progress::Finished(self.exit()),
+                    Some(GuardEvent::Expired) => self.has_expired = true,
+                    Some(GuardEvent::Warning(text)) => print_stderr(text),
+                    Some(GuardEvent::Finished) => return Progress::Finished(self.exit()),
                     None => {
                         self.tree.kill().await;
                         return Progress::Finished(self.exit());
@@ -122,7 +122,7 @@ impl Running {
                 number = self.signals.next() => {
                     let is_stop = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].map(Signal::as_raw);
                     let to_group = self.forward == Forward::ToGroup && is_stop.contains(&number);
-                    self.guard.send(&Order::Signal { number, to_group });
+                    self.guard.send(&GuardCommand::Signal { number, to_group });
                     if number == Signal::TERM.as_raw() {
                         return Progress::Stopping;
                     }
@@ -144,7 +144,7 @@ impl Running {
 
     /// Stops the tree with SIGTERM, and with SIGKILL after [`GRACE`].
     pub(super) async fn stop(mut self) {
-        self.guard.send(&Order::Stop);
+        self.guard.send(&GuardCommand::Stop);
         self.finish().await;
     }
 

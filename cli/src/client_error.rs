@@ -1,14 +1,14 @@
 //! Converts client errors into diagnostics.
 
-use base::error::{self, Code, Report};
+use base::error::{self, Code, Diagnostic};
 use client::{Detail, Error};
 
 /// The diagnostic for a failed client operation.
-pub(super) fn report(e: Error) -> Report {
+pub(super) fn diagnose(e: Error) -> Diagnostic {
     match e {
         Error::CannotConnect { tried } => {
             let all: Vec<String> = tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
-            Report::new(
+            Diagnostic::new(
                 error::CANNOT_CONNECT,
                 "cannot connect to a server",
                 if all.is_empty() { "there is no endpoint".to_owned() } else { all.join("; ") },
@@ -24,9 +24,9 @@ pub(super) fn report(e: Error) -> Report {
     }
 }
 
-fn from_detail(d: Detail, otherwise: &'static Code) -> Report {
+fn from_detail(d: Detail, otherwise: &'static Code) -> Diagnostic {
     let code = error::lookup(&d.code).unwrap_or(otherwise);
-    let mut report = Report::new(code, d.message, d.cause, d.fix).with("endpoint", &d.endpoint);
+    let mut report = Diagnostic::new(code, d.message, d.cause, d.fix).with("endpoint", &d.endpoint);
     for (name, value) in d.metadata {
         if !matches!(name.as_str(), "code" | "cause" | "fix" | "outcome") {
             report = report.with(&name, value);
@@ -36,10 +36,10 @@ fn from_detail(d: Detail, otherwise: &'static Code) -> Report {
 }
 
 /// The diagnostic for a missing key.
-pub(super) fn not_found(key: &str) -> Report {
+pub(super) fn not_found(key: &str) -> Diagnostic {
     let name = error::key_text(key);
     let message = format!("key \"{name}\" not found");
     let fix = "check the spelling, or write it with 'kvnode put KEY VALUE'";
-    Report::new(error::KEY_NOT_FOUND, message, "it was never written or has been deleted", fix)
+    Diagnostic::new(error::KEY_NOT_FOUND, message, "it was never written or has been deleted", fix)
         .with("key", name)
 }

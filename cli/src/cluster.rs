@@ -1,10 +1,10 @@
 //! `status`, `members`, `ring`, `locate`, `leave`.
 
-use super::Target;
+use super::ClientOptions;
+use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
-use super::client_error::report;
-use base::error::{self, Exit, Report};
-use base::status::{self, address_of, id_of, phase_word, state_word};
+use base::error::{self, Diagnostic, Exit};
+use base::status::{self, address_of, id_of, phase_name, state_name};
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
@@ -43,10 +43,10 @@ pub(super) struct Leave {
 }
 
 impl Status {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
-        let s = target.connect().await?.status().await.map_err(report)?;
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let s = target.connect().await?.status().await.map_err(diagnose)?;
         let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
-        let phase = phase_word(s.phase);
+        let phase = phase_name(s.phase);
         let ring = if s.ring.is_empty() { "no ring" } else { &s.ring };
         let facts = [
             ("node", node.clone()),
@@ -72,7 +72,7 @@ impl Status {
         let mut plain = format!(
             "{}\nring {ring}\nnode {node} at {address}, {phase}, version {}, up {} s\n\
              {} using {} of {} bytes of memory on this node\n",
-            status::sentence(&s),
+            status::health_summary(&s),
             s.version,
             s.uptime_seconds,
             status::contents(s.keys, s.leases),
@@ -103,8 +103,8 @@ impl Status {
 }
 
 impl Members {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
-        let members = target.connect().await?.members().await.map_err(report)?;
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let members = target.connect().await?.members().await.map_err(diagnose)?;
         let mut table = Vec::new();
         for m in &members {
             let (id, overlay) = (id_of(m.node.as_ref()), address_of(m.node.as_ref()));
@@ -114,7 +114,7 @@ impl Members {
                 if m.is_self { format!("{id} *") } else { id.clone() },
                 overlay.clone(),
                 client.to_owned(),
-                state_word(m.state),
+                state_name(m.state),
                 m.keys.to_string(),
                 m.bytes.to_string(),
                 format!("{} ms", m.heard_ago_milliseconds),
@@ -129,8 +129,8 @@ impl Members {
 }
 
 impl Ring {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
-        let ring = target.connect().await?.ring().await.map_err(report)?;
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let ring = target.connect().await?.ring().await.map_err(diagnose)?;
         let mut table = Vec::new();
         for p in &ring.pieces {
             let (id, address) = (id_of(p.owner.as_ref()), address_of(p.owner.as_ref()));
@@ -150,8 +150,8 @@ impl Ring {
 }
 
 impl Locate {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
-        let l = target.connect().await?.locate(&self.key).await.map_err(report)?;
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let l = target.connect().await?.locate(&self.key).await.map_err(diagnose)?;
         let mut table = Vec::new();
         for r in &l.replicas {
             let (id, address) = (id_of(r.owner.as_ref()), address_of(r.owner.as_ref()));
@@ -170,16 +170,16 @@ impl Locate {
 }
 
 impl Leave {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         tokio::time::sleep(self.after).await;
         let (client, until) = (target.connect().await?, Instant::now() + target.timeout());
-        let mut is_clean = client.leave().await.map_err(report)?;
+        let mut is_clean = client.leave().await.map_err(diagnose)?;
         // The call returns after a while even if the handover is still in progress.
         while !is_clean && Instant::now() < until {
-            is_clean = client.leave().await.map_err(report)?;
+            is_clean = client.leave().await.map_err(diagnose)?;
         }
         if !is_clean {
-            return Err(Report::new(
+            return Err(Diagnostic::new(
                 error::LEAVE_UNCLEAN,
                 "the node is leaving, but has not yet handed over all of its data",
                 "other nodes did not take over its replicas in time",

@@ -1,9 +1,9 @@
 //! Commands on collections: `ls`, `watch`, and `get`, `put` and `del` with `--collection`.
 
-use super::output::{Format, Output, rows, tell};
-use super::client_error::report;
-use super::{Target, cannot_print, json};
-use base::error::{self, Exit, Report, key_text};
+use super::client_error::diagnose;
+use super::output::{Format, Output, print_stderr, rows};
+use super::{ClientOptions, cannot_print, json};
+use base::error::{self, Diagnostic, Exit, key_text};
 use clap::Args;
 use client::{
     Client, Collection, Compare, Condition, Deleted, Edit, EditOutcome, Entry, Item, Range, Revision, Span,
@@ -19,8 +19,8 @@ const PAGE_KEYS: u64 = 1000;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Reads a key of a collection, in the same form as a plain key.
-pub(super) async fn get(kv: &Client, collection: &str, key: &str) -> Result<Option<Entry>, Report> {
-    let item = kv.collection(collection).get(key).await.map_err(report)?;
+pub(super) async fn get(kv: &Client, collection: &str, key: &str) -> Result<Option<Entry>, Diagnostic> {
+    let item = kv.collection(collection).get(key).await.map_err(diagnose)?;
     Ok(item.and_then(|i| Some(Entry { value: i.value?, version: i.changed })))
 }
 
@@ -33,7 +33,7 @@ fn compare(key: &str, condition: Condition) -> Option<Compare> {
 }
 
 /// The error for a conditional write whose condition failed.
-fn refused(key: &str, condition: Condition, revision: u64) -> Report {
+fn condition_failed(key: &str, condition: Condition, revision: u64) -> Diagnostic {
     let name = key_text(key);
     let (code, message) = match condition {
         Condition::Absent => (error::KEY_EXISTS, format!("key \"{name}\" already exists")),
@@ -42,7 +42,7 @@ fn refused(key: &str, condition: Condition, revision: u64) -> Report {
         }
     };
     let cause = format!("the condition did not hold at revision {revision} of its collection");
-    Report::new(code, message, cause, "read the key again and retry with its current version")
+    Diagnostic::new(code, message, cause, "read the key again and retry with its current version")
         .with("key", name)
 }
 
@@ -53,15 +53,19 @@ pub(super) async fn put(
     (key, value): (&str, &Value),
     condition: Condition,
     ttl: Option<Duration>,
-) -> Result<u64, Report> {
+) -> Result<u64, Diagnostic> {
     let collection = kv.collection(collection);
     let lease = match ttl {
-        Some(ttl) => collection.grant(ttl).await.map_err(report)?,
+        Some(ttl) => collection.grant(ttl).await.map_err(diagnose)?,
         None => 0,
     };
     let edit = compare(key, condition).into_iter().fold(Edit::new(), Edit::when);
-    let edited = collection.edit(edit.put_with(key, value, lease)).await.map_err(report)?;
-    if edited.succeeded { Ok(edited.revision) } else { Err(refused(key, condition, edited.revision)) }
+    let edited = collection.edit(edit.put_with(key, value, lease)).await.map_err(diagnose)?;
+    if edited.succeeded {
+        Ok(edited.revision)
+    } else {
+        Err(condition_failed(key, condition, edited.revision))
+    }
 }
 
 /// Removes a key.
@@ -70,25 +74,25 @@ pub(super) async fn delete(
     collection: &str,
     key: &str,
     condition: Condition,
-) -> Result<Deleted, Report> {
+) -> Result<Deleted, Diagnostic> {
     let edit = compare(key, condition).into_iter().fold(Edit::new(), Edit::when).delete(Span::key(key));
-    let edited = kv.collection(collection).edit(edit).await.map_err(report)?;
+    let edited = kv.collection(collection).edit(edit).await.map_err(diagnose)?;
     if !edited.succeeded {
-        return Err(refused(key, condition, edited.revision));
+        return Err(condition_failed(key, condition, edited.revision));
     }
     let existed = edited.results.contains(&EditOutcome::Deleted(1));
     Ok(Deleted { existed, version: edited.revision })
 }
 
-fn shown(value: Option<&Value>) -> Json {
+fn value_json(value: Option<&Value>) -> Json {
     value.map_or(Json::Null, |v| json::to_json(&v.decode()))
 }
 
 /// Formats a value on one line: strings without control characters verbatim, anything else as JSON.
-fn in_line(value: Option<&Value>) -> String {
+fn single_line(value: Option<&Value>) -> String {
     match value.and_then(Value::as_str) {
         Some(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => shown(value).to_string(),
+        _ => value_json(value).to_string(),
     }
 }
 
@@ -97,7 +101,7 @@ fn item_json(item: &Item, has_value: bool) -> Json {
         "key": item.key, "created": item.created, "changed": item.changed, "puts": item.puts, "lease": item.lease,
     });
     if let (true, Some(object)) = (has_value, all.as_object_mut()) {
-        object.insert("value".to_owned(), shown(item.value.as_ref()));
+        object.insert("value".to_owned(), value_json(item.value.as_ref()));
     }
     all
 }
@@ -151,11 +155,11 @@ impl Ls {
         }
     }
 
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let kv = target.connect().await?;
         let Some(name) = &self.collection else { return list_collections(&kv).await };
         let collection = kv.collection(name);
-        let (items, revision, is_more) = self.read(&collection).await.map_err(report)?;
+        let (items, revision, is_more) = self.read(&collection).await.map_err(diagnose)?;
         let mut plain = String::new();
         let mut table = Vec::new();
         for item in &items {
@@ -163,7 +167,7 @@ impl Ls {
             let mut row = vec![key.clone(), item.changed.to_string(), format!("{:x}", item.lease)];
             plain.push_str(&key);
             if self.values {
-                let value = in_line(item.value.as_ref());
+                let value = single_line(item.value.as_ref());
                 plain.push('\t');
                 plain.push_str(&value);
                 row.push(value);
@@ -185,17 +189,17 @@ impl Ls {
     }
 }
 
-async fn list_collections(kv: &Client) -> Result<Output, Report> {
-    let (all, is_whole) = kv.collections().await.map_err(report)?;
+async fn list_collections(kv: &Client) -> Result<Output, Diagnostic> {
+    let (all, is_complete) = kv.collections().await.map_err(diagnose)?;
     let plain: String = all.iter().map(|c| format!("{}\n", key_text(&c.name))).collect();
     let row = |c: &Summary| {
         vec![key_text(&c.name), c.keys.to_string(), c.leases.to_string(), c.revision.to_string()]
     };
     let one = |c: &Summary| json!({ "name": c.name, "keys": c.keys, "leases": c.leases, "revision": c.revision, "bytes": c.bytes });
-    let json = json!({ "collections": all.iter().map(one).collect::<Vec<_>>(), "is_whole": is_whole });
+    let json = json!({ "collections": all.iter().map(one).collect::<Vec<_>>(), "is_whole": is_complete });
     let table = rows(&["COLLECTION", "KEYS", "LEASES", "REVISION"], all.iter().map(row).collect());
     let mut output = Output::new(plain, json, table);
-    if !is_whole {
+    if !is_complete {
         output.notes.push("there may be more: some members did not return a complete list".to_owned());
     } else if all.is_empty() {
         output.notes.push("no collections; 'kvnode put KEY VALUE --collection NAME' creates one".to_owned());
@@ -239,7 +243,7 @@ fn revision_text(revision: &Revision, format: Format) -> String {
     for event in &revision.events {
         let key = key_text(&event.item.key);
         let (verb, value) = match &event.item.value {
-            Some(value) => ("put", in_line(Some(value))),
+            Some(value) => ("put", single_line(Some(value))),
             None => ("del", String::new()),
         };
         let line = match format {
@@ -253,7 +257,7 @@ fn revision_text(revision: &Revision, format: Format) -> String {
 }
 
 /// Prints and flushes. Returns false if the reader has closed the pipe.
-fn print_now(text: &str) -> Result<bool, Report> {
+fn print_now(text: &str) -> Result<bool, Diagnostic> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),
@@ -263,11 +267,11 @@ fn print_now(text: &str) -> Result<bool, Report> {
 }
 
 impl Watch {
-    pub(super) async fn run(self, target: &Target, format: Format) -> Result<Exit, Report> {
+    pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
         let collection = target.connect().await?.collection(&self.collection);
         let watch = collection.watch(Span::prefix(&self.prefix), self.from).await;
-        let mut watch = watch.map_err(report)?;
-        tell(format!("watching from revision {} on", watch.position()));
+        let mut watch = watch.map_err(diagnose)?;
+        print_stderr(format!("watching from revision {} on", watch.position()));
         if format == Format::Table {
             print_now(&format!("{:<10}  {:<3}  {:<30}  VALUE\n", "REVISION", "", "KEY"))?;
         }
@@ -281,18 +285,18 @@ impl Watch {
                     left -= 1;
                 }
                 Err(e @ (client::Error::Unavailable(_) | client::Error::CannotConnect { .. })) => {
-                    tell(format!("no node answers; retrying: {e}"));
+                    print_stderr(format!("no node answers; retrying: {e}"));
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(e @ client::Error::Unknown(_)) => {
                     let fix = format!("check 'kvnode status', then resume with --from {}", watch.position());
-                    return Err(Report {
+                    return Err(Diagnostic {
                         message: "the watch has ended: no node answers".into(),
                         fix,
-                        ..report(e)
+                        ..diagnose(e)
                     });
                 }
-                Err(e) => return Err(report(e)),
+                Err(e) => return Err(diagnose(e)),
             }
         }
         Ok(Exit::Done)

@@ -10,23 +10,23 @@
 //! 4. Anything that may not have been copied produces a warning and exit code 8.
 
 mod collections;
+mod keys;
 mod leases;
 mod listing;
-mod keys;
 mod progress;
 mod reader;
 mod writer;
 
+use super::client_error::diagnose;
 use super::output::{Output, rows};
-use super::client_error::report;
-use super::{Target, endpoint};
-use base::error::{self, Exit, Report};
+use super::{ClientOptions, endpoint};
+use base::error::{self, Diagnostic, Exit};
 use clap::Args;
 use client::Client;
-use collections::Collections;
-use listing::{Expiry, Listing, Ring};
-use keys::{Fate, Mover, Work};
-use progress::Progress;
+use collections::CollectionCopier;
+use keys::{KeyCopier, KeyOutcome, KeyTask};
+use listing::{Expiry, KeyScanner, Listing};
+use progress::ProgressBar;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,12 +34,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-const PARALLEL: usize = 8;
+const BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Limits on a batch's keys and value bytes. The last value may exceed the byte limit.
 const BATCH_KEYS_MAX: usize = 100;
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 /// Bounds the catch-up passes over a source that is written continuously.
-const LOOKS_MAX: usize = 10;
+const PASSES_MAX: usize = 10;
 
 /// Copy all keys, collections and leases from one ring to another.
 ///
@@ -69,7 +69,7 @@ pub(super) struct Copy {
 
 /// The copy state of every plain key.
 #[derive(Debug, Default)]
-struct Tally {
+struct KeyLedger {
     /// Copied keys, with their source and destination versions.
     copied: BTreeMap<String, (u64, u64)>,
     /// Keys that already had the same value, with their source and destination versions.
@@ -99,9 +99,9 @@ struct Counts {
     leases: usize,
 }
 
-impl Tally {
+impl KeyLedger {
     /// Its totals, with those of the collections.
-    async fn counts(&self, collections: &Collections) -> Counts {
+    async fn counts(&self, collections: &CollectionCopier) -> Counts {
         let mut counts = Counts {
             copied: self.copied.len(),
             skipped: self.skipped.len(),
@@ -123,19 +123,21 @@ impl Tally {
     }
 
     /// Records the outcome for a key.
-    fn note(&mut self, work: Work, is_first: bool, fate: Fate) {
-        let (key, was_there) = (work.key, work.known > 0);
-        let source = match fate {
-            Fate::Unchanged => return,
-            Fate::Copied { source, .. } | Fate::There { source, .. } | Fate::Differs { source } => source,
+    fn record(&mut self, work: KeyTask, is_first: bool, outcome: KeyOutcome) {
+        let (key, was_there) = (work.key, work.handled_version > 0);
+        let source = match outcome {
+            KeyOutcome::Unchanged => return,
+            KeyOutcome::Copied { source, .. }
+            | KeyOutcome::AlreadyPresent { source, .. }
+            | KeyOutcome::Differs { source } => source,
             // A lagging replica may still list a key that was deleted earlier.
-            Fate::Gone if !was_there => {
-                self.gone.insert(key, work.seen);
+            KeyOutcome::Gone if !was_there => {
+                self.gone.insert(key, work.listed_version);
                 return;
             }
-            Fate::Gone => work.seen.max(work.known),
+            KeyOutcome::Gone => work.listed_version.max(work.handled_version),
         };
-        if was_there || !is_first || source != work.seen {
+        if was_there || !is_first || source != work.listed_version {
             self.changed.insert(key.clone());
         }
         let was_copied = self.copied.remove(&key).is_some();
@@ -143,15 +145,19 @@ impl Tally {
             one.remove(&key);
         }
         self.skipped.remove(&key);
-        match fate {
-            Fate::Copied { there, bytes, .. } => {
+        match outcome {
+            KeyOutcome::Copied { destination: there, bytes, .. } => {
                 self.bytes += bytes;
                 self.copied.insert(key, (source, there));
             }
-            Fate::There { there, .. } if was_copied => drop(self.copied.insert(key, (source, there))),
-            Fate::There { there, .. } => drop(self.skipped.insert(key, (source, there))),
-            Fate::Differs { .. } => drop(self.differing.insert(key, source)),
-            Fate::Gone | Fate::Unchanged => {
+            KeyOutcome::AlreadyPresent { destination: there, .. } if was_copied => {
+                self.copied.insert(key, (source, there));
+            }
+            KeyOutcome::AlreadyPresent { destination: there, .. } => {
+                self.skipped.insert(key, (source, there));
+            }
+            KeyOutcome::Differs { .. } => drop(self.differing.insert(key, source)),
+            KeyOutcome::Gone | KeyOutcome::Unchanged => {
                 self.removed += 1;
                 self.gone.insert(key, source);
             }
@@ -160,31 +166,38 @@ impl Tally {
 }
 
 /// The keys to copy or delete after a scan of the source.
-fn work_of(tally: &Tally, listing: &Listing) -> Vec<Work> {
+fn plan_pass(ledger: &KeyLedger, listing: &Listing) -> Vec<KeyTask> {
     let there = listing.keys.iter().filter_map(|(key, held)| {
-        let known = tally.known(key);
+        let known = ledger.known(key);
         // A replica may be behind what was read from a quorum.
         let is_news = known.is_none_or(|(source, _)| held.version > source);
-        is_news.then(|| Work {
+        is_news.then(|| KeyTask {
             key: key.clone(),
-            seen: held.version,
+            listed_version: held.version,
             bytes: held.bytes,
             expiry: held.expiry,
-            known: known.map_or(0, |k| k.0),
-            ours: known.and_then(|k| k.1),
+            handled_version: known.map_or(0, |k| k.0),
+            destination_version: known.and_then(|k| k.1),
         })
     });
-    let all = tally.copied.iter().chain(&tally.skipped);
+    let all = ledger.copied.iter().chain(&ledger.skipped);
     let lost = all.filter(|(key, _)| !listing.keys.contains_key(*key));
     let gone = lost.map(|(key, (known, there))| {
         let (key, known, ours) = (key.clone(), *known, Some(*there));
-        Work { key, seen: 0, bytes: 0, expiry: Expiry::Unknown, known, ours }
+        KeyTask {
+            key,
+            listed_version: 0,
+            bytes: 0,
+            expiry: Expiry::Unknown,
+            handled_version: known,
+            destination_version: ours,
+        }
     });
     there.chain(gone).collect()
 }
 
-fn batches(work: Vec<Work>) -> Vec<Vec<Work>> {
-    let mut all: Vec<Vec<Work>> = Vec::new();
+fn batches(work: Vec<KeyTask>) -> Vec<Vec<KeyTask>> {
+    let mut all: Vec<Vec<KeyTask>> = Vec::new();
     let mut bytes = BATCH_BYTES_MAX;
     for w in work {
         match all.last_mut().filter(|b| b.len() < BATCH_KEYS_MAX && bytes < BATCH_BYTES_MAX) {
@@ -201,57 +214,67 @@ fn batches(work: Vec<Work>) -> Vec<Vec<Work>> {
     all
 }
 
-async fn connect(endpoints: &[String], target: &Target) -> Result<Client, Report> {
+async fn connect(endpoints: &[String], target: &ClientOptions) -> Result<Client, Diagnostic> {
     let builder = target.client(endpoints.to_vec()).connections(2);
     // A batch spans many partitions, so it goes to the given endpoints rather than to a leader.
-    builder.routes_to_home(false).connect().await.map_err(report)
+    builder.routes_to_home(false).connect().await.map_err(diagnose)
 }
 
 /// The id of the ring that a client is connected to.
-async fn ring_of(client: &Client, flag: &str) -> Result<String, Report> {
-    let ring = client.status().await.map_err(report)?.ring;
+async fn ring_of(client: &Client, flag: &str) -> Result<String, Diagnostic> {
+    let ring = client.status().await.map_err(diagnose)?.ring;
     if ring.is_empty() {
         let message = format!("the node given by --{flag} is not in a ring");
-        return Err(Report::new(error::NODE_NOT_READY, message, "it has not joined yet", "use another node"));
+        return Err(Diagnostic::new(
+            error::NODE_NOT_READY,
+            message,
+            "it has not joined yet",
+            "use another node",
+        ));
     }
     Ok(ring)
 }
 
 impl Copy {
-    pub(super) async fn run(self, target: &Target, shows_progress: bool) -> Result<Output, Report> {
+    pub(super) async fn run(
+        self,
+        target: &ClientOptions,
+        shows_progress: bool,
+    ) -> Result<Output, Diagnostic> {
         let mut read = target.clone();
         read.token = self.from_token.clone().or(read.token);
         let (from, to) = (connect(&self.from, &read).await?, connect(&self.to, target).await?);
         let rings = (ring_of(&from, "from").await?, ring_of(&to, "to").await?);
         if rings.0 == rings.1 {
-            return Err(Report::new(
+            return Err(Diagnostic::new(
                 error::USAGE,
                 "a ring cannot be copied into itself",
                 format!("both addresses belong to ring {}", rings.0),
                 "pass a node of another ring with --to",
             ));
         }
-        let source = Ring::new(from.clone(), &self.from, read);
-        let (began, mut tally, mut warnings) = (Instant::now(), Tally::default(), Vec::new());
+        let source = KeyScanner::new(from.clone(), &self.from, read);
+        let (began, mut ledger, mut warnings) = (Instant::now(), KeyLedger::default(), Vec::new());
         let expiring_there = Arc::new(self.expiring_keys(&to, target).await);
-        let mut collections = Collections::new(from.clone(), to.clone(), self.overwrite);
-        let mover = Mover { from, to, overwrites: self.overwrite, expiring_there };
-        let mut progress = Progress::new(shows_progress);
-        let mut looks = 0;
+        let mut collections = CollectionCopier::new(from.clone(), to.clone(), self.overwrite);
+        let copier =
+            KeyCopier { from, to, overwrites: self.overwrite, expiring_at_destination: expiring_there };
+        let mut progress = ProgressBar::new(shows_progress);
+        let mut passes = 0;
         let (is_settled, listing) = loop {
             let listing = source.list().await?;
-            let work = work_of(&tally, &listing);
-            looks += 1;
+            let work = plan_pass(&ledger, &listing);
+            passes += 1;
             let has_keys_settled = work.is_empty();
             let pass = async {
-                move_all(&mover, work, &mut tally, &mut progress, looks == 1).await?;
+                copy_all(&copier, work, &mut ledger, &mut progress, passes == 1).await?;
                 collections.sync().await
             };
             let is_settled = match pass.await {
                 Ok(have_collections_settled) => has_keys_settled && have_collections_settled,
-                Err(why) => return Err(interrupted(why, &tally.counts(&collections).await)),
+                Err(why) => return Err(interrupted(why, &ledger.counts(&collections).await)),
             };
-            if is_settled || looks > LOOKS_MAX {
+            if is_settled || passes > PASSES_MAX {
                 break (is_settled, listing);
             }
         };
@@ -271,13 +294,13 @@ impl Copy {
                     .to_owned(),
             );
         }
-        Ok(result(&tally.counts(&collections).await, rings, began.elapsed(), is_settled, warnings))
+        Ok(result(&ledger.counts(&collections).await, rings, began.elapsed(), is_settled, warnings))
     }
 
     /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if
     /// they cannot be listed: a copy needs to reach only one node of the destination.
-    async fn expiring_keys(&self, to: &Client, target: &Target) -> BTreeSet<String> {
-        let listing = Ring::new(to.clone(), &self.to, target.clone()).look().await.unwrap_or_default();
+    async fn expiring_keys(&self, to: &Client, target: &ClientOptions) -> BTreeSet<String> {
+        let listing = KeyScanner::new(to.clone(), &self.to, target.clone()).scan().await.unwrap_or_default();
         let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
         expiring.map(|(key, _)| key).collect()
     }
@@ -287,10 +310,10 @@ fn keys(n: usize) -> String {
     if n == 1 { "1 key".to_owned() } else { format!("{n} keys") }
 }
 
-fn interrupted(why: Report, counts: &Counts) -> Report {
+fn interrupted(why: Diagnostic, counts: &Counts) -> Diagnostic {
     let fix = format!("{}; then run the same command again to resume", why.fix);
     let message = format!("the copy was interrupted: {}", why.message);
-    Report { fix, message, ..why }.with("copied", counts.copied).with("skipped", counts.skipped)
+    Diagnostic { fix, message, ..why }.with("copied", counts.copied).with("skipped", counts.skipped)
 }
 
 fn result(
@@ -343,31 +366,31 @@ fn result(
 }
 
 /// Copies the keys to the destination, with several batches in flight.
-async fn move_all(
-    mover: &Mover,
-    work: Vec<Work>,
-    tally: &mut Tally,
-    progress: &mut Progress,
+async fn copy_all(
+    copier: &KeyCopier,
+    work: Vec<KeyTask>,
+    ledger: &mut KeyLedger,
+    progress: &mut ProgressBar,
     is_first: bool,
-) -> Result<(), Report> {
+) -> Result<(), Diagnostic> {
     progress.begin(work.len(), is_first);
     let mut running = JoinSet::new();
     let mut waiting = batches(work).into_iter();
     loop {
-        while running.len() < PARALLEL
+        while running.len() < BATCHES_IN_FLIGHT_MAX
             && let Some(batch) = waiting.next()
         {
-            let mover = mover.clone();
-            running.spawn(async move { mover.take(batch).await });
+            let copier = copier.clone();
+            running.spawn(async move { copier.copy_batch(batch).await });
         }
         let Some(done) = running.join_next().await else { return Ok(()) };
         let ended = |e: tokio::task::JoinError| {
-            Report::new(error::INTERNAL, "a copy task failed", e.to_string(), "run the command again")
+            Diagnostic::new(error::INTERNAL, "a copy task failed", e.to_string(), "run the command again")
         };
         let done = done.map_err(ended)??;
         progress.add(done.len());
-        for (work, fate) in done {
-            tally.note(work, is_first, fate);
+        for (work, outcome) in done {
+            ledger.record(work, is_first, outcome);
         }
     }
 }
@@ -375,60 +398,74 @@ async fn move_all(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use listing::Held;
+    use listing::ListedKey;
 
     fn listing(keys: &[(&str, u64)]) -> Listing {
         let held = |(k, version): &(&str, u64)| {
-            ((*k).to_owned(), Held { version: *version, bytes: 10, expiry: Expiry::Never })
+            ((*k).to_owned(), ListedKey { version: *version, bytes: 10, expiry: Expiry::Never })
         };
         Listing { keys: keys.iter().map(held).collect() }
     }
 
     /// Simulates a pass with the given outcome for each key, and returns the keys it handled.
-    fn look(tally: &mut Tally, keys: &[(&str, u64)], is_first: bool, fate: fn(&Work) -> Fate) -> Vec<String> {
-        let work = work_of(tally, &listing(keys));
+    fn run_pass(
+        ledger: &mut KeyLedger,
+        keys: &[(&str, u64)],
+        is_first: bool,
+        outcome: fn(&KeyTask) -> KeyOutcome,
+    ) -> Vec<String> {
+        let work = plan_pass(ledger, &listing(keys));
         let keys = work.iter().map(|w| w.key.clone()).collect();
         for w in work {
-            let fate = fate(&w);
-            tally.note(w, is_first, fate);
+            let outcome = outcome(&w);
+            ledger.record(w, is_first, outcome);
         }
         keys
     }
 
-    fn copied(w: &Work) -> Fate {
-        Fate::Copied { source: w.seen, there: 70, bytes: 10 }
+    fn copied(w: &KeyTask) -> KeyOutcome {
+        KeyOutcome::Copied { source: w.listed_version, destination: 70, bytes: 10 }
     }
 
-    fn counts(t: &Tally) -> [usize; 5] {
+    fn counts(t: &KeyLedger) -> [usize; 5] {
         [t.copied.len(), t.skipped.len(), t.changed.len(), t.removed, t.differing.len()]
     }
 
     #[test]
-    fn what_changed_at_the_source_is_done_again_and_counted_once() {
-        let mut t = Tally::default();
+    fn changed_keys_are_copied_again_and_counted_once() {
+        let mut t = KeyLedger::default();
         let first = [("a", 3), ("b", 4), ("c", 5), ("d", 6)];
-        let fate = |w: &Work| match w.key.as_str() {
+        let outcome = |w: &KeyTask| match w.key.as_str() {
             "a" => copied(w),
-            "b" => Fate::There { source: 4, there: 71 },
-            "c" => Fate::Differs { source: 5 },
-            _ => Fate::Gone,
+            "b" => KeyOutcome::AlreadyPresent { source: 4, destination: 71 },
+            "c" => KeyOutcome::Differs { source: 5 },
+            _ => KeyOutcome::Gone,
         };
-        assert_eq!(look(&mut t, &first, true, fate), ["a", "b", "c", "d"]);
+        assert_eq!(run_pass(&mut t, &first, true, outcome), ["a", "b", "c", "d"]);
         assert_eq!(counts(&t), [1, 1, 0, 0, 1]);
-        assert!(look(&mut t, &first, false, copied).is_empty());
+        assert!(run_pass(&mut t, &first, false, copied).is_empty());
         // A single lagging replica causes no work.
-        assert!(look(&mut t, &[("a", 2), ("b", 4), ("c", 5)], false, copied).is_empty());
-        let fate = |w: &Work| if w.seen == 0 { Fate::Gone } else { copied(w) };
-        assert_eq!(look(&mut t, &[("a", 9), ("c", 5), ("d", 6), ("e", 1)], false, fate), ["a", "e", "b"]);
+        assert!(run_pass(&mut t, &[("a", 2), ("b", 4), ("c", 5)], false, copied).is_empty());
+        let outcome = |w: &KeyTask| if w.listed_version == 0 { KeyOutcome::Gone } else { copied(w) };
+        assert_eq!(
+            run_pass(&mut t, &[("a", 9), ("c", 5), ("d", 6), ("e", 1)], false, outcome),
+            ["a", "e", "b"]
+        );
         assert_eq!(counts(&t), [2, 0, 3, 1, 1]);
-        assert!(look(&mut t, &[("a", 9), ("b", 4), ("c", 5), ("e", 1)], false, fate).is_empty());
+        assert!(run_pass(&mut t, &[("a", 9), ("b", 4), ("c", 5), ("e", 1)], false, outcome).is_empty());
     }
 
     #[test]
     fn batches_are_bounded_in_keys_and_bytes() {
-        let work =
-            |bytes| Work { key: "k".into(), seen: 1, bytes, expiry: Expiry::Never, known: 0, ours: None };
-        let sizes = |w: Vec<Work>| batches(w).iter().map(Vec::len).collect::<Vec<_>>();
+        let work = |bytes| KeyTask {
+            key: "k".into(),
+            listed_version: 1,
+            bytes,
+            expiry: Expiry::Never,
+            handled_version: 0,
+            destination_version: None,
+        };
+        let sizes = |w: Vec<KeyTask>| batches(w).iter().map(Vec::len).collect::<Vec<_>>();
         assert_eq!(sizes((0..250).map(|_| work(1)).collect()), [100, 100, 50]);
         assert_eq!(sizes(vec![work(5 << 20), work(1), work(BATCH_BYTES_MAX), work(2)]), [1, 2, 1]);
     }

@@ -1,9 +1,9 @@
 //! `dissolve`: resolves a split brain in which both rings have data.
 
-use super::Target;
+use super::ClientOptions;
+use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
-use super::client_error::report;
-use base::error::{self, Exit, Report};
+use base::error::{self, Diagnostic, Exit};
 use clap::Args;
 use serde_json::json;
 
@@ -27,11 +27,11 @@ pub(super) struct Dissolve {
 }
 
 impl Dissolve {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let ring = self.ring.as_deref().filter(|_| self.yes);
-        let r = target.connect().await?.dissolve(ring).await.map_err(report)?;
+        let r = target.connect().await?.dissolve(ring).await.map_err(diagnose)?;
         if let Some(named) = self.ring.filter(|n| !r.executed && *n != r.ring) {
-            return Err(Report::new(
+            return Err(Diagnostic::new(
                 error::DISSOLVE_REFUSED,
                 "the ring was not dissolved",
                 format!("the node is a member of ring {}, not of {named}", r.ring),

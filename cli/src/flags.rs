@@ -1,7 +1,7 @@
 //! The server's flags, generated from the settings table.
 
-use base::config::{Layers, SETTINGS, SHARED, environment, files, said};
-use base::error::Report;
+use base::config::{Layers, SETTINGS, SHARED_SETTINGS, env_value, environment, files};
+use base::error::Diagnostic;
 use base::text::trimmed;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
@@ -19,14 +19,14 @@ pub(super) struct ServerFlags {
 impl ServerFlags {
     /// The name of a server-only flag, if any was given.
     pub(super) fn first(&self) -> Option<&'static str> {
-        self.values.keys().find(|name| !SHARED.contains(name)).copied()
+        self.values.keys().find(|name| !SHARED_SETTINGS.contains(name)).copied()
     }
 
     /// The TLS files for a client command, from flags or the environment.
     pub(super) fn files(&self, env: &BTreeMap<String, String>) -> Files {
         let variable = |name: &str| {
             let setting = SETTINGS.iter().find(|s| s.name == name)?;
-            setting.env.iter().find_map(|v| said(env, v))
+            setting.env.iter().find_map(|v| env_value(env, v))
         };
         files(|name| match self.values.get(name) {
             Some(flag) => trimmed(flag).to_owned(),
@@ -35,13 +35,17 @@ impl ServerFlags {
     }
 
     /// Resolves the settings from flags, environment and file.
-    pub(super) fn layers(&self) -> Result<Layers, Report> {
+    pub(super) fn layers(&self) -> Result<Layers, Diagnostic> {
         self.layers_in(&environment()?, Path::new(""))
     }
 
     /// Resolves the settings for a process with the given environment and working directory.
-    pub(super) fn layers_in(&self, env: &BTreeMap<String, String>, folder: &Path) -> Result<Layers, Report> {
-        let path = self.config.clone().or_else(|| said(env, "KVNODE_CONFIG").map(PathBuf::from));
+    pub(super) fn layers_in(
+        &self,
+        env: &BTreeMap<String, String>,
+        folder: &Path,
+    ) -> Result<Layers, Diagnostic> {
+        let path = self.config.clone().or_else(|| env_value(env, "KVNODE_CONFIG").map(PathBuf::from));
         Layers::resolve(&self.values, env, path.map(|p| folder.join(p)).as_deref())
     }
 }
@@ -61,7 +65,7 @@ impl Args for ServerFlags {
                 if !s.default.is_empty() && s.value_name.is_some() {
                     help.push_str(&format!(" [default: {}]", s.default));
                 }
-                let is_shared = SHARED.contains(&s.name);
+                let is_shared = SHARED_SETTINGS.contains(&s.name);
                 let heading = if is_shared { "Certificates" } else { "Server" };
                 let arg = Arg::new(s.name).long(s.name).help(help).help_heading(heading).global(is_shared);
                 cmd.arg(match s.value_name {

@@ -2,14 +2,14 @@
 
 use super::flags::ServerFlags;
 use super::output::{Output, rows};
-use super::{Target, local_node};
+use super::{ClientOptions, local_node};
 use base::config::{Host, Settings};
-use base::error::{Exit, Report};
+use base::error::{Diagnostic, Exit};
 use clap::Args;
 use serde_json::json;
 use std::io;
 use std::time::Duration;
-use tls::{Files, Stream};
+use tls::{Files, MaybeTlsStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Healthcheck {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         // Without an endpoint, use the local node's address, or the one that this environment would configure.
         let settings = || match local_node::server_layers() {
             Some(layers) => Settings::from_layers(&layers),
@@ -50,18 +50,18 @@ impl Healthcheck {
             },
             None => {
                 let settings = settings()?;
-                (settings.client_addr_here().to_string(), settings.security.map(|s| s.files))
+                (settings.local_client_addr().to_string(), settings.security.map(|s| s.files))
             }
         };
         let timeout = target.timeout.unwrap_or(TIMEOUT);
         let path = if self.live { "/livez" } else { "/readyz?verbose" };
-        let answer = match tokio::time::timeout(timeout, ask(&endpoint, path, files)).await {
+        let answer = match tokio::time::timeout(timeout, probe(&endpoint, path, files)).await {
             Ok(Ok(answer)) => answer,
             // A restart would not fix an expired certificate. It would stop every node and lose the ring's data.
             Ok(Err(e)) if self.live && tls::explain(&e, || None, "its certificate").is_some() => {
-                (true, format!("{endpoint} is not checked further: {}\n", explained(e)))
+                (true, format!("{endpoint} is not checked further: {}\n", explain_tls_error(e)))
             }
-            Ok(Err(e)) => (false, format!("cannot probe {endpoint}: {}\n", explained(e))),
+            Ok(Err(e)) => (false, format!("cannot probe {endpoint}: {}\n", explain_tls_error(e))),
             Err(_) => (false, format!("{endpoint} did not answer within {:?}\n", timeout)),
         };
         let (is_ready, text) = answer;
@@ -106,9 +106,9 @@ async fn awaits_names(settings: &Settings) -> bool {
 }
 
 /// Connects without verifying the certificate's host name, since the probe sends no secrets.
-async fn connect(endpoint: &str, files: Option<Files>) -> io::Result<Stream> {
+async fn connect(endpoint: &str, files: Option<Files>) -> io::Result<MaybeTlsStream> {
     let socket = TcpStream::connect(endpoint).await?;
-    let Some(files) = files else { return Ok(Stream::Plain(socket)) };
+    let Some(files) = files else { return Ok(MaybeTlsStream::Plain(socket)) };
     // The key may be readable only by the node, which may not require a client certificate anyway.
     let credentials = files.load().or_else(|_| Files { ca: files.ca.clone(), ..Files::default() }.load());
     let config = credentials.and_then(|c| c.to_node(&["http/1.1"])).map_err(io::Error::other)?;
@@ -116,7 +116,7 @@ async fn connect(endpoint: &str, files: Option<Files>) -> io::Result<Stream> {
 }
 
 /// Adds the cause and fix to a TLS error. Other errors pass through unchanged.
-pub(super) fn explained(e: io::Error) -> io::Error {
+pub(super) fn explain_tls_error(e: io::Error) -> io::Error {
     match tls::explain(&e, || None, "its certificate") {
         Some(cause) => io::Error::other(format!("{cause}; {}", cause.fix())),
         None => e,
@@ -124,7 +124,7 @@ pub(super) fn explained(e: io::Error) -> io::Error {
 }
 
 /// Returns whether `path` responds with 200, and the response body.
-async fn ask(endpoint: &str, path: &str, files: Option<Files>) -> io::Result<(bool, String)> {
+async fn probe(endpoint: &str, path: &str, files: Option<Files>) -> io::Result<(bool, String)> {
     let mut stream = connect(endpoint, files).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;

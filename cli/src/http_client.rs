@@ -9,7 +9,7 @@ use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use tls::Stream;
+use tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinSet;
 
@@ -23,7 +23,7 @@ pub(super) struct Response {
 }
 
 /// Sends `GET path` with `host` as the Host header. It has no timeout of its own and follows no redirect.
-pub(super) async fn get(stream: Stream, host: &str, path: &str) -> io::Result<Response> {
+pub(super) async fn get(stream: MaybeTlsStream, host: &str, path: &str) -> io::Result<Response> {
     let request = Request::get(path)
         .header(HOST, host)
         .header(USER_AGENT, concat!("kvnode/", env!("CARGO_PKG_VERSION")))
@@ -77,7 +77,7 @@ fn io_error(e: hyper::Error) -> io::Error {
 /// Delays reading until the request is being written. Minimal servers such as `nc -l` answer as soon as they accept, and
 /// hyper fails on a response that arrives before its request.
 struct WriteFirst {
-    stream: Stream,
+    stream: MaybeTlsStream,
     has_written: bool,
     reader: Option<Waker>,
 }
@@ -127,7 +127,7 @@ mod tests {
         server.write_all(b"HTTP/1.0 200 OK\n\nall is well").await.unwrap();
         server.shutdown().await.unwrap();
         client.readable().await.unwrap();
-        let response = get(Stream::Plain(client), "web", "/").await.unwrap();
+        let response = get(MaybeTlsStream::Plain(client), "web", "/").await.unwrap();
         assert_eq!(response.status, StatusCode::OK);
         assert_eq!(response.body(3).await.unwrap(), b"all");
     }

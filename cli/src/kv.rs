@@ -1,9 +1,9 @@
 //! `get`, `put`, `del`, `cas`, `incr`.
 
+use super::client_error::{diagnose, not_found};
 use super::output::{Output, rows};
-use super::client_error::{not_found, report};
-use super::{Target, collection, json};
-use base::error::{self, Report};
+use super::{ClientOptions, collection, json};
+use base::error::{self, Diagnostic};
 use base::text::decode;
 use clap::Args;
 use client::{Client, Condition, Data, Error, Value};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Reads a file, or stdin if the path is `-`.
-fn read_file(path: &Path) -> Result<Vec<u8>, Report> {
+fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
     let mut bytes = Vec::new();
     let read = match path.as_os_str().to_str() {
         Some("-") => std::io::stdin().lock().read_to_end(&mut bytes),
@@ -21,15 +21,20 @@ fn read_file(path: &Path) -> Result<Vec<u8>, Report> {
     };
     read.map(|_| bytes).map_err(|e| {
         let message = format!("cannot read {}", path.display());
-        Report::new(error::FILE_UNREADABLE, message, e.to_string(), "pass a readable file, or '-' for stdin")
+        Diagnostic::new(
+            error::FILE_UNREADABLE,
+            message,
+            e.to_string(),
+            "pass a readable file, or '-' for stdin",
+        )
     })
 }
 
 /// Reads a file or stdin as text, without lossy decoding.
-pub(super) fn read_text(path: &Path) -> Result<String, Report> {
+pub(super) fn read_text(path: &Path) -> Result<String, Diagnostic> {
     decode(&read_file(path)?).map_err(|e| {
         let message = format!("{} is not UTF-8 text", path.display());
-        Report::new(error::FILE_UNREADABLE, message, e.to_string(), e.fix())
+        Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), e.fix())
     })
 }
 
@@ -39,8 +44,8 @@ pub(super) fn text_as_bytes(value: &Value) -> Option<Value> {
 }
 
 /// Describes a value for an error message: `the string "5"`.
-fn named(value: &Value) -> String {
-    let shown = error::short(&json::to_json(&value.decode()).to_string());
+fn describe_value(value: &Value) -> String {
+    let shown = error::abbreviate(&json::to_json(&value.decode()).to_string());
     match value.type_name() {
         "string" => format!("the string {shown}"),
         kind => format!("{shown}, of type {kind}"),
@@ -48,7 +53,7 @@ fn named(value: &Value) -> String {
 }
 
 /// Adds a hint if the error comes from a type mismatch: without `--json`, `5` is a string.
-pub(super) fn with_types(mut report: Report, e: &Error, expected: Option<&Value>) -> Report {
+pub(super) fn with_type_hint(mut report: Diagnostic, e: &Error, expected: Option<&Value>) -> Diagnostic {
     if let Error::WrongType(_) = e
         && report.cause.contains("string")
     {
@@ -59,16 +64,18 @@ pub(super) fn with_types(mut report: Report, e: &Error, expected: Option<&Value>
     if let (Error::Conflict { value: Some(there), .. }, Some(expected)) = (e, expected)
         && there.type_name() != expected.type_name()
     {
-        report.cause = format!("it holds {}, and {} was expected", named(there), named(expected));
-        report.fix = "with --json, 5 is a number and \"5\" a string; without it, all values are strings".to_owned();
+        report.cause =
+            format!("it holds {}, and {} was expected", describe_value(there), describe_value(expected));
+        report.fix =
+            "with --json, 5 is a number and \"5\" a string; without it, all values are strings".to_owned();
     }
     report
 }
 
-impl Target {
+impl ClientOptions {
     /// A client for one command.
-    pub(super) async fn connect(&self) -> Result<Client, Report> {
-        self.client(self.endpoints()).routes_to_home(false).connect().await.map_err(report)
+    pub(super) async fn connect(&self) -> Result<Client, Diagnostic> {
+        self.client(self.endpoints()).routes_to_home(false).connect().await.map_err(diagnose)
     }
 }
 
@@ -156,12 +163,12 @@ pub(super) struct Incr {
 }
 
 /// Parses a value argument.
-fn value(text: &str, is_json: bool) -> Result<Value, Report> {
+fn value(text: &str, is_json: bool) -> Result<Value, Diagnostic> {
     if !is_json {
         return Ok(Value::string(text));
     }
     json::parse(text).map_err(|e| {
-        Report::new(
+        Diagnostic::new(
             error::VALUE_MALFORMED,
             "the value is not JSON",
             e,
@@ -193,11 +200,11 @@ fn written(what: &str, key: &str, version: u64) -> Output {
 }
 
 impl Get {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let kv = target.connect().await?;
         let entry = match &self.collection {
             Some(name) => collection::get(&kv, name, &self.key).await?,
-            None => kv.get(&self.key).await.map_err(report)?,
+            None => kv.get(&self.key).await.map_err(diagnose)?,
         };
         let Some(entry) = entry else { return Err(not_found(&self.key)) };
         let data = entry.value.decode();
@@ -212,12 +219,12 @@ impl Get {
 }
 
 impl Put {
-    fn read(&self) -> Result<Value, Report> {
+    fn read(&self) -> Result<Value, Diagnostic> {
         let Some(path) = &self.file else {
             return value(self.value.as_deref().unwrap_or_default(), self.json);
         };
         if self.json {
-            return value(&read_text(path)?, true).map_err(|e| Report {
+            return value(&read_text(path)?, true).map_err(|e| Diagnostic {
                 fix: "the file must hold one JSON value, with strings in ASCII double quotes; without --json it is stored as bytes"
                     .to_owned(),
                 ..e
@@ -226,7 +233,7 @@ impl Put {
         Ok(Value::bytes(&read_file(path)?))
     }
 
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let value = self.read()?;
         let condition = match (self.if_absent, self.if_version) {
             (true, _) => Condition::Absent,
@@ -236,20 +243,20 @@ impl Put {
         let kv = target.connect().await?;
         let version = match (&self.collection, self.ttl) {
             (Some(name), ttl) => collection::put(&kv, name, (&self.key, &value), condition, ttl).await?,
-            (None, Some(ttl)) => kv.put_for(&self.key, value, condition, ttl).await.map_err(report)?,
-            (None, None) => kv.put_if(&self.key, value, condition).await.map_err(report)?,
+            (None, Some(ttl)) => kv.put_for(&self.key, value, condition, ttl).await.map_err(diagnose)?,
+            (None, None) => kv.put_if(&self.key, value, condition).await.map_err(diagnose)?,
         };
         Ok(written("written", &self.key, version))
     }
 }
 
 impl Del {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
         let kv = target.connect().await?;
         let done = match &self.collection {
             Some(name) => collection::delete(&kv, name, &self.key, condition).await?,
-            None => kv.delete_if(&self.key, condition).await.map_err(report)?,
+            None => kv.delete_if(&self.key, condition).await.map_err(diagnose)?,
         };
         if !done.existed {
             return Err(not_found(&self.key));
@@ -259,7 +266,7 @@ impl Del {
 }
 
 impl Cas {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let (old, new) = (value(&self.old, self.json)?, value(&self.new, self.json)?);
         let kv = target.connect().await?;
         let first = match kv.test_and_set(&self.key, old.clone(), new.clone()).await {
@@ -275,17 +282,17 @@ impl Cas {
             match kv.test_and_set(&self.key, old_bytes, new).await {
                 Ok(version) => return Ok(written("written", &self.key, version)),
                 Err(Error::Conflict { .. }) => {}
-                Err(e) => return Err(report(e)),
+                Err(e) => return Err(diagnose(e)),
             }
         }
-        Err(with_types(report(first.clone()), &first, Some(&old)))
+        Err(with_type_hint(diagnose(first.clone()), &first, Some(&old)))
     }
 }
 
 impl Incr {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let by = json::number(self.by.trim()).map_err(|e| {
-            Report::new(
+            Diagnostic::new(
                 error::USAGE,
                 "the amount is not a number",
                 e,
@@ -294,7 +301,7 @@ impl Incr {
         })?;
         let kv = target.connect().await?;
         let sum = kv.add_on_number(&self.key, Value::encode(&by)).await;
-        let (version, sum) = sum.map_err(|e| with_types(report(e.clone()), &e, None))?;
+        let (version, sum) = sum.map_err(|e| with_type_hint(diagnose(e.clone()), &e, None))?;
         let sum = sum.map(|s| json::to_json(&s.decode()));
         let shown = sum.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         let json = json!({ "key": self.key, "version": version, "value": sum });

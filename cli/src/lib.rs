@@ -4,9 +4,9 @@ mod arguments;
 mod bench;
 mod certs;
 mod child;
+mod client_error;
 mod cluster;
 mod collection;
-mod local_node;
 mod copy;
 mod dissolve;
 mod flags;
@@ -14,6 +14,7 @@ mod healthcheck;
 mod http_client;
 mod kv;
 mod local;
+mod local_node;
 mod lock;
 #[doc(hidden)]
 pub mod operation;
@@ -21,22 +22,21 @@ mod output;
 mod salvage;
 mod services;
 mod show;
-mod client_error;
 mod txn;
 mod user;
 
 use base::config::CLIENT_PORT;
-use base::config::SettingShown;
-use base::config::effective;
-use base::config::{Settings, check_variables_of_commands, environment, said};
-use base::error::{self, Exit, Report};
+use base::config::EffectiveSetting;
+use base::config::effective_settings;
+use base::config::{Settings, check_client_variables, env_value, environment};
+use base::error::{self, Diagnostic, Exit};
 use base::json;
 use base::text::trimmed;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use flags::ServerFlags;
-use output::{Format, Output, print_error, tell};
+use output::{Format, Output, print_error, print_stderr};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -62,14 +62,14 @@ struct Cli {
     #[arg(short, long, global = true, value_enum)]
     output: Option<Format>,
     #[command(flatten)]
-    target: Target,
+    target: ClientOptions,
     #[command(subcommand)]
     command: Option<Command>,
 }
 
 /// Connection options of client commands. They may come before or after the command.
 #[derive(Clone, Debug, Args)]
-struct Target {
+struct ClientOptions {
     /// Client addresses of nodes [env: KVNODE_ENDPOINT]
     /// [default: 127.0.0.1:8000]
     #[arg(
@@ -131,17 +131,17 @@ fn from_env<T>(
     env: &BTreeMap<String, String>,
     name: &'static str,
     parse: impl Fn(&str) -> Result<T, String>,
-) -> Result<Option<T>, Report> {
-    let Some(text) = said(env, name) else { return Ok(None) };
+) -> Result<Option<T>, Diagnostic> {
+    let Some(text) = env_value(env, name) else { return Ok(None) };
     parse(text).map(Some).map_err(|cause| {
         let fix = format!("set {name} to a valid value, or unset it; see 'kvnode --help'");
-        Report::new(error::SETTING_INVALID, format!("the variable {name} is not valid"), cause, fix)
+        Diagnostic::new(error::SETTING_INVALID, format!("the variable {name} is not valid"), cause, fix)
     })
 }
 
-impl Target {
+impl ClientOptions {
     /// Fills in options that no flag set from the environment.
-    fn complete(&mut self, env: &BTreeMap<String, String>) -> Result<(), Report> {
+    fn fill_from_env(&mut self, env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
         if self.endpoint.iter().all(String::is_empty) && self.local.is_none() {
             let all = |t: &str| t.split(',').map(endpoint).collect::<Result<Vec<_>, _>>();
             self.endpoint = from_env(env, "KVNODE_ENDPOINT", all)?.unwrap_or_default();
@@ -151,14 +151,14 @@ impl Target {
         }
         // Either token flag overrides both variables.
         if self.token.is_none() && self.token_file.is_none() {
-            self.token = said(env, "KVNODE_TOKEN").map(str::to_owned);
-            self.token_file = said(env, "KVNODE_TOKEN_FILE").map(PathBuf::from);
+            self.token = env_value(env, "KVNODE_TOKEN").map(str::to_owned);
+            self.token_file = env_value(env, "KVNODE_TOKEN_FILE").map(PathBuf::from);
         }
         if let (None, Some(path)) = (&self.token, &self.token_file) {
             let token = std::fs::read_to_string(path).map_err(|e| {
                 let message = format!("cannot read the token in {}", path.display());
                 let fix = "pass a readable file with --token-file FILE (KVNODE_TOKEN_FILE)";
-                Report::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
+                Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
             })?;
             self.token = Some(token);
         }
@@ -251,12 +251,12 @@ enum Command {
 }
 
 /// Runs the program. `serve` runs the server until shutdown.
-pub fn main(serve: fn(Settings, Vec<SettingShown>) -> Result<(), Report>) -> ExitCode {
+pub fn main(serve: fn(Settings, Vec<EffectiveSetting>) -> Result<(), Diagnostic>) -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let env = environment();
-    let format = wanted_format(&args, env.as_ref().ok());
+    let format = requested_format(&args, env.as_ref().ok());
     let exit = match parse(&args) {
-        Err(e) => wrong_usage(&e, &args, format),
+        Err(e) => usage_error(&e, &args, format),
         Ok(cli) => match env.and_then(|env| run(cli, &env, format, serve)) {
             Ok(exit) => exit,
             Err(report) => print_error(&report, format),
@@ -272,7 +272,8 @@ fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
         for flag in ["endpoint", "timeout", "token", "token_file", "local"] {
             if matches.value_source(flag) == Some(ValueSource::CommandLine) {
                 let flag = flag.replace('_', "-");
-                let text = format!("--{flag} is for client commands such as 'status'; a server takes --join HOST");
+                let text =
+                    format!("--{flag} is for client commands such as 'status'; a server takes --join HOST");
                 return Err(Cli::command().error(ErrorKind::ArgumentConflict, text));
             }
         }
@@ -284,30 +285,30 @@ fn run(
     mut cli: Cli,
     env: &BTreeMap<String, String>,
     format: Format,
-    serve: fn(Settings, Vec<SettingShown>) -> Result<(), Report>,
-) -> Result<Exit, Report> {
+    serve: fn(Settings, Vec<EffectiveSetting>) -> Result<(), Diagnostic>,
+) -> Result<Exit, Diagnostic> {
     if cli.command.is_some() {
-        check_variables_of_commands(env)?;
+        check_client_variables(env)?;
     }
     let known = |t: &str| Format::from_str(t, true);
     if cli.output.is_none() {
         from_env(env, "KVNODE_OUTPUT", known)?;
     }
-    cli.target.complete(env)?;
+    cli.target.fill_from_env(env)?;
     let Some(command) = cli.command else {
         let layers = cli.server.layers()?;
-        serve(Settings::from_layers(&layers)?, shown(&layers))?;
+        serve(Settings::from_layers(&layers)?, effective_settings(&layers))?;
         return Ok(Exit::Done);
     };
     if let Some(flag) = cli.server.first() {
-        return Err(Report::new(
+        return Err(Diagnostic::new(
             error::USAGE,
             format!("--{flag} is a server flag"),
             "it was combined with a client command",
             "remove the flag, or remove the command to start a server",
         ));
     }
-    let target = Target { files: cli.server.files(env), ..cli.target }.with_local_settings()?;
+    let target = ClientOptions { files: cli.server.files(env), ..cli.target }.with_local_settings()?;
     let output = match command {
         Command::Config(c) => c.run()?,
         Command::User(c) => c.run(env)?,
@@ -341,32 +342,32 @@ fn run(
     print(&output, format)
 }
 
-fn print(output: &Output, format: Format) -> Result<Exit, Report> {
+fn print(output: &Output, format: Format) -> Result<Exit, Diagnostic> {
     output.print(format).or_else(|e| {
         // The reader closed the pipe, as `head` does.
         if e.kind() == std::io::ErrorKind::BrokenPipe {
             return Ok(output.exit);
         }
         if output.has_changed {
-            tell(format!("the command succeeded, but its result cannot be printed: {e}"));
+            print_stderr(format!("the command succeeded, but its result cannot be printed: {e}"));
             return Ok(output.exit);
         }
         Err(cannot_print(&e))
     })
 }
 
-fn cannot_print(e: &std::io::Error) -> Report {
-    Report::new(error::INTERNAL, "cannot print the result", e.to_string(), "check where stdout goes")
+fn cannot_print(e: &std::io::Error) -> Diagnostic {
+    Diagnostic::new(error::INTERNAL, "cannot print the result", e.to_string(), "check where stdout goes")
 }
 
-fn block_on<T>(is_parallel: bool, work: impl Future<Output = T>) -> Result<T, Report> {
+fn block_on<T>(is_parallel: bool, work: impl Future<Output = T>) -> Result<T, Diagnostic> {
     let mut builder = if is_parallel {
         tokio::runtime::Builder::new_multi_thread()
     } else {
         tokio::runtime::Builder::new_current_thread()
     };
     let runtime = builder.enable_all().build().map_err(|e| {
-        Report::new(
+        Diagnostic::new(
             error::INTERNAL,
             "cannot start the runtime",
             e.to_string(),
@@ -380,19 +381,19 @@ fn block_on<T>(is_parallel: bool, work: impl Future<Output = T>) -> Result<T, Re
 }
 
 /// Finds the requested output format without clap, so that it also applies to usage errors.
-fn wanted_format(args: &[OsString], env: Option<&BTreeMap<String, String>>) -> Format {
+fn requested_format(args: &[OsString], env: Option<&BTreeMap<String, String>>) -> Format {
     // Everything after `--` is a value or a command to run.
     let args: Vec<_> = args.iter().map(|a| a.to_string_lossy()).take_while(|a| a.as_ref() != "--").collect();
     let after =
         |flag: &str| args.iter().position(|a| a == flag).and_then(|i| args.get(i + 1)).map(AsRef::as_ref);
     let joined = args.iter().find_map(|a| a.strip_prefix("--output=").or_else(|| a.strip_prefix("-o")));
     let joined = joined.filter(|v| !v.is_empty()).map(|v| v.trim_start_matches('='));
-    let variable = || env.and_then(|env| said(env, "KVNODE_OUTPUT"));
+    let variable = || env.and_then(|env| env_value(env, "KVNODE_OUTPUT"));
     let said = after("-o").or_else(|| after("--output")).or(joined).or_else(variable);
     said.and_then(|t| Format::from_str(t, true).ok()).unwrap_or_default()
 }
 
-fn wrong_usage(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
+fn usage_error(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
     if matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return match e.print() {
             Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => print_error(&cannot_print(&e), format),
@@ -400,7 +401,7 @@ fn wrong_usage(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
         };
     }
     if e.kind() == ErrorKind::InvalidUtf8 {
-        return print_error(&arguments::not_text(args), format);
+        return print_error(&arguments::invalid_utf_8(args), format);
     }
     let text = e.render().to_string();
     let mut lines = text.lines().map(str::trim).filter(|l| !l.is_empty());
@@ -413,8 +414,7 @@ fn wrong_usage(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
         .filter(|l| !["tip: ", "Usage: ", "For more"].iter().any(|p| l.starts_with(p)))
         .copied()
         .collect();
-    let cause =
-        if details.is_empty() { "the command line is not valid".into() } else { details.join(" ") };
+    let cause = if details.is_empty() { "the command line is not valid".into() } else { details.join(" ") };
     let fix = match (tip, usage) {
         (Some(tip), _) => format!("{tip}; see 'kvnode --help'"),
         (None, Some(usage)) if e.kind() == ErrorKind::InvalidSubcommand => {
@@ -430,7 +430,7 @@ fn wrong_usage(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
         (Some(hint), Some(tip)) => format!("{tip}; {hint}"),
         (Some(hint), None) => format!("{hint}; otherwise {fix}"),
     };
-    print_error(&Report::new(error::USAGE, message, cause, fix), format)
+    print_error(&Diagnostic::new(error::USAGE, message, cause, fix), format)
 }
 
 #[cfg(test)]

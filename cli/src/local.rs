@@ -3,20 +3,20 @@
 //! Invariant: the node's credentials go only to a process that the caller named, to the node of this container, or to the address
 //! in the caller's own settings. The machine is never searched for one, since any local user can start a process called `kvnode`.
 
-use super::{Target, local_node};
+use super::{ClientOptions, local_node};
 use base::config::{Layers, Settings};
-use base::error::{self, Report};
+use base::error::{self, Diagnostic};
 use base::users::UsersFile;
 use std::path::{Path, PathBuf};
 
 /// The node's settings, and the directory that their relative paths start from.
-fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Report> {
+fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Diagnostic> {
     let Some(pid) = pid else {
         return Ok((local_node::server_flags().unwrap_or_default().layers()?, PathBuf::new()));
     };
     let process = Path::new("/proc").join(pid.to_string());
     let layers = local_node::read_layers(&process).ok_or_else(|| {
-        Report::new(
+        Diagnostic::new(
             error::CANNOT_CONNECT,
             format!("cannot read the settings of process {pid}"),
             "it is not a running kvnode server, or it belongs to another user",
@@ -26,14 +26,14 @@ fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Report> {
     Ok((layers, process.join("cwd")))
 }
 
-impl Target {
+impl ClientOptions {
     /// With `--local`, fills in the options that were not given from the node's settings.
-    pub(super) fn with_local_settings(mut self) -> Result<Target, Report> {
+    pub(super) fn with_local_settings(mut self) -> Result<ClientOptions, Diagnostic> {
         let Some(pid) = self.local else { return Ok(self) };
         let (layers, directory) = settings_of(pid)?;
         let settings = Settings::from_layers(&layers)?;
         if self.endpoint.iter().all(String::is_empty) {
-            self.endpoint = vec![settings.client_addr_here().to_string()];
+            self.endpoint = vec![settings.local_client_addr().to_string()];
         }
         if let Some(security) = settings.security {
             let of_node = |file: Option<PathBuf>| file.map(|f| directory.join(f));

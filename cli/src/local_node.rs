@@ -3,7 +3,7 @@
 
 use super::{Cli, ServerFlags};
 use base::config::{Layers, Listen, Settings};
-use base::error::Report;
+use base::error::Diagnostic;
 use clap::Parser;
 use std::ffi::OsString;
 use std::fs::{read, read_dir, read_link, read_to_string};
@@ -13,23 +13,23 @@ use std::path::Path;
 /// The settings of the node to check: this container's node, otherwise the machine's only node, otherwise the
 /// one whose listen address matches this environment. On `None`, the caller uses its own environment.
 pub(super) fn server_layers() -> Option<Layers> {
-    server_flags().map_or_else(|| beside(Path::new("/proc")), |flags| flags.layers().ok())
+    server_flags().map_or_else(|| find_on_host(Path::new("/proc")), |flags| flags.layers().ok())
 }
 
-fn beside(proc: &Path) -> Option<Layers> {
-    let wanted = listens(&ServerFlags::default().layers().ok()?)?;
+fn find_on_host(proc: &Path) -> Option<Layers> {
+    let wanted = listen_setting(&ServerFlags::default().layers().ok()?)?;
     let network = |pid: &str| read_link(proc.join(pid).join("ns/net")).ok();
     let here = network("self");
     let pids = read_dir(proc).ok()?.filter_map(|e| e.ok()?.file_name().into_string().ok());
     let pids = pids.filter(|n| n.bytes().all(|b| b.is_ascii_digit()) && network(n) == here);
     let mut nodes: Vec<Layers> = pids.filter_map(|pid| layers_of(&proc.join(pid))).collect();
     if nodes.len() > 1 {
-        nodes.retain(|l| listens(l) == Some(wanted));
+        nodes.retain(|l| listen_setting(l) == Some(wanted));
     }
     if nodes.len() == 1 { nodes.pop() } else { None }
 }
 
-fn listens(layers: &Layers) -> Option<Listen> {
+fn listen_setting(layers: &Layers) -> Option<Listen> {
     Settings::from_layers(layers).ok().map(|s| s.listen)
 }
 
@@ -39,7 +39,7 @@ fn layers_of(process: &Path) -> Option<Layers> {
 }
 
 /// Like [`layers_of`], but keeps the error if the node's settings can no longer be resolved.
-pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Report>> {
+pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Diagnostic>> {
     let flags = flags_of(&read(process.join("cmdline")).ok()?)?;
     let environment = String::from_utf8(read(process.join("environ")).ok()?).ok()?;
     let pairs = environment.split('\0').filter_map(|v| v.split_once('='));
@@ -50,12 +50,12 @@ pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Report>> {
 /// The flags of the node that is PID 1, or the only child of an init or shell that is PID 1. Returns `None`
 /// outside containers, where PID 1 has several children.
 pub(super) fn server_flags() -> Option<ServerFlags> {
-    flags_below(Path::new("/proc"))
+    container_flags(Path::new("/proc"))
 }
 
-fn flags_below(proc: &Path) -> Option<ServerFlags> {
+fn container_flags(proc: &Path) -> Option<ServerFlags> {
     flags_of(&read(proc.join("1/cmdline")).ok()?).or_else(|| {
-        let only = only_child_of_first(proc)?;
+        let only = only_child_of_init(proc)?;
         flags_of(&read(proc.join(only).join("cmdline")).ok()?)
     })
 }
@@ -74,7 +74,7 @@ fn flags_of(command_line: &[u8]) -> Option<ServerFlags> {
     cli.command.is_none().then_some(cli.server)
 }
 
-fn only_child_of_first(proc: &Path) -> Option<String> {
+fn only_child_of_init(proc: &Path) -> Option<String> {
     let is_child = |pid: &String| {
         let stat = read_to_string(proc.join(pid).join("stat")).unwrap_or_default();
         // The name before the last parenthesis may contain anything. The state and parent PID follow it.
@@ -102,7 +102,7 @@ mod tests {
             write(dir.join("cmdline"), line).expect("written");
             write(dir.join("stat"), format!("{pid} (a) b) S {parent} 1 1 0")).expect("written");
         }
-        let flags = flags_below(&proc);
+        let flags = container_flags(&proc);
         std::fs::remove_dir_all(&proc).expect("removed");
         flags.map(|f| f.layers().expect("valid").get("http-listen").0.to_owned())
     }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_machine_with_more_to_do_none_is() {
+    fn no_container_node_is_found_on_a_regular_host() {
         let machine = [(1, 0, &["/sbin/init"][..]), (7, 1, SERVER), (8, 1, &["/usr/sbin/sshd"])];
         assert_eq!(shown("machine", &machine), None);
         assert_eq!(shown("none", &[]), None);
@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn beside_others_the_node_of_this_environment_is_found() {
+    fn the_environment_selects_among_several_nodes() {
         let proc = std::env::temp_dir().join(format!("kvnode-beside-{}", std::process::id()));
         let node = |pid: &str, words: &[&str], environment: &str| {
             create_dir_all(proc.join(pid)).expect("a folder");
             write(proc.join(pid).join("cmdline"), words.join("\0")).expect("written");
             write(proc.join(pid).join("environ"), environment).expect("written");
         };
-        let port = || beside(&proc).map(|l| l.get("http-listen").0.to_owned());
+        let port = || find_on_host(&proc).map(|l| l.get("http-listen").0.to_owned());
         node("7", &["/bin/sh"], "");
         create_dir_all(proc.join("self")).expect("a folder");
         assert_eq!(port(), None);

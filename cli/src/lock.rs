@@ -2,11 +2,11 @@
 //!
 //! Invariant: the command's whole process tree is gone before the lock is released, and before its lease can expire.
 
-use super::Target;
+use super::ClientOptions;
 use super::child::{Deadline, Forward, GRACE, Running};
-use super::output::tell;
-use super::client_error::report;
-use base::error::{self, Exit, Report, key_text};
+use super::client_error::diagnose;
+use super::output::print_stderr;
+use base::error::{self, Diagnostic, Exit, key_text};
 use base::signals::StopSignals;
 use clap::Args;
 use std::ffi::OsString;
@@ -56,10 +56,10 @@ enum Loss {
 }
 
 impl Lock {
-    pub(super) async fn run(self, target: &Target) -> Result<Exit, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
         let acquire = async {
             let collection = target.connect().await?.collection(&self.collection);
-            collection.lock(&self.name, self.ttl).await.map_err(report)
+            collection.lock(&self.name, self.ttl).await.map_err(diagnose)
         };
         let lock = tokio::select! {
             biased;
@@ -71,14 +71,14 @@ impl Lock {
         match timeout_at(lock.lease().expires_at(), lock.unlock()).await {
             Ok(Ok(())) => {}
             _ if result.is_err() => {}
-            Ok(Err(e)) => tell(format!("cannot release the lock, which will expire instead: {e}")),
-            Err(_) => tell("cannot release the lock, which will expire instead: no node answers"),
+            Ok(Err(e)) => print_stderr(format!("cannot release the lock, which will expire instead: {e}")),
+            Err(_) => print_stderr("cannot release the lock, which will expire instead: no node answers"),
         }
         result
     }
 
     /// Runs the command. No process of it is left when this returns.
-    async fn hold(&self, lock: &client::Lock) -> Result<Result<Exit, Loss>, Report> {
+    async fn hold(&self, lock: &client::Lock) -> Result<Result<Exit, Loss>, Diagnostic> {
         let lease = lock.lease();
         // After a failover in the queue, the lease may be too close to its end to start on.
         tokio::select! {
@@ -112,7 +112,7 @@ impl Lock {
         Ok(Err(loss))
     }
 
-    fn lost(&self, loss: Loss, ttl: Duration) -> Report {
+    fn lost(&self, loss: Loss, ttl: Duration) -> Diagnostic {
         let message = format!("lost the lock \"{}\"; the command was stopped", key_text(&self.name));
         let (cause, fix) = match loss {
             Loss::NotRenewed => (
@@ -124,6 +124,6 @@ impl Lock {
                 "check what the command left unfinished, then run it again",
             ),
         };
-        Report::new(error::LOCK_LOST, message, cause, fix)
+        Diagnostic::new(error::LOCK_LOST, message, cause, fix)
     }
 }

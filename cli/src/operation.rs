@@ -5,21 +5,21 @@
 
 use super::json;
 use super::kv::text_as_bytes;
-use base::error::{self, Report};
+use base::error::{self, Diagnostic};
 use client::{Condition, Data, Detail, Error, Operation, Value};
 use serde_json::Value as Json;
 
 /// An operation with its key.
 #[derive(Clone, Debug)]
-pub struct Written {
+pub struct ParsedOperation {
     /// The key.
     pub key: String,
     pub(super) operation: Operation,
     /// The same operation with byte values, for a key that was written from a file.
-    of_bytes: Option<Operation>,
+    bytes_variant: Option<Operation>,
 }
 
-impl Written {
+impl ParsedOperation {
     /// Whether `e` reports a value mismatch on this operation's key.
     pub(super) fn is_refused_by(&self, e: &Error) -> bool {
         let is_it = |d: &Detail| {
@@ -29,33 +29,36 @@ impl Written {
     }
 
     /// Switches to the variant with byte values. Returns false if there is none left to try.
-    pub(super) fn takes_bytes(&mut self) -> bool {
-        self.of_bytes.take().map(|o| self.operation = o).is_some()
+    pub(super) fn switch_to_bytes(&mut self) -> bool {
+        self.bytes_variant.take().map(|o| self.operation = o).is_some()
     }
 }
 
-fn wrong(text: &str, why: &str) -> Report {
+fn invalid_operation(text: &str, why: &str) -> Diagnostic {
     let fix = "use get KEY, put KEY VALUE, del KEY, incr KEY [N] or cas KEY OLD NEW; for spaces in a key or around a \
                value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
-    Report::new(error::USAGE, format!("'{}' is not a valid operation", error::short(text)), why, fix)
+    Diagnostic::new(error::USAGE, format!("'{}' is not a valid operation", error::abbreviate(text)), why, fix)
 }
 
 /// Parses one operation. Values are strings, or JSON with `is_json`. Trailing whitespace is part of a value.
-pub(super) fn operation(text: &str, is_json: bool) -> Result<Written, Report> {
+pub(super) fn operation(text: &str, is_json: bool) -> Result<ParsedOperation, Diagnostic> {
     if text.trim_start().starts_with('[') {
-        return of_json(text);
+        return parse_json(text);
     }
     let (verb, rest) = word(text);
     let (key, rest) = word(rest);
     if key.is_empty() {
-        return Err(wrong(text, "it has no key"));
+        return Err(invalid_operation(text, "it has no key"));
     }
     if key.starts_with('"') && (key.len() == 1 || !key.ends_with('"')) {
-        return Err(wrong(text, "quotes do not group words, so the key would end at the first space"));
+        return Err(invalid_operation(
+            text,
+            "quotes do not group words, so the key would end at the first space",
+        ));
     }
     let value = |v: &str| match is_json {
         false => Ok(Value::string(v)),
-        true => json::parse(v).map_err(|e| wrong(text, &e)),
+        true => json::parse(v).map_err(|e| invalid_operation(text, &e)),
     };
     let is_alone = rest.trim().is_empty();
     let operation = match verb {
@@ -64,20 +67,23 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<Written, Report> {
         "put" if !is_alone => Operation::put(key, &value(rest)?, Condition::Always),
         "incr" => {
             let by = if is_alone { "1" } else { rest.trim() };
-            Operation::add_on_number(key, &Value::encode(&json::number(by).map_err(|e| wrong(text, &e))?))
+            Operation::add_on_number(
+                key,
+                &Value::encode(&json::number(by).map_err(|e| invalid_operation(text, &e))?),
+            )
         }
         "cas" => {
             let (old, new) = word(rest);
             if new.trim().is_empty() {
-                return Err(wrong(text, "it needs the old and the new value"));
+                return Err(invalid_operation(text, "it needs the old and the new value"));
             }
             return Ok(cas(key, &value(old)?, &value(new)?));
         }
-        "get" | "del" => return Err(wrong(text, "it takes only a key")),
-        "put" => return Err(wrong(text, "it has no value")),
-        _ => return Err(wrong(text, "it must start with get, put, del, incr or cas")),
+        "get" | "del" => return Err(invalid_operation(text, "it takes only a key")),
+        "put" => return Err(invalid_operation(text, "it has no value")),
+        _ => return Err(invalid_operation(text, "it must start with get, put, del, incr or cas")),
     };
-    Ok(Written { key: key.to_owned(), operation, of_bytes: None })
+    Ok(ParsedOperation { key: key.to_owned(), operation, bytes_variant: None })
 }
 
 /// Splits off the first word and the whitespace after it.
@@ -87,23 +93,32 @@ fn word(text: &str) -> (&str, &str) {
     (word, rest.trim_start())
 }
 
-fn cas(key: &str, old: &Value, new: &Value) -> Written {
+fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
     let of_bytes = text_as_bytes(old).map(|old_bytes| {
         Operation::test_and_set(key, &old_bytes, &text_as_bytes(new).unwrap_or_else(|| new.clone()))
     });
-    Written { key: key.to_owned(), operation: Operation::test_and_set(key, old, new), of_bytes }
+    ParsedOperation {
+        key: key.to_owned(),
+        operation: Operation::test_and_set(key, old, new),
+        bytes_variant: of_bytes,
+    }
 }
 
 /// `["put", KEY, VALUE]`, with values of any type.
-fn of_json(text: &str) -> Result<Written, Report> {
-    let all = json::read(text).map_err(|e| wrong(text, &e))?;
+fn parse_json(text: &str) -> Result<ParsedOperation, Diagnostic> {
+    let all = json::read(text).map_err(|e| invalid_operation(text, &e))?;
     let all = all.as_array().map(Vec::as_slice).unwrap_or_default();
-    let value = |j: &Json| json::parse(&j.to_string()).map_err(|e| wrong(text, &e));
+    let value = |j: &Json| json::parse(&j.to_string()).map_err(|e| invalid_operation(text, &e));
     let (verb, key, values) = match all {
         [Json::String(verb), Json::String(key), values @ ..] if !key.is_empty() => {
             (verb.as_str(), key, values)
         }
-        _ => return Err(wrong(text, "the array must start with two strings: the operation and the key")),
+        _ => {
+            return Err(invalid_operation(
+                text,
+                "the array must start with two strings: the operation and the key",
+            ));
+        }
     };
     let operation = match (verb, values) {
         ("get", []) => Operation::get(key),
@@ -112,17 +127,23 @@ fn of_json(text: &str) -> Result<Written, Report> {
         ("incr", []) => Operation::add_on_number(key, &Value::encode(&Data::Int(1.into()))),
         ("incr", [by @ Json::Number(_)]) => Operation::add_on_number(key, &value(by)?),
         ("cas", [old, new]) => return Ok(cas(key, &value(old)?, &value(new)?)),
-        _ => return Err(wrong(text, &format!("{verb} does not accept these {} values", values.len()))),
+        _ => {
+            return Err(invalid_operation(
+                text,
+                &format!("{verb} does not accept these {} values", values.len()),
+            ));
+        }
     };
-    Ok(Written { key: key.clone(), operation, of_bytes: None })
+    Ok(ParsedOperation { key: key.clone(), operation, bytes_variant: None })
 }
 
 /// Parses one operation per line, skipping empty lines and lines that start with `#`.
-pub fn of_lines(text: &str, is_json: bool) -> Result<Vec<Written>, Report> {
+pub fn parse_lines(text: &str, is_json: bool) -> Result<Vec<ParsedOperation>, Diagnostic> {
     let lines = text.lines().map(|l| l.strip_suffix('\r').unwrap_or(l)).enumerate();
     let lines = lines.filter(|(_, l)| !l.trim().is_empty() && !l.trim_start().starts_with('#'));
     let one = |(i, l): (usize, &str)| {
-        operation(l, is_json).map_err(|e| Report { message: format!("line {}: {}", i + 1, e.message), ..e })
+        operation(l, is_json)
+            .map_err(|e| Diagnostic { message: format!("line {}: {}", i + 1, e.message), ..e })
     };
     lines.map(one).collect()
 }
@@ -172,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_operation_is_named() {
+    fn invalid_operations_are_rejected() {
         for good in ["get a", "put a b c", "del a", "incr a", "incr a -5", "cas a 1 2"] {
             assert!(operation(good, false).is_ok(), "{good}");
         }
@@ -202,10 +223,10 @@ mod tests {
 
     #[test]
     fn a_file_has_an_operation_a_line() {
-        let all = of_lines("# money\r\nincr alice -10\r\n\r\nput note paid \n", false).expect("valid");
+        let all = parse_lines("# money\r\nincr alice -10\r\n\r\nput note paid \n", false).expect("valid");
         assert_eq!(all.iter().map(|w| w.key.as_str()).collect::<Vec<_>>(), ["alice", "note"]);
         assert_eq!(all[1].operation, Operation::put("note", &Value::string("paid "), Condition::Always));
-        let bad = of_lines("get a\n\nfrob b\n", false).expect_err("no operation");
+        let bad = parse_lines("get a\n\nfrob b\n", false).expect_err("no operation");
         assert!(bad.message.starts_with("line 3: "), "{bad}");
     }
 }

@@ -7,8 +7,8 @@
 //! 4. A failed write to stderr is ignored. A failed write to stdout does not turn an applied change into a
 //!    failure.
 
-use base::error::{Exit, Report};
-use base::text::in_terminal;
+use base::error::{Diagnostic, Exit};
+use base::text::escape_for_terminal;
 use clap::ValueEnum;
 use core::fmt;
 use serde_json::{Value as Json, json};
@@ -41,7 +41,7 @@ pub(super) struct Output {
 }
 
 /// Writes a line to stderr, ignoring errors.
-pub(super) fn tell(line: impl fmt::Display) {
+pub(super) fn print_stderr(line: impl fmt::Display) {
     // There is nowhere left to report a failure.
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
@@ -67,14 +67,16 @@ impl Output {
     pub(super) fn print(&self, format: Format) -> io::Result<Exit> {
         let mut out = io::stdout().lock();
         match format {
-            Format::Plain if out.is_terminal() => out.write_all(in_terminal(&self.plain).as_bytes())?,
+            Format::Plain if out.is_terminal() => {
+                out.write_all(escape_for_terminal(&self.plain).as_bytes())?
+            }
             Format::Plain => out.write_all(&self.plain)?,
             Format::Json => writeln!(out, "{}", self.json)?,
             Format::Table => out.write_all(columns(&self.table).as_bytes())?,
         }
         out.flush()?;
         if format != Format::Json {
-            self.notes.iter().for_each(tell);
+            self.notes.iter().for_each(print_stderr);
         }
         Ok(self.exit)
     }
@@ -107,20 +109,20 @@ pub(super) fn columns(table: &[Vec<String>]) -> String {
 }
 
 /// Prints an error to stderr and returns its exit code.
-pub(super) fn print_error(report: &Report, format: Format) -> Exit {
+pub(super) fn print_error(report: &Diagnostic, format: Format) -> Exit {
     match format {
-        Format::Plain => tell(report),
-        Format::Json => tell(error_json(report)),
+        Format::Plain => print_stderr(report),
+        Format::Json => print_stderr(error_json(report)),
         Format::Table => {
             let texts = [report.code.code, &report.message, &report.cause, &report.fix].map(str::to_owned);
             let table = rows(&["CODE", "MESSAGE", "CAUSE", "FIX"], vec![texts.to_vec()]);
-            tell(columns(&table).trim_end());
+            print_stderr(columns(&table).trim_end());
         }
     }
     report.code.exit
 }
 
-fn error_json(r: &Report) -> Json {
+fn error_json(r: &Diagnostic) -> Json {
     json!({
         "error": {
             "code": r.code.code,
@@ -128,9 +130,9 @@ fn error_json(r: &Report) -> Json {
             "message": r.message,
             "cause": r.cause,
             "fix": r.fix,
-            "outcome": r.code.outcome.word(),
+            "outcome": r.code.outcome.as_str(),
             "exit": r.code.exit.number(),
-            "facts": r.facts,
+            "facts": r.details,
         }
     })
 }

@@ -1,9 +1,9 @@
 //! `salvage`: forced recovery after a permanent loss of quorum.
 
-use super::Target;
+use super::ClientOptions;
+use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
-use super::client_error::report;
-use base::error::{Exit, Report};
+use base::error::{Diagnostic, Exit};
 use clap::Args;
 use serde_json::json;
 
@@ -23,8 +23,8 @@ pub(super) struct Salvage {
 }
 
 impl Salvage {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
-        let r = target.connect().await?.salvage(self.yes).await.map_err(report)?;
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let r = target.connect().await?.salvage(self.yes).await.map_err(diagnose)?;
         let share = f64::from(r.share_millionths) / 10_000.0;
         let facts = [
             ("executed", r.executed.to_string()),

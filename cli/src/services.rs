@@ -3,11 +3,11 @@
 mod health;
 mod registration;
 
-use super::Target;
+use super::ClientOptions;
 use super::child::{Forward, Progress, Running};
+use super::client_error::diagnose;
 use super::output::{Output, rows};
-use super::client_error::report;
-use base::error::{self, Exit, Report, key_text};
+use base::error::{self, Diagnostic, Exit, key_text};
 use base::services::{COLLECTION, check_name, check_of, instance_of, key_of, value_of};
 use base::signals::StopSignals;
 use clap::Args;
@@ -50,10 +50,10 @@ pub(super) struct Register {
 }
 
 impl Register {
-    pub(super) async fn run(self, target: &Target) -> Result<Exit, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
         check_name(&self.name).map_err(|cause| {
             let message = format!("\"{}\" is not a valid service name", key_text(&self.name));
-            Report::new(error::USAGE, message, cause, "choose a name such as web or mail-2")
+            Diagnostic::new(error::USAGE, message, cause, "choose a name such as web or mail-2")
         })?;
         let registration = Registration::new(
             target.connect().await?.collection(COLLECTION),
@@ -69,9 +69,9 @@ impl Register {
         }
     }
 
-    async fn run_alone(&self, mut registration: Registration, files: &Files) -> Result<Exit, Report> {
+    async fn run_alone(&self, mut registration: Registration, files: &Files) -> Result<Exit, Diagnostic> {
         let mut signals = StopSignals::new().map_err(|e| {
-            Report::new(
+            Diagnostic::new(
                 error::INTERNAL,
                 "cannot handle signals",
                 e.to_string(),
@@ -80,17 +80,17 @@ impl Register {
         })?;
         let result = tokio::select! {
             _ = signals.next() => Ok(Exit::Done),
-            refusal = self.keep_registered(&mut registration, files) => Err(report(refusal)),
+            refusal = self.keep_registered(&mut registration, files) => Err(diagnose(refusal)),
         };
         registration.deregister("this process is stopping").await;
         result
     }
 
-    async fn supervise(&self, mut registration: Registration, files: &Files) -> Result<Exit, Report> {
+    async fn supervise(&self, mut registration: Registration, files: &Files) -> Result<Exit, Diagnostic> {
         let mut command = Running::start(&self.command, &[], Forward::ToCommand, None)?;
         let progress = tokio::select! {
             progress = command.next() => Ok(progress),
-            refusal = self.keep_registered(&mut registration, files) => Err(report(refusal)),
+            refusal = self.keep_registered(&mut registration, files) => Err(diagnose(refusal)),
         };
         // Clients stop finding the service while it drains, not only after it has exited.
         let deregistered = registration.deregister("its command is stopping");
@@ -140,10 +140,10 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let services = target.connect().await?.collection(COLLECTION);
         let span = self.name.as_ref().map_or_else(Span::all, |name| Span::prefix(&format!("{name}/")));
-        let found = services.list(span).await.map_err(report)?;
+        let found = services.list(span).await.map_err(diagnose)?;
         let (mut plain, mut all, mut table) = (String::new(), Vec::new(), Vec::new());
         for item in &found.items {
             let Some((name, address)) = instance_of(&item.key) else { continue };
@@ -156,7 +156,7 @@ impl Services {
             let message = format!("there is no healthy service \"{}\"", key_text(name));
             let cause = "it is not registered, or its health checks fail";
             let fix = "'kvnode services' lists all services; 'kvnode register' registers one";
-            return Err(Report::new(error::SERVICE_NOT_FOUND, message, cause, fix));
+            return Err(Diagnostic::new(error::SERVICE_NOT_FOUND, message, cause, fix));
         }
         let mut output = Output::new(plain, json!(all), rows(&["NAME", "ADDRESS", "CHECK"], table));
         if all.is_empty() {

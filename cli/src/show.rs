@@ -3,7 +3,7 @@
 use super::flags::ServerFlags;
 use super::output::{Output, columns, rows};
 use base::config::{SETTINGS, Settings};
-use base::error::Report;
+use base::error::Diagnostic;
 use clap::{Args, Subcommand};
 use serde_json::{Map, json};
 
@@ -11,11 +11,11 @@ use serde_json::{Map, json};
 #[derive(Debug, Args)]
 pub(super) struct Config {
     #[command(subcommand)]
-    what: What,
+    what: ConfigCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum ConfigCommand {
     /// Print the settings that a server started now would use
     #[command(after_help = "Examples:\n  kvnode config show\n  \
         kvnode config show --origin --config kvnode.toml")]
@@ -38,8 +38,8 @@ pub(super) struct Completions {
 }
 
 impl Config {
-    pub(super) fn run(self) -> Result<Output, Report> {
-        let What::Show { origin, server } = self.what;
+    pub(super) fn run(self) -> Result<Output, Diagnostic> {
+        let ConfigCommand::Show { origin, server } = self.what;
         let layers = server.layers()?;
         let settings = Settings::from_layers(&layers)?;
         let mut table = Vec::new();
@@ -60,7 +60,7 @@ impl Config {
         }
         let plain = columns(&table);
         let head: &[&str] = if origin { &["SETTING", "VALUE", "ORIGIN"] } else { &["SETTING", "VALUE"] };
-        let notes = settings.log.remarks;
+        let notes = settings.log.warnings;
         Ok(Output { notes, ..Output::new(plain, all.into(), rows(head, table)) })
     }
 }

@@ -1,11 +1,11 @@
 //! `txn`: runs several operations as one atomic transaction.
 
-use super::kv::{read_text, with_types};
-use super::operation::{Written, of_lines, operation};
+use super::client_error::diagnose;
+use super::kv::{read_text, with_type_hint};
+use super::operation::{ParsedOperation, operation, parse_lines};
 use super::output::{Output, rows};
-use super::client_error::report;
-use super::{Target, json};
-use base::error::{Report, key_text};
+use super::{ClientOptions, json};
+use base::error::{Diagnostic, key_text};
 use clap::Args;
 use client::{Answer, Client, Error, Operation};
 use serde_json::{Value as Json, json};
@@ -34,7 +34,7 @@ pub(super) struct Txn {
 }
 
 /// An operation's result as JSON. `None` means that the key was not found, which differs from null.
-fn shown(answer: &Result<Answer, Error>) -> Option<Json> {
+fn result_json(answer: &Result<Answer, Error>) -> Option<Json> {
     let value = |a: &Answer| a.value.as_ref().map_or(Json::Bool(a.existed), |v| json::to_json(&v.decode()));
     answer.as_ref().map(value).ok()
 }
@@ -57,9 +57,9 @@ async fn execute(kv: &Client, operations: &[Operation]) -> Result<Vec<Result<Ans
 }
 
 impl Txn {
-    pub(super) async fn run(self, target: &Target) -> Result<Output, Report> {
-        let mut written: Vec<Written> = match &self.file {
-            Some(path) => of_lines(&read_text(path)?, self.json)?,
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let mut written: Vec<ParsedOperation> = match &self.file {
+            Some(path) => parse_lines(&read_text(path)?, self.json)?,
             None => self.operations.iter().map(|o| operation(o, self.json)).collect::<Result<_, _>>()?,
         };
         let kv = target.connect().await?;
@@ -68,11 +68,11 @@ impl Txn {
             match execute(&kv, &operations).await {
                 Ok(answers) => break answers,
                 // The transaction was not applied. The stored value may be bytes from a file, so retry as bytes.
-                Err(e) if written.iter_mut().any(|w| w.is_refused_by(&e) && w.takes_bytes()) => {}
-                Err(e) => return Err(with_types(report(e.clone()), &e, None)),
+                Err(e) if written.iter_mut().any(|w| w.is_refused_by(&e) && w.switch_to_bytes()) => {}
+                Err(e) => return Err(with_type_hint(diagnose(e.clone()), &e, None)),
             }
         };
-        let lines = || written.iter().map(|w| &w.key).zip(answers.iter().map(shown));
+        let lines = || written.iter().map(|w| &w.key).zip(answers.iter().map(result_json));
         let one = |(key, value): (&String, Option<Json>)| json!({ "key": key, "found": value.is_some(), "value": value });
         let results: Vec<Json> = lines().map(one).collect();
         let text = |value: Option<Json>| value.map_or_else(|| "not found".to_owned(), |v| v.to_string());

@@ -1,9 +1,9 @@
 //! `user`: edits the users file.
 
 use super::output::{Output, columns, rows};
-use base::config::said;
-use base::error::{self, Report};
-use base::users::{ANONYMOUS, Entry, UsersFile, draw_token, hash_of};
+use base::config::env_value;
+use base::error::{self, Diagnostic};
+use base::users::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
 use clap::{Args, Subcommand};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde_json::json;
@@ -29,21 +29,21 @@ pub(super) struct User {
     #[arg(long = "users", id = "users_file", value_name = "FILE", global = true)]
     file: Option<PathBuf>,
     #[command(subcommand)]
-    what: What,
+    what: UserCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum UserCommand {
     /// Add a user and print its token, which cannot be retrieved later
     #[command(
         after_help = "Examples:\n  kvnode user add alice --write '' --administer\n  kvnode user add anonymous --read public/"
     )]
-    Add(Named),
+    Add(UserArgs),
     /// Replace a user's permissions
     #[command(
         after_help = "Examples:\n  kvnode user set alice --read '' --watch\n  kvnode user set shop --write carts/"
     )]
-    Set(Named),
+    Set(UserArgs),
     /// Issue an additional token for a user
     #[command(after_help = "Examples:\n  kvnode user token alice\n  kvnode user token alice --only")]
     Token {
@@ -68,7 +68,7 @@ enum What {
 
 /// A user and its permissions.
 #[derive(Debug, Args)]
-struct Named {
+struct UserArgs {
     /// The user; 'anonymous' applies to clients without a token or certificate
     name: String,
     /// Allow reading keys with this prefix; '' for all keys. Can be repeated
@@ -90,25 +90,25 @@ struct Named {
     certificate: Vec<String>,
 }
 
-impl Named {
+impl UserArgs {
     /// Builds the user's entry, keeping its existing tokens.
-    fn entry(self, before: Entry) -> Entry {
+    fn entry(self, before: UserEntry) -> UserEntry {
         let certificates = if self.certificate.is_empty() { before.certificates } else { self.certificate };
-        let Named { read, write, watch, administer, .. } = self;
-        Entry { tokens: before.tokens, certificates, read, write, watch, administer }
+        let UserArgs { read, write, watch, administer, .. } = self;
+        UserEntry { tokens: before.tokens, certificates, read, write, watch, administer }
     }
 }
 
-fn unknown(file: &UsersFile, name: &str) -> Report {
+fn unknown(file: &UsersFile, name: &str) -> Diagnostic {
     let names: Vec<&str> = file.users.keys().map(String::as_str).collect();
     let cause =
         format!("the file has {}", if names.is_empty() { "none".to_owned() } else { names.join(", ") });
-    Report::new(error::USAGE, format!("there is no user {name}"), cause, "add one with 'kvnode user add'")
+    Diagnostic::new(error::USAGE, format!("there is no user {name}"), cause, "add one with 'kvnode user add'")
 }
 
 /// Generates a token and stores its hash in the entry.
-fn give_token(entry: &mut Entry) -> Result<String, Report> {
-    let token = draw_token()?;
+fn issue_token(entry: &mut UserEntry) -> Result<String, Diagnostic> {
+    let token = generate_token()?;
     entry.tokens.push(hash_of(&token));
     Ok(token)
 }
@@ -125,56 +125,57 @@ fn with_token(name: &str, token: Option<String>) -> Output {
 }
 
 impl User {
-    pub(super) fn run(self, env: &BTreeMap<String, String>) -> Result<Output, Report> {
-        let path = self.file.or_else(|| said(env, "KVNODE_USERS").map(PathBuf::from)).ok_or_else(|| {
-            Report::new(
-                error::USAGE,
-                "no users file was given",
-                "neither --users nor KVNODE_USERS is set",
-                "pass it with --users FILE (KVNODE_USERS)",
-            )
-        })?;
+    pub(super) fn run(self, env: &BTreeMap<String, String>) -> Result<Output, Diagnostic> {
+        let path =
+            self.file.or_else(|| env_value(env, "KVNODE_USERS").map(PathBuf::from)).ok_or_else(|| {
+                Diagnostic::new(
+                    error::USAGE,
+                    "no users file was given",
+                    "neither --users nor KVNODE_USERS is set",
+                    "pass it with --users FILE (KVNODE_USERS)",
+                )
+            })?;
         let path = resolve(&path);
         let _lock = lock(&path);
-        let is_new = matches!(self.what, What::Add(_)) && !path.exists();
+        let is_new = matches!(self.what, UserCommand::Add(_)) && !path.exists();
         let mut file = if is_new { UsersFile::default() } else { UsersFile::read(&path)? };
         if file.nodes.is_empty() {
-            file.nodes = draw_token()?;
+            file.nodes = generate_token()?;
         }
         let output = match self.what {
-            What::List => return Ok(list(&file)),
-            What::Add(named) => {
+            UserCommand::List => return Ok(list(&file)),
+            UserCommand::Add(named) => {
                 let name = named.name.clone();
                 if file.users.contains_key(&name) {
-                    return Err(Report::new(
+                    return Err(Diagnostic::new(
                         error::USAGE,
                         format!("the user {name} already exists"),
                         "user names must be unique",
                         "change its permissions with 'kvnode user set'",
                     ));
                 }
-                let mut entry = named.entry(Entry::default());
+                let mut entry = named.entry(UserEntry::default());
                 let needs_token = name != ANONYMOUS && entry.certificates.is_empty();
-                let token = needs_token.then(|| give_token(&mut entry)).transpose()?;
+                let token = needs_token.then(|| issue_token(&mut entry)).transpose()?;
                 file.users.insert(name.clone(), entry);
                 with_token(&name, token)
             }
-            What::Set(named) => {
+            UserCommand::Set(named) => {
                 let name = named.name.clone();
                 let before = file.users.remove(&name).ok_or_else(|| unknown(&file, &name))?;
                 file.users.insert(name, named.entry(before));
                 done()
             }
-            What::Token { name, only } => {
+            UserCommand::Token { name, only } => {
                 let mut entry = file.users.remove(&name).ok_or_else(|| unknown(&file, &name))?;
                 if only {
                     entry.tokens.clear();
                 }
-                let token = give_token(&mut entry)?;
+                let token = issue_token(&mut entry)?;
                 file.users.insert(name.clone(), entry);
                 with_token(&name, Some(token))
             }
-            What::Remove { name } => {
+            UserCommand::Remove { name } => {
                 file.users.remove(&name).ok_or_else(|| unknown(&file, &name))?;
                 done()
             }
@@ -193,7 +194,7 @@ fn done() -> Output {
 
 fn list(file: &UsersFile) -> Output {
     let quoted = |all: &[String]| all.iter().map(|p| format!("'{p}'")).collect::<Vec<_>>().join(" ");
-    let row = |(name, e): (&String, &Entry)| {
+    let row = |(name, e): (&String, &UserEntry)| {
         let ring = if e.administer {
             "administer"
         } else if e.watch {
@@ -258,27 +259,27 @@ fn copy_permissions(old: &File, new: &File) -> io::Result<()> {
 }
 
 /// Replaces the file atomically. A new file is readable by its owner only.
-fn write(path: &Path, file: &UsersFile) -> Result<(), Report> {
+fn write(path: &Path, file: &UsersFile) -> Result<(), Diagnostic> {
     let text = file.text()?;
     // Never write a file that nodes would reject.
     UsersFile::parse(text.as_bytes(), &path.display().to_string())?;
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}", std::process::id()));
-    let beside = PathBuf::from(beside);
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{}", std::process::id()));
+    let temporary = PathBuf::from(temporary);
     let written =
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside).and_then(|mut f| {
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary).and_then(|mut f| {
             f.write_all(text.as_bytes())?;
             if path.exists() {
                 copy_permissions(&File::open(path)?, &f)?;
             }
             f.sync_all()?;
-            std::fs::rename(&beside, path)
+            std::fs::rename(&temporary, path)
         });
     written.map_err(|e| {
         // The temporary file may not exist.
-        let _ = std::fs::remove_file(&beside);
+        let _ = std::fs::remove_file(&temporary);
         let message = format!("cannot write the users file {}", path.display());
         let fix = "run this as root or as the file's owner, with write access to its directory";
-        Report::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
+        Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
     })
 }

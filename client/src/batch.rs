@@ -80,27 +80,31 @@ impl Client {
             async move { kv(c).batch(v1::BatchRequest { operations }).await }
         };
         let (answer, node) = self.run(None, is_read, call).await?;
-        answers_of(answer.into_inner().results, operations.len(), &node.address)
+        decode_results(answer.into_inner().results, operations.len(), &node.address)
     }
 }
 
 /// Converts the wire results, of which there must be exactly `wanted`.
-pub(crate) fn answers_of(
+pub(crate) fn decode_results(
     results: Vec<v1::OperationResult>,
     wanted: usize,
     endpoint: &str,
 ) -> Result<Vec<Result<Answer, Error>>, Error> {
     if results.len() != wanted {
-        return Err(Error::nonsense(endpoint, "the number of results differs from the number of operations"));
+        return Err(Error::malformed_response(
+            endpoint,
+            "the number of results differs from the number of operations",
+        ));
     }
-    Ok(results.into_iter().map(|r| answer_of(r.kind, endpoint)).collect())
+    Ok(results.into_iter().map(|r| decode_result(r.kind, endpoint)).collect())
 }
 
-fn answer_of(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {
+fn decode_result(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {
     let plain = |version| Ok(Answer { version, value: None, existed: true });
     match kind {
         Some(Done::Get(r)) => {
-            let value = value_from_wire(r.value).map_err(|e| Error::nonsense(endpoint, &e.to_string()))?;
+            let value =
+                value_from_wire(r.value).map_err(|e| Error::malformed_response(endpoint, &e.to_string()))?;
             Ok(Answer { version: r.version, value: Some(value), existed: true })
         }
         Some(Done::Put(r)) => plain(r.version),
@@ -112,6 +116,6 @@ fn answer_of(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {
         }
         Some(Done::AddDelOnList(r)) => plain(r.version),
         Some(Done::Error(e)) => Err(Error::from_result(e, endpoint)),
-        None => Err(Error::nonsense(endpoint, "a result without a kind")),
+        None => Err(Error::malformed_response(endpoint, "a result without a kind")),
     }
 }

@@ -31,7 +31,7 @@ impl Client {
             Ok((answer, node)) => {
                 let answer = answer.into_inner();
                 let value = value_from_wire(answer.value);
-                let value = value.map_err(|e| Error::nonsense(&node.address, &e.to_string()))?;
+                let value = value.map_err(|e| Error::malformed_response(&node.address, &e.to_string()))?;
                 Ok(Some(Entry { value, version: answer.version }))
             }
             Err(Error::NotFound(_)) => Ok(None),
@@ -165,37 +165,41 @@ impl Client {
 
     /// Lists the keys in the local replicas of the node at the first endpoint. Never fails over.
     pub async fn held(&self, request: v1::HeldRequest) -> Result<v1::HeldResponse, Error> {
-        self.at_first(async move |mut node: ClusterClient<_>| node.held(request).await).await
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.held(request).await).await
     }
 
     /// Runs forced recovery on the node at the first endpoint: whatever has lost its quorum is rebuilt from the
     /// surviving replicas. With `execute` false, it is a dry run. Never fails over.
     pub async fn salvage(&self, execute: bool) -> Result<v1::SalvageResponse, Error> {
         let request = v1::SalvageRequest { execute };
-        self.at_first(async move |mut node: ClusterClient<_>| node.salvage(request).await).await
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.salvage(request).await).await
     }
 
     /// Makes the node at the first endpoint discard the data of `ring`, which must be its own ring, in favour of
     /// another ring that it meets; the members join that ring. With `None`, it is a dry run. Never fails over.
     pub async fn dissolve(&self, ring: Option<&str>) -> Result<v1::DissolveResponse, Error> {
         let request = v1::DissolveRequest { ring: ring.unwrap_or_default().to_owned() };
-        self.at_first(async move |mut node: ClusterClient<_>| node.dissolve(request).await).await
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.dissolve(request).await).await
     }
 
     /// Makes the node at the first endpoint hand over its replicas and leave the ring. Returns whether all of
     /// them found a new owner. Never fails over.
     pub async fn leave(&self) -> Result<bool, Error> {
         let request = v1::LeaveRequest {};
-        let left = self.at_first(async move |mut node: ClusterClient<_>| node.leave(request).await).await?;
+        let left = self
+            .call_first_endpoint(async move |mut node: ClusterClient<_>| node.leave(request).await)
+            .await?;
         Ok(left.clean)
     }
 
     /// Sends a command to the first endpoint, without retries.
-    async fn at_first<T>(
+    async fn call_first_endpoint<T>(
         &self,
         call: impl AsyncFnOnce(ClusterClient<Channel>) -> Result<Response<T>, Status>,
     ) -> Result<T, Error> {
-        let Some(node) = self.0.given.first() else { return Err(Error::CannotConnect { tried: Vec::new() }) };
+        let Some(node) = self.0.configured.first() else {
+            return Err(Error::CannotConnect { tried: Vec::new() });
+        };
         let cluster = ClusterClient::new(node.channel().await?);
         match tokio::time::timeout(self.0.config.deadline, call(cluster)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),

@@ -109,7 +109,7 @@ impl Error {
     }
 
     /// A TLS failure: one side does not trust the other, or only one side uses TLS.
-    pub(crate) fn insecure(endpoint: &str, problem: &tls::Error) -> Error {
+    pub(crate) fn tls_failure(endpoint: &str, problem: &tls::Error) -> Error {
         Error::Rejected(Box::new(Detail {
             code: problem.code().into(),
             message: format!("no secure connection to {endpoint}"),
@@ -122,7 +122,7 @@ impl Error {
     }
 
     /// Whether this is a TLS failure.
-    pub(crate) fn is_insecure(&self) -> bool {
+    pub(crate) fn is_tls_failure(&self) -> bool {
         self.detail().is_some_and(|d| d.code.starts_with("KV-TLS-"))
     }
 
@@ -140,7 +140,7 @@ impl Error {
     }
 
     /// A response that is not valid for the method.
-    pub(crate) fn nonsense(endpoint: &str, what: &str) -> Error {
+    pub(crate) fn malformed_response(endpoint: &str, what: &str) -> Error {
         Error::Unknown(Box::new(Detail {
             code: "KV-CONN-002".into(),
             message: "the response is malformed".into(),
@@ -158,7 +158,7 @@ impl Error {
         let get = |name: &str| e.metadata.get(name).cloned().unwrap_or_default();
         let (code, cause) = (get("code"), get("cause"));
         let detail = Box::new(Detail {
-            message: bare(&e.message, &code, &cause),
+            message: strip_code_and_cause(&e.message, &code, &cause),
             code,
             cause,
             fix: get("fix"),
@@ -166,13 +166,13 @@ impl Error {
             endpoint: endpoint.to_owned(),
             metadata: e.metadata.clone(),
         });
-        sort(detail, e.conflict)
+        classify_detail(detail, e.conflict)
     }
 }
 
 /// A failed attempt.
 #[derive(Debug)]
-pub(crate) struct Failed {
+pub(crate) struct FailedAttempt {
     pub(crate) error: Error,
     /// Whether the request can be retried, at any node, without the risk of applying it twice.
     pub(crate) is_safe_to_retry: bool,
@@ -181,19 +181,19 @@ pub(crate) struct Failed {
 }
 
 /// Strips the code prefix and the cause suffix from a message; both have their own fields.
-fn bare(message: &str, code: &str, cause: &str) -> String {
+fn strip_code_and_cause(message: &str, code: &str, cause: &str) -> String {
     let message = message.strip_prefix(&format!("{code}: ")).unwrap_or(message);
     message.strip_suffix(&format!(": {cause}")).unwrap_or(message).to_owned()
 }
 
 /// Classifies a gRPC status. `is_read` says that the operation is safe to repeat.
-pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
+pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAttempt {
     if let Some(info) = status.get_details_error_info().filter(|i| i.domain == ERROR_DOMAIN) {
         let get = |name: &str| info.metadata.get(name).cloned().unwrap_or_default();
         let code = get("code");
         let is_not_done = get("outcome") == "not_done";
         let cause = get("cause");
-        let message = bare(status.message(), &code, &cause);
+        let message = strip_code_and_cause(status.message(), &code, &cause);
         let detail = Box::new(Detail {
             message,
             cause,
@@ -206,16 +206,19 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
         // Another node may be below its connection limit.
         let may_pass = matches!(status.code(), Code::Unavailable)
             || matches!(detail.code.as_str(), "KV-OP-003" | "KV-REQ-005" | "KV-CON-004");
-        return Failed {
+        return FailedAttempt {
             is_safe_to_retry: (is_not_done && may_pass) || (is_read && !is_not_done),
             is_connection: false,
-            error: if is_not_done { sort(detail, conflict(status)) } else { Error::Unknown(detail) },
+            error: if is_not_done {
+                classify_detail(detail, conflict(status))
+            } else {
+                Error::Unknown(detail)
+            },
         };
     }
-    if is_no_grpc(status) {
-        let cause =
-            "it does not speak gRPC; use the client port of a kvnode (8000, not 14195)".to_owned();
-        return Failed {
+    if is_not_grpc(status) {
+        let cause = "it does not speak gRPC; use the client port of a kvnode (8000, not 14195)".to_owned();
+        return FailedAttempt {
             error: Error::CannotConnect { tried: vec![(endpoint.to_owned(), cause)] },
             // A retry would reach the same wrong server.
             is_safe_to_retry: false,
@@ -234,7 +237,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
     }
     let cause = causes.join(": ");
     if is_refused {
-        return Failed {
+        return FailedAttempt {
             error: Error::CannotConnect { tried: vec![(endpoint.to_owned(), cause)] },
             is_safe_to_retry: true,
             is_connection: true,
@@ -258,12 +261,16 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> Failed {
             fix: "check that the endpoint is the client port (8000) of a kvnode of this version".into(),
             ..*detail
         });
-        return Failed { error: Error::Rejected(detail), is_safe_to_retry: false, is_connection: false };
+        return FailedAttempt {
+            error: Error::Rejected(detail),
+            is_safe_to_retry: false,
+            is_connection: false,
+        };
     }
-    Failed { error: Error::Unknown(detail), is_safe_to_retry: is_read, is_connection: true }
+    FailedAttempt { error: Error::Unknown(detail), is_safe_to_retry: is_read, is_connection: true }
 }
 
-fn sort(detail: Box<Detail>, conflict: Option<v1::Conflict>) -> Error {
+fn classify_detail(detail: Box<Detail>, conflict: Option<v1::Conflict>) -> Error {
     if detail.metadata.get("outcome").is_some_and(|o| o == "unknown") {
         return Error::Unknown(detail);
     }
@@ -298,11 +305,11 @@ fn is_never_sent(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(e) = next {
         let is_canceled = e.downcast_ref().is_some_and(hyper::Error::is_canceled);
-        let is_late = e.downcast_ref().is_some_and(is_connection_late);
+        let is_late = e.downcast_ref().is_some_and(is_connect_timeout);
         if e.is::<tonic::ConnectError>()
             || is_canceled
             || is_late
-            || e.downcast_ref().is_some_and(is_left_undone)
+            || e.downcast_ref().is_some_and(is_unprocessed_goaway)
         {
             return true;
         }
@@ -312,12 +319,12 @@ fn is_never_sent(status: &Status) -> bool {
 }
 
 /// Whether connecting timed out. A timeout on an established connection is an OS error instead.
-fn is_connection_late(e: &io::Error) -> bool {
+fn is_connect_timeout(e: &io::Error) -> bool {
     e.get_ref().is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
 }
 
 /// Whether the peer does not speak HTTP/2: an HTTP/1.1 response, parsed as a frame, has an excessive length.
-fn is_no_grpc(status: &Status) -> bool {
+fn is_not_grpc(status: &Status) -> bool {
     let is_text =
         |e: &h2::Error| e.is_go_away() && !e.is_remote() && e.reason() == Some(h2::Reason::FRAME_SIZE_ERROR);
     let mut next = status.source();
@@ -331,7 +338,7 @@ fn is_no_grpc(status: &Status) -> bool {
 }
 
 /// A GOAWAY's error is reported only for streams after the last one that the server accepted.
-fn is_left_undone(e: &h2::Error) -> bool {
+fn is_unprocessed_goaway(e: &h2::Error) -> bool {
     e.is_go_away() && e.is_remote() && e.reason() == Some(h2::Reason::NO_ERROR)
 }
 

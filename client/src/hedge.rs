@@ -6,7 +6,7 @@
 //! Source: Dean and Barroso, "The Tail at Scale".
 
 use crate::channel::Channel;
-use crate::error::{Error, Failed};
+use crate::error::{Error, FailedAttempt};
 use crate::pool::Node;
 use crate::{BACKOFF_MAX, BACKOFF_MIN, Client, jittered};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -73,10 +73,10 @@ impl Client {
             };
             busy.retain(|(n, _)| !Arc::ptr_eq(n, &node));
             if failed.is_connection {
-                node.rest();
+                node.start_cooldown();
             }
             // Retrying cannot fix a wrong certificate or port.
-            if failed.is_safe_to_retry && !failed.error.is_insecure() {
+            if failed.is_safe_to_retry && !failed.error.is_tls_failure() {
                 idle.push_back(node);
             }
             error = failed.error;
@@ -90,12 +90,12 @@ impl Client {
 
     /// Every known node once: the key's owner first, and those that failed recently last.
     fn candidates(&self, key: &str) -> VecDeque<Arc<Node>> {
-        let learned = self.0.learned.read();
-        let mut all: Vec<&Arc<Node>> = self.0.given.iter().chain(learned.values()).collect();
-        let turn = self.0.turn.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
+        let learned = self.0.discovered.read();
+        let mut all: Vec<&Arc<Node>> = self.0.configured.iter().chain(learned.values()).collect();
+        let turn = self.0.cursor.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
         all.rotate_left(turn);
-        all.sort_by_cached_key(|node| !node.is_fit());
-        let home = self.0.routes.read().as_ref().and_then(|routes| routes.home(key)).cloned();
+        all.sort_by_cached_key(|node| !node.is_healthy());
+        let home = self.0.routes.read().as_ref().and_then(|routes| routes.owner_of(key)).cloned();
         let mut unique = VecDeque::new();
         for node in home.iter().chain(all) {
             if !unique.iter().any(|known| Arc::ptr_eq(known, node)) {
@@ -107,26 +107,28 @@ impl Client {
 
     /// Makes later calls start at this node.
     fn prefer(&self, node: &Arc<Node>) {
-        let learned = self.0.learned.read();
-        if let Some(turn) = self.0.given.iter().chain(learned.values()).position(|n| Arc::ptr_eq(n, node)) {
-            self.0.turn.store(turn, Ordering::Relaxed);
+        let learned = self.0.discovered.read();
+        if let Some(turn) =
+            self.0.configured.iter().chain(learned.values()).position(|n| Arc::ptr_eq(n, node))
+        {
+            self.0.cursor.store(turn, Ordering::Relaxed);
         }
     }
 
     /// Whether there is more than one node to choose from, or routing may discover more.
     pub(crate) fn can_fail_over(&self) -> bool {
-        self.0.given.len() > 1 || self.0.config.is_routing
+        self.0.configured.len() > 1 || self.0.config.is_routing
     }
 }
 
-async fn attempt<T, F, A>(node: Arc<Node>, call: &F) -> (Arc<Node>, Result<T, Failed>)
+async fn attempt<T, F, A>(node: Arc<Node>, call: &F) -> (Arc<Node>, Result<T, FailedAttempt>)
 where
     F: Fn(Channel) -> A,
     A: Future<Output = Result<T, Status>>,
 {
     let result = match node.channel().await {
         Ok(channel) => call(channel).await.map_err(|status| node.failed(&status, true)),
-        Err(error) => Err(Failed { error, is_safe_to_retry: true, is_connection: true }),
+        Err(error) => Err(FailedAttempt { error, is_safe_to_retry: true, is_connection: true }),
     };
     (node, result)
 }

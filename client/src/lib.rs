@@ -44,13 +44,12 @@ pub use tls::Files;
 pub use transaction::Transaction;
 
 use channel::Channel;
-use error::Failed;
+use error::FailedAttempt;
 use http::HeaderValue;
 use parking_lot::RwLock;
 use pool::Node;
 use proto::v1::cluster_client::ClusterClient;
 use route::Routes;
-use tls_connector::{Scheme, Security};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -58,6 +57,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tls_connector::{ClientTlsOptions, Scheme};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -94,7 +94,7 @@ pub struct Builder {
     connect_timeout: Duration,
     connections: usize,
     is_routing: bool,
-    pub(crate) security: Security,
+    pub(crate) security: ClientTlsOptions,
     token: Option<Token>,
 }
 
@@ -183,23 +183,23 @@ impl Builder {
         let node = |e: &String| Arc::new(Node::new(e, &self, authorization.clone()));
         let given: Vec<Arc<Node>> = self.endpoints.iter().map(node).collect();
         let client = Client(Arc::new(Inner {
-            given,
-            learned: RwLock::new(BTreeMap::new()),
+            configured: given,
+            discovered: RwLock::new(BTreeMap::new()),
             routes: RwLock::new(None),
             refreshed: RwLock::new(None),
-            turn: AtomicUsize::new(0),
+            cursor: AtomicUsize::new(0),
             config: self,
             authorization,
         }));
         let (mut tried, mut refused) = (Vec::new(), None);
-        for node in &client.0.given {
+        for node in &client.0.configured {
             match node.channel().await {
                 Ok(_) => return Ok(client),
                 Err(Error::CannotConnect { tried: why }) => tried.extend(why),
                 // Another endpoint may have a valid certificate.
                 Err(other) => refused = refused.or(Some(other)),
             }
-            node.rest();
+            node.start_cooldown();
         }
         Err(refused.unwrap_or(Error::CannotConnect { tried }))
     }
@@ -211,12 +211,12 @@ pub struct Client(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    given: Vec<Arc<Node>>,
+    configured: Vec<Arc<Node>>,
     /// Members that are reachable at their advertised address, by node ID.
-    learned: RwLock<BTreeMap<String, Arc<Node>>>,
+    discovered: RwLock<BTreeMap<String, Arc<Node>>>,
     routes: RwLock<Option<Arc<Routes>>>,
     refreshed: RwLock<Option<Instant>>,
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
     config: Builder,
     /// The `Authorization` header of each call.
     authorization: Option<HeaderValue>,
@@ -224,9 +224,9 @@ struct Inner {
 
 impl Inner {
     /// Creates a node for a discovered member, with the scheme of the first configured endpoint.
-    fn given_like(&self, address: &str) -> Node {
+    fn new_member_node(&self, address: &str) -> Node {
         let new = |endpoint: &str| Node::new(endpoint, &self.config, self.authorization.clone());
-        match self.given.first().map(|n| n.scheme) {
+        match self.configured.first().map(|n| n.scheme) {
             Some(Scheme::Https) => new(&format!("https://{address}")),
             Some(Scheme::Http) => new(&format!("http://{address}")),
             Some(Scheme::Either) | None => new(address),
@@ -249,7 +249,7 @@ impl Client {
             connections: 1,
             is_routing: true,
             token: None,
-            security: Security::default(),
+            security: ClientTlsOptions::default(),
         }
     }
 
@@ -263,17 +263,17 @@ impl Client {
         let inner = &self.0;
         if attempt == 0
             && let Some(key) = key
-            && let Some(home) = inner.routes.read().as_ref().and_then(|r| r.home(key))
+            && let Some(home) = inner.routes.read().as_ref().and_then(|r| r.owner_of(key))
         {
             return Some(Arc::clone(home));
         }
-        let learned = inner.learned.read();
-        let all = || inner.given.iter().chain(learned.values());
+        let learned = inner.discovered.read();
+        let all = || inner.configured.iter().chain(learned.values());
         // Try the endpoints in order, starting at the current one. Those that failed recently come last.
-        let turn = inner.turn.load(Ordering::Relaxed);
-        let n = inner.given.len() + learned.len();
+        let turn = inner.cursor.load(Ordering::Relaxed);
+        let n = inner.configured.len() + learned.len();
         let rotated = || all().cycle().skip(turn % n.max(1)).take(n);
-        let fit = rotated().find(|node| node.is_fit());
+        let fit = rotated().find(|node| node.is_healthy());
         fit.or_else(|| rotated().next()).cloned()
     }
 
@@ -284,12 +284,12 @@ impl Client {
         A: Future<Output = Result<T, Status>>,
     {
         let is_brief = key.is_some() && is_read;
-        let attempt_max = if is_brief { self.attempt_max() } else { self.0.config.deadline };
+        let attempt_max = if is_brief { self.attempt_timeout() } else { self.0.config.deadline };
         self.run_within(attempt_max, key, is_read, call).await
     }
 
     /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node.
-    pub(crate) fn attempt_max(&self) -> Duration {
+    pub(crate) fn attempt_timeout(&self) -> Duration {
         self.0.config.deadline / 2
     }
 
@@ -315,13 +315,13 @@ impl Client {
                 return Err(Error::CannotConnect { tried: Vec::new() });
             };
             let failed = match node.channel().await {
-                Err(error) => Failed { error, is_safe_to_retry: true, is_connection: true },
+                Err(error) => FailedAttempt { error, is_safe_to_retry: true, is_connection: true },
                 Ok(channel) => {
                     let until = deadline.min(Instant::now() + attempt_max);
                     match tokio::time::timeout_at(until, call(channel)).await {
                         Ok(Ok(answer)) => return Ok((answer, node)),
                         Ok(Err(status)) => node.failed(&status, is_read),
-                        Err(_) => Failed {
+                        Err(_) => FailedAttempt {
                             error: Error::timed_out(&node.address, begin.elapsed()),
                             is_safe_to_retry: is_read,
                             is_connection: true,
@@ -330,17 +330,17 @@ impl Client {
                 }
             };
             if failed.is_connection {
-                node.rest();
+                node.start_cooldown();
             }
-            let at_home = attempt == 0 && !self.0.given.iter().any(|g| Arc::ptr_eq(g, &node));
+            let at_home = attempt == 0 && !self.0.configured.iter().any(|g| Arc::ptr_eq(g, &node));
             if !at_home {
-                self.0.turn.fetch_add(1, Ordering::Relaxed);
+                self.0.cursor.fetch_add(1, Ordering::Relaxed);
             }
             attempt += 1;
-            let is_untried = failed.is_connection && attempt <= self.0.given.len();
+            let is_untried = failed.is_connection && attempt <= self.0.configured.len();
             let wait = if is_untried { Duration::ZERO } else { jittered(pause) };
             // Waiting cannot fix a certificate error, but an untried node may accept the connection.
-            let is_hopeless = !is_untried && failed.error.is_insecure();
+            let is_hopeless = !is_untried && failed.error.is_tls_failure();
             if !failed.is_safe_to_retry || is_hopeless || Instant::now() + wait >= deadline {
                 return Err(failed.error);
             }
@@ -379,7 +379,9 @@ impl Client {
             let members = cluster.members(v1::MembersRequest {}).await.ok()?;
             Some((members, cluster.ring(v1::RingRequest {}).await.ok()?))
         };
-        let Ok(Some((members, ring))) = tokio::time::timeout(self.attempt_max(), asked).await else { return };
+        let Ok(Some((members, ring))) = tokio::time::timeout(self.attempt_timeout(), asked).await else {
+            return;
+        };
         let mut present = BTreeMap::new();
         for member in members.into_inner().members {
             let Some(id) = member.node.map(|n| n.id) else { continue };
@@ -387,25 +389,25 @@ impl Client {
             if !is_up || member.client_address.is_empty() {
                 continue;
             }
-            let known = self.0.learned.read().get(&id).cloned();
+            let known = self.0.discovered.read().get(&id).cloned();
             let node = match known {
                 Some(node) => Some(node),
-                None => self.meet(&id, &member.client_address).await,
+                None => self.connect_member(&id, &member.client_address).await,
             };
             if let Some(node) = node {
                 present.insert(id, node);
             }
         }
         let routes = Routes::new(ring.get_ref(), &present).map(Arc::new);
-        *self.0.learned.write() = present;
+        *self.0.discovered.write() = present;
         *self.0.routes.write() = routes;
     }
 
     /// Connects to a member at its advertised address and verifies its node ID.
-    async fn meet(&self, id: &str, address: &str) -> Option<Arc<Node>> {
+    async fn connect_member(&self, id: &str, address: &str) -> Option<Arc<Node>> {
         let config = &self.0.config;
-        let given = self.0.given.iter().find(|n| n.address == address).cloned();
-        let node = given.unwrap_or_else(|| Arc::new(self.0.given_like(address)));
+        let given = self.0.configured.iter().find(|n| n.address == address).cloned();
+        let node = given.unwrap_or_else(|| Arc::new(self.0.new_member_node(address)));
         let channel = node.channel().await.ok()?;
         let mut cluster = ClusterClient::new(channel);
         let status = cluster.status(v1::StatusRequest {});

@@ -2,9 +2,9 @@
 
 use crate::Builder;
 use crate::channel::Channel;
-use crate::error::{Error, Failed, failed};
+use crate::error::{Error, FailedAttempt, failed};
 use crate::probe::Probe;
-use crate::tls_connector::{Connector, Refusal, Scheme, Security};
+use crate::tls_connector::{ClientTlsOptions, Connector, LastTlsError, Scheme};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use std::error::Error as _;
@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 /// How long an unreachable endpoint is tried only as a last resort.
-const REST: Duration = Duration::from_secs(2);
+const COOLDOWN: Duration = Duration::from_secs(2);
 
 /// One server and the connections to it.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct Node {
     pub(crate) address: String,
     channels: Mutex<Vec<Channel>>,
     next: AtomicUsize,
-    rests_until: Mutex<Option<Instant>>,
+    cooldown_until: Mutex<Option<Instant>>,
     /// Held while connecting, so that concurrent callers share the new connections.
     connecting: tokio::sync::Mutex<()>,
     connections: usize,
@@ -33,8 +33,8 @@ pub(crate) struct Node {
     /// The `Authorization` header of each call.
     authorization: Option<HeaderValue>,
     pub(crate) scheme: Scheme,
-    security: Security,
-    refusal: Refusal,
+    security: ClientTlsOptions,
+    refusal: LastTlsError,
     /// Changes whenever the node is found to have stalled.
     stalls: watch::Sender<()>,
     /// When it last answered a hedged call or sent a watch's message.
@@ -50,14 +50,14 @@ impl Node {
             address,
             channels: Mutex::new(Vec::new()),
             next: AtomicUsize::new(0),
-            rests_until: Mutex::new(None),
+            cooldown_until: Mutex::new(None),
             connecting: tokio::sync::Mutex::new(()),
             authorization,
             connections: config.connections.max(1),
             connect_timeout: config.connect_timeout,
             scheme,
             security: config.security.clone(),
-            refusal: Refusal::default(),
+            refusal: LastTlsError::default(),
             stalls: watch::Sender::new(()),
             last_answer: Mutex::default(),
             probe: Mutex::default(),
@@ -65,18 +65,18 @@ impl Node {
     }
 
     /// Whether the node may be tried first, because it has not failed recently.
-    pub(crate) fn is_fit(&self) -> bool {
-        self.rests_until.lock().is_none_or(|t| t <= Instant::now())
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.cooldown_until.lock().is_none_or(|t| t <= Instant::now())
     }
 
     /// Deprioritizes the node after a failure.
-    pub(crate) fn rest(&self) {
-        *self.rests_until.lock() = Some(Instant::now() + REST);
+    pub(crate) fn start_cooldown(&self) {
+        *self.cooldown_until.lock() = Some(Instant::now() + COOLDOWN);
     }
 
     /// It is connected but does not serve, so its watches should move to another node.
     pub(crate) fn stall(&self) {
-        self.rest();
+        self.start_cooldown();
         self.stalls.send_replace(());
     }
 
@@ -150,9 +150,9 @@ impl Node {
             match tokio::time::timeout(self.connect_timeout, connecting).await {
                 Ok(Ok(channel)) => made.push(Channel::new(channel, self.authorization.clone())),
                 Ok(Err(e)) => {
-                    let problem = self.security.problem(&e);
+                    let problem = self.security.find_tls_error(&e);
                     return Err(problem
-                        .map_or_else(|| refused(innermost(&e)), |p| Error::insecure(&self.address, &p)));
+                        .map_or_else(|| refused(innermost(&e)), |p| Error::tls_failure(&self.address, &p)));
                 }
                 Err(_) => return Err(refused(format!("no connection within {:?}", self.connect_timeout))),
             }
@@ -162,20 +162,21 @@ impl Node {
         if channels.is_empty() {
             *channels = made;
         }
-        *self.rests_until.lock() = None;
+        *self.cooldown_until.lock() = None;
         Ok(first)
     }
 
     /// Classifies a gRPC status, recognizing TLS failures. `is_read` says that the operation is safe to repeat.
-    pub(crate) fn failed(&self, status: &Status, is_read: bool) -> Failed {
+    pub(crate) fn failed(&self, status: &Status, is_read: bool) -> FailedAttempt {
         // The excluded errors can also occur mid-call, when the outcome is unknown.
         let is_refused = |p: &tls::Error| !matches!(p, tls::Error::NoTls | tls::Error::Other(_));
         // Only transport errors have a source; a status sent by the server has none.
         let broke = status.source().is_some();
-        let problem = || self.security.problem(status).or_else(|| self.refusal.get()).filter(is_refused);
+        let problem =
+            || self.security.find_tls_error(status).or_else(|| self.refusal.get()).filter(is_refused);
         match broke.then(problem).flatten() {
-            Some(problem) => Failed {
-                error: Error::insecure(&self.address, &problem),
+            Some(problem) => FailedAttempt {
+                error: Error::tls_failure(&self.address, &problem),
                 is_safe_to_retry: true,
                 is_connection: true,
             },

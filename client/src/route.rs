@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(crate) struct Routes {
     space: Space,
     /// Maps (slot, first offset) to (last offset, owner).
-    pieces: BTreeMap<(u8, u128), (u128, Arc<Node>)>,
+    ranges: BTreeMap<(u8, u128), (u128, Arc<Node>)>,
 }
 
 impl Routes {
@@ -28,14 +28,14 @@ impl Routes {
             let last = u128::from_str_radix(&p.last_offset, 16).ok()?;
             pieces.insert((slot, first), (last, Arc::clone(node)));
         }
-        Some(Routes { space, pieces })
+        Some(Routes { space, ranges: pieces })
     }
 
     /// The node that serves `key`, if known and reachable.
-    pub(crate) fn home(&self, key: &str) -> Option<&Arc<Node>> {
+    pub(crate) fn owner_of(&self, key: &str) -> Option<&Arc<Node>> {
         let (slot, offset) = self.space.locate(key.as_bytes());
-        let (&(s, _), (last, node)) = self.pieces.range(..=(slot, offset)).next_back()?;
-        (s == slot && offset <= *last && node.is_fit()).then_some(node)
+        let (&(s, _), (last, node)) = self.ranges.range(..=(slot, offset)).next_back()?;
+        (s == slot && offset <= *last && node.is_healthy()).then_some(node)
     }
 }
 
@@ -65,8 +65,8 @@ mod tests {
         };
         let node = |a: &str| (a.to_owned(), Arc::new(Node::new(a, &crate::Client::builder([a]), None)));
         let routes = Routes::new(&ring, &BTreeMap::from([node("a"), node("b")])).expect("valid");
-        assert_eq!(routes.home("apple").expect("known").address, "b");
+        assert_eq!(routes.owner_of("apple").expect("known").address, "b");
         let routes = Routes::new(&ring, &BTreeMap::from([node("a"), node("c")])).expect("valid");
-        assert!(routes.home("apple").is_none());
+        assert!(routes.owner_of("apple").is_none());
     }
 }

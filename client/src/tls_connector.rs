@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::error::Error as StdError;
 use std::io;
 use std::sync::{Arc, OnceLock};
-use tls::{Files, Stream, explain};
+use tls::{Files, MaybeTlsStream, explain};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::Uri;
@@ -15,7 +15,7 @@ use tower_service::Service;
 
 /// The client's TLS settings.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Security {
+pub(crate) struct ClientTlsOptions {
     pub(crate) files: Files,
     pub(crate) takes_any_name: bool,
     pub(crate) falls_back_to_plain: bool,
@@ -34,7 +34,7 @@ pub(crate) enum Scheme {
 
 impl Scheme {
     /// The scheme of an endpoint, and the address without it.
-    pub(crate) fn of(endpoint: &str, security: &Security) -> (Scheme, String) {
+    pub(crate) fn of(endpoint: &str, security: &ClientTlsOptions) -> (Scheme, String) {
         let endpoint = endpoint.trim().trim_end_matches('/');
         if let Some(address) = endpoint.strip_prefix("https://") {
             return (Scheme::Https, address.to_owned());
@@ -51,8 +51,8 @@ impl Scheme {
     }
 }
 
-impl Security {
-    async fn connect(&self, uri: &Uri, scheme: Scheme) -> io::Result<Stream> {
+impl ClientTlsOptions {
+    async fn connect(&self, uri: &Uri, scheme: Scheme) -> io::Result<MaybeTlsStream> {
         let host = uri.host().unwrap_or_default();
         let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host).to_owned();
         let port = uri.port_u16().unwrap_or(443);
@@ -64,13 +64,15 @@ impl Security {
         let config =
             if self.takes_any_name { credentials.to_node(&["h2"]) } else { credentials.to_server(&["h2"]) };
         match tls::connect(config.map_err(io::Error::other)?, &host, open().await?).await {
-            Err(e) if scheme == Scheme::Either && tls::is_plain(&e) => open().await.map(Stream::Plain),
+            Err(e) if scheme == Scheme::Either && tls::is_plain(&e) => {
+                open().await.map(MaybeTlsStream::Plain)
+            }
             connected => connected,
         }
     }
 
     /// Finds the TLS error, if any, in the source chain of `e`.
-    pub(crate) fn problem(&self, e: &(dyn StdError + 'static)) -> Option<tls::Error> {
+    pub(crate) fn find_tls_error(&self, e: &(dyn StdError + 'static)) -> Option<tls::Error> {
         let mut next = Some(e);
         while let Some(e) = next {
             if let Some(e) = e.downcast_ref::<io::Error>() {
@@ -88,9 +90,9 @@ impl Security {
 /// The TLS error, if any, that closed the last connection to a server. With TLS 1.3, a client learns only after
 /// the handshake that its certificate was rejected, and the HTTP/2 layer reduces that error to a string.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Refusal(Arc<Mutex<Arc<OnceLock<tls::Error>>>>);
+pub(crate) struct LastTlsError(Arc<Mutex<Arc<OnceLock<tls::Error>>>>);
 
-impl Refusal {
+impl LastTlsError {
     pub(crate) fn get(&self) -> Option<tls::Error> {
         self.0.lock().get().cloned()
     }
@@ -99,15 +101,15 @@ impl Refusal {
 /// Establishes a channel's connections, including reconnects.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
-    pub(crate) security: Security,
+    pub(crate) security: ClientTlsOptions,
     pub(crate) scheme: Scheme,
-    pub(crate) refusal: Refusal,
+    pub(crate) refusal: LastTlsError,
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Watched>;
+    type Response = TokioIo<MonitoredStream>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Watched>>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<MonitoredStream>>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -119,20 +121,20 @@ impl Service<Uri> for Connector {
             let stream = security.connect(&uri, scheme).await?;
             let ended = Arc::default();
             *refusal.0.lock() = Arc::clone(&ended);
-            Ok(TokioIo::new(Watched { stream, security, ended }))
+            Ok(TokioIo::new(MonitoredStream { stream, security, ended }))
         })
     }
 }
 
 /// A connection that records the TLS error that closed it.
 #[derive(Debug)]
-pub(crate) struct Watched {
-    stream: Stream,
-    security: Security,
+pub(crate) struct MonitoredStream {
+    stream: MaybeTlsStream,
+    security: ClientTlsOptions,
     ended: Arc<OnceLock<tls::Error>>,
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for MonitoredStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -140,7 +142,7 @@ impl AsyncRead for Watched {
     ) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         if let Err(e) = &read
-            && let Some(problem) = self.security.problem(e)
+            && let Some(problem) = self.security.find_tls_error(e)
         {
             // Keep the first error, which causes the later ones.
             let _ = self.ended.set(problem);
@@ -149,7 +151,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for MonitoredStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,6 +1,6 @@
 //! Optimistic transactions, written as closures and retried on conflict.
 
-use crate::batch::{Answer, Operation, answers_of};
+use crate::batch::{Answer, Operation, decode_results};
 use crate::channel::Channel;
 use crate::error::{Detail, Error};
 use crate::{Client, Condition, Entry, Value, jittered};
@@ -100,15 +100,16 @@ impl Transaction {
             let request = request.clone();
             async move { service(c).execute(request).await }
         };
-        let (answer, node) = self.0.client.run_within(self.0.client.attempt_max(), None, true, call).await?;
+        let (answer, node) =
+            self.0.client.run_within(self.0.client.attempt_timeout(), None, true, call).await?;
         let answer = answer.into_inner();
         *log = answer.log;
-        answers_of(answer.results, operations.len(), &node.address)
+        decode_results(answer.results, operations.len(), &node.address)
     }
 
     async fn one(&self, operation: Operation) -> Result<Answer, Error> {
         let mut all = self.run(&[operation]).await?;
-        all.pop().unwrap_or_else(|| Err(Error::nonsense("the server", "no result of an operation")))
+        all.pop().unwrap_or_else(|| Err(Error::malformed_response("the server", "no result of an operation")))
     }
 
     /// Commits. If the outcome is unknown, repeats the commit until it is known or the deadline passes.
@@ -129,11 +130,11 @@ impl Transaction {
                 let request = request.clone();
                 async move { service(c).execute(request).await }
             };
-            let failed = match self.0.client.run_within(self.0.client.attempt_max(), None, false, call).await
-            {
-                Ok((answer, node)) => return committed(&answer.into_inner(), &node.address),
-                Err(e) => e,
-            };
+            let failed =
+                match self.0.client.run_within(self.0.client.attempt_timeout(), None, false, call).await {
+                    Ok((answer, node)) => return committed(&answer.into_inner(), &node.address),
+                    Err(e) => e,
+                };
             match (&failed, &doubt) {
                 (Error::Unknown(_), None) => doubt = Some(failed),
                 // A failed retry says nothing about the outcome of the first attempt.
@@ -148,7 +149,7 @@ impl Transaction {
             }
             let pause = jittered(Duration::from_millis(50));
             if Instant::now() + pause >= deadline {
-                return Err(doubt.unwrap_or_else(|| Error::nonsense("the server", "no answer")));
+                return Err(doubt.unwrap_or_else(|| Error::malformed_response("the server", "no answer")));
             }
             tokio::time::sleep(pause).await;
         }

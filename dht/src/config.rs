@@ -14,7 +14,7 @@ pub struct Config {
     /// The length of Chord's successor list, at least twice the replication factor.
     pub successors: usize,
     /// Whether the gateway caches partition leaders. If not, every operation has to find the leader itself.
-    pub remembers_leaders: bool,
+    pub caches_leaders: bool,
     /// Keys longer than this are refused.
     pub key_bytes_max: usize,
     /// Values longer than this are refused.
@@ -41,43 +41,43 @@ pub struct Config {
     /// `suspect_after` plus two `rejoin_probe_interval`s.
     pub probation: Duration,
     /// The interval between rejoin probes to lost members, and between join requests.
-    pub knock_interval: Duration,
+    pub rejoin_probe_interval: Duration,
     /// How often a leader checks for lagging members.
-    pub tend_interval: Duration,
+    pub leader_tick_interval: Duration,
     /// The upper bound of the random delay before an election, without backoff.
     pub election_wait_max: Duration,
     /// How often a leader rechecks partitions that have not reached their target placement.
-    pub move_interval: Duration,
+    pub rebalance_interval: Duration,
     /// How long the member table must be unchanged before partitions move.
-    pub settle_time: Duration,
+    pub rebalance_delay: Duration,
     /// The size limit of a snapshot chunk.
-    pub part_bytes_max: usize,
+    pub snapshot_chunk_bytes_max: usize,
     /// The approximate limit on unacknowledged chunks, over all outgoing snapshots of a node.
-    pub fillings_bytes_max: usize,
+    pub snapshot_in_flight_bytes_max: usize,
     /// A snapshot transfer is aborted after this long without a message from the other side.
-    pub filling_timeout: Duration,
+    pub snapshot_timeout: Duration,
     /// How long the leader parks a watch query while the collection does not change.
-    pub news_wait: Duration,
+    pub watch_poll_timeout: Duration,
     /// How long collections keep their history, unless a size limit forces an earlier compaction.
-    pub history_time: Duration,
+    pub history_retention: Duration,
     /// The most revisions in the history of one collection.
     pub history_revisions_max: usize,
     /// The approximate size limit of one collection's history, excluding its live data.
     pub history_bytes_max: usize,
     /// How long a client's operation waits for transaction locks.
-    pub lock_patience: Duration,
+    pub lock_wait_timeout: Duration,
     /// An undecided transaction is aborted once it has blocked another operation for this long.
     pub lock_age_max: Duration,
     /// How long a transaction is retried after conflicts.
-    pub transaction_patience: Duration,
+    pub transaction_retry_timeout: Duration,
     /// The most concurrent transactions at this gateway.
     pub transactions_max: usize,
     /// The most keys in one transaction.
     pub transaction_keys_max: usize,
     /// The minimum time for which the id of a commit is kept to deduplicate retries.
-    pub commit_memory: Duration,
+    pub commit_id_retention: Duration,
     /// Whether a report is produced for each finished transaction.
-    pub tells_transactions: bool,
+    pub reports_transactions: bool,
 }
 
 impl Default for Config {
@@ -87,7 +87,7 @@ impl Default for Config {
             partitions: 1024,
             table_members_max: 256,
             successors: 14,
-            remembers_leaders: true,
+            caches_leaders: true,
             key_bytes_max: 64 << 10,
             value_bytes_max: 16 << 20,
             memory_bytes_max: usize::MAX,
@@ -100,25 +100,25 @@ impl Default for Config {
             suspect_after: Duration::from_millis(500),
             dead_after: Duration::from_millis(900),
             probation: Duration::from_millis(600),
-            knock_interval: Duration::from_millis(150),
-            tend_interval: Duration::from_millis(150),
+            rejoin_probe_interval: Duration::from_millis(150),
+            leader_tick_interval: Duration::from_millis(150),
             election_wait_max: Duration::from_millis(150),
-            move_interval: Duration::from_millis(100),
-            settle_time: Duration::from_millis(50),
-            part_bytes_max: 256 << 10,
-            fillings_bytes_max: 16 << 20,
-            filling_timeout: Duration::from_secs(2),
-            news_wait: Duration::from_secs(3),
-            history_time: Duration::from_secs(3600),
+            rebalance_interval: Duration::from_millis(100),
+            rebalance_delay: Duration::from_millis(50),
+            snapshot_chunk_bytes_max: 256 << 10,
+            snapshot_in_flight_bytes_max: 16 << 20,
+            snapshot_timeout: Duration::from_secs(2),
+            watch_poll_timeout: Duration::from_secs(3),
+            history_retention: Duration::from_secs(3600),
             history_revisions_max: 1_000_000,
             history_bytes_max: 128 << 20,
-            lock_patience: Duration::from_secs(3),
+            lock_wait_timeout: Duration::from_secs(3),
             lock_age_max: Duration::from_secs(1),
-            transaction_patience: Duration::from_secs(5),
+            transaction_retry_timeout: Duration::from_secs(5),
             transactions_max: 4096,
             transaction_keys_max: 10_000,
-            commit_memory: Duration::from_secs(60),
-            tells_transactions: false,
+            commit_id_retention: Duration::from_secs(60),
+            reports_transactions: false,
         }
     }
 }

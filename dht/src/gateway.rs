@@ -19,82 +19,92 @@ mod sessions;
 
 use crate::collections::Query;
 use crate::context::Context;
-use crate::message::{Denial, Message, Outcome, Work};
+use crate::message::{AttemptResult, Message, PartitionOp, Rejection};
 use crate::partition::Partition;
 use crate::replicas::Replicas;
 use crate::trace::Trace;
 use acks::Acks;
-pub(crate) use operation::{Ask, Asker, End};
 use core::time::Duration;
-pub(crate) use sessions::LaneId;
-use sessions::Lanes;
+pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
+use sessions::GatewaySessions;
+pub(crate) use sessions::SessionKey;
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
-use store::{Answer, Ticket, TxId};
+use store::{CommandResult, SessionSeq, TxId};
 
 /// The backoff after the first rejection.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
 /// The upper bound of the backoff.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// Larger operations get a longer attempt timeout, because an early retry would only slow the transfer.
-const LONG_BYTES: usize = 256 << 10;
+const LARGE_BYTES: usize = 256 << 10;
 /// The minimum throughput assumed for large operations.
 const BYTES_PER_MS: usize = 4 << 10;
 
 #[derive(Debug)]
-struct Open {
-    name: u64,
-    asker: Asker,
+struct PendingOperation {
+    id: u64,
+    waiter: Waiter,
     partition: PartitionId,
-    ask: Ask,
+    operation: GatewayOp,
     /// Bytes of keys and values in the operation.
     size: usize,
-    ticket: Option<Ticket>,
+    seq: Option<SessionSeq>,
     attempt: u32,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
     unanswered: SmallVec<[u32; 2]>,
     target: Option<NodeRef>,
-    pause: Duration,
+    backoff: Duration,
     began: Time,
-    patience: Duration,
+    timeout: Duration,
     wake_at: Time,
     trace: Option<Trace>,
 }
 
-impl Open {
+impl PendingOperation {
     /// The result if the gateway stops waiting now.
-    fn given_up(&self, waited: Duration) -> End {
-        let is_reading =
-            matches!(self.ask, Ask::Read(_) | Ask::Await(_) | Ask::Stand(_) | Ask::Look(..) | Ask::Near(..));
-        if self.unanswered.is_empty() || is_reading { End::Unavailable(waited) } else { End::Unknown(waited) }
+    fn timeout_result(&self, waited: Duration) -> OperationResult {
+        let is_reading = matches!(
+            self.operation,
+            GatewayOp::Read(_)
+                | GatewayOp::ReadAfterLock(_)
+                | GatewayOp::TxnStatus(_)
+                | GatewayOp::Query(..)
+                | GatewayOp::FollowerRead(..)
+        );
+        if self.unanswered.is_empty() || is_reading {
+            OperationResult::Unavailable(waited)
+        } else {
+            OperationResult::Unknown(waited)
+        }
     }
 }
 
 /// The pending operations of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Gateway {
-    open: Vec<Option<Open>>,
+    pending: Vec<Option<PendingOperation>>,
     free: Vec<usize>,
     count: usize,
     bytes: usize,
     generation: u64,
-    lanes: Lanes,
+    sessions: GatewaySessions,
     acks: Acks,
     /// The timeouts of sent attempts, in ascending order.
     timeouts: VecDeque<(Time, u64)>,
     /// The ends of backoffs, and timeouts that do not fit the order of `timeouts`.
-    pauses: BTreeSet<(Time, u64)>,
+    wakeups: BTreeSet<(Time, u64)>,
     /// Follower reads that have their read index and are ready to be served from the local replica.
-    pub(crate) near: VecDeque<(u64, Index)>,
+    pub(crate) follower_reads: VecDeque<(u64, Index)>,
     /// Results that have yet to be delivered to their waiters.
-    pub(crate) ended: VecDeque<(Asker, End)>,
+    pub(crate) completed: VecDeque<(Waiter, OperationResult)>,
 }
 
 /// The low bits of an operation id are its slot in `pending`; the high bits are a generation counter.
-const PLACE_BITS: u32 = 24;
+const SLOT_BITS: u32 = 24;
 
 impl Gateway {
     /// The number of pending operations.
@@ -108,151 +118,175 @@ impl Gateway {
     }
 
     /// Whether any write is pending.
-    pub(crate) fn is_changing(&self) -> bool {
-        let is_change = |o: &Open| matches!(o.ask, Ask::Do(_) | Ask::Try(_) | Ask::DoAs(..));
-        self.open.iter().flatten().any(is_change)
+    pub(crate) fn has_pending_writes(&self) -> bool {
+        let is_change = |o: &PendingOperation| {
+            matches!(
+                o.operation,
+                GatewayOp::Execute(_) | GatewayOp::TryExecute(_) | GatewayOp::ExecuteWithSeq(..)
+            )
+        };
+        self.pending.iter().flatten().any(is_change)
     }
 
-    fn place(name: u64) -> usize {
-        usize::try_from(name & ((1 << PLACE_BITS) - 1)).unwrap_or(usize::MAX)
+    fn slot_of(op_id: u64) -> usize {
+        usize::try_from(op_id & ((1 << SLOT_BITS) - 1)).unwrap_or(usize::MAX)
     }
 
-    fn get(&mut self, name: u64) -> Option<&mut Open> {
-        self.open.get_mut(Gateway::place(name))?.as_mut().filter(|o| o.name == name)
+    fn get(&mut self, op_id: u64) -> Option<&mut PendingOperation> {
+        self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut().filter(|o| o.id == op_id)
     }
 
     /// Starts an operation.
-    pub(crate) fn begin(&mut self, ctx: &mut Context, asker: Asker, partition: PartitionId, ask: Ask) {
+    pub(crate) fn begin(
+        &mut self,
+        ctx: &mut Context,
+        waiter: Waiter,
+        partition: PartitionId,
+        operation: GatewayOp,
+    ) {
         // A query of a collection may be a long poll.
-        let news_wait = if matches!(ask, Ask::Look(..)) { ctx.config.news_wait } else { Duration::ZERO };
-        let patience = ctx.config.operation_deadline + news_wait;
+        let poll_timeout = if matches!(operation, GatewayOp::Query(..)) {
+            ctx.config.watch_poll_timeout
+        } else {
+            Duration::ZERO
+        };
+        let timeout = ctx.config.operation_deadline + poll_timeout;
         self.generation += 1;
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.open.push(None);
-            self.open.len() - 1
+        let slot_index = self.free.pop().unwrap_or_else(|| {
+            self.pending.push(None);
+            self.pending.len() - 1
         });
-        let name = self.generation << PLACE_BITS | u64::try_from(place).unwrap_or(0);
-        let size = ask.size_bytes();
+        let op_id = self.generation << SLOT_BITS | u64::try_from(slot_index).unwrap_or(0);
+        let size = operation.size_bytes();
         self.bytes += size;
-        let operation = Open {
-            name,
-            asker,
+        let pending = PendingOperation {
+            id: op_id,
+            waiter,
             partition,
-            ask,
+            operation,
             size,
-            ticket: None,
+            seq: None,
             attempt: 0,
             unanswered: SmallVec::new(),
             target: None,
-            pause: PAUSE_MIN,
+            backoff: BACKOFF_MIN,
             began: ctx.now,
-            patience,
+            timeout,
             wake_at: ctx.now,
             trace: ctx.trace,
         };
-        if let Some(slot) = self.open.get_mut(place) {
-            *slot = Some(operation);
+        if let Some(slot) = self.pending.get_mut(slot_index) {
+            *slot = Some(pending);
         }
         self.count += 1;
-        self.go_on(ctx, name);
+        self.send_attempt(ctx, op_id);
     }
 
     /// Reserves the sequence number of a transaction's decision, which is its id. `None` until the session
     /// opens.
-    pub(crate) fn draw_decision(&mut self, ctx: &mut Context, partition: PartitionId) -> Option<Ticket> {
-        let lane = LaneId { partition, decides: true };
-        let drawn = self.lanes.get(lane).draw(0);
-        if drawn.is_none() {
-            self.open_table(ctx, lane);
+    pub(crate) fn allocate_decision_seq(
+        &mut self,
+        ctx: &mut Context,
+        partition: PartitionId,
+    ) -> Option<SessionSeq> {
+        let session = SessionKey { partition, for_decisions: true };
+        let allocated = self.sessions.get(session).next_seq(0);
+        if allocated.is_none() {
+            self.open_session(ctx, session);
         }
-        drawn
+        allocated
     }
 
     /// Lets the session drop the decision of a transaction that has finished in all partitions.
-    pub(crate) fn confirm_decision(&mut self, tx: &TxId) {
-        self.lanes.get(LaneId { partition: tx.partition, decides: true }).answered(tx.table, tx.number);
+    pub(crate) fn release_decision(&mut self, tx: &TxId) {
+        self.sessions
+            .get(SessionKey { partition: tx.partition, for_decisions: true })
+            .complete(tx.session, tx.seq);
     }
 
-    fn open_table(&mut self, ctx: &mut Context, lane: LaneId) {
-        if self.lanes.get(lane).begin_opening() {
-            let nonce = ctx.draw_number();
-            self.begin(ctx, Asker::Lane(lane), lane.partition, Ask::Open(nonce));
+    fn open_session(&mut self, ctx: &mut Context, session: SessionKey) {
+        if self.sessions.get(session).begin_opening() {
+            let nonce = ctx.next_id();
+            self.begin(ctx, Waiter::Session(session), session.partition, GatewayOp::OpenSession(nonce));
         }
     }
 
     /// Sends the next attempt, or waits for the client session to open.
-    fn go_on(&mut self, ctx: &mut Context, name: u64) {
-        let Some(o) = self.get(name) else { return };
-        let lane = LaneId { partition: o.partition, decides: matches!(o.ask, Ask::DoAs(..)) };
-        let needs_ticket = o.ticket.is_none();
-        let work = match &o.ask {
-            Ask::Read(key) | Ask::Await(key) => Work::Read(key.clone()),
-            Ask::Stand(tx) => Work::Stand(*tx),
-            Ask::Look(collection, query) => Work::Look(collection.clone(), query.clone()),
-            Ask::Near(..) => Work::Horizon,
-            Ask::End(tx, commits) => Work::End(*tx, *commits),
-            Ask::Open(nonce) => Work::Open(*nonce),
-            Ask::Do(action) | Ask::Try(action) => {
+    fn send_attempt(&mut self, ctx: &mut Context, op_id: u64) {
+        let Some(o) = self.get(op_id) else { return };
+        let session = SessionKey {
+            partition: o.partition,
+            for_decisions: matches!(o.operation, GatewayOp::ExecuteWithSeq(..)),
+        };
+        let needs_seq = o.seq.is_none();
+        let op = match &o.operation {
+            GatewayOp::Read(key) | GatewayOp::ReadAfterLock(key) => PartitionOp::Read(key.clone()),
+            GatewayOp::TxnStatus(tx) => PartitionOp::TxnStatus(*tx),
+            GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
+            GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
+            GatewayOp::FinishTxn(tx, commits) => PartitionOp::FinishTxn(*tx, *commits),
+            GatewayOp::OpenSession(nonce) => PartitionOp::OpenSession(*nonce),
+            GatewayOp::Execute(action) | GatewayOp::TryExecute(action) => {
                 let action = action.clone();
-                let drawn = if needs_ticket { self.lanes.get(lane).draw(name) } else { None };
-                let Some(o) = self.get(name) else { return };
-                o.ticket = o.ticket.or(drawn);
-                let Some(ticket) = o.ticket else {
-                    let until = o.began + o.patience;
-                    self.pauses.insert((until, name));
-                    self.lanes.get(lane).wait(name);
-                    return self.open_table(ctx, lane);
+                let allocated = if needs_seq { self.sessions.get(session).next_seq(op_id) } else { None };
+                let Some(o) = self.get(op_id) else { return };
+                o.seq = o.seq.or(allocated);
+                let Some(seq) = o.seq else {
+                    let until = o.began + o.timeout;
+                    self.wakeups.insert((until, op_id));
+                    self.sessions.get(session).enqueue(op_id);
+                    return self.open_session(ctx, session);
                 };
-                let low = self.lanes.get(lane).low(ticket.table);
-                Work::Do(Ticket { low, ..ticket }, action)
+                let low = self.sessions.get(session).acked_up_to(seq.session);
+                PartitionOp::Execute(SessionSeq { acked_up_to: low, ..seq }, action)
             }
-            Ask::DoAs(ticket, action) => {
-                let (ticket, action) = (*ticket, action.clone());
-                let low = self.lanes.get(lane).low(ticket.table);
-                Work::Do(Ticket { low, ..ticket }, action)
+            GatewayOp::ExecuteWithSeq(seq, action) => {
+                let (seq, action) = (*seq, action.clone());
+                let low = self.sessions.get(session).acked_up_to(seq.session);
+                PartitionOp::Execute(SessionSeq { acked_up_to: low, ..seq }, action)
             }
         };
-        let Some(target) = self.whom_to_ask(ctx, name) else { return self.pause(ctx, name) };
-        let Some(o) = self.get(name) else { return };
+        let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
+        let Some(o) = self.get(op_id) else { return };
         o.attempt += 1;
         o.unanswered.push(o.attempt);
         o.target = Some(target);
-        let waits_for_news = matches!(o.ask, Ask::Look(_, Query::Changes { .. }));
+        let is_long_poll = matches!(o.operation, GatewayOp::Query(_, Query::Changes { .. }));
         let mut timeout = ctx.config.attempt_timeout;
-        if waits_for_news {
-            timeout += ctx.config.news_wait;
+        if is_long_poll {
+            timeout += ctx.config.watch_poll_timeout;
         }
-        if o.size > LONG_BYTES {
+        if o.size > LARGE_BYTES {
             timeout += Duration::from_millis(u64::try_from(o.size / BYTES_PER_MS).unwrap_or(u64::MAX));
         }
-        o.wake_at = (ctx.now + timeout).min(o.began + o.patience);
+        o.wake_at = (ctx.now + timeout).min(o.began + o.timeout);
         let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
-        let number = ctx.process.number(target.id);
-        let waits = !matches!(o.ask, Ask::Try(_) | Ask::Read(_));
+        let promise_count = ctx.process.promise_count(target.id);
+        let waits_for_locks = !matches!(o.operation, GatewayOp::TryExecute(_) | GatewayOp::Read(_));
         if self.timeouts.back().is_none_or(|t| t.0 <= wake_at) {
-            self.timeouts.push_back((wake_at, name));
+            self.timeouts.push_back((wake_at, op_id));
         } else {
-            self.pauses.insert((wake_at, name));
+            self.wakeups.insert((wake_at, op_id));
         }
-        ctx.send_in(
+        ctx.send_traced(
             trace,
             target,
-            Message::Attempt { partition, operation: name, attempt, waits, number, work },
+            Message::Attempt { partition, operation: op_id, attempt, waits_for_locks, promise_count, op },
         );
     }
 
     /// The cached leader if there is one, or else a target member, which should know the leader.
-    fn whom_to_ask(&mut self, ctx: &mut Context, name: u64) -> Option<NodeRef> {
-        let o = self.get(name)?;
+    fn pick_target(&mut self, ctx: &mut Context, op_id: u64) -> Option<NodeRef> {
+        let o = self.get(op_id)?;
         let (partition, last) = (o.partition, o.target);
-        if let Some(leader) = self.lanes.leader(partition).filter(|l| ctx.is_live(l.id)) {
+        if let Some(leader) = self.sessions.leader(partition).filter(|l| ctx.is_live(l.id)) {
             return Some(leader);
         }
-        let wanted = ctx.wanted(partition);
-        if !ctx.knows_all() {
-            ctx.finds.seek(partition, ctx.now);
+        let targets = ctx.target_members(partition);
+        if !ctx.uses_member_table() {
+            ctx.lookup_cache.request_lookup(partition, ctx.now);
         }
-        let live: Vec<NodeRef> = wanted.iter().copied().filter(|n| ctx.has_come(n.id)).collect();
+        let live: Vec<NodeRef> = targets.iter().copied().filter(|n| ctx.has_joined(n.id)).collect();
         let from = match last {
             // Round robin, starting with the preferred leader.
             Some(l) => live.iter().position(|n| n.id == l.id).map_or(0, |i| i + 1),
@@ -261,171 +295,195 @@ impl Gateway {
         live.get(from % live.len().max(1)).copied()
     }
 
-    fn pause(&mut self, ctx: &mut Context, name: u64) {
-        let Some(o) = self.get(name) else { return };
-        let pause = o.pause;
-        o.pause = (pause * 2).min(PAUSE_MAX);
-        let at = ctx.now + ctx.jitter(pause);
-        if let Some(o) = self.get(name) {
+    fn back_off(&mut self, ctx: &mut Context, op_id: u64) {
+        let Some(o) = self.get(op_id) else { return };
+        let backoff = o.backoff;
+        o.backoff = (backoff * 2).min(BACKOFF_MAX);
+        let at = ctx.now + ctx.jitter(backoff);
+        if let Some(o) = self.get(op_id) {
             o.wake_at = at;
-            self.pauses.insert((at, name));
+            self.wakeups.insert((at, op_id));
         }
     }
 
     /// Handles the reply to an attempt, from the leader or from a node that was assumed to be the leader.
-    pub(crate) fn on_answered(
+    pub(crate) fn on_attempt_reply(
         &mut self,
         ctx: &mut Context,
         from: NodeRef,
-        name: u64,
+        op_id: u64,
         attempt: u32,
-        outcome: Outcome,
+        outcome: AttemptResult,
     ) {
-        let Some(o) = self.get(name) else { return };
+        let Some(o) = self.get(op_id) else { return };
         let partition = o.partition;
         match outcome {
-            Outcome::Denied(denial) => {
+            AttemptResult::Rejected(rejection) => {
                 let Some(at) = o.unanswered.iter().position(|a| *a == attempt) else { return };
                 o.unanswered.swap_remove(at);
                 if attempt != o.attempt {
                     return;
                 }
-                match denial {
-                    Denial::NotLeader(hint) => {
-                        let hint = hint.filter(|h| h.id != from.id && ctx.has_come(h.id));
-                        let is_new = hint != self.lanes.leader(partition);
-                        self.lanes.set_leader(partition, hint);
-                        if is_new && hint.is_some() { self.go_on(ctx, name) } else { self.pause(ctx, name) }
+                match rejection {
+                    Rejection::NotLeader(hint) => {
+                        let hint = hint.filter(|h| h.id != from.id && ctx.has_joined(h.id));
+                        let is_new = hint != self.sessions.leader(partition);
+                        self.sessions.set_leader(partition, hint);
+                        if is_new && hint.is_some() {
+                            self.send_attempt(ctx, op_id)
+                        } else {
+                            self.back_off(ctx, op_id)
+                        }
                     }
-                    Denial::Busy => self.pause(ctx, name),
-                    Denial::Full | Denial::Locked => {
+                    Rejection::Busy => self.back_off(ctx, op_id),
+                    Rejection::Full | Rejection::Locked => {
                         // As leader this node has counted the refusal already.
-                        if denial == Denial::Full && from.id != ctx.me.id {
+                        if rejection == Rejection::Full && from.id != ctx.me.id {
                             ctx.refused_writes.record(ctx.now);
                         }
                         if o.unanswered.is_empty() {
-                            self.end(ctx, name, End::Denied(denial));
+                            self.complete(ctx, op_id, OperationResult::Rejected(rejection));
                         } else {
-                            self.pause(ctx, name);
+                            self.back_off(ctx, op_id);
                         }
                     }
                 }
             }
-            Outcome::AskAgain => {
+            AttemptResult::LeadershipLost => {
                 if attempt == o.attempt {
-                    self.lanes.set_leader(partition, None);
-                    self.pause(ctx, name);
+                    self.sessions.set_leader(partition, None);
+                    self.back_off(ctx, op_id);
                 }
             }
-            Outcome::Applied(Answer::Closed) => {
+            AttemptResult::Applied(CommandResult::Closed) => {
                 let Some(at) = o.unanswered.iter().position(|a| *a == attempt) else { return };
                 o.unanswered.swap_remove(at);
                 let (is_certain, waited) = (o.unanswered.is_empty(), ctx.now.since(o.began));
-                let (decision, ticket) = if let Ask::DoAs(ticket, _) = &o.ask {
-                    (true, Some(*ticket))
+                let (decision, seq) = if let GatewayOp::ExecuteWithSeq(seq, _) = &o.operation {
+                    (true, Some(*seq))
                 } else {
-                    (false, o.ticket.take())
+                    (false, o.seq.take())
                 };
-                if let Some(t) = ticket {
-                    self.lanes.get(LaneId { partition, decides: decision }).closed(t.table);
+                if let Some(t) = seq {
+                    self.sessions.get(SessionKey { partition, for_decisions: decision }).on_closed(t.session);
                 }
                 if is_certain && !decision {
                     // The write was not applied in the closed session, so it can be retried in a new one.
-                    self.go_on(ctx, name);
+                    self.send_attempt(ctx, op_id);
                 } else {
-                    self.end(ctx, name, End::Unknown(waited));
+                    self.complete(ctx, op_id, OperationResult::Unknown(waited));
                 }
             }
-            Outcome::Horizon(index) => self.near.push_back((name, index)),
-            Outcome::Applied(_) | Outcome::Read { .. } | Outcome::Stands(_) | Outcome::Looked(_) => {
-                self.lanes.set_leader(partition, Some(from));
-                self.end(ctx, name, End::Outcome(outcome));
+            AttemptResult::ReadIndex(index) => self.follower_reads.push_back((op_id, index)),
+            AttemptResult::Applied(_)
+            | AttemptResult::Read { .. }
+            | AttemptResult::TxnStatus(_)
+            | AttemptResult::Queried(_) => {
+                self.sessions.set_leader(partition, Some(from));
+                self.complete(ctx, op_id, OperationResult::Answered(outcome));
             }
         }
     }
 
     /// Serves a query from the local replica, or sends it to the leader if the replica is behind `index`.
-    pub(crate) fn read_here(&mut self, ctx: &mut Context, replicas: &Replicas, name: u64, index: Index) {
-        let Some(o) = self.get(name) else { return };
-        let Ask::Near(collection, query) = &o.ask else { return };
+    pub(crate) fn follower_read(&mut self, ctx: &mut Context, replicas: &Replicas, op_id: u64, index: Index) {
+        let Some(o) = self.get(op_id) else { return };
+        let GatewayOp::FollowerRead(collection, query) = &o.operation else { return };
         let has_all = |p: &&Partition| p.log.is_member(&ctx.process) && p.log.chosen() >= index;
         match replicas.get(o.partition).filter(has_all).and_then(|p| p.page(collection, query)) {
-            Some(looked) => self.end(ctx, name, End::Outcome(Outcome::Looked(Box::new(looked)))),
+            Some(result) => {
+                self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Queried(Box::new(result))))
+            }
             None => {
-                o.ask = Ask::Look(collection.clone(), query.clone());
-                self.go_on(ctx, name);
+                o.operation = GatewayOp::Query(collection.clone(), query.clone());
+                self.send_attempt(ctx, op_id);
             }
         }
     }
 
     /// Completes a write that a local follower replica has applied. The leader may send no reply for it.
-    pub(crate) fn on_heard(&mut self, ctx: &mut Context, id: PartitionId, ticket: Ticket, answer: Answer) {
-        let lane = self.lanes.get(LaneId { partition: id, decides: false });
-        if let Some(name) = lane.operation(ticket) {
-            self.end(ctx, name, End::Outcome(Outcome::Applied(answer)));
+    pub(crate) fn on_local_result(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        seq: SessionSeq,
+        answer: CommandResult,
+    ) {
+        let session = self.sessions.get(SessionKey { partition: id, for_decisions: false });
+        if let Some(op_id) = session.operation(seq) {
+            self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
         }
     }
 
-    fn end(&mut self, ctx: &mut Context, name: u64, end: End) {
-        let place = Gateway::place(name);
-        let Some(o) = self.open.get_mut(place).and_then(|o| o.take_if(|o| o.name == name)) else { return };
-        self.free.push(place);
+    fn complete(&mut self, ctx: &mut Context, op_id: u64, result: OperationResult) {
+        let slot_index = Gateway::slot_of(op_id);
+        let Some(o) = self.pending.get_mut(slot_index).and_then(|o| o.take_if(|o| o.id == op_id)) else {
+            return;
+        };
+        self.free.push(slot_index);
         self.count -= 1;
         self.bytes -= o.size;
-        if !ctx.config.remembers_leaders {
-            self.lanes.set_leader(o.partition, None);
+        if !ctx.config.caches_leaders {
+            self.sessions.set_leader(o.partition, None);
         }
-        if let Some(t) = o.ticket {
-            let lane = self.lanes.get(LaneId { partition: o.partition, decides: false });
+        if let Some(t) = o.seq {
+            let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
             // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
-            lane.answered(t.table, t.number);
-            if let End::Outcome(Outcome::Applied(answer)) = &end {
+            session.complete(t.session, t.seq);
+            if let OperationResult::Answered(AttemptResult::Applied(answer)) = &result {
                 self.acks.on_answer(ctx.now, o.partition, t, answer);
             }
         }
-        while self.timeouts.front().is_some_and(|t| !self.is_open(t.1)) {
+        while self.timeouts.front().is_some_and(|t| !self.is_pending(t.1)) {
             self.timeouts.pop_front();
         }
-        let Asker::Lane(id) = o.asker else { return self.ended.push_back((o.asker, end)) };
-        let table = match end {
-            End::Outcome(Outcome::Applied(Answer::Done { version, .. })) => Some(version),
-            End::Outcome(_) | End::Unavailable(_) | End::Denied(_) | End::Unknown(_) => None,
+        let Waiter::Session(id) = o.waiter else { return self.completed.push_back((o.waiter, result)) };
+        let session_index = match result {
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
+                Some(version)
+            }
+            OperationResult::Answered(_)
+            | OperationResult::Unavailable(_)
+            | OperationResult::Rejected(_)
+            | OperationResult::Unknown(_) => None,
         };
-        for waiting in self.lanes.get(id).opened(table) {
-            match table {
-                Some(_) => self.go_on(ctx, waiting),
-                None => self.pause(ctx, waiting),
+        for waiting in self.sessions.get(id).on_opened(session_index) {
+            match session_index {
+                Some(_) => self.send_attempt(ctx, waiting),
+                None => self.back_off(ctx, waiting),
             }
         }
     }
 
-    fn is_open(&self, name: u64) -> bool {
-        self.open.get(Gateway::place(name)).is_some_and(|o| o.as_ref().is_some_and(|o| o.name == name))
+    fn is_pending(&self, op_id: u64) -> bool {
+        self.pending.get(Gateway::slot_of(op_id)).is_some_and(|o| o.as_ref().is_some_and(|o| o.id == op_id))
     }
 
     /// Ends all operations and drops all sessions and cached leaders, because this node has changed rings.
     pub(crate) fn forget_ring(&mut self, ctx: &mut Context) {
-        (self.lanes, self.acks) = (Lanes::default(), Acks::default());
-        let names: Vec<u64> = self.open.iter().flatten().map(|o| o.name).collect();
-        for name in names {
+        (self.sessions, self.acks) = (GatewaySessions::default(), Acks::default());
+        let op_ids: Vec<u64> = self.pending.iter().flatten().map(|o| o.id).collect();
+        for op_id in op_ids {
             let now = ctx.now;
-            let Some(end) = self.get(name).map(|o| o.given_up(now.since(o.began))) else { continue };
-            self.end(ctx, name, end);
+            let Some(result) = self.get(op_id).map(|o| o.timeout_result(now.since(o.began))) else {
+                continue;
+            };
+            self.complete(ctx, op_id, result);
         }
     }
 
     /// Schedules a retry of the attempts that were sent to a node which is now suspected or gone.
-    pub(crate) fn lose(&mut self, ctx: &mut Context, node: NodeId) {
-        self.lanes.lose(node);
-        let names: Vec<u64> = self
-            .open
+    pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
+        self.sessions.forget_leader(node);
+        let op_ids: Vec<u64> = self
+            .pending
             .iter()
             .flatten()
             .filter(|o| o.target.is_some_and(|t| t.id == node) && o.unanswered.contains(&o.attempt))
-            .map(|o| o.name)
+            .map(|o| o.id)
             .collect();
-        for name in names {
-            self.pause(ctx, name);
+        for op_id in op_ids {
+            self.back_off(ctx, op_id);
         }
     }
 
@@ -437,28 +495,28 @@ impl Gateway {
         while self.timeouts.front().is_some_and(|t| t.0 <= now) {
             due.extend(self.timeouts.pop_front().map(|t| t.1));
         }
-        while self.pauses.first().is_some_and(|t| t.0 <= now) {
-            due.extend(self.pauses.pop_first().map(|t| t.1));
+        while self.wakeups.first().is_some_and(|t| t.0 <= now) {
+            due.extend(self.wakeups.pop_first().map(|t| t.1));
         }
-        for name in due {
-            let Some(o) = self.get(name) else { continue };
+        for op_id in due {
+            let Some(o) = self.get(op_id) else { continue };
             let waited = now.since(o.began);
-            if waited >= o.patience {
-                let end = o.given_up(waited);
-                self.end(ctx, name, end);
+            if waited >= o.timeout {
+                let result = o.timeout_result(waited);
+                self.complete(ctx, op_id, result);
             } else if o.wake_at <= now {
                 if o.unanswered.contains(&o.attempt) {
                     // The target of the last attempt has not responded.
                     let partition = o.partition;
-                    self.lanes.set_leader(partition, None);
+                    self.sessions.set_leader(partition, None);
                 }
-                self.go_on(ctx, name);
+                self.send_attempt(ctx, op_id);
             }
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         let first = self.timeouts.front().map(|t| t.0);
-        first.into_iter().chain(self.pauses.first().map(|p| p.0)).chain(self.acks.due).min()
+        first.into_iter().chain(self.wakeups.first().map(|p| p.0)).chain(self.acks.due).min()
     }
 }

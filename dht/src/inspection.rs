@@ -4,7 +4,7 @@
 //! 1. An inspection is answered within its timeout, with the replies received by then.
 //! 2. The result is each replica's own view. It serves diagnosis only, and no decision depends on it.
 
-use crate::api::{InspectedReplica, ReplicaSight, Reply, RequestId};
+use crate::api::{InspectedReplica, ReplicaKeyState, Reply, RequestId};
 use crate::context::Context;
 use crate::message::Message;
 use crate::replicas::Replicas;
@@ -14,14 +14,14 @@ use std::collections::BTreeMap;
 use store::Key;
 
 /// How long replicas may take to reply.
-const WAIT: Duration = Duration::from_millis(700);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// The most concurrent inspections. Further ones report only the local replica.
 const OPEN_MAX: usize = 64;
 
 #[derive(Debug)]
 struct Inspection {
     id: RequestId,
-    until: Time,
+    deadline: Time,
     replicas: Vec<InspectedReplica>,
 }
 
@@ -32,14 +32,14 @@ pub(crate) struct Inspections {
 }
 
 /// The state of a key in this node's replica.
-pub(crate) fn sight(ctx: &Context, replicas: &Replicas, key: &Key) -> ReplicaSight {
+pub(crate) fn local_key_state(ctx: &Context, replicas: &Replicas, key: &Key) -> ReplicaKeyState {
     let (partition, _, _) = ctx.partitions.locate(key.as_bytes());
     let Some(p) = replicas.get(partition).filter(|p| p.log.is_member(&ctx.process)) else {
-        return ReplicaSight::Refused;
+        return ReplicaKeyState::NotMember;
     };
-    match p.records.look(key).record {
-        None => ReplicaSight::Nothing,
-        Some(r) => ReplicaSight::Record { version: r.version, applied: p.log.chosen() },
+    match p.records.lookup(key).record {
+        None => ReplicaKeyState::Absent,
+        Some(r) => ReplicaKeyState::Record { version: r.version, applied: p.log.chosen() },
     }
 }
 
@@ -48,9 +48,9 @@ impl Inspections {
         let (partition, _, _) = ctx.partitions.locate(key.as_bytes());
         let members = match replicas.get(partition) {
             Some(p) => p.log.members().nodes.clone(),
-            None => ctx.shown(partition),
+            None => ctx.table_placement(partition),
         };
-        let own = sight(ctx, replicas, key);
+        let own = local_key_state(ctx, replicas, key);
         let mut seen: Vec<InspectedReplica> = Vec::new();
         let mut asked: Vec<NodeRef> = Vec::new();
         for (slot, node) in (0..Slot::MAX).zip(members) {
@@ -58,33 +58,33 @@ impl Inspections {
             if !is_me && ctx.is_live(node.id) {
                 asked.push(node);
             }
-            let sight = if is_me { own } else { ReplicaSight::Silent };
-            seen.push(InspectedReplica { slot, owner: Some(node), sight });
+            let state = if is_me { own } else { ReplicaKeyState::NoResponse };
+            seen.push(InspectedReplica { slot, owner: Some(node), state });
         }
         if asked.is_empty() || self.open.len() >= OPEN_MAX {
             return ctx.reply(id, Reply::Inspected(seen));
         }
-        let inspection = ctx.draw_number();
+        let inspection = ctx.next_id();
         for node in asked {
             ctx.send(node, Message::Inspect { inspection, key: key.clone() });
         }
-        self.open.insert(inspection, Inspection { id, until: ctx.now + WAIT, replicas: seen });
+        self.open.insert(inspection, Inspection { id, deadline: ctx.now + REPLY_TIMEOUT, replicas: seen });
     }
 
     /// Handles a replica's reply.
-    pub(crate) fn on_inspected(
+    pub(crate) fn on_reply(
         &mut self,
         ctx: &mut Context,
         from: NodeRef,
         inspection: u64,
-        sight: ReplicaSight,
+        state: ReplicaKeyState,
     ) {
         let Some(i) = self.open.get_mut(&inspection) else { return };
         for r in i.replicas.iter_mut().filter(|r| r.owner == Some(from)) {
-            r.sight = sight;
+            r.state = state;
         }
         let is_open = |r: &InspectedReplica| {
-            r.sight == ReplicaSight::Silent && r.owner.is_some_and(|o| ctx.is_live(o.id))
+            r.state == ReplicaKeyState::NoResponse && r.owner.is_some_and(|o| ctx.is_live(o.id))
         };
         if !i.replicas.iter().any(is_open) {
             self.finish(ctx, inspection);
@@ -98,13 +98,14 @@ impl Inspections {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        let due: Vec<u64> = self.open.iter().filter(|(_, i)| i.until <= ctx.now).map(|(n, _)| *n).collect();
+        let due: Vec<u64> =
+            self.open.iter().filter(|(_, i)| i.deadline <= ctx.now).map(|(n, _)| *n).collect();
         for inspection in due {
             self.finish(ctx, inspection);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.open.values().map(|i| i.until).min()
+        self.open.values().map(|i| i.deadline).min()
     }
 }

@@ -14,58 +14,58 @@ use ring::{NodeId, Time};
 use std::collections::BTreeMap;
 
 /// The minimum time between two samples.
-const BEAT: Duration = Duration::from_millis(300);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
 /// Samples are capped at this value, because one long pause says little.
-const LATE_MAX: Duration = Duration::from_millis(200);
+const DELAY_SAMPLE_MAX: Duration = Duration::from_millis(200);
 /// A delay below this is normal, and is reported as 0.
-const USUAL_MS: u16 = 16;
+const NORMAL_DELAY_MS: u16 = 16;
 /// How long a reported delay is held. A node that leads nothing has less work, and would seem healthy again.
-const HELD_FOR: Duration = Duration::from_secs(30);
+const HOLD_TIME: Duration = Duration::from_secs(30);
 
 /// The scheduling delay and packet size limits of this process.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
-    looked: Time,
+pub(crate) struct LeaderEligibility {
+    sampled_at: Time,
     /// A moving average over about ten samples.
-    late: Duration,
-    told_ms: u16,
-    told_until: Time,
+    delay: Duration,
+    reported_ms: u16,
+    reported_until: Time,
     /// The packet size limit of each peer whose connection has one.
-    narrow: BTreeMap<NodeId, u16>,
+    packet_limits: BTreeMap<NodeId, u16>,
 }
 
-impl Pace {
+impl LeaderEligibility {
     /// Samples the delay of a timer that was set for `due`.
-    pub(crate) fn note(&mut self, now: Time, due: Time) {
-        if now.since(self.looked) >= BEAT {
-            self.looked = now;
-            self.late = (self.late * 7 + now.since(due).min(LATE_MAX)) / 8;
+    pub(crate) fn record_wakeup(&mut self, now: Time, due: Time) {
+        if now.since(self.sampled_at) >= SAMPLE_INTERVAL {
+            self.sampled_at = now;
+            self.delay = (self.delay * 7 + now.since(due).min(DELAY_SAMPLE_MAX)) / 8;
         }
     }
 
     /// The delay to gossip. It is rounded to a power of two, because every change is sent to the whole ring.
-    pub(crate) fn late_ms(&mut self, now: Time) -> u16 {
-        let late = u16::try_from(self.late.as_millis()).unwrap_or(u16::MAX);
-        let late = if late < USUAL_MS { 0 } else { late.next_power_of_two() / 2 };
-        if late >= self.told_ms || self.told_until <= now {
-            (self.told_ms, self.told_until) = (late, now + HELD_FOR);
+    pub(crate) fn scheduling_delay_ms(&mut self, now: Time) -> u16 {
+        let late = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);
+        let late = if late < NORMAL_DELAY_MS { 0 } else { late.next_power_of_two() / 2 };
+        if late >= self.reported_ms || self.reported_until <= now {
+            (self.reported_ms, self.reported_until) = (late, now + HOLD_TIME);
         }
-        self.told_ms
+        self.reported_ms
     }
 
     /// Records the packet size limit of a new connection. `None` means that all sizes get through.
-    pub(crate) fn set_narrow(&mut self, peer: NodeId, packet_bytes: Option<u16>) {
+    pub(crate) fn set_packet_limit(&mut self, peer: NodeId, packet_bytes: Option<u16>) {
         match packet_bytes {
-            Some(size) => self.narrow.insert(peer, size),
-            None => self.narrow.remove(&peer),
+            Some(size) => self.packet_limits.insert(peer, size),
+            None => self.packet_limits.remove(&peer),
         };
     }
 
     /// The smallest packet size limit, if the connections to most peers have one; otherwise 0.
-    pub(crate) fn packet_bytes(&mut self, ctx: &Context) -> u16 {
-        self.narrow.retain(|id, _| ctx.is_live(*id));
+    pub(crate) fn packet_bytes_max(&mut self, ctx: &Context) -> u16 {
+        self.packet_limits.retain(|id, _| ctx.is_live(*id));
         let others = ctx.members.live_infos().count() - 1;
-        let least = self.narrow.values().min().copied().unwrap_or(0);
-        if self.narrow.len() * 2 > others { least } else { 0 }
+        let least = self.packet_limits.values().min().copied().unwrap_or(0);
+        if self.packet_limits.len() * 2 > others { least } else { 0 }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct Leaving {
     requests: Vec<RequestId>,
     since: Time,
     /// Since when there has been nothing left to hand over.
-    done: Option<Time>,
+    drained_at: Option<Time>,
 }
 
 impl Leaving {
@@ -38,10 +38,10 @@ impl Leaving {
         match ctx.phase {
             Phase::Member | Phase::Probation => {
                 ctx.phase = Phase::Leaving;
-                (self.since, self.done) = (ctx.now, None);
+                (self.since, self.drained_at) = (ctx.now, None);
                 let now = ctx.now;
                 ctx.members.update_me(now, |m| m.state = MemberState::Leaving);
-                ctx.refresh_circle();
+                ctx.refresh_placement();
                 self.requests.push(id);
             }
             Phase::Leaving => {
@@ -56,22 +56,22 @@ impl Leaving {
     }
 
     /// Whether this node admits others while it leaves: a member remains, and has had time to say otherwise.
-    pub(crate) fn lets_in(&self, ctx: &Context) -> bool {
+    pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
             && ctx.now.since(self.since) >= ctx.config.suspect_after
             && ctx.members.iter().any(|m| m.info.state == MemberState::Alive)
     }
 
     /// Fails the pending leave requests, because the ring was dissolved with the data still to hand over.
-    pub(crate) fn give_up(&mut self, ctx: &mut Context) {
+    pub(crate) fn abort(&mut self, ctx: &mut Context) {
         for id in core::mem::take(&mut self.requests) {
             ctx.reply(id, Reply::Left { is_clean: false });
         }
     }
 
     /// Whether the handover is complete, so that clients should use other nodes.
-    pub(crate) fn is_done(&self, ctx: &Context) -> bool {
-        ctx.phase == Phase::Leaving && self.done.is_some()
+    pub(crate) fn is_drained(&self, ctx: &Context) -> bool {
+        ctx.phase == Phase::Leaving && self.drained_at.is_some()
     }
 
     /// Completes the leave when it is due. `is_idle` means that no client write is pending at this node.
@@ -86,7 +86,7 @@ impl Leaving {
             MemberState::Leaving | MemberState::Left => false,
         };
         if !replicas.is_empty() && ctx.members.iter().any(stays) {
-            self.done = None;
+            self.drained_at = None;
             if ctx.now.since(self.since) >= ctx.config.operation_deadline {
                 // The handover continues. The caller decides whether to keep waiting.
                 for id in core::mem::take(&mut self.requests) {
@@ -95,19 +95,19 @@ impl Leaving {
             }
             return;
         }
-        let done = *self.done.get_or_insert(ctx.now);
+        let done = *self.drained_at.get_or_insert(ctx.now);
         let waited = ctx.now.since(done);
         if waited < LINGER || !is_idle && waited < ctx.config.operation_deadline {
             return;
         }
-        self.say_goodbye(ctx);
+        self.announce_leave(ctx);
         ctx.phase = Phase::Left;
         for id in core::mem::take(&mut self.requests) {
             ctx.reply(id, Reply::Left { is_clean: true });
         }
     }
 
-    fn say_goodbye(&self, ctx: &mut Context) {
+    fn announce_leave(&self, ctx: &mut Context) {
         let now = ctx.now;
         ctx.members.update_me(now, |m| m.state = MemberState::Left);
         let (info, has_data) = (ctx.members.me().clone(), ctx.members.has_data());
@@ -118,14 +118,14 @@ impl Leaving {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        let first = self.done.map(|d| d + LINGER).filter(|at| *at > ctx.now);
+        let first = self.drained_at.map(|d| d + LINGER).filter(|at| *at > ctx.now);
         (ctx.phase == Phase::Leaving).then(|| first.unwrap_or(ctx.now + LINGER))
     }
 }
 
 /// Handles the command to dissolve this node's ring in favour of another ring with data. Without a `named`
 /// ring it is a dry run. Returns whether the ring was dissolved.
-pub(crate) fn dissolve(
+pub(crate) fn on_dissolve_request(
     ctx: &mut Context,
     id: RequestId,
     named: Option<RingId>,
@@ -140,24 +140,24 @@ pub(crate) fn dissolve(
         other: other.map(|f| (f.ring, f.by.addr)),
     };
     let is_meant = report.ring.is_some() && report.ring == named;
-    let gives_up = if let (true, Some(ring), Some(other)) = (is_meant, report.ring, other) {
-        give_up(ctx, ring, other.ring, other.by.addr);
+    let is_dissolved = if let (true, Some(ring), Some(other)) = (is_meant, report.ring, other) {
+        dissolve_ring(ctx, ring, other.ring, other.by.addr);
         true
     } else {
         false
     };
     ctx.reply(id, Reply::Dissolved(Box::new(report)));
-    gives_up
+    is_dissolved
 }
 
 /// Stops this node as a member of `ring`, and tells all known members to do the same.
-pub(crate) fn give_up(ctx: &mut Context, ring: RingId, other: RingId, at: SocketAddr) {
+pub(crate) fn dissolve_ring(ctx: &mut Context, ring: RingId, other: RingId, at: SocketAddr) {
     let me = ctx.me.id;
-    let infos = ctx.members.live_infos().chain(ctx.members.lost());
+    let infos = ctx.members.live_infos().chain(ctx.members.dead_infos());
     let to: Vec<NodeRef> = infos.map(|m| m.node).filter(|n| n.id != me).collect();
     for n in to {
         ctx.send(n, Message::Dissolve { ring, other, at });
     }
     ctx.phase = Phase::Left;
-    ctx.announce(Event::RingGivenUp { ring, other, at });
+    ctx.announce(Event::RingDissolved { ring, other, at });
 }

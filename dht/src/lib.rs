@@ -3,29 +3,29 @@
 //! [`DhtNode`] consists of components that each own their state, and routes results between them. It builds
 //! on the crates `ring`, `paxos` and `store`; `docs/protocol.md` describes how they work together.
 
+mod bootstrap;
 pub mod config;
 mod context;
 mod death_proof;
-mod snapshot_transfer;
-mod bootstrap;
+mod forced_recovery;
 mod gateway;
 mod inspection;
 mod joining;
+mod leader_eligibility;
 mod leaving;
 mod limits;
 mod listing;
-mod rebalance;
 pub mod node;
-mod leader_eligibility;
 pub mod partition;
+mod rebalance;
 mod reclaim;
 mod refusals;
 mod replicas;
 mod routing;
-mod forced_recovery;
+mod snapshot_transfer;
 mod stalls;
-pub mod tx;
 mod status;
+pub mod tx;
 
 pub use config::Config;
 pub use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId, Trace};

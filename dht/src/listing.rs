@@ -5,8 +5,8 @@
 //! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.
 //! 2. The number of members asked is bounded, as are the collections and name bytes in each reply.
 
-use crate::api::{Listed, Reply, RequestId};
-use crate::collections::Summary;
+use crate::api::{CollectionListing, Reply, RequestId};
+use crate::collections::CollectionSummary;
 use crate::context::Context;
 use crate::message::Message;
 use crate::partition::Partition;
@@ -16,7 +16,7 @@ use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long members may take to reply.
-const WAIT: Duration = Duration::from_millis(700);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// The most concurrent listings. Further ones report only this node's collections.
 const OPEN_MAX: usize = 16;
 /// The most members that are asked.
@@ -26,22 +26,22 @@ const COLLECTIONS_MAX: usize = 50_000;
 const NAME_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
-struct Listing {
+struct PendingListing {
     id: RequestId,
-    until: Time,
-    silent: BTreeSet<NodeId>,
-    listed: Listed,
+    deadline: Time,
+    awaited: BTreeSet<NodeId>,
+    listed: CollectionListing,
 }
 
 /// The listings in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Listings {
-    open: BTreeMap<u64, Listing>,
+    open: BTreeMap<u64, PendingListing>,
 }
 
 /// This node's part of a listing.
-pub(crate) fn own(ctx: &Context, replicas: &Replicas) -> Listed {
-    let mut listed = Listed { collections: Vec::new(), is_whole: true };
+pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas) -> CollectionListing {
+    let mut listed = CollectionListing { collections: Vec::new(), is_complete: true };
     let mut name_bytes = 0;
     // During an election nobody leads, and a listing that claimed to be complete would miss the partition's
     // collections.
@@ -55,11 +55,11 @@ pub(crate) fn own(ctx: &Context, replicas: &Replicas) -> Listed {
         }
         name_bytes += name.as_bytes().len();
         if listed.collections.len() >= COLLECTIONS_MAX || name_bytes > NAME_BYTES_MAX {
-            listed.is_whole = false;
+            listed.is_complete = false;
             break;
         }
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-        listed.collections.push(Summary {
+        listed.collections.push(CollectionSummary {
             name: name.clone(),
             revision: collection.revision(),
             keys: count(collection.len()),
@@ -72,54 +72,61 @@ pub(crate) fn own(ctx: &Context, replicas: &Replicas) -> Listed {
 
 impl Listings {
     pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId) {
-        let mut listed = own(ctx, replicas);
+        let mut listed = local_listing(ctx, replicas);
         let me = ctx.me.id;
         let mut others: Vec<NodeRef> =
             ctx.members.live_infos().map(|m| m.node).filter(|n| n.id != me).collect();
-        listed.is_whole &= others.len() <= MEMBERS_MAX && ctx.knows_all();
+        listed.is_complete &= others.len() <= MEMBERS_MAX && ctx.uses_member_table();
         others.truncate(MEMBERS_MAX);
         if others.is_empty() || self.open.len() >= OPEN_MAX {
-            listed.is_whole &= others.is_empty();
-            return ctx.reply(id, Reply::Listed(Box::new(listed)));
+            listed.is_complete &= others.is_empty();
+            return ctx.reply(id, Reply::Collections(Box::new(listed)));
         }
-        let listing = ctx.draw_number();
+        let listing = ctx.next_id();
         for to in &others {
-            ctx.send(*to, Message::List { listing });
+            ctx.send(*to, Message::ListCollections { listing });
         }
-        let silent = others.iter().map(|n| n.id).collect();
-        self.open.insert(listing, Listing { id, until: ctx.now + WAIT, silent, listed });
+        let awaited = others.iter().map(|n| n.id).collect();
+        self.open.insert(listing, PendingListing { id, deadline: ctx.now + REPLY_TIMEOUT, awaited, listed });
     }
 
     /// Handles a member's reply.
-    pub(crate) fn on_listed(&mut self, ctx: &mut Context, from: NodeId, listing: u64, told: Listed) {
+    pub(crate) fn on_reply(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeId,
+        listing: u64,
+        reply: CollectionListing,
+    ) {
         let Some(l) = self.open.get_mut(&listing) else { return };
-        if !l.silent.remove(&from) {
+        if !l.awaited.remove(&from) {
             return;
         }
-        l.listed.is_whole &= told.is_whole;
-        l.listed.collections.extend(told.collections);
-        if !l.silent.iter().any(|id| ctx.is_live(*id)) {
+        l.listed.is_complete &= reply.is_complete;
+        l.listed.collections.extend(reply.collections);
+        if !l.awaited.iter().any(|id| ctx.is_live(*id)) {
             self.finish(ctx, listing);
         }
     }
 
     fn finish(&mut self, ctx: &mut Context, listing: u64) {
-        let Some(Listing { id, silent, mut listed, .. }) = self.open.remove(&listing) else { return };
-        listed.is_whole &= silent.is_empty();
+        let Some(PendingListing { id, awaited, mut listed, .. }) = self.open.remove(&listing) else { return };
+        listed.is_complete &= awaited.is_empty();
         // During a change of leader, two members may report the same collection.
         listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(b.revision.cmp(&a.revision)));
         listed.collections.dedup_by(|a, b| a.name == b.name);
-        ctx.reply(id, Reply::Listed(Box::new(listed)));
+        ctx.reply(id, Reply::Collections(Box::new(listed)));
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        let due: Vec<u64> = self.open.iter().filter(|(_, l)| l.until <= ctx.now).map(|(n, _)| *n).collect();
+        let due: Vec<u64> =
+            self.open.iter().filter(|(_, l)| l.deadline <= ctx.now).map(|(n, _)| *n).collect();
         for listing in due {
             self.finish(ctx, listing);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.open.values().map(|l| l.until).min()
+        self.open.values().map(|l| l.deadline).min()
     }
 }

@@ -11,26 +11,26 @@ mod dispatch;
 use crate::api::{Effect, Failure, Phase, Reply, Request, RequestId};
 use crate::config::Config;
 use crate::context::Context;
-use crate::death_proof::Deaths;
-use crate::snapshot_transfer::Fillings;
-use crate::gateway::{Ask, Asker, Gateway};
+use crate::death_proof::DeathProofs;
+use crate::forced_recovery::ForcedRecovery;
+use crate::gateway::{Gateway, GatewayOp, Waiter};
 use crate::inspection::Inspections;
 use crate::joining::Joining;
+use crate::leader_eligibility::LeaderEligibility;
 use crate::leaving::{self, Leaving};
 use crate::limits;
 use crate::listing::Listings;
 use crate::message::Message;
-use crate::rebalance::Moving;
-use crate::leader_eligibility::Pace;
+use crate::rebalance::Rebalancer;
 use crate::reclaim::Reclaim;
 use crate::replicas::Replicas;
 use crate::routing::Routing;
-use crate::forced_recovery::Salvages;
+use crate::snapshot_transfer::SnapshotTransfers;
 use crate::stalls::{LATE_AFTER, Stalls};
 use crate::trace::Trace;
 use crate::tx::Transactions;
+use crate::tx::recovery::TxnRecovery;
 use crate::tx::report::TxReport;
-use crate::tx::recovery::Watches;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};
@@ -44,21 +44,21 @@ pub struct DhtNode {
     pub(crate) ctx: Context,
     pub(crate) replicas: Replicas,
     pub(crate) gateway: Gateway,
-    pub(crate) fillings: Fillings,
-    pub(crate) moving: Moving,
+    pub(crate) snapshots: SnapshotTransfers,
+    pub(crate) rebalancer: Rebalancer,
     pub(crate) joining: Joining,
     leaving: Leaving,
-    deaths: Deaths,
+    death_proofs: DeathProofs,
     pub(crate) routing: Routing,
     pub(crate) tx: Transactions,
-    pub(crate) watches: Watches,
+    pub(crate) tx_recovery: TxnRecovery,
     inspections: Inspections,
     listings: Listings,
-    salvages: Salvages,
+    recovery: ForcedRecovery,
     reclaim: Reclaim,
-    pace: Pace,
+    eligibility: LeaderEligibility,
     stalls: Stalls,
-    next_load: Time,
+    next_load_report: Time,
     /// The number of members that were gone at the last periodic check.
     gone: usize,
     /// Whether memory was full at the last periodic check.
@@ -81,7 +81,7 @@ impl DhtNode {
             ping_interval: config.ping_interval,
             suspect_after: config.suspect_after,
             dead_after: config.dead_after,
-            knock_interval: config.knock_interval,
+            dead_probe_interval: config.rejoin_probe_interval,
             ..DetectorConfig::default()
         };
         let info = MemberInfo {
@@ -89,13 +89,13 @@ impl DhtNode {
             client_addr,
             incarnation: 1,
             state: MemberState::Alive,
-            end: 0,
+            position: 0,
             replicas: 0,
             keys: 0,
             bytes: 0,
             is_full: false,
-            late_ms: 0,
-            packet_bytes: 0,
+            scheduling_delay_ms: 0,
+            packet_bytes_max: 0,
         };
         let members = Members::new(detector, info, rng.next_u64());
         // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.
@@ -110,21 +110,21 @@ impl DhtNode {
             ctx: Context::new(me, config, partitions, members, rng, now),
             replicas: Replicas::default(),
             gateway: Gateway::default(),
-            fillings: Fillings::default(),
-            moving: Moving::default(),
+            snapshots: SnapshotTransfers::default(),
+            rebalancer: Rebalancer::default(),
             joining: Joining::default(),
             leaving: Leaving::default(),
-            deaths: Deaths::default(),
+            death_proofs: DeathProofs::default(),
             routing: Routing::default(),
             tx: Transactions::default(),
-            watches: Watches::default(),
+            tx_recovery: TxnRecovery::default(),
             inspections: Inspections::default(),
             listings: Listings::default(),
-            salvages: Salvages::default(),
+            recovery: ForcedRecovery::default(),
             reclaim: Reclaim::default(),
-            pace: Pace::default(),
+            eligibility: LeaderEligibility::default(),
             stalls: Stalls::default(),
-            next_load: now,
+            next_load_report: now,
             gone: 0,
             was_full: false,
             needs_flush: false,
@@ -138,65 +138,65 @@ impl DhtNode {
 
     /// Bytes of records, retained log, pending writes and incoming snapshots.
     pub fn data_bytes(&self) -> usize {
-        self.replicas.bytes() + self.replicas.log_bytes() + self.waiting_bytes()
+        self.replicas.bytes() + self.replicas.log_bytes() + self.in_flight_bytes()
     }
 
-    fn waiting_bytes(&self) -> usize {
-        self.gateway.bytes() + self.fillings.bytes_taken()
+    fn in_flight_bytes(&self) -> usize {
+        self.gateway.bytes() + self.snapshots.buffered_bytes()
     }
 
     /// Sets how much of the memory limit the process uses outside the core, which is unavailable for writes.
-    pub fn set_bytes_elsewhere(&mut self, bytes: usize) {
-        self.ctx.bytes_elsewhere = bytes;
+    pub fn set_external_bytes(&mut self, bytes: usize) {
+        self.ctx.external_bytes = bytes;
     }
 
     /// Whether to accept this message from a sender in `ring`. From outside, only cross-ring messages pass.
-    pub fn hears(&self, ring: Option<RingId>, message: &Message) -> bool {
-        message.is_between_rings() || ring.is_some() && ring == self.ctx.ring
+    pub fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
+        message.is_cross_ring() || ring.is_some() && ring == self.ctx.ring
     }
 
-    fn enter(&mut self, now: Time) {
-        self.pass_to(now);
-        self.ctx.bytes_waiting = self.waiting_bytes();
+    fn begin_input(&mut self, now: Time) {
+        self.advance_clock(now);
+        self.ctx.in_flight_bytes = self.in_flight_bytes();
         self.needs_flush = true;
     }
 
     /// Advances the clock. A call long after the due timeout means a stall or a clock jump.
-    fn pass_to(&mut self, now: Time) {
+    fn advance_clock(&mut self, now: Time) {
         let passed = now.since(self.ctx.now);
         let is_late = passed > LATE_AFTER && self.next_timeout().is_some_and(|at| now.since(at) > LATE_AFTER);
         let credit = self.stalls.credit(now, passed, is_late);
-        self.ctx.lived = self.ctx.lived + credit;
+        self.ctx.running_time = self.ctx.running_time + credit;
         self.joining.on_stall(&self.ctx, passed.saturating_sub(credit));
         self.ctx.now = now.max(self.ctx.now);
     }
 
     /// Records contact with a peer without a complete message, such as while a large one is arriving.
-    pub fn handle_sign_of_life(&mut self, now: Time, from: NodeRef) {
-        self.pass_to(now);
-        self.ctx.members.heard(self.ctx.now, from.id);
+    pub fn handle_peer_activity(&mut self, now: Time, from: NodeRef) {
+        self.advance_clock(now);
+        self.ctx.members.record_contact(self.ctx.now, from.id);
     }
 
     /// Handles a message from another node. The caller must drop messages addressed to another node id.
     pub fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
-        self.enter(now);
+        self.begin_input(now);
         // A cross-ring message does not show that its sender is still in this ring.
-        if self.ctx.ring.is_some() && !message.is_between_rings() {
-            self.ctx.members.heard(self.ctx.now, from.id);
-            self.deaths.heard(from.id);
+        if self.ctx.ring.is_some() && !message.is_cross_ring() {
+            self.ctx.members.record_contact(self.ctx.now, from.id);
+            self.death_proofs.on_contact(from.id);
         }
         self.dispatch(from, message);
-        self.settle();
+        self.drain_queues();
     }
 
     /// Handles a request from a client or from the server process.
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
-        self.enter(now);
+        self.begin_input(now);
         let ctx = &mut self.ctx;
         match request {
-            Request::Start { seeds, creates_at_once, replication_factor } => {
+            Request::Start { seeds, skip_probation, replication_factor } => {
                 ctx.reply(id, Reply::Ok);
-                self.joining.start(ctx, &mut self.replicas, seeds, creates_at_once, replication_factor);
+                self.joining.start(ctx, &mut self.replicas, seeds, skip_probation, replication_factor);
             }
             Request::Seeds(seeds) => {
                 self.joining.set_seeds(ctx, seeds);
@@ -204,39 +204,44 @@ impl DhtNode {
             }
             Request::Get { key } => {
                 let (refused, at) = (limits::check(&ctx.config, &key, None), ctx.partition(&key));
-                self.operate(id, refused, at, Ask::Read(key));
+                self.begin_operation(id, refused, at, GatewayOp::Read(key));
             }
             Request::Change { key, change } => {
                 let (refused, at) = (limits::check(&ctx.config, &key, Some(&change)), ctx.partition(&key));
                 let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
-                self.operate(id, refused, at, Ask::Do(Action::Change { key, change, value_bytes_max }));
+                self.begin_operation(
+                    id,
+                    refused,
+                    at,
+                    GatewayOp::Execute(Action::Change { key, change, value_bytes_max }),
+                );
             }
             Request::Edit { collection, edit } => {
                 let refused = limits::check_edit(&ctx.config, &collection, Some(&edit));
                 let at = ctx.partition(&collection);
-                self.operate(id, refused, at, Ask::Do(Action::Edit { collection, edit }));
+                self.begin_operation(id, refused, at, GatewayOp::Execute(Action::Edit { collection, edit }));
             }
-            Request::Look { collection, query } => {
+            Request::Query { collection, query } => {
                 let refused = limits::check_edit(&ctx.config, &collection, None);
                 let at = ctx.partition(&collection);
-                let is_near = self.replicas.get(at).is_some_and(|p| p.is_near(&query));
-                let ask = if is_near { Ask::Near } else { Ask::Look };
-                self.operate(id, refused, at, ask(collection, query));
+                let is_follower_read = self.replicas.get(at).is_some_and(|p| p.prefers_follower_read(&query));
+                let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
+                self.begin_operation(id, refused, at, operation(collection, query));
             }
-            Request::LookLocal { collection, query } => self.look_local(id, &collection, &query),
-            Request::Transact(asked) => match self.not_ready() {
-                None => self.tx.begin(&mut self.ctx, &mut self.gateway, id, *asked),
+            Request::QueryLocal { collection, query } => self.query_local(id, &collection, &query),
+            Request::Transact(tx_request) => match self.not_ready() {
+                None => self.tx.begin(&mut self.ctx, &mut self.gateway, id, *tx_request),
                 Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
             },
             Request::Status => {
                 let status = Box::new(self.status());
                 self.ctx.reply(id, Reply::Status(status));
             }
-            Request::Insight => {
-                let insight = Box::new(self.insight());
-                self.ctx.reply(id, Reply::Insight(insight));
+            Request::Stats => {
+                let stats = Box::new(self.stats());
+                self.ctx.reply(id, Reply::Stats(stats));
             }
-            Request::List => self.listings.begin(ctx, &self.replicas, id),
+            Request::ListCollections => self.listings.begin(ctx, &self.replicas, id),
             Request::Inspect { key } => self.inspections.begin(ctx, &self.replicas, id, &key),
             Request::Members => {
                 let members = self.member_views();
@@ -251,71 +256,71 @@ impl DhtNode {
                 self.ctx.reply(id, Reply::Located(location));
             }
             Request::Scan { from, to, after } => {
-                let (held, is_more) = self.scan(from, to, after.as_ref());
-                self.ctx.reply(id, Reply::Scanned { held, is_more });
+                let (held, has_more) = self.scan(from, to, after.as_ref());
+                self.ctx.reply(id, Reply::Scanned { keys: held, has_more });
             }
-            Request::Salvage { is_dry } => self.salvages.begin(ctx, id, is_dry),
+            Request::ForceRecovery { is_dry_run } => self.recovery.begin(ctx, id, is_dry_run),
             Request::Dissolve { ring } => {
                 let keys = self.member_views().iter().map(|m| m.info.keys).sum();
                 let other = self.joining.foreign_ring(&self.ctx);
-                if leaving::dissolve(&mut self.ctx, id, ring, other, keys) {
+                if leaving::on_dissolve_request(&mut self.ctx, id, ring, other, keys) {
                     self.end_ring();
                 }
             }
             Request::Leave => self.leaving.begin(ctx, id),
         }
-        self.settle();
+        self.drain_queues();
     }
 
     /// Handles the transport's hint that the connection to `peer` broke or could not be established.
     pub fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
-        self.enter(now);
+        self.begin_input(now);
         self.ctx.members.connection_lost(self.ctx.now, peer.id);
-        self.settle();
+        self.drain_queues();
     }
 
     /// Records the packet size limit of a new connection to `peer`. `None` means that all sizes get through.
     pub fn handle_packet_size(&mut self, peer: NodeRef, packet_bytes: Option<u16>) {
-        self.pace.set_narrow(peer.id, packet_bytes);
+        self.eligibility.set_packet_limit(peer.id, packet_bytes);
     }
 
     /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
         if let Some(due) = self.next_timeout() {
-            self.pace.note(now, due);
+            self.eligibility.record_wakeup(now, due);
         }
-        self.enter(now);
+        self.begin_input(now);
         let ctx = &mut self.ctx;
         if ctx.ring.is_some() && ctx.phase != Phase::Left {
             ctx.members.handle_timeout(ctx.now);
         }
-        let is_idle = self.gateway.count() == 0 && self.tx.is_idle() && self.watches.is_idle();
+        let is_idle = self.gateway.count() == 0 && self.tx.is_idle() && self.tx_recovery.is_idle();
         if self.joining.handle_timeout(ctx, &mut self.replicas, is_idle) {
             self.forget_ring();
         }
         let ctx = &mut self.ctx;
-        self.deaths.handle_timeout(ctx);
+        self.death_proofs.handle_timeout(ctx);
         self.routing.handle_timeout(ctx, &self.replicas);
         self.replicas.handle_timeout(ctx);
         self.reclaim.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
         self.gateway.handle_timeout(ctx);
-        self.fillings.handle_timeout(ctx, &mut self.replicas);
-        self.moving.handle_timeout(ctx, &mut self.replicas, &mut self.fillings);
+        self.snapshots.handle_timeout(ctx, &mut self.replicas);
+        self.rebalancer.handle_timeout(ctx, &mut self.replicas, &mut self.snapshots);
         self.tx.handle_timeout(ctx, &mut self.gateway);
-        self.watches.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
+        self.tx_recovery.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
         self.inspections.handle_timeout(ctx);
         self.listings.handle_timeout(ctx);
-        self.salvages.handle_timeout(ctx);
+        self.recovery.handle_timeout(ctx);
         if ctx.phase == Phase::Leaving {
-            let is_idle = self.tx.is_idle() && !self.gateway.is_changing();
+            let is_idle = self.tx.is_idle() && !self.gateway.has_pending_writes();
             self.leaving.handle_timeout(ctx, &self.replicas, is_idle);
         }
         if ctx.phase == Phase::Left && !self.replicas.is_empty() {
             // The other members treat this node as dead, so it must not vote any more.
             self.replicas.clear(ctx);
         }
-        self.look_after_ring();
-        self.settle();
+        self.periodic_maintenance();
+        self.drain_queues();
     }
 
     /// Returns the next effect. Call it until it returns `None` after every batch of inputs: the first call
@@ -324,10 +329,10 @@ impl DhtNode {
         if self.needs_flush {
             self.needs_flush = false;
             self.replicas.flush(&mut self.ctx);
-            self.settle();
+            self.drain_queues();
             // Messages from this node to itself may have caused new proposals.
             self.replicas.flush(&mut self.ctx);
-            self.settle();
+            self.drain_queues();
         }
         if self.ctx.effects.is_empty() {
             // Clearing resets the ring buffer to the start of its allocation, which is in the CPU cache.
@@ -339,10 +344,10 @@ impl DhtNode {
     /// When [`DhtNode::handle_timeout`] is to be called next.
     pub fn next_timeout(&self) -> Option<Time> {
         let ctx = &self.ctx;
-        if !ctx.local.is_empty()
-            || !ctx.heard.is_empty()
-            || !self.gateway.ended.is_empty()
-            || !self.gateway.near.is_empty()
+        if !ctx.loopback.is_empty()
+            || !ctx.local_results.is_empty()
+            || !self.gateway.completed.is_empty()
+            || !self.gateway.follower_reads.is_empty()
         {
             return Some(ctx.now);
         }
@@ -362,18 +367,18 @@ impl DhtNode {
         [
             ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
             ("joining", self.joining.next_timeout()),
-            ("death_proofs", self.deaths.next_timeout()),
+            ("death_proofs", self.death_proofs.next_timeout()),
             ("routing", self.routing.next_timeout()),
             ("replicas", self.replicas.next_timeout(ctx)),
             ("reclaim", self.reclaim.next_timeout(ctx, &self.replicas)),
             ("gateway", self.gateway.next_timeout()),
-            ("snapshots", self.fillings.next_timeout()),
-            ("rebalancer", self.moving.next_timeout()),
+            ("snapshots", self.snapshots.next_timeout()),
+            ("rebalancer", self.rebalancer.next_timeout()),
             ("transactions", self.tx.next_timeout()),
-            ("tx_recovery", self.watches.next_timeout()),
+            ("tx_recovery", self.tx_recovery.next_timeout()),
             ("inspections", self.inspections.next_timeout()),
             ("listings", self.listings.next_timeout()),
-            ("forced_recovery", self.salvages.next_timeout()),
+            ("forced_recovery", self.recovery.next_timeout()),
             ("leaving", self.leaving.next_timeout(ctx)),
             ("stalls", self.stalls.next_timeout()),
         ]
@@ -381,14 +386,14 @@ impl DhtNode {
 
     /// For tests: falsely suspects the member that `random` selects. This may cause elections, but must have
     /// no other effect.
-    pub fn suspect_for_tests(&mut self, now: Time, dice: u64) {
-        self.enter(now);
+    pub fn suspect_for_tests(&mut self, now: Time, random: u64) {
+        self.begin_input(now);
         let others: Vec<NodeId> = self.ctx.members.iter().map(|m| m.info.node.id).collect();
-        let at = usize::try_from(dice >> 1).unwrap_or(0) % others.len().max(1);
+        let at = usize::try_from(random >> 1).unwrap_or(0) % others.len().max(1);
         if let Some(id) = others.get(at) {
-            self.replicas.lose(&mut self.ctx, *id);
+            self.replicas.on_node_lost(&mut self.ctx, *id);
         }
-        self.settle();
+        self.drain_queues();
     }
 
     /// The stage of this node's lifecycle.
@@ -398,7 +403,7 @@ impl DhtNode {
 
     /// Whether this node is neither coordinating nor recovering a transaction.
     pub fn has_no_transactions(&self) -> bool {
-        self.tx.is_idle() && self.watches.is_idle()
+        self.tx.is_idle() && self.tx_recovery.is_idle()
     }
 
     /// Returns the next report on a finished transaction. There are none unless
@@ -409,24 +414,30 @@ impl DhtNode {
 
     /// The failure for client operations while this node is not serving.
     fn not_ready(&self) -> Option<Failure> {
-        let phase = if self.leaving.is_done(&self.ctx) { Phase::Left } else { self.ctx.phase };
+        let phase = if self.leaving.is_drained(&self.ctx) { Phase::Left } else { self.ctx.phase };
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
     }
 
     /// Answers a query from this node's replica, without a quorum.
-    fn look_local(&mut self, id: RequestId, collection: &store::Key, query: &crate::collections::Query) {
+    fn query_local(&mut self, id: RequestId, collection: &store::Key, query: &crate::collections::Query) {
         let replica = self.replicas.get(self.ctx.partition(collection));
-        let reply = match (self.not_ready(), replica.and_then(|p| p.look_local(&self.ctx, collection, query)))
-        {
-            (Some(failure), _) => Reply::Failed(failure),
-            (None, Some(looked)) => Reply::Looked(Box::new(looked)),
-            (None, None) => Reply::Failed(Failure::Unavailable { waited: core::time::Duration::ZERO }),
-        };
+        let reply =
+            match (self.not_ready(), replica.and_then(|p| p.query_local(&self.ctx, collection, query))) {
+                (Some(failure), _) => Reply::Failed(failure),
+                (None, Some(result)) => Reply::Queried(Box::new(result)),
+                (None, None) => Reply::Failed(Failure::Unavailable { waited: core::time::Duration::ZERO }),
+            };
         self.ctx.reply(id, reply);
     }
 
     /// Starts a client's operation, unless it has to be rejected immediately.
-    fn operate(&mut self, id: RequestId, refused: Option<Failure>, at: PartitionId, ask: Ask) {
+    fn begin_operation(
+        &mut self,
+        id: RequestId,
+        refused: Option<Failure>,
+        at: PartitionId,
+        operation: GatewayOp,
+    ) {
         let not_ready = self.not_ready();
         let ctx = &mut self.ctx;
         let failure = if not_ready.is_some() {
@@ -438,7 +449,7 @@ impl DhtNode {
         };
         match failure {
             Some(f) => ctx.reply(id, Reply::Failed(f)),
-            None => self.gateway.begin(ctx, Asker::Client(id), at, ask),
+            None => self.gateway.begin(ctx, Waiter::Client(id), at, operation),
         }
     }
 }

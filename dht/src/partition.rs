@@ -13,18 +13,18 @@ mod query;
 mod reads;
 
 use crate::context::Context;
-use crate::message::{Denial, Message, Outcome, Work};
-use crate::replicas::Usage;
+use crate::message::{AttemptResult, Message, PartitionOp, Rejection};
+use crate::replicas::ReplicaUsage;
 use crate::trace::Trace;
-use blocked::{Behind, Blocked};
+use blocked::{BlockedOp, BlockedRequest};
 use core::time::Duration;
-use query::Follower;
-use paxos::{Event, Index, Outbox, Replica};
-use reads::{Read, Wanted};
+use paxos::{Index, Outbox, Replica, ReplicaEvent};
+use query::ParkedWatch;
+use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::{BTreeMap, VecDeque};
-use store::expiry::{Mortal, Terms};
-use store::{Action, Answer, Command, Key, Records, TxId};
+use store::expiry::{Expiring, ExpiryTimers};
+use store::{Action, Command, CommandResult, Key, Records, TxId};
 
 /// The sender of an attempt, to whom the reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,54 +33,54 @@ pub(crate) struct Caller {
     pub(crate) operation: u64,
     pub(crate) attempt: u32,
     /// Whether it waits for transaction locks. If not, a write is rejected and a read may get the old value.
-    pub(crate) waits: bool,
+    pub(crate) waits_for_locks: bool,
     /// The caller's promise count for this node when it sent the attempt.
-    pub(crate) number: u64,
+    pub(crate) promise_count: u64,
     /// Whether the attempt is traced. A traced attempt always gets a reply.
     pub(crate) is_traced: bool,
 }
 
 impl Caller {
-    pub(crate) fn answer(self, ctx: &mut Context, outcome: Outcome) {
+    pub(crate) fn respond(self, ctx: &mut Context, outcome: AttemptResult) {
         let (operation, attempt) = (self.operation, self.attempt);
-        ctx.send(self.node, Message::Answered { operation, attempt, outcome });
+        ctx.send(self.node, Message::AttemptReply { operation, attempt, result: outcome });
     }
 }
 
 /// Larger entries are accounted for individually instead of by the average size.
-const LONG_BYTES: usize = 64 << 10;
+const LARGE_ENTRY_BYTES: usize = 64 << 10;
 
 /// Matches an applied command with the callers that wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Name {
-    Number(Index, u64),
-    Opening(NodeId, u64),
-    Ending(TxId),
+enum ProposalKey {
+    Seq(Index, u64),
+    OpenSession(NodeId, u64),
+    FinishTxn(TxId),
 }
 
-impl Name {
-    fn of(command: &Command) -> Option<Name> {
+impl ProposalKey {
+    fn of(command: &Command) -> Option<ProposalKey> {
         match command {
-            Command::Do { ticket, .. } => Some(Name::Number(ticket.table, ticket.number)),
-            Command::Open { gateway, nonce } => Some(Name::Opening(*gateway, *nonce)),
-            Command::End { tx, .. } => Some(Name::Ending(*tx)),
-            Command::Close { .. }
-            | Command::Settled { .. }
+            Command::Execute { seq, .. } => Some(ProposalKey::Seq(seq.session, seq.seq)),
+            Command::OpenSession { gateway, nonce } => Some(ProposalKey::OpenSession(*gateway, *nonce)),
+            Command::FinishTxn { tx, .. } => Some(ProposalKey::FinishTxn(*tx)),
+            Command::CloseSession { .. }
+            | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::Expire { .. }
-            | Command::EndLease { .. }
-            | Command::Tidy { .. } => None,
+            | Command::ExpireLease { .. }
+            | Command::Compact { .. } => None,
         }
     }
 }
 
 /// The requests that are pending at a leader.
 #[derive(Debug, Default)]
-struct Desk {
-    reads: Vec<Read>,
-    calls: BTreeMap<Name, Vec<Caller>>,
-    blocked: Vec<Blocked>,
-    followers: Vec<Follower>,
+struct PendingRequests {
+    reads: Vec<PendingRead>,
+    proposals: BTreeMap<ProposalKey, Vec<Caller>>,
+    blocked: Vec<BlockedRequest>,
+    watches: Vec<ParkedWatch>,
 }
 
 /// This node's replica of a partition.
@@ -92,32 +92,32 @@ pub struct Partition {
     pub log: Replica<Command>,
     /// The state that results from applying the log.
     pub records: Records,
-    desk: Desk,
+    pending: PendingRequests,
     /// The expiry timers, which only the leader has.
-    terms: Option<Box<Terms>>,
+    expiry: Option<Box<ExpiryTimers>>,
     /// Whether entries were proposed and not sent yet.
-    pub(crate) is_busy: bool,
+    pub(crate) has_unsent: bool,
     /// The trace context of the first traced operation among the unsent entries.
     pub(crate) trace: Option<Trace>,
     /// Whether entries were sent since the leader last checked for lagging members.
-    pub(crate) was_busy: bool,
+    pub(crate) sent_since_tick: bool,
     /// This partition's contribution to the node's total usage.
-    pub(crate) counted: Usage,
+    pub(crate) counted: ReplicaUsage,
     /// The approximate size of the entries that were proposed here and not applied yet.
-    coming_bytes: usize,
+    proposed_bytes: usize,
     /// A moving average of the size of small entries.
     entry_bytes: usize,
     /// The index and size of each large entry that the log retains.
-    long_entries: VecDeque<(Index, usize)>,
+    large_entries: VecDeque<(Index, usize)>,
 }
 
 /// What handling an attempt has left for the next flush.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum AttemptEffect {
     /// An entry has to be replicated.
     Proposed,
     /// A read needs a leadership check.
-    Reading,
+    ReadQueued,
     /// Nothing: the attempt was answered or is waiting.
     Nothing,
 }
@@ -128,35 +128,37 @@ impl Partition {
             id,
             log,
             records,
-            desk: Desk::default(),
-            terms: None,
-            is_busy: false,
+            pending: PendingRequests::default(),
+            expiry: None,
+            has_unsent: false,
             trace: None,
-            was_busy: false,
-            counted: Usage::default(),
-            coming_bytes: 0,
+            sent_since_tick: false,
+            counted: ReplicaUsage::default(),
+            proposed_bytes: 0,
             entry_bytes: 0,
-            long_entries: VecDeque::new(),
+            large_entries: VecDeque::new(),
         }
     }
 
     /// The numbers of pending reads, proposals and blocked requests, for debugging.
     pub(crate) fn describe_waiting(&self) -> String {
-        let d = &self.desk;
-        format!("{}/{}/{} {:?}", d.reads.len(), d.calls.len(), d.blocked.len(), d.calls.keys().next())
+        let d = &self.pending;
+        format!("{}/{}/{} {:?}", d.reads.len(), d.proposals.len(), d.blocked.len(), d.proposals.keys().next())
     }
 
     /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        let is_asked = |c: &paxos::Command<Command>| matches!(c, paxos::Command::Apply(Command::Do { .. }));
+        let is_asked = |c: &paxos::EntryPayload<Command>| {
+            matches!(c, paxos::EntryPayload::Apply(Command::Execute { .. }))
+        };
         !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_asked(&e.command))
     }
 
     /// The replica's current keys and memory usage.
-    pub(crate) fn usage(&mut self) -> Usage {
-        Usage {
+    pub(crate) fn usage(&mut self) -> ReplicaUsage {
+        ReplicaUsage {
             keys: self.records.len(),
-            bytes: self.records.bytes() + self.coming_bytes,
+            bytes: self.records.bytes() + self.proposed_bytes,
             history_bytes: self.records.collections().history_bytes(),
             log_bytes: self.log_bytes(),
         }
@@ -164,92 +166,106 @@ impl Partition {
 
     /// The approximate size of the retained log entries.
     fn log_bytes(&mut self) -> usize {
-        let kept = self.log.kept();
+        let kept = self.log.retained_entries();
         let cut = self.log.last() - kept;
-        while self.long_entries.front().is_some_and(|(index, _)| *index <= cut) {
-            self.long_entries.pop_front();
+        while self.large_entries.front().is_some_and(|(index, _)| *index <= cut) {
+            self.large_entries.pop_front();
         }
         let short = usize::try_from(kept).unwrap_or(0).saturating_mul(self.entry_bytes);
-        self.long_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
+        self.large_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
     /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report
     /// the full TTL.
     pub(crate) fn ttl(&self, ctx: &Context, key: &Key) -> Option<Duration> {
-        let (version, ttl_ms) = self.records.mortal().get(key)?;
-        let mortal = Mortal::Key(key.clone(), *version);
-        Some(match self.terms.as_ref().filter(|_| self.log.serves()) {
-            Some(terms) => terms.left(ctx.lived, &mortal).unwrap_or_default(),
+        let (version, ttl_ms) = self.records.expiring().get(key)?;
+        let expiring = Expiring::Key(key.clone(), *version);
+        Some(match self.expiry.as_ref().filter(|_| self.log.is_serving()) {
+            Some(expiry) => expiry.remaining(ctx.running_time, &expiring).unwrap_or_default(),
             None => Duration::from_millis(*ttl_ms),
         })
     }
 
     /// The number of pending operations, excluding parked watches.
     pub(crate) fn waiting(&self) -> usize {
-        self.desk.reads.len() + self.desk.calls.len() + self.desk.blocked.len()
+        self.pending.reads.len() + self.pending.proposals.len() + self.pending.blocked.len()
     }
 
     /// Handles an attempt at the leader.
-    pub(crate) fn take(&mut self, ctx: &mut Context, caller: Caller, work: Work) -> Taken {
+    pub(crate) fn handle_attempt(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        op: PartitionOp,
+    ) -> AttemptEffect {
         if self.waiting() >= ctx.config.waiting_per_partition_max {
-            caller.answer(ctx, Outcome::Denied(Denial::Busy));
-            return Taken::Nothing;
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+            return AttemptEffect::Nothing;
         }
-        match work {
-            Work::Read(key) => self.take_read(ctx, caller, Wanted::Key(key)),
-            Work::Stand(tx) => self.take_read(ctx, caller, Wanted::Standing(tx)),
-            Work::Horizon => self.take_read(ctx, caller, Wanted::Horizon),
-            Work::Look(collection, query) => self.look(ctx, caller, collection, query),
-            Work::Open(nonce) => self.propose(ctx, caller, Command::Open { gateway: caller.node.id, nonce }),
-            Work::End(tx, commits) => self.propose(ctx, caller, Command::End { tx, commits }),
-            Work::Do(ticket, action) => match self.lock_before(&action) {
-                Some(_) if !caller.waits => {
-                    caller.answer(ctx, Outcome::Denied(Denial::Locked));
-                    Taken::Nothing
+        match op {
+            PartitionOp::Read(key) => self.handle_read(ctx, caller, ReadTarget::Key(key)),
+            PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),
+            PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
+            PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),
+            PartitionOp::OpenSession(nonce) => {
+                self.propose(ctx, caller, Command::OpenSession { gateway: caller.node.id, nonce })
+            }
+            PartitionOp::FinishTxn(tx, commits) => {
+                self.propose(ctx, caller, Command::FinishTxn { tx, commits })
+            }
+            PartitionOp::Execute(seq, action) => match self.blocking_lock(&action) {
+                Some(_) if !caller.waits_for_locks => {
+                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
+                    AttemptEffect::Nothing
                 }
                 Some(tx) => {
                     let since = ctx.now;
-                    self.desk.blocked.push(Blocked { caller, tx, since, what: Behind::Do(ticket, action) });
-                    Taken::Nothing
+                    self.pending.blocked.push(BlockedRequest {
+                        caller,
+                        tx,
+                        since,
+                        op: BlockedOp::Execute(seq, action),
+                    });
+                    AttemptEffect::Nothing
                 }
-                None => self.propose(ctx, caller, Command::Do { ticket, action }),
+                None => self.propose(ctx, caller, Command::Execute { seq, action }),
             },
         }
     }
 
-    fn propose(&mut self, ctx: &mut Context, caller: Caller, command: Command) -> Taken {
-        let (name, bytes) = (Name::of(&command), command.size_bytes());
+    fn propose(&mut self, ctx: &mut Context, caller: Caller, command: Command) -> AttemptEffect {
+        let (name, bytes) = (ProposalKey::of(&command), command.size_bytes());
         if self.log.propose(command).is_none() {
-            caller.answer(ctx, Outcome::Denied(Denial::NotLeader(None)));
-            return Taken::Nothing;
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
+            return AttemptEffect::Nothing;
         }
-        self.is_busy = true;
-        self.coming_bytes += bytes;
+        self.has_unsent = true;
+        self.proposed_bytes += bytes;
         self.trace = self.trace.or(ctx.trace);
         if let Some(name) = name {
-            let callers = self.desk.calls.entry(name).or_default();
+            let callers = self.pending.proposals.entry(name).or_default();
             // A later attempt of the same operation replaces the earlier one.
             callers.retain(|c| c.node.id != caller.node.id || c.operation != caller.operation);
             callers.push(caller);
         }
-        Taken::Proposed
+        AttemptEffect::Proposed
     }
 
     /// Proposes a command that has no caller. Returns whether the log accepted the proposal.
-    pub(crate) fn propose_own(&mut self, command: Command) -> bool {
-        let is_taken = self.log.propose(command).is_some();
-        self.is_busy |= is_taken;
-        is_taken
+    pub(crate) fn propose_internal(&mut self, command: Command) -> bool {
+        let is_proposed = self.log.propose(command).is_some();
+        self.has_unsent |= is_proposed;
+        is_proposed
     }
 
     /// Applies the decided entries and replies to their callers.
-    pub(crate) fn settle(&mut self, ctx: &mut Context) {
+    pub(crate) fn apply_decided(&mut self, ctx: &mut Context) {
         while let Some((index, entry)) = self.log.next_decided() {
-            let paxos::Command::Apply(command) = &entry.command else { continue };
+            let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
             let bytes = command.size_bytes();
-            self.coming_bytes = self.coming_bytes.saturating_sub(bytes);
-            if bytes > LONG_BYTES {
-                self.long_entries.push_back((index, bytes));
+            self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
+            if bytes > LARGE_ENTRY_BYTES {
+                self.large_entries.push_back((index, bytes));
             } else {
                 self.entry_bytes = (self.entry_bytes * 7 + bytes) / 8;
             }
@@ -257,49 +273,56 @@ impl Partition {
                 continue;
             }
             let answer = self.records.apply(index, command);
-            if let Command::End { tx, .. } = command {
+            if let Command::FinishTxn { tx, .. } = command {
                 self.unblock(ctx, *tx);
             }
             if self.log.is_leader() {
-                self.follow_terms(ctx, index, command);
-            } else if let Command::Do { ticket, action } = command
-                && is_heard(action, &answer)
-                && self.records.tables().get(ticket.table).is_some_and(|t| t.gateway == ctx.me.id)
+                self.track_expiry(ctx, index, command);
+            } else if let Command::Execute { seq, action } = command
+                && is_delivered_locally(action, &answer)
+                && self.records.sessions().get(seq.session).is_some_and(|t| t.gateway == ctx.me.id)
             {
-                ctx.heard.push_back((self.id, *ticket, answer.clone()));
+                ctx.local_results.push_back((self.id, *seq, answer.clone()));
             }
-            let callers = Name::of(command).and_then(|n| self.desk.calls.remove(&n)).unwrap_or_default();
+            let callers =
+                ProposalKey::of(command).and_then(|n| self.pending.proposals.remove(&n)).unwrap_or_default();
             for caller in callers {
-                if matches!(answer, Answer::Locked(_)) && !caller.waits {
-                    caller.answer(ctx, Outcome::Denied(Denial::Locked));
-                } else if let (Answer::Locked(tx), Command::Do { ticket, action }) = (&answer, command) {
-                    let what = Behind::Do(*ticket, action.clone());
-                    self.desk.blocked.push(Blocked { caller, tx: *tx, since: ctx.now, what });
-                } else if !is_first_heard(&self.log, caller, index, command, &answer) {
-                    caller.answer(ctx, Outcome::Applied(answer.clone()));
+                if matches!(answer, CommandResult::Locked(_)) && !caller.waits_for_locks {
+                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
+                } else if let (CommandResult::Locked(tx), Command::Execute { seq, action }) =
+                    (&answer, command)
+                {
+                    let what = BlockedOp::Execute(*seq, action.clone());
+                    self.pending.blocked.push(BlockedRequest { caller, tx: *tx, since: ctx.now, op: what });
+                } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
+                    caller.respond(ctx, AttemptResult::Applied(answer.clone()));
                 }
             }
         }
-        self.tell_followers(ctx);
+        self.notify_watches(ctx);
     }
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
-    pub(crate) fn dismiss_callers(&mut self, ctx: &mut Context) {
-        (self.terms, self.coming_bytes) = (None, 0);
-        let desk = core::mem::take(&mut self.desk);
+    pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
+        (self.expiry, self.proposed_bytes) = (None, 0);
+        let pending = core::mem::take(&mut self.pending);
         let refused =
-            desk.reads.into_iter().map(|r| r.caller).chain(desk.blocked.into_iter().map(|b| b.caller));
-        let refused = refused.chain(desk.followers.into_iter().map(|f| f.caller));
+            pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
+        let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
         for caller in refused {
-            caller.answer(ctx, Outcome::Denied(Denial::NotLeader(None)));
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
         }
-        for caller in desk.calls.into_values().flatten() {
-            caller.answer(ctx, Outcome::AskAgain);
+        for caller in pending.proposals.into_values().flatten() {
+            caller.respond(ctx, AttemptResult::LeadershipLost);
         }
     }
 
     /// Sends the log's outgoing messages and returns its events.
-    pub(crate) fn carry_out(id: PartitionId, ctx: &mut Context, out: &mut Outbox<Command>) -> Vec<Event> {
+    pub(crate) fn drain_outbox(
+        id: PartitionId,
+        ctx: &mut Context,
+        out: &mut Outbox<Command>,
+    ) -> Vec<ReplicaEvent> {
         for (to, message) in out.messages.drain(..) {
             ctx.send(to, Message::Log { partition: id, message });
         }
@@ -309,20 +332,20 @@ impl Partition {
 
 /// Whether a gateway with a replica takes this result from its own replica. The leader always replies if the
 /// write met a lock or a closed session, and to the steps of a two-phase commit.
-fn is_heard(action: &Action, answer: &Answer) -> bool {
+fn is_delivered_locally(action: &Action, answer: &CommandResult) -> bool {
     matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. })
-        && !matches!(answer, Answer::Locked(_) | Answer::Closed)
+        && !matches!(answer, CommandResult::Locked(_) | CommandResult::Closed)
 }
 
 /// Whether the caller learns the result of a first attempt from its own replica, and so needs no reply.
-fn is_first_heard(
+fn learns_result_locally(
     log: &Replica<Command>,
     caller: Caller,
     index: Index,
     command: &Command,
-    answer: &Answer,
+    answer: &CommandResult,
 ) -> bool {
-    let Command::Do { action, .. } = command else { return false };
-    let may_hear = caller.attempt == 1 && !caller.is_traced;
-    may_hear && is_heard(action, answer) && log.is_learnt_by(caller.node.id, index)
+    let Command::Execute { action, .. } = command else { return false };
+    let may_learn = caller.attempt == 1 && !caller.is_traced;
+    may_learn && is_delivered_locally(action, answer) && log.is_learnt_by(caller.node.id, index)
 }

@@ -13,195 +13,202 @@
 
 use crate::context::Context;
 use crate::counters::RoundKind;
-use crate::snapshot_transfer::Fillings;
 use crate::message::Message;
 use crate::replicas::Replicas;
+use crate::snapshot_transfer::SnapshotTransfers;
 use core::time::Duration;
-use ring::{NodeId, NodeRef, PartitionId, Time, wanted_leader};
+use ring::{NodeId, NodeRef, PartitionId, Time, pick_preferred_leader};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long to wait for a leadership transfer before trying it again.
-const OFFER_WAIT: Duration = Duration::from_millis(500);
+const LEADERSHIP_TRANSFER_WAIT: Duration = Duration::from_millis(500);
 
 /// How often leader hints are repeated, since a hint can be lost and the leader can change.
-const TELL_INTERVAL: Duration = Duration::from_secs(1);
+const LEADER_HINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks the partitions led by this node that may need rebalancing.
 #[derive(Debug, Default)]
-pub(crate) struct Moving {
-    open: BTreeSet<PartitionId>,
-    next_look: Option<Time>,
+pub(crate) struct Rebalancer {
+    pending: BTreeSet<PartitionId>,
+    next_check: Option<Time>,
     /// The latest placement version for which a check was scheduled.
-    told: u64,
+    notified_version: u64,
     /// The latest placement version for which all partitions were queued.
-    seen: u64,
-    offered: BTreeMap<PartitionId, Time>,
-    next_tell: Time,
+    checked_version: u64,
+    transfer_started: BTreeMap<PartitionId, Time>,
+    next_hint: Time,
     /// When to check strays, which are local replicas of partitions whose target placement excludes this
     /// node.
-    next_stray: Option<Time>,
+    next_stray_check: Option<Time>,
 }
 
 /// The result of one rebalancing step for a partition.
 #[derive(Debug, PartialEq, Eq)]
-enum Look {
+enum RebalanceProgress {
     /// The partition is at its target placement, or this node cannot change it.
     Done,
     /// The partition has to be checked again.
-    Open,
+    Pending,
 }
 
-impl Moving {
+impl Rebalancer {
     /// Queues a check of a partition whose leader or membership has changed.
-    pub(crate) fn look_at(&mut self, ctx: &Context, id: PartitionId) {
-        self.open.insert(id);
+    pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
+        self.pending.insert(id);
         self.schedule(ctx.now);
     }
 
     fn schedule(&mut self, at: Time) {
-        self.next_look = Some(self.next_look.map_or(at, |n| n.min(at)));
+        self.next_check = Some(self.next_check.map_or(at, |n| n.min(at)));
     }
 
     /// Schedules a check for stray replicas.
-    pub(crate) fn expect_strays(&mut self, ctx: &Context) {
-        self.next_stray.get_or_insert(ctx.now + ctx.config.filling_timeout);
+    pub(crate) fn schedule_stray_check(&mut self, ctx: &Context) {
+        self.next_stray_check.get_or_insert(ctx.now + ctx.config.snapshot_timeout);
     }
 
     /// Schedules a check of all partitions for when the placement has stopped changing.
-    pub(crate) fn on_circle(&mut self, ctx: &Context) {
-        if self.told != ctx.circle_changes {
-            self.told = ctx.circle_changes;
-            self.expect_strays(ctx);
-            self.schedule(ctx.circle_changed + ctx.config.settle_time);
+    pub(crate) fn on_placement_change(&mut self, ctx: &Context) {
+        if self.notified_version != ctx.placement_version {
+            self.notified_version = ctx.placement_version;
+            self.schedule_stray_check(ctx);
+            self.schedule(ctx.placement_changed_at + ctx.config.rebalance_delay);
         }
     }
 
     /// The number of partitions that are not known to be at their target placement.
-    pub(crate) fn open(&self) -> usize {
-        self.open.len()
+    pub(crate) fn pending_count(&self) -> usize {
+        self.pending.len()
     }
 
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        fillings: &mut Fillings,
+        transfers: &mut SnapshotTransfers,
     ) {
-        if self.next_stray.is_some_and(|t| t <= ctx.now) {
-            self.next_stray = replicas.ask_for_strays(ctx).then(|| ctx.now + ctx.config.filling_timeout);
+        if self.next_stray_check.is_some_and(|t| t <= ctx.now) {
+            self.next_stray_check = replicas.check_strays(ctx).then(|| ctx.now + ctx.config.snapshot_timeout);
         }
-        if self.next_look.is_none_or(|t| t > ctx.now) {
+        if self.next_check.is_none_or(|t| t > ctx.now) {
             return;
         }
-        self.next_look = None;
-        let settled = ctx.circle_changed + ctx.config.settle_time;
-        if settled > ctx.now && self.seen > 0 {
+        self.next_check = None;
+        let settled = ctx.placement_changed_at + ctx.config.rebalance_delay;
+        if settled > ctx.now && self.checked_version > 0 {
             return self.schedule(settled);
         }
-        if self.seen != ctx.circle_changes {
-            self.seen = ctx.circle_changes;
-            self.open.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
-            self.next_tell = ctx.now;
+        if self.checked_version != ctx.placement_version {
+            self.checked_version = ctx.placement_version;
+            self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
+            self.next_hint = ctx.now;
         }
-        for id in core::mem::take(&mut self.open) {
-            if self.look(ctx, replicas, fillings, id) == Look::Open {
-                self.open.insert(id);
+        for id in core::mem::take(&mut self.pending) {
+            if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Pending {
+                self.pending.insert(id);
             }
         }
-        if !self.open.is_empty() {
-            self.tell(ctx, replicas);
-            self.schedule(ctx.now + ctx.config.move_interval);
+        if !self.pending.is_empty() {
+            self.send_leader_hints(ctx, replicas);
+            self.schedule(ctx.now + ctx.config.rebalance_interval);
         }
     }
 
     /// Tells target members that are not members yet who leads, because gateways will send attempts to them.
-    fn tell(&mut self, ctx: &mut Context, replicas: &Replicas) {
-        if self.next_tell > ctx.now {
+    fn send_leader_hints(&mut self, ctx: &mut Context, replicas: &Replicas) {
+        if self.next_hint > ctx.now {
             return;
         }
-        self.next_tell = ctx.now + TELL_INTERVAL;
-        let mut news: BTreeMap<NodeRef, Vec<PartitionId>> = BTreeMap::new();
-        for p in self.open.iter().filter_map(|id| replicas.get(*id)).filter(|p| p.log.is_leader()) {
-            let wanted = ctx.wanted(p.id);
-            for to in wanted.into_iter().filter(|n| !p.log.members().contains(n.id)) {
-                news.entry(to).or_default().push(p.id);
+        self.next_hint = ctx.now + LEADER_HINT_INTERVAL;
+        let mut hints: BTreeMap<NodeRef, Vec<PartitionId>> = BTreeMap::new();
+        for p in self.pending.iter().filter_map(|id| replicas.get(*id)).filter(|p| p.log.is_leader()) {
+            let targets = ctx.target_members(p.id);
+            for to in targets.into_iter().filter(|n| !p.log.members().contains(n.id)) {
+                hints.entry(to).or_default().push(p.id);
             }
         }
-        for (to, partitions) in news {
-            ctx.send(to, Message::Leads { partitions });
+        for (to, partitions) in hints {
+            ctx.send(to, Message::LeaderHint { partitions });
         }
     }
 
-    fn look(
+    fn rebalance(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        fillings: &mut Fillings,
+        transfers: &mut SnapshotTransfers,
         id: PartitionId,
-    ) -> Look {
-        let Some(p) = replicas.get_mut(id) else { return Look::Done };
+    ) -> RebalanceProgress {
+        let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         if !p.log.is_leader() {
-            return Look::Done;
+            return RebalanceProgress::Done;
         }
-        if !p.log.serves() {
-            return Look::Open;
+        if !p.log.is_serving() {
+            return RebalanceProgress::Pending;
         }
         let present = p.log.members().nodes.clone();
-        let wanted = ctx.wanted(id);
+        let targets = ctx.target_members(id);
         let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
         let has_dead = present.iter().any(|n| ctx.process.is_dead(n.id));
-        if wanted.is_empty() {
-            return Look::Done;
+        if targets.is_empty() {
+            return RebalanceProgress::Done;
         }
-        let filled: Vec<NodeRef> = p.log.newcomers().collect();
-        for n in filled.iter().filter(|n| !is_in(&wanted, n)) {
-            p.log.dismiss(n.id);
+        let learners: Vec<NodeRef> = p.log.ready_learners().collect();
+        for n in learners.iter().filter(|n| !is_in(&targets, n)) {
+            p.log.remove_learner(n.id);
         }
         // A node that is to be the only member proposes that change itself, which proves that it is alive.
-        let is_handed = wanted.len() == present.len() || wanted.len() == 1 && !is_in(&wanted, &ctx.me);
-        if !has_dead && is_handed && wanted.iter().all(|n| is_in(&present, n)) {
-            return self.hand_over(ctx, replicas, id, &wanted);
+        let needs_only_transfer =
+            targets.len() == present.len() || targets.len() == 1 && !is_in(&targets, &ctx.me);
+        if !has_dead && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
+            return self.balance_leadership(ctx, replicas, id, &targets);
         }
-        let whole: Vec<NodeId> = p.log.newcomers().map(|n| n.id).collect();
-        for n in wanted.iter().filter(|n| !is_in(&present, n) && !whole.contains(&n.id)) {
-            if ctx.answers(n.id) {
-                fillings.give(ctx, replicas, id, *n);
+        let ready: Vec<NodeId> = p.log.ready_learners().map(|n| n.id).collect();
+        for n in targets.iter().filter(|n| !is_in(&present, n) && !ready.contains(&n.id)) {
+            if ctx.is_responsive(n.id) {
+                transfers.start_sending(ctx, replicas, id, *n);
             }
         }
-        let Some(p) = replicas.get_mut(id) else { return Look::Done };
+        let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         // A node that is still receiving its snapshot cannot become a member.
-        let answers = |n: NodeId| ctx.answers(n) && !fillings.is_given(id, n);
-        if p.log.move_towards(&ctx.process, &wanted, answers).is_some() {
-            ctx.rounds.began(RoundKind::Change);
-            replicas.touch(id);
+        let is_healthy = |n: NodeId| ctx.is_responsive(n) && !transfers.is_sending(id, n);
+        if p.log.reconfigure_towards(&ctx.process, &targets, is_healthy).is_some() {
+            ctx.rounds.record(RoundKind::Reconfigure);
+            replicas.mark_unsent(id);
         }
-        Look::Open
+        RebalanceProgress::Pending
     }
 
-    fn hand_over(
+    fn balance_leadership(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         id: PartitionId,
-        wanted: &[NodeRef],
-    ) -> Look {
-        let Some(usual) = wanted_leader(id, wanted) else { return Look::Done };
-        let in_turn = wanted.iter().cycle().skip_while(|n| n.id != usual.id).take(wanted.len());
-        let leader = in_turn.copied().find(|n| ctx.keeps_up(n.id)).unwrap_or(usual);
+        targets: &[NodeRef],
+    ) -> RebalanceProgress {
+        let Some(preferred) = pick_preferred_leader(id, targets) else { return RebalanceProgress::Done };
+        let candidates = targets.iter().cycle().skip_while(|n| n.id != preferred.id).take(targets.len());
+        let leader = candidates.copied().find(|n| ctx.is_eligible_leader(n.id)).unwrap_or(preferred);
         if leader.id == ctx.me.id {
             // Keep polling a suspected preferred leader: its return does not change the placement version.
-            return if ctx.answers(usual.id) { Look::Done } else { Look::Open };
+            return if ctx.is_responsive(preferred.id) {
+                RebalanceProgress::Done
+            } else {
+                RebalanceProgress::Pending
+            };
         }
-        if self.offered.get(&id).is_some_and(|t| ctx.now.since(*t) < OFFER_WAIT) || !ctx.answers(leader.id) {
-            return Look::Open;
+        if self.transfer_started.get(&id).is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT)
+            || !ctx.is_responsive(leader.id)
+        {
+            return RebalanceProgress::Pending;
         }
-        if replicas.hand_over(ctx, id, leader.id) {
-            self.offered.insert(id, ctx.now);
+        if replicas.transfer_leadership(ctx, id, leader.id) {
+            self.transfer_started.insert(id, ctx.now);
         }
-        Look::Open
+        RebalanceProgress::Pending
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.next_look.into_iter().chain(self.next_stray).min()
+        self.next_check.into_iter().chain(self.next_stray_check).min()
     }
 }

@@ -12,7 +12,7 @@
 
 use crate::api::Phase;
 use crate::context::Context;
-use crate::gateway::{Ask, Asker, Gateway};
+use crate::gateway::{Gateway, GatewayOp, Waiter};
 use crate::replicas::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -65,7 +65,7 @@ impl Reclaim {
                 Some(revision) => {
                     self.open.push(id);
                     let action = Action::Edit { collection: name, edit: Edit::Compact { revision } };
-                    gateway.begin(ctx, Asker::Compaction(id), id, Ask::Do(action));
+                    gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
                 }
                 None => replicas.release_history(id, &name),
             }
@@ -92,14 +92,14 @@ impl Reclaim {
         all.into_iter()
             .take_while(|(bytes, ..)| *bytes > share)
             // Their last compaction is still under way.
-            .filter(|(_, id, _, collection)| !self.open.contains(id) && !collection.has_leftovers())
+            .filter(|(_, id, _, collection)| !self.open.contains(id) && !collection.needs_purge())
             .take(COMPACTIONS_MAX)
             .map(|(bytes, id, name, _)| (id, name.clone(), bytes - share))
             .collect()
     }
 
     /// A compaction was answered or has failed. The next pass sees what is left to do.
-    pub(crate) fn on_end(&mut self, id: PartitionId) {
+    pub(crate) fn on_compaction_done(&mut self, id: PartitionId) {
         if let Some(at) = self.open.iter().position(|open| *open == id) {
             self.open.swap_remove(at);
         }

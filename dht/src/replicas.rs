@@ -12,34 +12,34 @@
 
 mod election;
 mod expiry;
-mod memory;
 mod flush;
+mod memory;
 
-pub(crate) use memory::Usage;
+pub(crate) use memory::ReplicaUsage;
 
 use crate::context::Context;
-use crate::message::{Denial, Outcome, Work};
-use crate::partition::{Caller, Partition, Taken};
+use crate::message::{AttemptResult, PartitionOp, Rejection};
+use crate::partition::{AttemptEffect, Caller, Partition};
 use core::time::Duration;
-use paxos::{Event, Index, Membership, Outbox, Replica, Snapshot, Wait};
-use ring::{Circle, NodeId, NodeRef, PartitionId, PartitionMap, Time};
+use flush::FlushQueue;
+use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
+use ring::{HashRing, NodeId, NodeRef, PartitionId, PartitionMap, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
-use flush::Due;
 
 /// A log this short is not truncated for size, since a snapshot would cost more than a few entries.
-const LOG_KEPT_MIN: u64 = 16;
+const LOG_RETAINED_ENTRIES_MIN: u64 = 16;
 /// The same threshold in bytes. A log that exceeds either one may be truncated.
-const LOG_KEPT_BYTES: usize = 1 << 20;
+const LOG_RETAINED_BYTES_MIN: usize = 1 << 20;
 /// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
 /// unnoticed.
-const CLOCK_CHECK: Duration = Duration::from_millis(500);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A notification from the replicas to the node's other components.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum PartitionNotice {
     /// The local replica needs entries that the given node has truncated.
-    Lacks(PartitionId, NodeRef),
+    NeedsSnapshot(PartitionId, NodeRef),
     /// The partition's membership or leader has changed.
     Changed(PartitionId),
     /// A partition that this node leads holds transaction state.
@@ -51,25 +51,25 @@ pub(crate) enum News {
 pub(crate) struct Replicas {
     all: PartitionMap<Partition>,
     /// The index at which each former replica was removed. Older snapshots are rejected.
-    over: BTreeMap<PartitionId, Index>,
+    removed_at: BTreeMap<PartitionId, Index>,
     /// The leaders of partitions of which this node is a target member without a replica yet.
-    led_elsewhere: BTreeMap<PartitionId, NodeRef>,
+    leader_hints: BTreeMap<PartitionId, NodeRef>,
     /// When this node will campaign in each partition without a leader.
     elections: BTreeMap<PartitionId, Time>,
     next_election: Option<Time>,
     /// How often this node has campaigned since the partition last had a leader.
-    tries: BTreeMap<PartitionId, u32>,
+    election_attempts: BTreeMap<PartitionId, u32>,
     /// Partitions led by this node in which a member may be lagging.
-    tended: BTreeSet<PartitionId>,
-    next_tend: Option<Time>,
+    ticking: BTreeSet<PartitionId>,
+    next_tick: Option<Time>,
     /// The next expiry in each partition that this node leads.
-    ends: BTreeMap<PartitionId, Time>,
-    next_end: Option<Time>,
-    due: Due,
-    usage: Usage,
+    expiries: BTreeMap<PartitionId, Time>,
+    next_expiry: Option<Time>,
+    flush_queue: FlushQueue,
+    usage: ReplicaUsage,
     /// The largest write that waits for history or log to be freed.
     pub(crate) deferred_bytes: usize,
-    pub(crate) news: Vec<News>,
+    pub(crate) notices: Vec<PartitionNotice>,
     out: Outbox<Command>,
 }
 
@@ -116,18 +116,18 @@ impl Replicas {
     }
 
     /// Creates this founder's share of the initial replicas of a new ring.
-    pub(crate) fn found(&mut self, ctx: &mut Context, founders: &Circle) {
+    pub(crate) fn bootstrap(&mut self, ctx: &mut Context, founders: &HashRing) {
         for id in ctx.partitions.all() {
-            let nodes = ring::placement::wanted(&ctx.partitions, id, founders);
+            let nodes = ring::placement::compute_placement(&ctx.partitions, id, founders);
             if nodes.iter().all(|n| n.id != ctx.me.id) {
                 continue;
             }
             let is_alone = nodes.len() == 1;
-            self.all.insert(id, Partition::new(id, Replica::found(nodes), Records::default()));
+            self.all.insert(id, Partition::new(id, Replica::bootstrap(nodes), Records::default()));
             if is_alone {
-                self.elect(ctx, id);
+                self.campaign(ctx, id);
             } else {
-                self.plan_election(ctx, id, Wait::UnlessFirst);
+                self.schedule_election(ctx, id, ElectionDelay::RandomUnlessFirst);
             }
         }
     }
@@ -135,7 +135,7 @@ impl Replicas {
     /// Drops all replicas and fails their pending requests.
     pub(crate) fn clear(&mut self, ctx: &mut Context) {
         for mut p in core::mem::take(&mut self.all).into_values() {
-            p.dismiss_callers(ctx);
+            p.fail_pending(ctx);
         }
         *self = Replicas::default();
     }
@@ -145,157 +145,158 @@ impl Replicas {
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
-        snapshot: Snapshot,
+        snapshot: LogSnapshot,
         records: Records,
     ) -> bool {
-        if self.over.get(&id).is_some_and(|over| snapshot.index < *over) {
+        if self.removed_at.get(&id).is_some_and(|removed_at| snapshot.index < *removed_at) {
             return false;
         }
         let mut out = core::mem::take(&mut self.out);
         match self.all.get_mut(id) {
             Some(p) => {
-                if p.log.refill(snapshot, &mut out) {
+                if p.log.install_snapshot(snapshot, &mut out) {
                     p.records = records;
                 }
             }
             None => {
-                self.led_elsewhere.remove(&id);
-                self.all.insert(id, Partition::new(id, Replica::filled(snapshot), records));
-                self.plan_election(ctx, id, Wait::Random);
+                self.leader_hints.remove(&id);
+                self.all.insert(id, Partition::new(id, Replica::from_snapshot(snapshot), records));
+                self.schedule_election(ctx, id, ElectionDelay::Random);
             }
         }
-        self.carry_out(ctx, id, out);
+        self.process_outputs(ctx, id, out);
         true
     }
 
     /// Restarts a partition from the local replica, with this node as only member. Returns its number of
     /// keys.
-    pub(crate) fn begin_lineage(&mut self, ctx: &mut Context, id: PartitionId, begin: Index) -> usize {
+    pub(crate) fn force_recover(&mut self, ctx: &mut Context, id: PartitionId, start_index: Index) -> usize {
         let mut records = Records::default();
-        if let Some(p) = self.take_out(ctx, id) {
+        if let Some(p) = self.remove(ctx, id) {
             records = p.records;
             for (index, entry) in p.log.undecided() {
-                if let paxos::Command::Apply(command) = &entry.command {
+                if let paxos::EntryPayload::Apply(command) = &entry.command {
                     records.apply(index, command);
                 }
             }
         }
         let keys = records.len();
-        let members = Membership { index: begin, nodes: vec![ctx.me] };
-        let snapshot = Snapshot { index: begin, members, led_by: paxos::Ballot::default() };
-        self.all.insert(id, Partition::new(id, Replica::filled(snapshot), records));
-        self.elect(ctx, id);
+        let members = Membership { index: start_index, nodes: vec![ctx.me] };
+        let snapshot = LogSnapshot { index: start_index, members, led_by: paxos::Ballot::default() };
+        self.all.insert(id, Partition::new(id, Replica::from_snapshot(snapshot), records));
+        self.campaign(ctx, id);
         keys
     }
 
-    fn take_out(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
+    fn remove(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
         let mut p = self.all.remove(id)?;
-        self.usage.replace(p.counted, Usage::default());
-        p.dismiss_callers(ctx);
+        self.usage.replace(p.counted, ReplicaUsage::default());
+        p.fail_pending(ctx);
         Some(p)
     }
 
     /// Passes the result of a transaction status check to a partition.
-    pub(crate) fn learn_standing(
+    pub(crate) fn on_txn_status(
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
         tx: store::TxId,
-        standing: store::Standing,
+        status: store::TxnStatus,
         asked: Time,
     ) {
         let Some(p) = self.all.get_mut(id) else { return };
-        p.learn_standing(ctx, tx, standing, asked);
-        self.due.note(p);
+        p.on_txn_status(ctx, tx, status, asked);
+        self.flush_queue.enqueue(p);
     }
 
     /// Closes the client sessions of gateways that are gone, if this node leads the partition.
-    pub(crate) fn close_tables(&mut self, ctx: &Context, id: PartitionId) {
+    pub(crate) fn close_dead_sessions(&mut self, ctx: &Context, id: PartitionId) {
         let Some(p) = self.all.get(id).filter(|p| p.log.is_leader()) else { return };
-        let gone = p.records.tables().iter().filter(|(_, t)| ctx.is_gone(t.gateway));
+        let gone = p.records.sessions().iter().filter(|(_, t)| ctx.is_gone(t.gateway));
         for table in gone.map(|(index, _)| index).collect::<Vec<_>>() {
-            self.propose(id, Command::Close { table });
+            self.propose(id, Command::CloseSession { session: table });
         }
     }
 
     /// Closes the client sessions of gateways that are gone, in all partitions that this node leads.
-    pub(crate) fn close_tables_everywhere(&mut self, ctx: &Context) {
+    pub(crate) fn close_all_dead_sessions(&mut self, ctx: &Context) {
         let led: Vec<PartitionId> = self.iter().filter(|p| p.log.is_leader()).map(|p| p.id).collect();
         for id in led {
-            self.close_tables(ctx, id);
+            self.close_dead_sessions(ctx, id);
         }
     }
 
     /// Handles an attempt from a gateway.
-    pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, work: Work) {
-        let denial = if let Work::Do(_, action) = &work { self.admit(ctx, id, action) } else { None };
+    pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
+        let rejection =
+            if let PartitionOp::Execute(_, action) = &op { self.admit(ctx, id, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
-            let leader = self.led_elsewhere.get(&id).copied().filter(|l| ctx.is_live(l.id));
-            let hint = leader.or_else(|| ctx.wanted(id).first().copied());
-            return caller.answer(ctx, Outcome::Denied(Denial::NotLeader(hint)));
+            let leader = self.leader_hints.get(&id).copied().filter(|l| ctx.is_live(l.id));
+            let hint = leader.or_else(|| ctx.target_members(id).first().copied());
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(hint)));
         };
         if !p.log.is_leader() {
             // Name only a live leader. Redirects between members would loop without backoff while there is
             // none.
             let leader = p.log.leader().filter(|l| ctx.is_live(l.id));
-            return caller.answer(ctx, Outcome::Denied(Denial::NotLeader(leader)));
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(leader)));
         }
-        if let Some(denial) = denial {
-            if denial == Denial::Full {
+        if let Some(rejection) = rejection {
+            if rejection == Rejection::Full {
                 ctx.refused_writes.record(ctx.now);
             }
-            return caller.answer(ctx, Outcome::Denied(denial));
+            return caller.respond(ctx, AttemptResult::Rejected(rejection));
         }
-        match p.take(ctx, caller, work) {
-            Taken::Proposed => {
-                self.due.proposed.push(id);
+        match p.handle_attempt(ctx, caller, op) {
+            AttemptEffect::Proposed => {
+                self.flush_queue.proposed.push(id);
                 // Count the write now, so that admission control sees it before it is applied.
                 self.usage.recount(p);
             }
-            Taken::Reading => {
-                self.due.is_asking = true;
-                if self.due.reading.last() != Some(&id) {
-                    self.due.reading.push(id);
+            AttemptEffect::ReadQueued => {
+                self.flush_queue.needs_check = true;
+                if self.flush_queue.reading.last() != Some(&id) {
+                    self.flush_queue.reading.push(id);
                 }
             }
-            Taken::Nothing => {}
+            AttemptEffect::Nothing => {}
         }
-        self.expect_end(ctx, id);
+        self.schedule_expiry(ctx, id);
     }
 
     /// Records the leader of partitions of which this node is a target member.
-    pub(crate) fn learn_leader(&mut self, ctx: &Context, from: NodeRef, partitions: Vec<PartitionId>) {
-        let news =
+    pub(crate) fn on_leader_hint(&mut self, ctx: &Context, from: NodeRef, partitions: Vec<PartitionId>) {
+        let hinted =
             partitions.into_iter().filter(|id| ctx.partitions.contains(*id) && !self.all.contains(*id));
-        self.led_elsewhere.extend(news.map(|id| (id, from)));
+        self.leader_hints.extend(hinted.map(|id| (id, from)));
     }
 
     /// Proposes a command that has no caller. Returns false unless this node leads the partition.
     pub(crate) fn propose(&mut self, id: PartitionId, command: Command) -> bool {
-        let is_taken = self.all.get_mut(id).is_some_and(|p| p.propose_own(command));
-        if is_taken {
-            self.due.proposed.push(id);
+        let is_proposed = self.all.get_mut(id).is_some_and(|p| p.propose_internal(command));
+        if is_proposed {
+            self.flush_queue.proposed.push(id);
         }
-        is_taken
+        is_proposed
     }
 
     /// Queues a partition for the next flush after an entry was proposed directly to its log.
-    pub(crate) fn touch(&mut self, id: PartitionId) {
+    pub(crate) fn mark_unsent(&mut self, id: PartitionId) {
         if let Some(p) = self.all.get_mut(id) {
-            p.is_busy = true;
-            self.due.proposed.push(id);
+            p.has_unsent = true;
+            self.flush_queue.proposed.push(id);
         }
     }
 
     /// Starts a leadership transfer. Returns whether the request was sent.
-    pub(crate) fn hand_over(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) -> bool {
+    pub(crate) fn transfer_leadership(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) -> bool {
         let mut is_sent = false;
-        self.with(ctx, id, |p, _, out| is_sent = p.log.hand_over(to, out));
+        self.drive(ctx, id, |p, _, out| is_sent = p.log.transfer_leadership(to, out));
         is_sent
     }
 
     /// Applies an input to a partition and processes its outputs.
-    fn with(
+    fn drive(
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
@@ -305,13 +306,13 @@ impl Replicas {
         if let Some(p) = self.all.get_mut(id) {
             input(p, ctx, &mut out);
         }
-        self.carry_out(ctx, id, out);
+        self.process_outputs(ctx, id, out);
     }
 
     /// Schedules a check for lagging members of a partition.
-    fn tend_later(&mut self, ctx: &Context, id: PartitionId) {
-        self.tended.insert(id);
-        self.next_tend.get_or_insert(ctx.now + ctx.config.tend_interval);
+    fn schedule_tick(&mut self, ctx: &Context, id: PartitionId) {
+        self.ticking.insert(id);
+        self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
     }
 
     /// Handles a Paxos message from another replica.
@@ -320,94 +321,95 @@ impl Replicas {
         ctx: &mut Context,
         from: NodeRef,
         id: PartitionId,
-        message: paxos::Message<Command>,
+        message: paxos::PaxosMessage<Command>,
     ) {
         let mut out = core::mem::take(&mut self.out);
         match self.all.get_mut(id) {
             Some(p) => p.log.handle(&mut ctx.process, from, message, &mut out),
             None => {
                 // The sender counts this node as a member, and does not know that it has no replica.
-                if message.wants_replica(self.over.get(&id).copied().unwrap_or(0)) {
-                    self.news.push(News::Lacks(id, from));
+                if message.requires_replica(self.removed_at.get(&id).copied().unwrap_or(0)) {
+                    self.notices.push(PartitionNotice::NeedsSnapshot(id, from));
                 }
             }
         }
-        self.carry_out(ctx, id, out);
+        self.process_outputs(ctx, id, out);
     }
 
     /// Sends the log's messages, applies its decided entries and handles its events.
-    fn carry_out(&mut self, ctx: &mut Context, id: PartitionId, mut out: Outbox<Command>) {
-        let events = Partition::carry_out(id, ctx, &mut out);
+    fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId, mut out: Outbox<Command>) {
+        let events = Partition::drain_outbox(id, ctx, &mut out);
         self.out = out;
         let Some(p) = self.all.get_mut(id) else { return };
-        p.settle(ctx);
+        p.apply_decided(ctx);
         // Votes confirm leadership just as replies to a leadership check do.
         p.answer_reads(ctx);
-        if p.log.is_leader() && !p.log.serves() {
+        if p.log.is_leader() && !p.log.is_serving() {
             // The new leader's first entry may be lost and need retransmission.
-            self.tended.insert(id);
-            self.next_tend.get_or_insert(ctx.now + ctx.config.tend_interval);
+            self.ticking.insert(id);
+            self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
         if !ctx.members.has_data() && p.may_have_data() {
             ctx.members.set_has_data(true);
         }
-        let is_long = p.log.kept() > LOG_KEPT_MIN || p.counted.log_bytes > LOG_KEPT_BYTES;
+        let is_long = p.log.retained_entries() > LOG_RETAINED_ENTRIES_MIN
+            || p.counted.log_bytes > LOG_RETAINED_BYTES_MIN;
         if self.usage.log_bytes > ctx.config.log_bytes_max && is_long {
             // The lagging member for which these entries were retained gets a snapshot instead.
-            p.log.shorten(p.log.kept() / 2);
+            p.log.truncate_log(p.log.retained_entries() / 2);
         }
         self.usage.recount(p);
-        self.due.note(p);
-        if !p.records.is_without_transactions() && p.log.is_leader() {
-            self.news.push(News::Transactions(id));
+        self.flush_queue.enqueue(p);
+        if !p.records.has_no_transaction_state() && p.log.is_leader() {
+            self.notices.push(PartitionNotice::Transactions(id));
         }
         for event in events {
             self.on_event(ctx, id, event);
         }
-        self.expect_end(ctx, id);
+        self.schedule_expiry(ctx, id);
     }
 
-    fn on_event(&mut self, ctx: &mut Context, id: PartitionId, event: Event) {
+    fn on_event(&mut self, ctx: &mut Context, id: PartitionId, event: ReplicaEvent) {
         let Some(p) = self.all.get_mut(id) else { return };
         match event {
-            Event::Elected => {
-                ctx.totals.elected += 1;
-                p.begin_terms(ctx);
+            ReplicaEvent::Elected => {
+                ctx.totals.elections_won += 1;
+                p.start_expiry(ctx);
                 self.end_election(id);
-                self.tend_later(ctx, id);
-                self.news.push(News::Changed(id));
+                self.schedule_tick(ctx, id);
+                self.notices.push(PartitionNotice::Changed(id));
             }
-            Event::Follows(_) => {
+            ReplicaEvent::Follows(_) => {
                 self.end_election(id);
-                self.news.push(News::Changed(id));
+                self.notices.push(PartitionNotice::Changed(id));
             }
-            Event::Leaderless(wait) => {
+            ReplicaEvent::Leaderless(wait) => {
                 if !p.log.is_leader() {
-                    p.dismiss_callers(ctx);
-                    p.was_busy = false;
-                    self.tended.remove(&id);
+                    p.fail_pending(ctx);
+                    p.sent_since_tick = false;
+                    self.ticking.remove(&id);
                 }
-                self.plan_election(ctx, id, wait);
+                self.schedule_election(ctx, id, wait);
             }
-            Event::Members => self.news.push(News::Changed(id)),
-            Event::Lacks(node) => self.news.push(News::Lacks(id, node)),
-            Event::Over(members) => self.forget(ctx, id, &members),
+            ReplicaEvent::MembershipChanged => self.notices.push(PartitionNotice::Changed(id)),
+            ReplicaEvent::NeedsSnapshot(node) => self.notices.push(PartitionNotice::NeedsSnapshot(id, node)),
+            ReplicaEvent::Removed(members) => self.on_removed(ctx, id, &members),
         }
     }
 
     fn end_election(&mut self, id: PartitionId) {
         self.elections.remove(&id);
-        self.tries.remove(&id);
+        self.election_attempts.remove(&id);
     }
 
     /// Drops the replica once the next membership, which excludes this node, has decided an entry.
-    fn forget(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
-        if let Some(p) = self.take_out(ctx, id) {
-            let over = self.over.entry(id).or_default();
-            *over = (*over).max(members.index).max(p.log.chosen());
+    fn on_removed(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
+        if let Some(p) = self.remove(ctx, id) {
+            let removed_at = self.removed_at.entry(id).or_default();
+            *removed_at = (*removed_at).max(members.index).max(p.log.chosen());
             self.end_election(id);
-            self.tended.remove(&id);
-            self.news.push(News::Changed(id));
+            self.ticking.remove(&id);
+            self.notices.push(PartitionNotice::Changed(id));
         }
     }
 
@@ -419,10 +421,10 @@ impl Replicas {
             let due: Vec<PartitionId> =
                 self.elections.iter().filter(|(_, t)| **t <= now).map(|(id, _)| *id).collect();
             for id in due {
-                self.elect(ctx, id);
+                self.campaign(ctx, id);
                 let is_open = self.all.get(id).is_some_and(|p| p.log.leader().is_none());
                 if is_open {
-                    self.plan_election(ctx, id, Wait::Random);
+                    self.schedule_election(ctx, id, ElectionDelay::Random);
                 } else {
                     self.elections.remove(&id);
                 }
@@ -430,46 +432,48 @@ impl Replicas {
             let first = self.elections.values().min().copied();
             self.next_election = first;
         }
-        if self.next_tend.is_some_and(|t| t <= now) {
-            self.next_tend = None;
-            for id in core::mem::take(&mut self.tended) {
-                self.tend(ctx, id);
+        if self.next_tick.is_some_and(|t| t <= now) {
+            self.next_tick = None;
+            for id in core::mem::take(&mut self.ticking) {
+                self.tick(ctx, id);
             }
             self.answer_reads(ctx);
-            for id in self.due.reading.clone() {
-                self.with(ctx, id, |p, ctx, out| p.log.ask_for_votes(&ctx.process, out));
+            for id in self.flush_queue.reading.clone() {
+                self.drive(ctx, id, |p, ctx, out| p.log.send_empty_accepts(&ctx.process, out));
             }
-            if !self.tended.is_empty() || !self.due.reading.is_empty() {
-                self.next_tend = Some(now + ctx.config.tend_interval);
+            if !self.ticking.is_empty() || !self.flush_queue.reading.is_empty() {
+                self.next_tick = Some(now + ctx.config.leader_tick_interval);
             }
         }
-        self.end_due(ctx);
+        self.expire_due(ctx);
     }
 
-    fn tend(&mut self, ctx: &mut Context, id: PartitionId) {
+    fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
         let mut out = core::mem::take(&mut self.out);
         // While entries are being replicated, a lagging member reports its gap by itself.
-        let tend = |p: &mut Partition| core::mem::take(&mut p.was_busy) || p.log.tend(&ctx.process, &mut out);
-        if self.all.get_mut(id).is_some_and(tend) {
-            self.tended.insert(id);
+        let needs_tick =
+            |p: &mut Partition| core::mem::take(&mut p.sent_since_tick) || p.log.tick(&ctx.process, &mut out);
+        if self.all.get_mut(id).is_some_and(needs_tick) {
+            self.ticking.insert(id);
         }
-        self.carry_out(ctx, id, out);
+        self.process_outputs(ctx, id, out);
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         // A clock jump is only detected if a timer was due during it.
-        let next_end =
-            self.next_end.map(|at| at.min(ctx.now + CLOCK_CHECK.min(ctx.config.ping_interval * 2)));
-        self.next_election.into_iter().chain(self.next_tend).chain(next_end).min()
+        let next_end = self
+            .next_expiry
+            .map(|at| at.min(ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2)));
+        self.next_election.into_iter().chain(self.next_tick).chain(next_end).min()
     }
 
     /// A summary of the pending work, for debugging a failed simulator run.
     pub(crate) fn describe(&self) -> String {
-        let (e, t, r) = (self.elections.len(), self.tended.len(), self.due.reading.len());
+        let (e, t, r) = (self.elections.len(), self.ticking.len(), self.flush_queue.reading.len());
         format!(
             "{} replicas, {e} electing, {t} ticking, {r} reading, {} removed",
             self.all.len(),
-            self.over.len()
+            self.removed_at.len()
         )
     }
 }

@@ -16,17 +16,17 @@ use crate::replicas::Replicas;
 use core::time::Duration;
 use rand_core::RngCore;
 use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
-use ring::lookup_cache::Finds;
+use ring::lookup_cache::LookupCache;
 use ring::members::{Member, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId, Slot, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often the placement of the local partitions is looked up.
-const RENEWAL: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How often Chord is introduced to a random member, which repairs a ring that has split.
-const MEETING: Duration = Duration::from_secs(20);
+const INTRODUCE_INTERVAL: Duration = Duration::from_secs(20);
 /// A joining node that gets no response for this long starts its own Chord ring, which merges later.
-const JOINING_MAX: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of unanswered queries after which Chord gives up on a neighbour.
 const TRIES_MAX: u32 = 12;
 /// The most members through which a node tries to join.
@@ -37,29 +37,29 @@ const HOSTS_MAX: usize = 8;
 pub(crate) struct Routing {
     chord: Option<Chord>,
     /// The ring and position for which `chord` was started.
-    of: Option<(RingId, Position)>,
+    joined_as: Option<(RingId, Position)>,
     began: Time,
     /// The partition and slot of each pending lookup.
     lookups: BTreeMap<u64, (PartitionId, Slot)>,
-    next_renewal: Time,
+    next_refresh: Time,
 }
 
 impl Routing {
     /// Restarts Chord if this node's ring or position has changed, and starts the requested lookups.
-    pub(crate) fn follow(&mut self, ctx: &mut Context) {
-        let of = ctx.ring.filter(|_| ctx.phase != Phase::Left).map(|r| (r, ctx.members.me().end));
-        if self.of != of {
+    pub(crate) fn sync(&mut self, ctx: &mut Context) {
+        let joined_as = ctx.ring.filter(|_| ctx.phase != Phase::Left).map(|r| (r, ctx.members.me().position));
+        if self.joined_as != joined_as {
             if let Some(mut chord) = self.chord.take() {
                 chord.leave();
-                self.carry_out(ctx, &mut chord);
+                self.process_outputs(ctx, &mut chord);
             }
-            *self = Routing { of, ..Routing::default() };
-            ctx.finds = Finds::default();
-            if let Some((_, position)) = of {
+            *self = Routing { joined_as, ..Routing::default() };
+            ctx.lookup_cache = LookupCache::default();
+            if let Some((_, position)) = joined_as {
                 self.begin(ctx, position, true);
             }
         }
-        while let Some(id) = ctx.finds.poll_sought() {
+        while let Some(id) = ctx.lookup_cache.poll_pending() {
             self.look_up(ctx, [id].into());
         }
     }
@@ -82,75 +82,76 @@ impl Routing {
         } else {
             there.for_each(|m| chord.introduce(ctx.now, peer(&m.info)));
         }
-        (self.began, self.next_renewal) = (ctx.now, ctx.now);
-        self.carry_out(ctx, &mut chord);
+        (self.began, self.next_refresh) = (ctx.now, ctx.now);
+        self.process_outputs(ctx, &mut chord);
         self.chord = Some(chord);
     }
 
     /// Applies an input to Chord and processes its outputs.
-    fn with(&mut self, ctx: &mut Context, input: impl FnOnce(&mut Chord, Time)) {
+    fn drive(&mut self, ctx: &mut Context, input: impl FnOnce(&mut Chord, Time)) {
         if let Some(mut chord) = self.chord.take() {
             input(&mut chord, ctx.now);
-            self.carry_out(ctx, &mut chord);
+            self.process_outputs(ctx, &mut chord);
             self.chord = Some(chord);
         }
     }
 
-    fn carry_out(&mut self, ctx: &mut Context, chord: &mut Chord) {
+    fn process_outputs(&mut self, ctx: &mut Context, chord: &mut Chord) {
         while let Some(output) = chord.poll_output() {
             match output {
                 ChordOutput::Send(to, message) => ctx.send(to, Message::Chord(message)),
                 ChordOutput::Found { lookup, successors, .. } => {
                     if let Some((id, slot)) = self.lookups.remove(&lookup) {
-                        learn(ctx, id, slot, &successors);
+                        record_lookup(ctx, id, slot, &successors);
                     }
                 }
                 ChordOutput::Failed { lookup } => {
                     self.lookups.remove(&lookup);
                 }
-                ChordOutput::Neighbours => self.next_renewal = ctx.now,
+                ChordOutput::NeighboursChanged => self.next_refresh = ctx.now,
             }
         }
     }
 
     pub(crate) fn on_message(&mut self, ctx: &mut Context, from: NodeRef, message: ChordMessage) {
-        self.with(ctx, |chord, now| chord.handle_message(now, from, message));
+        self.drive(ctx, |chord, now| chord.handle_message(now, from, message));
     }
 
     /// Tells Chord that a member is dead or has left.
-    pub(crate) fn lose(&mut self, ctx: &mut Context, node: NodeId) {
-        self.with(ctx, |chord, now| chord.peer_lost(now, node));
+    pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
+        self.drive(ctx, |chord, now| chord.peer_lost(now, node));
     }
 
     /// Introduces a member to Chord, since it may have been on the other side of a network partition.
-    pub(crate) fn meet(&mut self, ctx: &mut Context, info: &MemberInfo) {
+    pub(crate) fn introduce(&mut self, ctx: &mut Context, info: &MemberInfo) {
         let peer = peer(info);
-        self.with(ctx, |chord, now| chord.introduce(now, peer));
+        self.drive(ctx, |chord, now| chord.introduce(now, peer));
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let now = ctx.now;
         let Some(chord) = &self.chord else { return };
-        if !chord.is_member() && now.since(self.began) >= JOINING_MAX {
+        if !chord.is_member() && now.since(self.began) >= JOIN_TIMEOUT {
             self.begin(ctx, chord.me().position, false);
         } else if chord.next_timeout().is_some_and(|t| t <= now) {
-            self.with(ctx, Chord::handle_timeout);
+            self.drive(ctx, Chord::handle_timeout);
         }
-        if self.next_renewal > now {
+        if self.next_refresh > now {
             return;
         }
-        self.next_renewal = now + ctx.jitter(if ctx.knows_all() { MEETING } else { RENEWAL });
+        self.next_refresh =
+            now + ctx.jitter(if ctx.uses_member_table() { INTRODUCE_INTERVAL } else { REFRESH_INTERVAL });
         let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % ctx.members.live_infos().count().max(1);
         let one = ctx.members.live_infos().nth(nth).cloned();
-        one.iter().for_each(|info| self.meet(ctx, info));
-        if !ctx.knows_all() {
-            let here = self.places_here(ctx).chain(replicas.iter().map(|p| p.id)).collect();
+        one.iter().for_each(|info| self.introduce(ctx, info));
+        if !ctx.uses_member_table() {
+            let here = self.owned_partitions(ctx).chain(replicas.iter().map(|p| p.id)).collect();
             self.look_up(ctx, here);
         }
     }
 
     /// The partitions that have a position between this node's predecessor and this node.
-    fn places_here<'a>(&self, ctx: &'a Context) -> impl Iterator<Item = PartitionId> + use<'a> {
+    fn owned_partitions<'a>(&self, ctx: &'a Context) -> impl Iterator<Item = PartitionId> + use<'a> {
         let chord = self.chord.as_ref();
         let (me, before) = (chord.map_or(0, |c| c.me().position), chord.and_then(Chord::predecessor));
         let is_here =
@@ -167,7 +168,7 @@ impl Routing {
                 // A lookup that can be answered locally completes at once.
                 let lookup = chord.lookup(ctx.now, place);
                 self.lookups.insert(lookup, (id, slot));
-                self.carry_out(ctx, &mut chord);
+                self.process_outputs(ctx, &mut chord);
                 self.chord = Some(chord);
             }
         }
@@ -184,18 +185,18 @@ impl Routing {
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         let chord = self.chord.as_ref()?.next_timeout();
-        chord.into_iter().chain([self.next_renewal]).min()
+        chord.into_iter().chain([self.next_refresh]).min()
     }
 }
 
 fn peer(info: &MemberInfo) -> Peer {
-    Peer { node: info.node, position: info.end }
+    Peer { node: info.node, position: info.position }
 }
 
 /// Caches the successors of a partition's position in one slot.
-fn learn(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
-    if ctx.finds.learn(ctx.now, id, slot, successors.iter().map(|p| p.node).collect()) {
-        ctx.circle_changed = ctx.now;
-        ctx.circle_changes += 1;
+fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
+    if ctx.lookup_cache.record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect()) {
+        ctx.placement_changed_at = ctx.now;
+        ctx.placement_version += 1;
     }
 }

@@ -1,6 +1,6 @@
 //! Builds a node's reports: status, statistics, its view of the ring, key locations and local scans.
 
-use crate::api::{Held, Insight, Location, MemberView, PartitionView, ReplicaCounts, Status};
+use crate::api::{KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, ReplicaCounts, ScannedKey};
 use crate::context::Context;
 use crate::node::DhtNode;
 use crate::partition::Partition;
@@ -13,28 +13,28 @@ use std::net::SocketAddr;
 use store::{Key, Record};
 
 /// The recovery epoch is stored in the upper bits of a log index, see `forced_recovery`.
-pub(crate) const LINEAGE_SHIFT: u32 = 52;
+pub(crate) const RECOVERY_EPOCH_SHIFT: u32 = 52;
 
 /// The fault tolerance of a set of partitions, as one node sees it.
 #[derive(Clone, Copy, Debug)]
-struct Strength {
+struct FaultTolerance {
     /// Nodes that may fail at once without any partition losing its quorum.
     tolerated: usize,
     under_replicated: usize,
     without_quorum: usize,
 }
 
-fn strength(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> Strength {
-    let mut s = Strength { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
-    let full = usize::from(ctx.partitions.space().replicas()).min(ctx.circle.len());
+fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> FaultTolerance {
+    let mut s = FaultTolerance { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
+    let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring.len());
     for members in partitions {
         let members = members.as_ref();
         let alive = members.iter().filter(|n| ctx.is_live(n.id)).count();
         let quorum = members.len() / 2 + 1;
         let dead = members.iter().filter(|n| ctx.process.is_dead(n.id)).count();
-        let goes_on = alive >= quorum || dead > 0 && dead < quorum && alive + dead == members.len();
+        let is_available = alive >= quorum || dead > 0 && dead < quorum && alive + dead == members.len();
         s.under_replicated += usize::from(alive < full);
-        s.without_quorum += usize::from(!goes_on);
+        s.without_quorum += usize::from(!is_available);
         s.tolerated = s.tolerated.min(alive.saturating_sub(quorum));
     }
     if s.tolerated == usize::MAX {
@@ -48,36 +48,36 @@ impl DhtNode {
     /// placement. If all nodes are live, a single remote partition represents all remote ones.
     fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
         let answers = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
-        let all_answer = !self.ctx.circle.is_empty() && self.ctx.circle.iter().all(|(_, n)| answers(n));
+        let all_answer = !self.ctx.hash_ring.is_empty() && self.ctx.hash_ring.iter().all(|(_, n)| answers(n));
         let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
         let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
         let elsewhere = elsewhere.take(if all_answer { 1 } else { usize::MAX });
-        here.chain(elsewhere.map(|id| Cow::from(self.ctx.shown(id))))
+        here.chain(elsewhere.map(|id| Cow::from(self.ctx.table_placement(id))))
     }
 
     /// The number of partitions whose target placement includes this node, but of which it is not a member.
-    fn awaited(&self) -> usize {
+    fn awaited_partitions(&self) -> usize {
         let ctx = &self.ctx;
         let is_here = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
         if ctx.partitions.all().all(is_here) {
             return 0;
         }
-        if ctx.knows_all() {
-            let wanted = ring::wanted_at(&ctx.partitions, ctx.me.id, &ctx.circle);
-            return wanted.into_iter().filter(|id| !is_here(*id)).count();
+        if ctx.uses_member_table() {
+            let targets = ring::partitions_placed_on(&ctx.partitions, ctx.me.id, &ctx.hash_ring);
+            return targets.into_iter().filter(|id| !is_here(*id)).count();
         }
-        let is_wanted = |id| ctx.wanted(id).iter().any(|n| n.id == ctx.me.id);
+        let is_wanted = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
         ctx.partitions.all().filter(|id| !is_here(*id) && is_wanted(*id)).count()
     }
 
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> NodeStatus {
         let ctx = &self.ctx;
         let alive: Vec<SocketAddr> = ctx.members.live_infos().map(|m| m.node.addr).collect();
         // Do not count a dead member that a newer process at the same address has replaced.
-        let lost = ctx.members.lost().filter(|m| !alive.contains(&m.node.addr)).count();
+        let lost = ctx.members.dead_infos().filter(|m| !alive.contains(&m.node.addr)).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
-        let s = strength(ctx, self.all_members());
-        Status {
+        let s = fault_tolerance(ctx, self.all_members());
+        NodeStatus {
             node: ctx.me,
             phase: ctx.phase,
             ring: ctx.ring,
@@ -85,12 +85,12 @@ impl DhtNode {
             members_alive: alive.len(),
             members_lost: lost + suspected,
             members_suspected: suspected,
-            weak: ctx.weak.clone(),
+            degraded: ctx.degraded.clone(),
             tolerated_failures: s.tolerated,
             is_fully_replicated: s.under_replicated == 0,
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
             partitions_without_quorum: s.without_quorum,
-            partitions_awaited: self.awaited(),
+            partitions_awaited: self.awaited_partitions(),
             keys: u64::try_from(self.replicas.keys()).unwrap_or(0),
             leases: u64::try_from(self.replicas.leases()).unwrap_or(0),
             bytes: u64::try_from(self.replicas.bytes()).unwrap_or(0),
@@ -99,34 +99,43 @@ impl DhtNode {
             replicas: self.replicas.iter().count(),
             operations_open: self.gateway.count(),
             foreign_ring: self.joining.foreign_ring(ctx).map(|f| f.ring),
-            lineage: self.replicas.iter().map(|p| lineage(p.log.members().index)).max().unwrap_or(0),
+            recovery_epoch: self
+                .replicas
+                .iter()
+                .map(|p| recovery_epoch(p.log.members().index))
+                .max()
+                .unwrap_or(0),
         }
     }
 
-    pub(crate) fn insight(&self) -> Insight {
+    pub(crate) fn stats(&self) -> NodeStats {
         let ctx = &self.ctx;
         let is_member = |p: &&Partition| p.log.is_member(&ctx.process);
         let led = || self.replicas.iter().filter(|p| p.log.is_leader());
         let members = self.replicas.iter().filter(is_member).count();
-        Insight {
+        NodeStats {
             replicas: ReplicaCounts {
                 members,
-                filling: self.fillings.taken(),
+                receiving_snapshot: self.snapshots.incoming_count(),
                 former: self.replicas.iter().count() - members,
             },
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
-            partitions_under_replicated: strength(ctx, led().map(|p| &p.log.members().nodes))
+            partitions_under_replicated: fault_tolerance(ctx, led().map(|p| &p.log.members().nodes))
                 .under_replicated,
-            led: led().count(),
+            partitions_led: led().count(),
             rounds: ctx.rounds,
             totals: ctx.totals,
             operations_open: self.gateway.count(),
             operations_waiting: self.replicas.iter().map(Partition::waiting).sum(),
-            entries: self.replicas.iter().map(|p| usize::try_from(p.log.kept()).unwrap_or(0)).sum(),
+            log_entries: self
+                .replicas
+                .iter()
+                .map(|p| usize::try_from(p.log.retained_entries()).unwrap_or(0))
+                .sum(),
             effects_waiting: ctx.effects.len(),
-            fillings_given: self.fillings.given(),
-            fillings_received: self.fillings.taken(),
-            partitions_misplaced: self.moving.open(),
+            snapshots_outgoing: self.snapshots.outgoing_count(),
+            snapshots_incoming: self.snapshots.incoming_count(),
+            partitions_misplaced: self.rebalancer.pending_count(),
         }
     }
 
@@ -139,7 +148,7 @@ impl DhtNode {
         let others = self.ctx.members.iter().map(|m| MemberView {
             info: m.info.clone(),
             is_suspected: m.is_suspected,
-            heard_ago: self.ctx.now.since(m.heard),
+            heard_ago: self.ctx.now.since(m.last_contact),
             round_trip: m.round_trip,
         });
         let mut all: Vec<MemberView> = std::iter::once(me).chain(others).collect();
@@ -149,15 +158,15 @@ impl DhtNode {
 
     /// A partition's members, arranged by the slots of the target placement and repeated if there are too
     /// few.
-    fn in_slots(&self, id: PartitionId) -> Vec<NodeRef> {
-        let wanted = self.ctx.shown(id);
+    fn members_by_slot(&self, id: PartitionId) -> Vec<NodeRef> {
+        let targets = self.ctx.table_placement(id);
         let members = match self.replicas.get(id) {
             Some(p) => p.log.members().nodes.clone(),
-            None => wanted.clone(),
+            None => targets.clone(),
         };
         let is_there = |n: &NodeRef| members.contains(n);
-        let mut others = members.iter().filter(|n| !wanted.contains(n));
-        let mut slots: Vec<NodeRef> = wanted
+        let mut others = members.iter().filter(|n| !targets.contains(n));
+        let mut slots: Vec<NodeRef> = targets
             .iter()
             .filter_map(|n| Some(*n).filter(is_there).or_else(|| others.next().copied()))
             .collect();
@@ -170,19 +179,19 @@ impl DhtNode {
         let view = |id| PartitionView {
             partition: id,
             extent: self.ctx.partitions.extent(id),
-            members: self.in_slots(id).into_iter().map(|n| (n, self.ctx.is_live(n.id))).collect(),
+            members: self.members_by_slot(id).into_iter().map(|n| (n, self.ctx.is_live(n.id))).collect(),
             leader: self.replicas.get(id).and_then(|p| p.log.leader()),
         };
         self.ctx.partitions.all().map(view).collect()
     }
 
-    pub(crate) fn locate(&self, key: &Key) -> Location {
+    pub(crate) fn locate(&self, key: &Key) -> KeyLocation {
         let (partition, _, offset) = self.ctx.partitions.locate(key.as_bytes());
         let space = self.ctx.partitions.space();
-        let members = self.in_slots(partition);
+        let members = self.members_by_slot(partition);
         let at = |slot| members.get(usize::from(slot)).copied();
         let replicas = space.slots().map(|slot| (space.position(slot, offset), at(slot))).collect();
-        Location { partition, home: self.ctx.partitions.preferred(partition), replicas }
+        KeyLocation { partition, preferred_slot: self.ctx.partitions.preferred_slot(partition), replicas }
     }
 
     /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
@@ -191,12 +200,12 @@ impl DhtNode {
         from: Position,
         to: Position,
         after: Option<&(Position, Key)>,
-    ) -> (Vec<Held>, bool) {
+    ) -> (Vec<ScannedKey>, bool) {
         let space = self.ctx.partitions.space();
         let mut held: BTreeMap<(Position, Key), (&Partition, &Record)> = BTreeMap::new();
-        let mut is_more = false;
+        let mut has_more = false;
         let held_here: Vec<(&Partition, Vec<NodeRef>)> =
-            self.replicas.iter().map(|p| (p, self.in_slots(p.id))).collect();
+            self.replicas.iter().map(|p| (p, self.members_by_slot(p.id))).collect();
         for slot in space.slots() {
             let is_here = |slots: &Vec<NodeRef>| slots.get(usize::from(slot)) == Some(&self.ctx.me);
             for (p, _) in held_here.iter().filter(|(_, slots)| is_here(slots)) {
@@ -205,7 +214,7 @@ impl DhtNode {
                 let is_past =
                     held.len() >= SCAN_MAX && held.last_key_value().is_some_and(|((last, _), _)| *last < lo);
                 if hi < from || lo > to || after.is_some_and(|(a, _)| hi < *a) || is_past {
-                    is_more |= is_past;
+                    has_more |= is_past;
                     continue;
                 }
                 for (key, record) in p.records.iter() {
@@ -217,16 +226,16 @@ impl DhtNode {
                     held.insert(at, (*p, record));
                     if held.len() > SCAN_MAX {
                         held.pop_last();
-                        is_more = true;
+                        has_more = true;
                     }
                 }
             }
         }
         let view = |((position, key), (p, r)): ((Position, Key), (&Partition, &Record))| {
             let ttl = p.ttl(&self.ctx, &key);
-            Some(Held { position, key, value: r.value.clone()?, version: r.version, ttl })
+            Some(ScannedKey { position, key, value: r.value.clone()?, version: r.version, ttl })
         };
-        (held.into_iter().filter_map(view).collect(), is_more)
+        (held.into_iter().filter_map(view).collect(), has_more)
     }
 
     /// This node's replicas, for the simulator's checkers.
@@ -254,7 +263,7 @@ impl DhtNode {
                 p.describe_waiting(),
             );
         }
-        let _ = writeln!(out, "    transactions: {}; {:?}", self.tx.describe(), self.watches);
+        let _ = writeln!(out, "    transactions: {}; {:?}", self.tx.describe(), self.tx_recovery);
         let _ = writeln!(out, "    chord: {}", self.routing.describe());
         let state = |m: &ring::members::Member| {
             format!("{}:{:?}{}", m.info.node.addr, m.info.state, if m.is_suspected { "?" } else { "" })
@@ -272,6 +281,6 @@ const SCAN_MAX: usize = 1000;
 const DESCRIBED_MAX: usize = 64;
 
 /// The recovery epoch of a log index: how many forced recoveries preceded it.
-pub(crate) fn lineage(index: Index) -> u64 {
-    index >> LINEAGE_SHIFT
+pub(crate) fn recovery_epoch(index: Index) -> u64 {
+    index >> RECOVERY_EPOCH_SHIFT
 }

@@ -2,20 +2,20 @@
 
 mod status;
 
-pub use ring::members::Weakness;
+pub use ring::members::Degradation;
 pub use status::{
-    DissolveReport, Held, Insight, InspectedReplica, Listed, Location, MemberView, PartitionView,
-    ReplicaCounts, ReplicaSight, SalvageReport, Status,
+    CollectionListing, DissolveReport, InspectedReplica, KeyLocation, MemberView, NodeStats, NodeStatus,
+    PartitionView, RecoveryReport, ReplicaCounts, ReplicaKeyState, ScannedKey,
 };
 
-use crate::collections::{Looked, Query};
+use crate::collections::{Query, QueryResult};
 use crate::message::{JoinRefusal, Message};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
 use core::time::Duration;
 use ring::{NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
-use store::{Change, Edit, Edited, Fault, Key, OpId, Refusal, Value};
+use store::{Change, ChangeRefusal, CommitId, Edit, EditResult, Key, StoreError, Value};
 
 /// Chosen by the caller, echoed in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,7 +29,7 @@ pub enum Request {
         /// The resolved join addresses. The node may bootstrap if the list is empty or has its own address.
         seeds: Vec<SocketAddr>,
         /// Bootstraps without probation. For tests and benchmarks: after a restart this causes split brain.
-        creates_at_once: bool,
+        skip_probation: bool,
         /// The required replication factor. `None` accepts that of the ring.
         replication_factor: Option<u8>,
     },
@@ -55,7 +55,7 @@ pub enum Request {
         edit: Edit,
     },
     /// A linearizable query of a collection.
-    Look {
+    Query {
         /// The collection's name.
         collection: Key,
         /// What to read.
@@ -63,25 +63,25 @@ pub enum Request {
     },
     /// Like `Query`, but served at once from this node's replica, which may be stale. Fails without a
     /// replica.
-    LookLocal {
+    QueryLocal {
         /// The collection's name.
         collection: Key,
         /// A range, or the list of leases.
         query: Query,
     },
     /// Executes operations of a transaction, and optionally commits it.
-    Transact(Box<Transact>),
+    Transact(Box<TxRequest>),
     /// A summary of the state of the node and its ring.
     Status,
     /// The node's gauges and counters.
-    Insight,
+    Stats,
     /// Asks every replica of a key for its local state of that key.
     Inspect {
         /// The key.
         key: Key,
     },
     /// Lists the collections of the ring.
-    List,
+    ListCollections,
     /// The member table.
     Members,
     /// The members and leader of each partition, as this node sees them.
@@ -101,9 +101,9 @@ pub enum Request {
         after: Option<(Position, Key)>,
     },
     /// Restarts every partition that has lost its quorum from its best surviving replica (`kvnode salvage`).
-    Salvage {
+    ForceRecovery {
         /// Only report what would be done.
-        is_dry: bool,
+        is_dry_run: bool,
     },
     /// Resolves a split brain by discarding this node's ring in favour of another ring with data
     /// (`kvnode dissolve`). The process must restart the node on [`Event::RingDissolved`].
@@ -137,43 +137,43 @@ pub enum Reply {
     /// To `Change`: not applied, because of the key's state.
     Refused {
         /// The reason.
-        refusal: Refusal,
+        refusal: ChangeRefusal,
         /// The key's current version.
         version: u64,
         /// The key's current value.
         value: Option<Value>,
     },
     /// To `Edit`.
-    Edited(Box<Result<Edited, Fault>>),
+    Edited(Box<Result<EditResult, StoreError>>),
     /// To `Query` and `QueryLocal`.
-    Looked(Box<Result<Looked, Fault>>),
+    Queried(Box<Result<QueryResult, StoreError>>),
     /// To `Get`, `Change`, `Edit`, `Query` or `Transact`: the request failed without a result.
     Failed(Failure),
     /// To `Transact`.
-    Transacted(Box<Transacted>),
+    Transacted(Box<TxResponse>),
     /// To `Status`.
-    Status(Box<Status>),
+    Status(Box<NodeStatus>),
     /// To `Stats`.
-    Insight(Box<Insight>),
+    Stats(Box<NodeStats>),
     /// To `Inspect`, by slot.
     Inspected(Vec<InspectedReplica>),
     /// To `ListCollections`.
-    Listed(Box<Listed>),
+    Collections(Box<CollectionListing>),
     /// To `Members`.
     Members(Vec<MemberView>),
     /// To `Ring`: every partition.
     Ring(Vec<PartitionView>),
     /// To `Locate`.
-    Located(Box<Location>),
+    Located(Box<KeyLocation>),
     /// To `Scan`: one page, ordered by position and key.
     Scanned {
         /// The keys that have a value.
-        held: Vec<Held>,
+        keys: Vec<ScannedKey>,
         /// Whether more keys may follow the last one.
-        is_more: bool,
+        has_more: bool,
     },
     /// To `ForceRecovery`.
-    Salvaged(Box<SalvageReport>),
+    Recovered(Box<RecoveryReport>),
     /// To `Dissolve`.
     Dissolved(Box<DissolveReport>),
     /// To `Leave`.
@@ -185,7 +185,7 @@ pub enum Reply {
 
 /// One call of a transaction: operations to execute against its log, optionally followed by the commit.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Transact {
+pub struct TxRequest {
     /// The log that the previous call returned; empty in the first call.
     pub log: TxLog,
     /// The operations. Each sees the effects of the earlier ones.
@@ -194,18 +194,18 @@ pub struct Transact {
     pub commit: bool,
     /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
     /// With an id, `steps` may only name keys that are already in the log.
-    pub op: Option<OpId>,
+    pub op: Option<CommitId>,
     /// Whether a commit with this id was sent before.
-    pub is_repeated: bool,
+    pub is_retry: bool,
     /// How often the transaction was retried after a conflict.
     pub conflicts: u32,
     /// Whether the transaction is expected to be read-only. Its first call then reads a consistent snapshot.
-    pub only_reads: bool,
+    pub is_read_only: bool,
 }
 
 /// The result of a [`TxRequest`].
 #[derive(Clone, Debug, PartialEq)]
-pub struct Transacted {
+pub struct TxResponse {
     /// The log to pass to the next call; empty once the transaction has ended.
     pub log: TxLog,
     /// One reply for each operation: `Value`, `Changed` or `Refused`. Uncommitted writes have version 0.
@@ -339,10 +339,10 @@ pub enum Event {
         /// The ring.
         ring: RingId,
         /// Whether this node bootstrapped the ring.
-        is_creator: bool,
+        is_founder: bool,
     },
     /// This node replaced its ring, which had no acknowledged write, by bootstrapping a new one.
-    FoundedAnew {
+    Rebootstrapped {
         /// The new ring.
         ring: RingId,
         /// The other founders.
@@ -350,12 +350,12 @@ pub enum Event {
     },
     /// The node is returning to a ring that it co-founded and left while that ring had no data. It must not
     /// vote there under its old id, so it has stopped, and the process must restart it with a new id.
-    BeginsAnew {
+    RestartRequired {
         /// A member of the ring.
         at: SocketAddr,
     },
     /// The node abandoned its own ring, which had no data, to join another.
-    Dissolved {
+    EmptyRingAbandoned {
         /// The abandoned ring.
         ring: RingId,
     },
@@ -375,7 +375,7 @@ pub enum Event {
     },
     /// An operator discarded this node's ring in favour of another. The node has stopped, and the process
     /// must restart it with a new id, no data, and `at` as its join address.
-    RingGivenUp {
+    RingDissolved {
         /// The discarded ring.
         ring: RingId,
         /// The ring to join.
@@ -388,7 +388,7 @@ pub enum Event {
     /// A member is suspected of having failed.
     MemberSuspected(NodeRef),
     /// A member is degraded for the given reason, and should not lead partitions.
-    MemberWeak(NodeRef, Weakness),
+    MemberDegraded(NodeRef, Degradation),
     /// The failure detector declared a member dead.
     MemberDead(NodeRef),
     /// A member left gracefully.
@@ -402,11 +402,11 @@ pub enum Event {
         by: NodeRef,
     },
     /// A partition that had lost its quorum was restarted from this node's replica by a forced recovery.
-    Salvaged {
+    PartitionRecovered {
         /// The partition.
         partition: PartitionId,
         /// Its new recovery epoch.
-        lineage: u64,
+        recovery_epoch: u64,
         /// The number of keys that survived.
         keys: usize,
     },

@@ -4,20 +4,20 @@
 
 use paxos::Index;
 use serde::{Deserialize, Serialize};
-use store::collection::{Budget, Item, Page, Range, Revision};
+use store::collection::{CollectionItem, PageBudget, RangePage, RangeQuery, RevisionEvents};
 use store::{Key, LeaseId};
 
 /// A query of a collection, normally served by the leader of its partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// A range of keys, up to the page budget.
-    Page(Range, Budget),
+    Page(RangeQuery, PageBudget),
     /// The changes after a revision. If there are none yet, the leader waits for one (long poll).
     Changes {
         /// The last revision that the caller has seen.
         after: Index,
         /// Whether each event includes the key's previous value.
-        shows_before: bool,
+        include_previous: bool,
     },
     /// All leases.
     Leases,
@@ -29,13 +29,13 @@ pub enum Query {
 
 /// The data that a [`Query`] returns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum View {
+pub enum QueryData {
     /// To [`Query::Page`].
-    Page(Page),
+    Page(RangePage),
     /// To [`Query::Changes`].
     Changes {
         /// Complete revisions, in ascending order.
-        revisions: Vec<Revision>,
+        revisions: Vec<RevisionEvents>,
         /// The result contains every change up to this revision.
         up_to: Index,
     },
@@ -47,22 +47,24 @@ pub enum View {
     Renewed(Vec<(LeaseId, Option<u64>)>),
 }
 
-impl Looked {
+impl QueryResult {
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
-        match &self.view {
-            View::Page(page) => page.items.iter().map(Item::size_bytes).sum(),
-            View::Changes { revisions, .. } => revisions.iter().map(Revision::size_bytes).sum(),
-            View::Leases(leases) => 8 * leases.len(),
-            View::Lease(lease) => lease.iter().flat_map(|l| &l.keys).map(|k| 8 + k.as_bytes().len()).sum(),
-            View::Renewed(leases) => 16 * leases.len(),
+        match &self.data {
+            QueryData::Page(page) => page.items.iter().map(CollectionItem::size_bytes).sum(),
+            QueryData::Changes { revisions, .. } => revisions.iter().map(RevisionEvents::size_bytes).sum(),
+            QueryData::Leases(leases) => 8 * leases.len(),
+            QueryData::Lease(lease) => {
+                lease.iter().flat_map(|l| &l.keys).map(|k| 8 + k.as_bytes().len()).sum()
+            }
+            QueryData::Renewed(leases) => 16 * leases.len(),
         }
     }
 }
 
 /// The name and size of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
+pub struct CollectionSummary {
     /// Its name.
     pub name: Key,
     /// Its revision.
@@ -81,16 +83,16 @@ pub struct LeaseView {
     /// The granted TTL.
     pub ttl_s: u64,
     /// The time until the lease expires.
-    pub left_ms: u64,
+    pub remaining_ms: u64,
     /// The keys attached to the lease.
     pub keys: Vec<Key>,
 }
 
 /// The result of a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Looked {
+pub struct QueryResult {
     /// The collection's revision at the time of the query.
     pub revision: Index,
     /// The requested data.
-    pub view: View,
+    pub data: QueryData,
 }

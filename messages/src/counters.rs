@@ -12,23 +12,23 @@ pub enum RoundKind {
     /// Replication of log entries.
     Accept,
     /// A leadership check for pending reads.
-    Confirm,
+    LeadershipCheck,
     /// A change of a partition's membership.
-    Change,
+    Reconfigure,
 }
 
 impl RoundKind {
     /// All kinds.
     pub const ALL: [RoundKind; 4] =
-        [RoundKind::Elect, RoundKind::Accept, RoundKind::Confirm, RoundKind::Change];
+        [RoundKind::Elect, RoundKind::Accept, RoundKind::LeadershipCheck, RoundKind::Reconfigure];
 
     /// The value of the metric label.
     pub fn name(self) -> &'static str {
         match self {
             RoundKind::Elect => "elect",
             RoundKind::Accept => "accept",
-            RoundKind::Confirm => "confirm",
-            RoundKind::Change => "change",
+            RoundKind::LeadershipCheck => "confirm",
+            RoundKind::Reconfigure => "change",
         }
     }
 }
@@ -39,7 +39,7 @@ pub struct Rounds([u64; RoundKind::ALL.len()]);
 
 impl Rounds {
     /// Counts the start of a round.
-    pub fn began(&mut self, kind: RoundKind) {
+    pub fn record(&mut self, kind: RoundKind) {
         for (k, n) in RoundKind::ALL.iter().zip(&mut self.0) {
             *n += u64::from(*k == kind);
         }
@@ -55,13 +55,13 @@ impl Rounds {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Elections that this node won.
-    pub elected: u64,
+    pub elections_won: u64,
     /// Snapshots that this node sent completely.
-    pub given: u64,
+    pub snapshots_sent: u64,
     /// Keys in the sent snapshots.
-    pub given_keys: u64,
+    pub snapshot_keys_sent: u64,
     /// Snapshots that this node installed.
-    pub taken: u64,
+    pub snapshots_installed: u64,
 }
 
 /// The category of a peer message.
@@ -76,11 +76,11 @@ pub enum MessageKind {
     /// Log replication.
     Accept,
     /// Leadership checks.
-    Confirm,
+    LeadershipCheck,
     /// Operations forwarded to leaders, and their results.
     Operation,
     /// Log catch-up, snapshot transfer, leader hints and removal notices.
-    Fill,
+    CatchUp,
     /// Operator queries and commands.
     Inspect,
 }
@@ -92,46 +92,51 @@ impl MessageKind {
         MessageKind::Gossip,
         MessageKind::Elect,
         MessageKind::Accept,
-        MessageKind::Confirm,
+        MessageKind::LeadershipCheck,
         MessageKind::Operation,
-        MessageKind::Fill,
+        MessageKind::CatchUp,
         MessageKind::Inspect,
     ];
 
     /// The category of `message`.
     pub fn of(message: &Message) -> MessageKind {
-        use paxos::Body;
+        use paxos::PaxosBody;
         match message {
             Message::Join { .. }
             | Message::JoinAccepted(_)
             | Message::JoinDenied(_)
-            | Message::Knock { .. }
-            | Message::KnockDenied(_)
-            | Message::WhoIsThere { .. }
-            | Message::ThisIs { .. }
+            | Message::RejoinProbe { .. }
+            | Message::RejoinDenied(_)
+            | Message::IdentityProbe { .. }
+            | Message::IdentityReply { .. }
             | Message::Dissolve { .. } => MessageKind::Join,
             Message::Gossip(_) | Message::Chord(_) => MessageKind::Gossip,
             Message::Log { message, .. } => match &message.body {
-                Body::Prepare { .. } | Body::Promise { .. } | Body::Refused { .. } | Body::TakeOver => {
-                    MessageKind::Elect
-                }
-                Body::Accept { .. } | Body::Accepted { .. } => MessageKind::Accept,
-                Body::Ask { .. } | Body::Decided { .. } | Body::Ahead { .. } | Body::Over { .. } => {
-                    MessageKind::Fill
-                }
+                PaxosBody::Prepare { .. }
+                | PaxosBody::Promise { .. }
+                | PaxosBody::Nack { .. }
+                | PaxosBody::TransferLeadership => MessageKind::Elect,
+                PaxosBody::Accept { .. } | PaxosBody::Accepted { .. } => MessageKind::Accept,
+                PaxosBody::CatchUpRequest { .. }
+                | PaxosBody::Decided { .. }
+                | PaxosBody::CatchUpHint { .. }
+                | PaxosBody::Removed { .. } => MessageKind::CatchUp,
             },
-            Message::Confirm { .. } | Message::Confirmed { .. } => MessageKind::Confirm,
-            Message::Attempt { .. } | Message::Answered { .. } => MessageKind::Operation,
-            Message::FillMe { .. } | Message::Part { .. } | Message::Took { .. } | Message::Leads { .. } => {
-                MessageKind::Fill
+            Message::LeadershipCheck { .. } | Message::LeadershipCheckReply { .. } => {
+                MessageKind::LeadershipCheck
             }
+            Message::Attempt { .. } | Message::AttemptReply { .. } => MessageKind::Operation,
+            Message::SnapshotRequest { .. }
+            | Message::SnapshotChunk { .. }
+            | Message::SnapshotAck { .. }
+            | Message::LeaderHint { .. } => MessageKind::CatchUp,
             Message::Inspect { .. }
-            | Message::Inspected { .. }
-            | Message::List { .. }
-            | Message::Listed { .. }
-            | Message::Survey { .. }
-            | Message::Surveyed { .. }
-            | Message::Salvage { .. } => MessageKind::Inspect,
+            | Message::InspectReply { .. }
+            | Message::ListCollections { .. }
+            | Message::ListCollectionsReply { .. }
+            | Message::RecoverySurvey { .. }
+            | Message::RecoverySurveyReply { .. }
+            | Message::ForceRecovery { .. } => MessageKind::Inspect,
         }
     }
 
@@ -142,9 +147,9 @@ impl MessageKind {
             MessageKind::Gossip => "gossip",
             MessageKind::Elect => "elect",
             MessageKind::Accept => "accept",
-            MessageKind::Confirm => "confirm",
+            MessageKind::LeadershipCheck => "confirm",
             MessageKind::Operation => "operation",
-            MessageKind::Fill => "fill",
+            MessageKind::CatchUp => "fill",
             MessageKind::Inspect => "inspect",
         }
     }

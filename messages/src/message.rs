@@ -12,14 +12,16 @@
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
-use crate::api::{Listed, ReplicaSight};
-use crate::collections::{Looked, Query};
+use crate::api::{CollectionListing, ReplicaKeyState};
+use crate::collections::{Query, QueryResult};
 use paxos::{Ballot, Index, Membership};
 use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeRef, PartitionId, Position, RingId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use store::{Action, Answer, Command, Fault, Key, Part, Standing, Ticket, TxId, Value};
+use store::{
+    Action, Command, CommandResult, Key, SessionSeq, SnapshotChunk, StoreError, TxId, TxnStatus, Value,
+};
 
 /// Describes a ring to a node that may join it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +40,7 @@ pub struct RingInfo {
 
 /// The state that a node needs when it is admitted to a ring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Welcome {
+pub struct JoinGrant {
     /// The ring.
     pub info: RingInfo,
     /// The position assigned to the new node.
@@ -67,26 +69,26 @@ pub enum JoinRefusal {
 
 /// An operation that a gateway sends to a partition's leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Work {
+pub enum PartitionOp {
     /// Read a key.
     Read(Key),
     /// Read the status of a transaction.
-    Stand(TxId),
+    TxnStatus(TxId),
     /// Query a collection.
-    Look(Key, Query),
+    Query(Key, Query),
     /// Get the index that a replica must have applied to serve a linearizable follower read.
-    Horizon,
+    ReadIndex,
     /// Open a client session for the sender. The nonce identifies retries of this request.
-    Open(u64),
+    OpenSession(u64),
     /// Apply an action at most once, deduplicated by its sequence number in the client session.
-    Do(Ticket, Action),
+    Execute(SessionSeq, Action),
     /// Release a transaction's locks in this partition, applying its writes if the flag says committed.
-    End(TxId, bool),
+    FinishTxn(TxId, bool),
 }
 
 /// Why an attempt was rejected. A rejected attempt has no effect, now or later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Denial {
+pub enum Rejection {
     /// The receiver does not lead the partition. The hint is the leader, or a node that should know it.
     NotLeader(Option<NodeRef>),
     /// A member of the partition has reached its memory limit.
@@ -99,7 +101,7 @@ pub enum Denial {
 
 /// The result of one attempt of a [`PartitionOp`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum AttemptResult {
     /// To [`PartitionOp::Read`]. A missing key has the version of the partition's last deletion.
     Read {
         /// The version.
@@ -108,28 +110,28 @@ pub enum Outcome {
         value: Option<Value>,
     },
     /// To [`PartitionOp::TxnStatus`].
-    Stands(Standing),
+    TxnStatus(TxnStatus),
     /// To [`PartitionOp::Query`].
-    Looked(Box<Result<Looked, Fault>>),
+    Queried(Box<Result<QueryResult, StoreError>>),
     /// To [`PartitionOp::ReadIndex`].
-    Horizon(Index),
+    ReadIndex(Index),
     /// To `Execute`, `OpenSession` and `FinishTxn`: the result of applying the log entry.
-    Applied(Answer),
+    Applied(CommandResult),
     /// This attempt was rejected.
-    Denied(Denial),
+    Rejected(Rejection),
     /// The receiver lost its leadership after proposing. The outcome is unknown: retry at the next leader.
-    AskAgain,
+    LeadershipLost,
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holding {
+pub struct ReplicaSummary {
     /// The partition.
     pub partition: PartitionId,
     /// The latest membership that the replica knows.
     pub members: Membership,
     /// The ballot and index of the end of its log, which rank the replicas of one membership.
-    pub newest: (Ballot, Index),
+    pub recency: (Ballot, Index),
     /// The number of keys in the replica.
     pub keys: u64,
 }
@@ -147,18 +149,18 @@ pub enum Message {
         has_ring: bool,
     },
     /// Admits the sender of a `Join`.
-    JoinAccepted(Welcome),
+    JoinAccepted(JoinGrant),
     /// Refuses a `Join`.
     JoinDenied(JoinRefusal),
     /// Invites the process at a lost member's address, or at a join address, to join the sender's ring.
-    Knock {
+    RejoinProbe {
         /// The sender's ring.
         info: RingInfo,
         /// Its number of live members; at least 2 if the ring cannot be abandoned.
         members: u32,
     },
     /// Declines a `RejoinProbe`: the sender stays in its own ring, which this describes.
-    KnockDenied(RingInfo),
+    RejoinDenied(RingInfo),
     /// Tells a member that an operator has discarded its ring in favour of another.
     Dissolve {
         /// The discarded ring.
@@ -173,12 +175,12 @@ pub enum Message {
     /// Chord maintenance and lookups.
     Chord(ChordMessage),
     /// Asks whichever process listens at an address to identify itself, for a proof of death.
-    WhoIsThere {
+    IdentityProbe {
         /// Echoed in the reply.
         nonce: u64,
     },
     /// Replies to an `IdentityProbe`. The transport carries the sender's id.
-    ThisIs {
+    IdentityReply {
         /// The nonce of the probe.
         nonce: u64,
     },
@@ -187,19 +189,19 @@ pub enum Message {
         /// The partition.
         partition: PartitionId,
         /// The Paxos message.
-        message: paxos::Message<Command>,
+        message: paxos::PaxosMessage<Command>,
     },
     /// Asks a peer whether it still follows the sender, for all partitions at once.
-    Confirm {
+    LeadershipCheck {
         /// The sender's id for this check.
-        question: u64,
+        check_id: u64,
     },
     /// Replies to a `LeadershipCheck`.
-    Confirmed {
+    LeadershipCheckReply {
         /// The id of the check.
-        question: u64,
+        check_id: u64,
         /// How often one of the sender's replicas has stopped following the receiver.
-        number: u64,
+        promise_count: u64,
     },
     /// One attempt of an operation, sent by a gateway to a partition's leader.
     Attempt {
@@ -210,50 +212,50 @@ pub enum Message {
         /// The number of the attempt, from 1.
         attempt: u32,
         /// Whether to wait for transaction locks. If not, a write to a locked key is rejected.
-        waits: bool,
+        waits_for_locks: bool,
         /// The sender's promise count for this leader. With it, a member's read is also a leadership check.
-        number: u64,
+        promise_count: u64,
         /// The operation to execute.
-        work: Work,
+        op: PartitionOp,
     },
     /// Replies to an `Attempt`.
-    Answered {
+    AttemptReply {
         /// The gateway's id for the operation.
         operation: u64,
         /// The number of the attempt.
         attempt: u32,
         /// The result of the attempt.
-        outcome: Outcome,
+        result: AttemptResult,
     },
     /// Asks for a snapshot, because the sender needs entries that the receiver has truncated.
-    FillMe {
+    SnapshotRequest {
         /// The partition.
         partition: PartitionId,
     },
     /// One chunk of a partition's snapshot.
-    Part {
+    SnapshotChunk {
         /// The partition.
         partition: PartitionId,
         /// The sender's id for this transfer.
-        filling: u64,
+        transfer: u64,
         /// The chunk.
-        part: Part,
+        chunk: SnapshotChunk,
         /// In the last chunk only: the log state to which the complete snapshot corresponds.
-        snapshot: Option<paxos::Snapshot>,
+        snapshot: Option<paxos::LogSnapshot>,
     },
     /// Acknowledges snapshot chunks.
-    Took {
+    SnapshotAck {
         /// The partition.
         partition: PartitionId,
         /// The id of the transfer.
-        filling: u64,
+        transfer: u64,
         /// The number of chunks received so far.
-        parts: u32,
+        chunks: u32,
         /// The index of the snapshot, once it is complete and installed.
-        whole_at: Option<Index>,
+        installed_at: Option<Index>,
     },
     /// Tells a target member that has no replica yet who leads these partitions, so it can redirect gateways.
-    Leads {
+    LeaderHint {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
@@ -265,46 +267,46 @@ pub enum Message {
         key: Key,
     },
     /// Replies to an `Inspect`.
-    Inspected {
+    InspectReply {
         /// The id of the request.
         inspection: u64,
         /// The state of the key.
-        sight: ReplicaSight,
+        state: ReplicaKeyState,
     },
     /// Asks for the collections that the receiver leads.
-    List {
+    ListCollections {
         /// Echoed in the reply.
         listing: u64,
     },
     /// Replies to a `ListCollections`.
-    Listed {
+    ListCollectionsReply {
         /// The id of the request.
         listing: u64,
         /// The sender's part of the listing.
-        listed: Listed,
+        collections: CollectionListing,
     },
     /// Asks for a summary of each of the receiver's replicas, to plan a forced recovery.
-    Survey {
+    RecoverySurvey {
         /// Echoed in the reply.
         survey: u64,
     },
     /// Replies to a `RecoverySurvey`. A reply may span several messages.
-    Surveyed {
+    RecoverySurveyReply {
         /// The id of the survey.
         survey: u64,
         /// One summary per replica.
-        holdings: Vec<Holding>,
+        summaries: Vec<ReplicaSummary>,
         /// Whether this is the last message of the reply.
         is_last: bool,
     },
     /// Tells the node with the best replica of a partition without a quorum to continue as its only member.
-    Salvage {
+    ForceRecovery {
         /// The partition.
         partition: PartitionId,
         /// The index of the membership that has lost its quorum.
-        lost: Index,
+        lost_membership: Index,
         /// The index at which the new recovery epoch starts.
-        begin: Index,
+        start_index: Index,
     },
 }
 
@@ -313,10 +315,10 @@ impl Message {
     pub fn partition(&self) -> Option<PartitionId> {
         if let Message::Log { partition, .. }
         | Message::Attempt { partition, .. }
-        | Message::FillMe { partition }
-        | Message::Part { partition, .. }
-        | Message::Took { partition, .. }
-        | Message::Salvage { partition, .. } = self
+        | Message::SnapshotRequest { partition }
+        | Message::SnapshotChunk { partition, .. }
+        | Message::SnapshotAck { partition, .. }
+        | Message::ForceRecovery { partition, .. } = self
         {
             return Some(*partition);
         }
@@ -324,16 +326,16 @@ impl Message {
     }
 
     /// Whether the message is valid between nodes that are not in the same ring.
-    pub fn is_between_rings(&self) -> bool {
+    pub fn is_cross_ring(&self) -> bool {
         matches!(
             self,
             Message::Join { .. }
                 | Message::JoinAccepted(_)
                 | Message::JoinDenied(_)
-                | Message::Knock { .. }
-                | Message::KnockDenied(_)
-                | Message::WhoIsThere { .. }
-                | Message::ThisIs { .. }
+                | Message::RejoinProbe { .. }
+                | Message::RejoinDenied(_)
+                | Message::IdentityProbe { .. }
+                | Message::IdentityReply { .. }
         )
     }
 }

@@ -23,9 +23,9 @@ impl Message {
     /// Whether the message is a request on behalf of an operation, and so carries its trace context. Replies
     /// need none, because the requester has it already.
     pub fn is_traced(&self) -> bool {
-        use paxos::Body;
+        use paxos::PaxosBody;
         if let Message::Log { message, .. } = self {
-            return matches!(&message.body, Body::Accept { entries, .. } if !entries.is_empty());
+            return matches!(&message.body, PaxosBody::Accept { entries, .. } if !entries.is_empty());
         }
         matches!(self, Message::Attempt { .. })
     }

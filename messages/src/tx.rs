@@ -3,4 +3,4 @@
 pub mod log;
 pub mod report;
 
-pub use log::{LogEntry, Step, TxLog};
+pub use log::{Step, TxLog, TxLogEntry};

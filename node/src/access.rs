@@ -9,54 +9,58 @@
 
 mod credentials;
 mod csrf;
-mod trusted_hosts;
 mod exposure;
 mod permissions;
+mod trusted_hosts;
 pub(crate) mod users;
 
-pub(crate) use credentials::{presented, set_cookie};
-pub(crate) use csrf::may_be_of_page;
-pub use permissions::{Caller, Right};
+pub(crate) use credentials::{parse_credentials, set_cookie};
+pub(crate) use csrf::is_browser_header;
+pub use permissions::{Caller, Permission};
 
-use crate::error::{self, Report};
+use crate::error::{self, Diagnostic};
 use crate::identity::CertificateNames;
 use core::time::Duration;
 use http::{Extensions, HeaderMap, Request};
-use trusted_hosts::Names;
 use parking_lot::RwLock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
+use trusted_hosts::TrustedHosts;
 use users::{Users, UsersFile};
 
 /// How often the users file is polled for changes. Container secrets are replaced without a signal.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The access rules of the client port.
 #[derive(Debug, Default)]
-pub struct Access {
-    names: Names,
+pub struct AccessControl {
+    trusted_hosts: TrustedHosts,
     /// `None` if authentication is off.
-    users: Option<Known>,
+    users: Option<LoadedUsers>,
 }
 
 /// The last valid version of the users file.
 #[derive(Debug)]
-struct Known {
+struct LoadedUsers {
     path: PathBuf,
     users: RwLock<Arc<Users>>,
     /// Why the file on disk is not in force, if it is not.
-    error: RwLock<Option<Report>>,
+    error: RwLock<Option<Diagnostic>>,
 }
 
-impl Access {
+impl AccessControl {
     /// `names` are additional host names under which browsers open the dashboard; `users` is the users file.
-    pub fn new(names: &[String], users: Option<&Path>) -> Result<Access, Report> {
-        let known = |path: &Path| {
+    pub fn new(names: &[String], users: Option<&Path>) -> Result<AccessControl, Diagnostic> {
+        let loaded = |path: &Path| {
             let users = Users::new(UsersFile::read(path)?, &Users::default());
-            Ok(Known { path: path.to_owned(), users: RwLock::new(Arc::new(users)), error: RwLock::default() })
+            Ok(LoadedUsers {
+                path: path.to_owned(),
+                users: RwLock::new(Arc::new(users)),
+                error: RwLock::default(),
+            })
         };
-        Ok(Access { names: Names::new(names), users: users.map(known).transpose()? })
+        Ok(AccessControl { trusted_hosts: TrustedHosts::new(names), users: users.map(loaded).transpose()? })
     }
 
     /// Whether authentication is on.
@@ -65,27 +69,31 @@ impl Access {
     }
 
     /// Refuses a request that a browser sent for another site's page.
-    pub(crate) fn check_page<B>(&self, request: &Request<B>) -> Result<(), Report> {
-        csrf::check(&self.names, request.method(), request.uri(), request.headers())
+    pub(crate) fn check_csrf<B>(&self, request: &Request<B>) -> Result<(), Diagnostic> {
+        csrf::check(&self.trusted_hosts, request.method(), request.uri(), request.headers())
     }
 
     /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one.
-    pub(crate) fn caller(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Report> {
-        let Some(known) = &self.users else { return Ok(Caller::ANYBODY) };
-        let users = known.users.read();
-        let refused = |cause: &str| Err(not_known(cause));
-        match presented(headers) {
+    pub(crate) fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Result<Caller, Diagnostic> {
+        let Some(loaded) = &self.users else { return Ok(Caller::UNAUTHENTICATED) };
+        let users = loaded.users.read();
+        let refused = |cause: &str| Err(unauthenticated(cause));
+        match parse_credentials(headers) {
             Err(cause) => refused(cause),
-            Ok(Some(said)) => match users.of_token(&said.token) {
-                Some(user) if said.name.as_ref().is_none_or(|n| *n == user.name || n.is_empty()) => {
-                    Ok(Caller::user(user, Some(&said.token)))
+            Ok(Some(credentials)) => match users.by_token(&credentials.token) {
+                Some(user) if credentials.name.as_ref().is_none_or(|n| *n == user.name || n.is_empty()) => {
+                    Ok(Caller::user(user, Some(&credentials.token)))
                 }
                 Some(_) => refused("the token belongs to a different user than the one named"),
                 None => refused("the token is not in the users file"),
             },
             Ok(None) => {
                 let certificate = extensions.get::<CertificateNames>();
-                let user = certificate.and_then(|c| users.of_certificate(c)).or_else(|| users.anonymous());
+                let user = certificate.and_then(|c| users.by_certificate(c)).or_else(|| users.anonymous());
                 match user {
                     Some(user) => Ok(Caller::user(user, None)),
                     None if certificate.is_some() => {
@@ -99,7 +107,7 @@ impl Access {
 
     /// The token with which this node fetches monitoring data from other nodes, if the users file has one.
     pub(crate) fn nodes_token(&self) -> Option<String> {
-        self.users.as_ref().and_then(|known| known.users.read().nodes_token())
+        self.users.as_ref().and_then(|loaded| loaded.users.read().nodes_token())
     }
 
     /// A finding for `status` while the users file is unreadable or invalid: a removed user still has access then.
@@ -110,21 +118,21 @@ impl Access {
     }
 
     /// Reloads the users file whenever it changes, until `shutdown`. An invalid version changes nothing.
-    pub(crate) async fn keep_current(self: Arc<Self>, shutdown: CancellationToken) {
-        let Some(known) = &self.users else { return };
+    pub(crate) async fn watch_users_file(self: Arc<Self>, shutdown: CancellationToken) {
+        let Some(loaded) = &self.users else { return };
         let mut last = None;
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(LOOK_INTERVAL) => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
             }
-            let path = known.path.clone();
+            let path = loaded.path.clone();
             let Ok(read) = tokio::task::spawn_blocking(move || UsersFile::read(&path)).await else { return };
             if last.as_ref() == Some(&read) {
                 continue;
             }
             match &read {
-                Ok(file) => known.replace(file.clone(), last.is_some()),
+                Ok(file) => loaded.replace(file.clone(), last.is_some()),
                 Err(report) => {
                     tracing::warn!(
                         cause = report.cause,
@@ -134,13 +142,13 @@ impl Access {
                     );
                 }
             }
-            *known.error.write() = read.as_ref().err().cloned();
+            *loaded.error.write() = read.as_ref().err().cloned();
             last = Some(read);
         }
     }
 }
 
-impl Known {
+impl LoadedUsers {
     fn replace(&self, file: UsersFile, is_new: bool) {
         let before = Arc::clone(&self.users.read());
         let users = Users::new(file, &before);
@@ -151,8 +159,8 @@ impl Known {
     }
 }
 
-fn not_known(cause: &str) -> Report {
-    Report::new(
+fn unauthenticated(cause: &str) -> Diagnostic {
+    Diagnostic::new(
         error::NOT_KNOWN,
         "authentication is required; the request was not applied",
         cause,

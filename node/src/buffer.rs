@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_empty_buffer_goes_back() {
+    fn only_an_empty_buffer_is_rewound() {
         let mut buffer = BytesMut::with_capacity(64);
         buffer.extend_from_slice(b"ab");
         let start = buffer.as_ptr();

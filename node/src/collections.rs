@@ -10,30 +10,30 @@ mod list;
 mod range;
 mod watch;
 
-pub(crate) use hub::{Hub, Listener};
-pub use list::Listed;
-pub use watch::{News, Watch};
+pub(crate) use hub::{WatchHub, WatchListener};
+pub use list::KeyListing;
+pub use watch::{Watch, WatchBatch};
 
-use crate::access::{Caller, Right};
-use crate::handle::{Closed, NodeHandle};
-use crate::memory_budget::Room;
+use crate::access::{Caller, Permission};
+use crate::handle::{HandleError, NodeHandle};
+use crate::memory_budget::MemoryBudget;
 use core::time::Duration;
-use dht::collections::{LeaseView, Looked, Query, View};
+use dht::collections::{LeaseView, Query, QueryData, QueryResult};
 use dht::{Failure, Reply, Request};
-use hub::Hubs;
+use hub::WatchHubs;
 use std::sync::Arc;
-use store::collection::{Budget, Page, Range, Shows, Span, Txn};
-use store::{Edit, Edited, Fault, Key, LeaseId};
+use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn};
+use store::{Edit, EditResult, Key, LeaseId, StoreError};
 use tokio::sync::Semaphore;
 
 /// The most work that one page of a range may cause at the leader.
-const PAGE: Budget = Budget { keys_max: 10_000, bytes_max: 1 << 20 };
+const PAGE_BUDGET: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
 /// The largest page of a range with a limit. A range without a limit may always be this large.
 pub const RANGE_BYTES_MAX: usize = 64 << 20;
 /// How many large responses are assembled at once. Others wait for a permit.
 const LARGE_RANGES_MAX: usize = 2;
 /// Attempts to read a range whose revision is compacted during the read.
-const TRIES_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 /// A watch may start at most this many revisions in the future.
 const FUTURE_REVISIONS_MAX: u64 = 100;
 
@@ -49,67 +49,75 @@ pub(crate) fn is_from_earlier_ring(from: u64, now: u64) -> bool {
 
 /// Why an operation on a collection failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum CollectionError {
     /// The store rejected the operation. It was not applied.
-    Fault(Fault),
+    Store(StoreError),
     /// The ring could not serve the operation. The failure says whether it may have been applied.
     Failure(Failure),
     /// This node has stopped, or the caller lacks the permission.
-    Closed(Closed),
+    Closed(HandleError),
     /// The response to a range without a limit is too large.
-    TooMuch,
+    ResponseTooLarge,
     /// The core's reply does not match the request.
-    Unexpected,
+    UnexpectedReply,
 }
 
-impl Trouble {
-    fn of(reply: Reply) -> Trouble {
-        if let Reply::Failed(failure) = reply { Trouble::Failure(failure) } else { Trouble::Unexpected }
+impl CollectionError {
+    fn from_reply(reply: Reply) -> CollectionError {
+        if let Reply::Failed(failure) = reply {
+            CollectionError::Failure(failure)
+        } else {
+            CollectionError::UnexpectedReply
+        }
     }
 }
 
 /// Extracts the result of an edit from the core's reply.
-pub(crate) fn edited(reply: Reply) -> Result<Edited, Trouble> {
-    if let Reply::Edited(edited) = reply { Ok((*edited)?) } else { Err(Trouble::of(reply)) }
+pub(crate) fn edit_result(reply: Reply) -> Result<EditResult, CollectionError> {
+    if let Reply::Edited(edited) = reply { Ok((*edited)?) } else { Err(CollectionError::from_reply(reply)) }
 }
 
 /// The edit's transaction, if it only reads.
 pub(crate) fn read_only_txn(edit: &Edit) -> Option<&Txn> {
-    if let Edit::Txn(txn) = edit { txn.only_reads().then_some(txn) } else { None }
+    if let Edit::Txn(txn) = edit { txn.is_read_only().then_some(txn) } else { None }
 }
 
 /// Extracts the result of a query from the core's reply.
-fn looked(reply: Reply) -> Result<Looked, Trouble> {
-    if let Reply::Looked(looked) = reply { Ok((*looked)?) } else { Err(Trouble::of(reply)) }
+fn query_result(reply: Reply) -> Result<QueryResult, CollectionError> {
+    if let Reply::Queried(result) = reply { Ok((*result)?) } else { Err(CollectionError::from_reply(reply)) }
 }
 
 /// Extracts the result of renewing one lease: the revision before the renewal, and the TTL in seconds if
 /// the lease exists.
-pub(crate) fn renewed(reply: Reply) -> Result<(u64, Option<u64>), Trouble> {
-    let looked = looked(reply)?;
-    let View::Renewed(renewed) = looked.view else { return Err(Trouble::Unexpected) };
-    Ok((looked.revision, renewed.first().and_then(|r| r.1)))
+pub(crate) fn renewal_result(reply: Reply) -> Result<(u64, Option<u64>), CollectionError> {
+    let result = query_result(reply)?;
+    let QueryData::Renewed(renewed) = result.data else { return Err(CollectionError::UnexpectedReply) };
+    Ok((result.revision, renewed.first().and_then(|r| r.1)))
 }
 
 /// The query for a range, or for the first page of a large one.
-pub(crate) fn first_page(range: Range) -> Query {
-    Query::Page(range, PAGE)
+pub(crate) fn first_page(range: RangeQuery) -> Query {
+    Query::Page(range, PAGE_BUDGET)
 }
 
 /// Extracts a page from the core's reply.
-pub(crate) fn page(reply: Reply) -> Result<Page, Trouble> {
-    if let View::Page(page) = looked(reply)?.view { Ok(page) } else { Err(Trouble::Unexpected) }
-}
-
-impl From<Closed> for Trouble {
-    fn from(closed: Closed) -> Trouble {
-        Trouble::Closed(closed)
+pub(crate) fn page_result(reply: Reply) -> Result<RangePage, CollectionError> {
+    if let QueryData::Page(page) = query_result(reply)?.data {
+        Ok(page)
+    } else {
+        Err(CollectionError::UnexpectedReply)
     }
 }
 
-impl From<Fault> for Trouble {
-    fn from(fault: Fault) -> Trouble {
-        Trouble::Fault(fault)
+impl From<HandleError> for CollectionError {
+    fn from(closed: HandleError) -> CollectionError {
+        CollectionError::Closed(closed)
+    }
+}
+
+impl From<StoreError> for CollectionError {
+    fn from(fault: StoreError) -> CollectionError {
+        CollectionError::Store(fault)
     }
 }
 
@@ -117,10 +125,10 @@ impl From<Fault> for Trouble {
 #[derive(Clone, Debug)]
 pub struct Collections {
     handle: NodeHandle,
-    hubs: Arc<Hubs>,
+    hubs: Arc<WatchHubs>,
     large_ranges: Arc<Semaphore>,
     /// The node's memory budget, which determines how large a response may be.
-    memory: Arc<Room>,
+    memory: Arc<MemoryBudget>,
     unlimited_bytes_max: usize,
     /// Reads go to this node's replica instead of the leader.
     is_local: bool,
@@ -133,7 +141,7 @@ impl Collections {
     }
 
     /// Like `new`, with responses sized to fit a memory budget.
-    pub(crate) fn with_memory(handle: NodeHandle, memory: Arc<Room>) -> Collections {
+    pub(crate) fn with_memory(handle: NodeHandle, memory: Arc<MemoryBudget>) -> Collections {
         Collections {
             handle,
             hubs: Arc::default(),
@@ -160,109 +168,120 @@ impl Collections {
     }
 
     /// Checks that the caller still has permission to read a collection.
-    pub(crate) fn check(&self, collection: &Key) -> Result<(), Closed> {
-        let may = self.handle.caller().may(Right::Read(collection.as_bytes()));
-        may.map_err(|report| Closed::Refused(Box::new(report)))
+    pub(crate) fn check_read_permission(&self, collection: &Key) -> Result<(), HandleError> {
+        let may = self.handle.caller().authorize(Permission::Read(collection.as_bytes()));
+        may.map_err(|report| HandleError::Refused(Box::new(report)))
     }
 
     /// Changes a collection.
-    pub async fn edit(&self, collection: &Key, edit: Edit) -> Result<Edited, Trouble> {
+    pub async fn edit(&self, collection: &Key, edit: Edit) -> Result<EditResult, CollectionError> {
         let read_only = read_only_txn(&edit).cloned();
         match (self.propose(collection, edit).await, read_only) {
-            (Err(Trouble::Fault(Fault::TooMuch)), Some(txn)) => self.read_large_txn(collection, &txn).await,
+            (Err(CollectionError::Store(StoreError::TooLarge)), Some(txn)) => {
+                self.read_large_txn(collection, &txn).await
+            }
             (edited, _) => edited,
         }
     }
 
-    async fn propose(&self, collection: &Key, edit: Edit) -> Result<Edited, Trouble> {
+    async fn propose(&self, collection: &Key, edit: Edit) -> Result<EditResult, CollectionError> {
         let collection = collection.clone();
-        edited(self.handle.request(Request::Edit { collection, edit }).await?)
+        edit_result(self.handle.request(Request::Edit { collection, edit }).await?)
     }
 
     /// Grants a lease with the given ID, or with a random one.
     pub async fn grant(
         &self,
         collection: &Key,
-        name: Option<LeaseId>,
+        id: Option<LeaseId>,
         ttl_s: u64,
-    ) -> Result<(LeaseId, Edited), Trouble> {
+    ) -> Result<(LeaseId, EditResult), CollectionError> {
         loop {
-            let drawn = getrandom::u64().map_err(|_| Trouble::Unexpected)? >> 1;
-            let lease = name.unwrap_or(LeaseId(i64::try_from(drawn).unwrap_or(0)));
+            let random_id = getrandom::u64().map_err(|_| CollectionError::UnexpectedReply)? >> 1;
+            let lease = id.unwrap_or(LeaseId(i64::try_from(random_id).unwrap_or(0)));
             match self.edit(collection, Edit::Grant { lease, ttl_s }).await {
-                Err(Trouble::Fault(Fault::LeaseExists)) if name.is_none() => {}
+                Err(CollectionError::Store(StoreError::LeaseExists)) if id.is_none() => {}
                 // Clients treat ID 0 as "no lease".
-                Ok(_) if lease == LeaseId::NONE && name.is_none() => {}
+                Ok(_) if lease == LeaseId::NONE && id.is_none() => {}
                 edited => return Ok((lease, edited?)),
             }
         }
     }
 
     /// Runs a single query, without paging.
-    pub async fn look(&self, collection: &Key, query: Query) -> Result<Looked, Trouble> {
+    pub async fn query(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
         let collection = collection.clone();
         let request = match self.is_local {
-            true => Request::LookLocal { collection, query },
-            false => Request::Look { collection, query },
+            true => Request::QueryLocal { collection, query },
+            false => Request::Query { collection, query },
         };
-        looked(self.handle.request(request).await?)
+        query_result(self.handle.request(request).await?)
     }
 
     /// The collection's current revision.
-    pub async fn revision(&self, collection: &Key) -> Result<u64, Trouble> {
-        let range = Range { shows: Shows::Count, ..Range::of(Span::one(Key::new(b"\0"))) };
-        Ok(self.look(collection, Query::Page(range, PAGE)).await?.revision)
+    pub async fn revision(&self, collection: &Key) -> Result<u64, CollectionError> {
+        let range =
+            RangeQuery { projection: Projection::Count, ..RangeQuery::of(KeyRange::one(Key::new(b"\0"))) };
+        Ok(self.query(collection, Query::Page(range, PAGE_BUDGET)).await?.revision)
     }
 
     /// Resets a lease to its full TTL. Returns the revision before the renewal, and the TTL in seconds if the
     /// lease exists.
-    pub async fn renew(&self, collection: &Key, lease: LeaseId) -> Result<(u64, Option<u64>), Trouble> {
+    pub async fn renew(
+        &self,
+        collection: &Key,
+        lease: LeaseId,
+    ) -> Result<(u64, Option<u64>), CollectionError> {
         let (collection, query) = (collection.clone(), Query::Renew(vec![lease]));
-        renewed(self.handle.request(Request::Look { collection, query }).await?)
+        renewal_result(self.handle.request(Request::Query { collection, query }).await?)
     }
 
     /// A lease, and the collection's revision.
-    pub async fn lease(&self, collection: &Key, lease: LeaseId) -> Result<(u64, Option<LeaseView>), Trouble> {
-        let looked = self.look(collection, Query::Lease(lease)).await?;
-        let View::Lease(view) = looked.view else { return Err(Trouble::Unexpected) };
-        Ok((looked.revision, view))
+    pub async fn lease(
+        &self,
+        collection: &Key,
+        lease: LeaseId,
+    ) -> Result<(u64, Option<LeaseView>), CollectionError> {
+        let result = self.query(collection, Query::Lease(lease)).await?;
+        let QueryData::Lease(view) = result.data else { return Err(CollectionError::UnexpectedReply) };
+        Ok((result.revision, view))
     }
 
     /// All leases, and the collection's revision.
-    pub async fn leases(&self, collection: &Key) -> Result<(u64, Vec<LeaseId>), Trouble> {
-        let looked = self.look(collection, Query::Leases).await?;
-        let View::Leases(leases) = looked.view else { return Err(Trouble::Unexpected) };
-        Ok((looked.revision, leases))
+    pub async fn leases(&self, collection: &Key) -> Result<(u64, Vec<LeaseId>), CollectionError> {
+        let result = self.query(collection, Query::Leases).await?;
+        let QueryData::Leases(leases) = result.data else { return Err(CollectionError::UnexpectedReply) };
+        Ok((result.revision, leases))
     }
 
     /// Watches a key range from a revision, or from now. Every write made after this returns is delivered.
     pub async fn watch(
         &self,
         collection: &Key,
-        span: Span,
+        span: KeyRange,
         from: Option<u64>,
-        shows_before: bool,
-    ) -> Result<Watch, Trouble> {
-        let (hub, now) = self.follow(collection).await?;
+        include_previous: bool,
+    ) -> Result<Watch, CollectionError> {
+        let (hub, now) = self.subscribe(collection).await?;
         if from.is_some_and(|from| is_from_earlier_ring(from, now)) {
-            return Err(Fault::Future(now).into());
+            return Err(StoreError::FutureRevision(now).into());
         }
         let after = from.map_or(now, |from| from.saturating_sub(1));
-        Ok(Watch::begin(self.clone(), (collection.clone(), hub), span, (now, after), shows_before))
+        Ok(Watch::begin(self.clone(), (collection.clone(), hub), span, (now, after), include_previous))
     }
 
     /// Returns this node's hub for a collection, and the current revision. The hub's listeners get every write
     /// made after this returns.
-    pub(crate) async fn follow(&self, collection: &Key) -> Result<(Arc<Hub>, u64), Trouble> {
+    pub(crate) async fn subscribe(&self, collection: &Key) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         let now = self.revision(collection).await?;
         // The hub serves all watchers, so it inherits neither this caller's permissions nor its limits.
         let shared =
             Collections::with_memory(self.handle.on_behalf_of(Caller::default()), Arc::clone(&self.memory));
-        Ok((self.hubs.of(&shared, collection, now), now))
+        Ok((self.hubs.get_or_start(&shared, collection, now), now))
     }
 
     /// Waits before a retry.
-    async fn pause() {
+    async fn back_off() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -3,10 +3,10 @@
 //! The program itself does not use this; `fuzz/` and the allocation test do. Both assert [`allocation_bytes_max`]. Decoders of
 //! requests run under a memory budget that is proportional to the input, so one that allocates without reserving exceeds it.
 
-use crate::access::{presented, users::UsersFile};
+use crate::access::{parse_credentials, users::UsersFile};
 use crate::config::{Layers, SETTINGS, Settings, parse_file};
 use crate::text::trimmed;
-use crate::{request_budget, etcd, grpc};
+use crate::{etcd, grpc, request_budget};
 use base::json;
 use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
@@ -17,10 +17,10 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 use proto::client_api::{list_from_wire, value_from_wire, value_to_wire};
 use proto::collections::edit_from_wire;
 use proto::etcd::etcdserverpb::{MemberAddRequest, TxnRequest};
-use proto::peer::{Hello, Welcome, WireError, take_frame_within};
+use proto::peer::{Hello, PeerWireError, Welcome, decode_frame_within};
 use proto::scan::Schema;
 use proto::{transaction_log, v1};
-use scalaris::envelope::{Answers, Calls, Error, Item, answer, body_of, calls_within};
+use scalaris::envelope::{Calls, Error, Item, RpcResponses, answer, body_of, calls_within};
 use scalaris::{Json, Page, body};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -32,7 +32,7 @@ pub type Decoder = fn(&[u8]);
 /// The assumed memory of the machine. Querying the real figure would dominate the run time.
 const MEMORY_BYTES: u64 = 1 << 30;
 /// How many values of the selector byte choose the config file. Each single setting has one.
-const FILES: usize = 12;
+const CONFIG_FILE_SELECTORS: usize = 12;
 
 /// The memory budget of a decoder, per byte of input.
 const BUDGET_FACTOR: usize = 16;
@@ -95,13 +95,13 @@ static TXN_REQUEST: LazyLock<MessageDescriptor> = LazyLock::new(|| {
 });
 
 fn budgeted<T>(input: &[u8], decode: impl FnOnce() -> T) -> T {
-    request_budget::within(BUDGET_FACTOR * input.len(), decode)
+    request_budget::with_limit(BUDGET_FACTOR * input.len(), decode)
 }
 
 /// A gRPC request, preceded by a byte that selects the method.
 fn grpc_request(bytes: &[u8]) {
-    let Some((chosen, message)) = bytes.split_first() else { return };
-    let (path, decode) = GRPC_METHODS[usize::from(*chosen) % GRPC_METHODS.len()];
+    let Some((selector, message)) = bytes.split_first() else { return };
+    let (path, decode) = GRPC_METHODS[usize::from(*selector) % GRPC_METHODS.len()];
     // The node does not scan small requests, but the scan must accept any bytes.
     let _ = Schema::get().scan(path, message);
     if budgeted(bytes, || grpc::admit(path, message, OPERATIONS_MAX)).is_ok() {
@@ -117,7 +117,8 @@ fn gateway(bytes: &[u8]) {
 /// A JSON value as the dashboard accepts it.
 fn dashboard_json(bytes: &[u8]) {
     let (tree_bytes, _) = request_budget::scan_json(bytes, |_| false);
-    if let (Ok(()), Ok(text)) = (budgeted(bytes, || request_budget::reserve(tree_bytes)), core::str::from_utf8(bytes))
+    if let (Ok(()), Ok(text)) =
+        (budgeted(bytes, || request_budget::reserve(tree_bytes)), core::str::from_utf8(bytes))
     {
         let _ = json::parse(text);
     }
@@ -132,11 +133,12 @@ fn json_rpc(bytes: &[u8]) {
         Item::Error { id, error } => Some(answer(id, Err(error))),
         Item::Notification => None,
     };
-    let reserve =
-        |bytes| request_budget::reserve(bytes).map_err(|full| Error { code: 0, message: full.message, data: None });
-    let answers = match budgeted(bytes, || calls_within(*page, body::Kind::Other, text, &reserve)) {
-        Calls::One(item) => Answers::One(one(item)),
-        Calls::Batch(items) => Answers::Batch(items.into_iter().filter_map(one).collect()),
+    let reserve = |bytes| {
+        request_budget::reserve(bytes).map_err(|full| Error { code: 0, message: full.message, data: None })
+    };
+    let answers = match budgeted(bytes, || calls_within(*page, body::ContentKind::Other, text, &reserve)) {
+        Calls::One(item) => RpcResponses::One(one(item)),
+        Calls::Batch(items) => RpcResponses::Batch(items.into_iter().filter_map(one).collect()),
     };
     let line = body_of(&answers);
     drop(answers);
@@ -165,7 +167,7 @@ fn values(bytes: &[u8]) {
 fn operations(bytes: &[u8]) {
     let Some((kind, text)) = bytes.split_first() else { return };
     let Ok(text) = core::str::from_utf8(text) else { return };
-    if let Ok(all) = operation::of_lines(text, kind % 2 == 0) {
+    if let Ok(all) = operation::parse_lines(text, kind % 2 == 0) {
         assert!(all.iter().all(|o| !o.key.is_empty()));
     }
 }
@@ -187,7 +189,7 @@ fn tokens(bytes: &[u8]) {
 fn messages(bytes: &[u8]) {
     let _ = Hello::decode(Bytes::copy_from_slice(bytes));
     let _ = Welcome::decode(Bytes::copy_from_slice(bytes));
-    let take = |frame| take_frame_within(frame, (4 << 10) + BUDGET_FACTOR * bytes.len());
+    let take = |frame| decode_frame_within(frame, (4 << 10) + BUDGET_FACTOR * bytes.len());
     let _ = take(Bytes::copy_from_slice(bytes));
     let mut frame = BytesMut::new();
     frame.put_u64_le(0);
@@ -196,7 +198,7 @@ fn messages(bytes: &[u8]) {
     frame.put_slice(bytes);
     match take(frame.freeze()) {
         Ok(taken) => assert_eq!(taken.messages.len() + taken.unknown, 1, "the frame holds one message"),
-        Err(e) => assert!(matches!(e, WireError::TooLarge(_)), "{e}"),
+        Err(e) => assert!(matches!(e, PeerWireError::TooLarge(_)), "{e}"),
     }
 }
 
@@ -206,20 +208,20 @@ fn settings(bytes: &[u8]) {
     static SAID: LazyLock<Mutex<Layers>> = LazyLock::new(|| {
         Mutex::new(Layers::resolve(&BTreeMap::new(), &BTreeMap::new(), None).unwrap_or_default())
     });
-    let Some((chosen, said)) = bytes.split_first() else { return };
-    if let Some(setting) = SETTINGS.get(usize::from(*chosen) % (SETTINGS.len() + FILES)) {
-        let Ok(text) = core::str::from_utf8(said) else { return };
+    let Some((selector, input)) = bytes.split_first() else { return };
+    if let Some(setting) = SETTINGS.get(usize::from(*selector) % (SETTINGS.len() + CONFIG_FILE_SELECTORS)) {
+        let Ok(text) = core::str::from_utf8(input) else { return };
         let layers = &mut *SAID.lock();
         let before = layers.replace(setting.name, trimmed(text).to_owned());
-        let _ = Settings::within(layers, MEMORY_BYTES);
+        let _ = Settings::with_memory_limit(layers, MEMORY_BYTES);
         layers.replace(setting.name, before);
         return;
     }
-    let Ok(said) = parse_file(said, "file") else { return };
+    let Ok(input) = parse_file(input, "file") else { return };
     let flags: BTreeMap<&'static str, String> =
-        said.into_iter().map(|(name, (text, _))| (name, text)).collect();
+        input.into_iter().map(|(name, (text, _))| (name, text)).collect();
     if let Ok(layers) = Layers::resolve(&flags, &BTreeMap::new(), None) {
-        let _ = Settings::within(&layers, MEMORY_BYTES);
+        let _ = Settings::with_memory_limit(&layers, MEMORY_BYTES);
     }
 }
 
@@ -232,6 +234,6 @@ fn users(bytes: &[u8]) {
     }
     for name in [header::AUTHORIZATION, header::COOKIE] {
         let Ok(value) = HeaderValue::from_bytes(bytes) else { return };
-        let _ = presented(&HeaderMap::from_iter([(name, value)]));
+        let _ = parse_credentials(&HeaderMap::from_iter([(name, value)]));
     }
 }

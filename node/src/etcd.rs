@@ -6,15 +6,16 @@
 //!
 //! Source: the field numbers and texts of etcd 3.5. `docs/etcd.md` lists the differences.
 
-mod responses;
 mod auth;
 mod cluster;
-mod fast_path;
 mod dump;
 mod election;
 mod endpoint;
+mod errors;
+mod fast_path;
 mod gateway;
 mod health;
+mod keep_alive;
 mod kv;
 mod leadership;
 mod lease;
@@ -22,18 +23,17 @@ mod lock;
 mod maintenance;
 mod messages;
 mod outbox;
-mod errors;
 mod queue;
-mod keep_alive;
 mod request;
+mod responses;
 mod watch;
 
-pub(crate) use fast_path::Method;
-pub(crate) use endpoint::Endpoint;
+pub(crate) use endpoint::EtcdEndpoint;
+pub(crate) use fast_path::EtcdKvMethod;
 pub(crate) use gateway::encode as encode_json;
+pub(crate) use keep_alive::KEEP_ALIVE_PATH;
 pub(crate) use leadership::requires_leader;
-pub(crate) use keep_alive::RENEWALS;
-pub(crate) use watch::WATCHES;
+pub(crate) use watch::WATCH_PATH;
 
 use crate::access::Caller;
 use crate::collections::Collections;
@@ -42,8 +42,8 @@ use crate::handle::NodeHandle;
 use core::sync::atomic::AtomicUsize;
 use dht::api::Phase;
 use dht::{Reply, Request as Ask};
-use leadership::Leadership;
 use errors::NOT_SERVING;
+use leadership::Leadership;
 use proto::etcd::etcdserverpb::ResponseHeader;
 use proto::etcd::etcdserverpb::auth_server::AuthServer;
 use proto::etcd::etcdserverpb::cluster_server::ClusterServer;
@@ -65,14 +65,14 @@ const TERM: u64 = 1;
 
 /// The cluster ID and member ID for response headers.
 #[derive(Clone, Copy, Debug)]
-struct Identity {
+struct MemberIdentity {
     ring: u64,
     node: u64,
 }
 
-impl Identity {
+impl MemberIdentity {
     fn header(self, revision: u64) -> ResponseHeader {
-        let (cluster_id, member_id, revision) = (self.ring, self.node, responses::number(revision));
+        let (cluster_id, member_id, revision) = (self.ring, self.node, responses::to_i64(revision));
         ResponseHeader { cluster_id, member_id, revision, raft_term: TERM }
     }
 }
@@ -86,14 +86,14 @@ struct Etcd {
     /// Acts with the node's permissions, for what every admitted client may see: members and IDs.
     node: NodeHandle,
     collection: Key,
-    identity: Arc<OnceCell<Identity>>,
+    identity: Arc<OnceCell<MemberIdentity>>,
     /// Interrupts streams and waiting calls when the node stops.
     shutdown: CancellationToken,
     leadership: Arc<Leadership>,
     /// The request has `hasleader` metadata: it must fail rather than wait if the node has no leader.
     requires_leader: bool,
     /// The bytes queued for all watch streams of this node.
-    untaken_bytes: Arc<AtomicUsize>,
+    watch_queued_bytes: Arc<AtomicUsize>,
 }
 
 impl Etcd {
@@ -111,7 +111,7 @@ impl Etcd {
             collection,
             identity,
             shutdown,
-            untaken_bytes,
+            watch_queued_bytes: untaken_bytes,
         }
     }
 
@@ -126,12 +126,12 @@ impl Etcd {
     }
 
     /// The IDs of this node and its ring.
-    async fn identity(&self) -> Result<Identity, Status> {
+    async fn identity(&self) -> Result<MemberIdentity, Status> {
         let ask = || async {
             match self.node.request(Ask::Status).await {
                 // A ring on probation may still be abandoned for the one that this node belonged to.
                 Ok(Reply::Status(s)) if s.ring.is_some() && s.phase != Phase::Probation => {
-                    Ok(Identity { ring: s.ring.map_or(0, |r| r.0), node: s.node.id.0 })
+                    Ok(MemberIdentity { ring: s.ring.map_or(0, |r| r.0), node: s.node.id.0 })
                 }
                 _ => Err(Status::unavailable(NOT_SERVING)),
             }

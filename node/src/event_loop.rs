@@ -13,24 +13,24 @@
 //! 5. Outgoing peer messages never wait for a socket or a timer. At most they wait for the iterations that
 //!    start within [`BATCH_TIME_MAX`], plus one.
 
-mod alarm;
-mod waiter;
-mod core;
 mod admission;
+mod alarm;
+mod core;
 mod thread;
+mod waiter;
 
+use admission::RequestAdmission;
 use alarm::Alarm;
-use waiter::{Answering, Asker, operation_kind};
-use admission::Intake;
+use waiter::{ReplyHandler, ReplyWaiter, operation_kind};
 
 pub use self::core::Core;
-pub(crate) use waiter::{Answer, Late};
-pub(crate) use admission::Ticket;
-pub use thread::{Begin, Running, run, start};
+pub(crate) use admission::AdmissionTicket;
+pub use thread::{LoopSetup, LoopThread, run, start};
+pub(crate) use waiter::{DeadlineExpired, ReplyCallback};
 
 use crate::metrics::{OperationKind, Traffic, outcome};
-use crate::peer::{Hear, PeerInput, Peers, Transport};
-use crate::traces::{Parent, Tracer};
+use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
+use crate::traces::{TraceParent, Tracer};
 use ::core::cell::{Cell, RefCell};
 use ::core::future::poll_fn;
 use ::core::ops::RangeInclusive;
@@ -49,16 +49,16 @@ use tracing::warn;
 
 /// With this many operations in flight, consecutive iterations share their packets to peers. With fewer, no
 /// more input is likely to arrive; with more, packets are full anyway.
-const GATHERED_OPERATIONS: RangeInclusive<usize> = 3..=64;
+const BATCHING_OPERATIONS: RangeInclusive<usize> = 3..=64;
 /// The longest time over which iterations share packets.
-const GATHER_TIME_MAX: Duration = Duration::from_micros(400);
+const BATCH_TIME_MAX: Duration = Duration::from_micros(400);
 /// An alarm that would fire at least this much too early is re-armed, at most [`REARMS_MAX`] times per such
 /// period.
 const EARLY_MIN: Duration = Duration::from_millis(10);
 /// On an idle node every ping reply moves the next timeout, and answered pings should cause no wakeup.
-const SETS_MAX: usize = 4;
+const REARMS_MAX: usize = 4;
 /// Messages from the node to itself that are handled per iteration.
-const OWN_PER_TURN_MAX: usize = 512;
+const SELF_MESSAGES_PER_ITERATION_MAX: usize = 512;
 
 /// The core's clock: microseconds since it was started.
 #[derive(Clone, Copy, Debug)]
@@ -76,11 +76,11 @@ impl Clock {
     }
 }
 
-struct State {
+struct LoopState {
     core: Box<dyn Core>,
     transport: Transport,
     events: mpsc::Sender<Event>,
-    askers: FxHashMap<RequestId, Asker>,
+    waiters: FxHashMap<RequestId, ReplyWaiter>,
     /// How many of the waiters wait for an operation, as opposed to a watch or an administrative request.
     operations: usize,
     deadlines: BTreeSet<(Time, RequestId)>,
@@ -91,17 +91,17 @@ struct State {
 
 struct Inner {
     clock: Clock,
-    lately: Cell<Time>,
+    cached_now: Cell<Time>,
     me: NodeRef,
     traffic: Arc<Traffic>,
-    state: RefCell<State>,
+    state: RefCell<LoopState>,
     /// This iteration's replies, which are delivered after its peer messages.
     replies: RefCell<Vec<(RequestId, Reply)>>,
     /// The core has received input since the last iteration.
     is_due: Cell<bool>,
     /// Wakes the task that runs the iterations.
-    turns: RefCell<Option<Waker>>,
-    intake: RefCell<Intake>,
+    driver: RefCell<Option<Waker>>,
+    admission: RefCell<RequestAdmission>,
 }
 
 /// A handle to the event loop for tasks on its thread. Clones share the loop.
@@ -118,16 +118,16 @@ impl EventLoop {
     ) -> EventLoop {
         EventLoop(Rc::new_cyclic(|inner| {
             let inner = inner.clone();
-            let hear: Hear = Rc::new(move |input| {
+            let on_input: PeerInputHandler = Rc::new(move |input| {
                 if let Some(inner) = inner.upgrade() {
-                    EventLoop(inner).hear(input);
+                    EventLoop(inner).on_peer_input(input);
                 }
             });
-            let state = State {
+            let state = LoopState {
                 core,
-                transport: Transport::new(Arc::clone(peers), hear),
+                transport: Transport::new(Arc::clone(peers), on_input),
                 events,
-                askers: FxHashMap::default(),
+                waiters: FxHashMap::default(),
                 operations: 0,
                 deadlines: BTreeSet::new(),
                 tracer,
@@ -136,40 +136,40 @@ impl EventLoop {
             };
             Inner {
                 clock,
-                lately: Cell::new(clock.now()),
+                cached_now: Cell::new(clock.now()),
                 replies: RefCell::default(),
                 me: peers.me(),
                 traffic: Arc::clone(peers.traffic()),
                 state: RefCell::new(state),
                 is_due: Cell::new(true),
-                turns: RefCell::new(None),
-                intake: RefCell::default(),
+                driver: RefCell::new(None),
+                admission: RefCell::default(),
             }
         }))
     }
 
     /// The core's time.
     pub(crate) fn now(&self) -> Time {
-        self.0.lately.set(self.0.clock.now());
-        self.lately()
+        self.0.cached_now.set(self.0.clock.now());
+        self.cached_now()
     }
 
     /// The time of the latest input or iteration. Does not read the clock.
-    pub(crate) fn lately(&self) -> Time {
-        self.0.lately.get()
+    pub(crate) fn cached_now(&self) -> Time {
+        self.0.cached_now.get()
     }
 
     /// Schedules an iteration for after the runnable tasks have run.
-    fn stir(&self) {
+    fn schedule_iteration(&self) {
         if !self.0.is_due.replace(true)
-            && let Some(turns) = &*self.0.turns.borrow()
+            && let Some(driver) = &*self.0.driver.borrow()
         {
-            turns.wake_by_ref();
+            driver.wake_by_ref();
         }
     }
 
     /// Passes input from the peer transport to the core.
-    pub(crate) fn hear(&self, input: PeerInput) {
+    pub(crate) fn on_peer_input(&self, input: PeerInput) {
         let now = self.now();
         let state = &mut *self.0.state.borrow_mut();
         match input {
@@ -178,55 +178,64 @@ impl EventLoop {
                 for (i, message) in messages.into_iter().enumerate() {
                     self.0.traffic.received(MessageKind::of(&message));
                     let trace = traces.next_if(|(at, _)| *at == i);
-                    if !state.core.hears(ring, &message) {
+                    if !state.core.accepts(ring, &message) {
                         continue;
                     }
                     match trace {
-                        Some((_, trace)) => state.take_traced(&self.0.clock, from, message, trace),
+                        Some((_, trace)) => state.handle_traced(&self.0.clock, from, message, trace),
                         None => state.core.handle_message(now, from, message),
                     }
                 }
             }
-            PeerInput::Heard(peer) => state.core.handle_sign_of_life(now, peer),
+            PeerInput::Activity(peer) => state.core.handle_peer_activity(now, peer),
             PeerInput::Lost(peer) => state.core.handle_connection_lost(now, peer),
             PeerInput::PacketSize(peer, bytes) => state.core.handle_packet_size(peer, bytes),
         }
-        self.stir();
+        self.schedule_iteration();
     }
 
     /// Ready if this connection may submit more in this iteration. Otherwise it is woken in FIFO order.
-    pub(crate) fn poll_room(&self, ticket: &mut Ticket, context: &Context<'_>) -> Poll<()> {
-        self.0.intake.borrow_mut().poll_room(self.now(), ticket, context.waker())
+    pub(crate) fn poll_admission(&self, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
+        self.0.admission.borrow_mut().poll_admit(self.now(), ticket, context.waker())
     }
 
     /// Waits until a request may be submitted. This uses [`EventLoop::cached_now`], so a caller that then
     /// submits nothing must refresh it with [`EventLoop::now`].
-    pub(crate) async fn room(&self, ticket: &mut Ticket) {
-        poll_fn(|context| self.0.intake.borrow_mut().poll_room(self.lately(), ticket, context.waker())).await;
+    pub(crate) async fn wait_for_admission(&self, ticket: &mut AdmissionTicket) {
+        poll_fn(|context| {
+            self.0.admission.borrow_mut().poll_admit(self.cached_now(), ticket, context.waker())
+        })
+        .await;
     }
 
     /// Submits a request. `callback` gets the reply, or an error if none arrives within `timeout`.
-    pub(crate) fn ask(
+    pub(crate) fn submit(
         &self,
         request: Request,
-        parent: Option<Parent>,
-        within: Option<Duration>,
-        answer: Answer,
+        parent: Option<TraceParent>,
+        timeout: Option<Duration>,
+        callback: ReplyCallback,
     ) {
-        self.begin(request, parent, within, Answering::Plain(answer));
+        self.begin_request(request, parent, timeout, ReplyHandler::Plain(callback));
     }
 
     /// Submits a request without a deadline. `callback` also gets the times of the request and the reply.
-    pub(crate) fn ask_timed(&self, request: Request, answer: impl FnOnce(Reply, Time, Time) + 'static) {
-        self.begin(request, None, None, Answering::Timed(Box::new(answer)));
+    pub(crate) fn submit_timed(&self, request: Request, callback: impl FnOnce(Reply, Time, Time) + 'static) {
+        self.begin_request(request, None, None, ReplyHandler::Timed(Box::new(callback)));
     }
 
-    fn begin(&self, request: Request, parent: Option<Parent>, within: Option<Duration>, answer: Answering) {
+    fn begin_request(
+        &self,
+        request: Request,
+        parent: Option<TraceParent>,
+        timeout: Option<Duration>,
+        callback: ReplyHandler,
+    ) {
         let now = self.now();
-        self.0.intake.borrow_mut().took(now);
+        self.0.admission.borrow_mut().record_request(now);
         let operation = operation_kind(&request);
         if operation.is_some_and(|kind| kind != OperationKind::Probe) {
-            self.note_keys(&request);
+            self.record_hot_keys(&request);
         }
         let state = &mut *self.0.state.borrow_mut();
         state.request_last += 1;
@@ -234,38 +243,41 @@ impl EventLoop {
         let tracer = state.tracer.as_mut();
         let span = tracer.zip(operation).and_then(|(t, kind)| t.begin_operation(kind, parent, now));
         state.core.set_trace(span.map(|s| s.trace()));
-        let deadline = within.map(|d| now + d);
+        let deadline = timeout.map(|d| now + d);
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
         }
         state.operations += usize::from(operation.is_some());
-        state.askers.insert(id, Asker { answer, began: now, operation, deadline, span: span.map(Box::new) });
+        state.waiters.insert(
+            id,
+            ReplyWaiter { handler: callback, began: now, operation, deadline, span: span.map(Box::new) },
+        );
         state.core.handle_request(now, id, request);
-        self.stir();
+        self.schedule_iteration();
     }
 
     /// Records the request's keys in the hot-key statistics.
-    fn note_keys(&self, request: &Request) {
+    fn record_hot_keys(&self, request: &Request) {
         let hot = &self.0.traffic.recent.hot;
         if let Request::Get { key } | Request::Change { key, .. } = request {
-            hot.used(key);
+            hot.record_access(key);
         } else if let Request::Transact(t) = request {
-            t.steps.iter().for_each(|s| hot.used(&s.key));
+            t.steps.iter().for_each(|s| hot.record_access(&s.key));
         }
     }
 
     /// Runs an iteration whenever one is due. Never returns.
-    async fn turn_for_ever(&self, alarm: Alarm) {
+    async fn drive(&self, alarm: Alarm) {
         // When the alarm fires next, and when it was last armed.
         let mut armed: Option<Time> = None;
-        let mut sets = VecDeque::from([Time(0); SETS_MAX]);
+        let mut sets = VecDeque::from([Time(0); REARMS_MAX]);
         let inner = &*self.0;
-        inner.turns.replace(Some(poll_fn(|context| Poll::Ready(context.waker().clone())).await));
+        inner.driver.replace(Some(poll_fn(|context| Poll::Ready(context.waker().clone())).await));
         loop {
-            let has_rung = self.due(&alarm).await;
-            self.gather().await;
-            let now = self.lately();
-            armed.take_if(|at| has_rung || *at <= now);
+            let has_fired = self.wait_until_due(&alarm).await;
+            self.run_batch().await;
+            let now = self.cached_now();
+            armed.take_if(|at| has_fired || *at <= now);
             // An early wakeup is cheaper than re-arming in every iteration, unless iterations are rare.
             let may_set = sets.front().is_none_or(|set| now.since(*set) >= EARLY_MIN);
             let is_early = |due: Time, at: Time| due < at || due.since(at) >= EARLY_MIN && may_set;
@@ -283,13 +295,13 @@ impl EventLoop {
     }
 
     /// Waits until an iteration is due and the runnable tasks have run. Returns whether the alarm fired.
-    async fn due(&self, alarm: &Alarm) -> bool {
-        let (mut has_rung, mut has_waited) = (false, false);
+    async fn wait_until_due(&self, alarm: &Alarm) -> bool {
+        let (mut has_fired, mut has_waited) = (false, false);
         poll_fn(|context| {
-            has_rung |= alarm.listen(context).expect("a timer can be read");
-            if has_rung || self.0.is_due.get() {
+            has_fired |= alarm.poll_fired(context).expect("a timer can be read");
+            if has_fired || self.0.is_due.get() {
                 if has_waited {
-                    return Poll::Ready(has_rung);
+                    return Poll::Ready(has_fired);
                 }
                 context.waker().wake_by_ref();
             }
@@ -301,13 +313,13 @@ impl EventLoop {
 
     /// Runs one or more iterations. With several clients, more input has usually arrived by the end of one, so
     /// the sockets are polled again without blocking, and each peer gets the combined output in one packet.
-    async fn gather(&self) {
+    async fn run_batch(&self) {
         let inner = &*self.0;
-        let (began, is_busy) = (self.now(), GATHERED_OPERATIONS.contains(&inner.state.borrow().operations));
-        inner.state.borrow_mut().take_due(began);
+        let (began, is_busy) = (self.now(), BATCHING_OPERATIONS.contains(&inner.state.borrow().operations));
+        inner.state.borrow_mut().process_due(began);
         let mut now = began;
         loop {
-            self.turn(now, is_busy && now.since(began) < GATHER_TIME_MAX);
+            self.iterate(now, is_busy && now.since(began) < BATCH_TIME_MAX);
             if !inner.state.borrow().transport.has_staged() {
                 return;
             }
@@ -319,7 +331,7 @@ impl EventLoop {
         }
     }
 
-    fn turn(&self, now: Time, gathers: bool) {
+    fn iterate(&self, now: Time, defers_flush: bool) {
         let inner = &*self.0;
         inner.is_due.set(false);
 
@@ -333,23 +345,23 @@ impl EventLoop {
                 None => break,
             }
         }
-        if !gathers {
+        if !defers_flush {
             inner.state.borrow_mut().transport.flush();
         }
         if !replies.is_empty() {
             // A callback may submit a new request, which belongs to the next iteration.
             let now = self.now();
-            replies.drain(..).for_each(|(id, reply)| self.answer(now, id, reply));
+            replies.drain(..).for_each(|(id, reply)| self.complete(now, id, reply));
         }
-        self.end_late_calls(now);
+        self.expire_deadlines(now);
         let state = &mut *inner.state.borrow_mut();
-        inner.traffic.room.note_data(state.core.data_bytes());
-        state.core.set_bytes_elsewhere(inner.traffic.room.beside_data());
+        inner.traffic.memory_budget.set_data_bytes(state.core.data_bytes());
+        state.core.set_external_bytes(inner.traffic.memory_budget.external_bytes());
         while let Some(report) = state.core.poll_report() {
-            inner.traffic.recent.note(&report);
+            inner.traffic.recent.record(&report);
         }
 
-        if inner.intake.borrow_mut().end_turn() || !state.to_self.is_empty() {
+        if inner.admission.borrow_mut().end_iteration() || !state.to_self.is_empty() {
             inner.is_due.set(true);
         }
     }
@@ -362,32 +374,32 @@ impl EventLoop {
         }
         self.0.traffic.sent(MessageKind::of(&message));
         if let Some(tracer) = &mut state.tracer {
-            tracer.sends(to, &message, self.0.clock.now());
+            tracer.on_send(to, &message, self.0.clock.now());
         }
         state.transport.stage_traced(to, message, trace);
     }
 
-    fn answer(&self, now: Time, id: RequestId, reply: Reply) {
-        let Some(asker) = self.0.state.borrow_mut().remove(id) else { return };
-        if let Some(kind) = asker.operation {
-            self.0.traffic.answered(kind, &reply, now.since(asker.began));
-            if let (Some(tracer), Some(span)) = (&self.0.state.borrow().tracer, asker.span) {
+    fn complete(&self, now: Time, id: RequestId, reply: Reply) {
+        let Some(waiter) = self.0.state.borrow_mut().remove(id) else { return };
+        if let Some(kind) = waiter.operation {
+            self.0.traffic.record_operation(kind, &reply, now.since(waiter.began));
+            if let (Some(tracer), Some(span)) = (&self.0.state.borrow().tracer, waiter.span) {
                 tracer.end_operation(*span, outcome(&reply), now);
             }
         }
-        match asker.answer {
-            Answering::Plain(answer) => answer(Ok(reply)),
-            Answering::Timed(answer) => answer(reply, asker.began, now),
+        match waiter.handler {
+            ReplyHandler::Plain(callback) => callback(Ok(reply)),
+            ReplyHandler::Timed(callback) => callback(reply, waiter.began, now),
         }
     }
 
     fn announce(&self, event: Event) {
-        self.0.traffic.happened(&event);
+        self.0.traffic.record_event(&event);
         let state = &mut *self.0.state.borrow_mut();
         // Update before the next message is sent: peers accept messages only from their own ring.
-        if let Event::Joined { ring, .. } | Event::FoundedAnew { ring, .. } = &event {
+        if let Event::Joined { ring, .. } | Event::Rebootstrapped { ring, .. } = &event {
             state.transport.set_ring(Some(*ring));
-        } else if let Event::Dissolved { .. } = &event {
+        } else if let Event::EmptyRingAbandoned { .. } = &event {
             state.transport.set_ring(None);
         }
         if let Err(e) = state.events.try_send(event) {
@@ -396,7 +408,7 @@ impl EventLoop {
     }
 
     /// Fails the requests whose deadline has passed. The core still finishes their operations.
-    fn end_late_calls(&self, now: Time) {
+    fn expire_deadlines(&self, now: Time) {
         loop {
             let late = {
                 let state = &mut *self.0.state.borrow_mut();
@@ -404,21 +416,21 @@ impl EventLoop {
                 let Some((_, id)) = first.filter(|(at, _)| *at <= now) else { return };
                 state.remove(id)
             };
-            if let Some(Asker { answer: Answering::Plain(answer), .. }) = late {
-                answer(Err(Late));
+            if let Some(ReplyWaiter { handler: ReplyHandler::Plain(callback), .. }) = late {
+                callback(Err(DeadlineExpired));
             }
         }
     }
 }
 
-impl State {
+impl LoopState {
     fn next_timeout(&self) -> Option<Time> {
         self.core.next_timeout().into_iter().chain(self.deadlines.first().map(|(at, _)| *at)).min()
     }
 
     /// Handles the node's messages to itself, and expired timers.
-    fn take_due(&mut self, now: Time) {
-        for _ in 0..self.to_self.len().min(OWN_PER_TURN_MAX) {
+    fn process_due(&mut self, now: Time) {
+        for _ in 0..self.to_self.len().min(SELF_MESSAGES_PER_ITERATION_MAX) {
             let Some((message, trace)) = self.to_self.pop_front() else { break };
             self.core.set_trace(trace);
             self.core.handle_message(now, self.transport.me(), message);
@@ -430,7 +442,7 @@ impl State {
 
     /// Handles a traced message. Its effects belong to the local span or, if this node does not trace, to the
     /// sender's span.
-    fn take_traced(&mut self, clock: &Clock, from: NodeRef, message: Message, trace: Trace) {
+    fn handle_traced(&mut self, clock: &Clock, from: NodeRef, message: Message, trace: Trace) {
         let now = clock.now();
         let tracer = self.tracer.as_mut();
         let span = tracer.and_then(|t| t.begin_message(from, &message, trace, now));
@@ -441,12 +453,12 @@ impl State {
         }
     }
 
-    fn remove(&mut self, id: RequestId) -> Option<Asker> {
-        let asker = self.askers.remove(&id)?;
-        self.operations -= usize::from(asker.operation.is_some());
-        if let Some(at) = asker.deadline {
+    fn remove(&mut self, id: RequestId) -> Option<ReplyWaiter> {
+        let waiter = self.waiters.remove(&id)?;
+        self.operations -= usize::from(waiter.operation.is_some());
+        if let Some(at) = waiter.deadline {
             self.deadlines.remove(&(at, id));
         }
-        Some(asker)
+        Some(waiter)
     }
 }

@@ -7,40 +7,40 @@
 //! 3. Dropping a waiting future never cancels an operation: the core finishes it and the reply is discarded.
 
 use crate::access::Caller;
+use crate::error::Diagnostic;
 use crate::offload;
 use crate::request_budget;
-use crate::error::Report;
-use crate::traces::Parent;
+use crate::traces::TraceParent;
 use dht::{Reply, Request};
 use tokio::sync::{mpsc, oneshot};
 
 /// Cloneable access to the node's event loop on behalf of one caller.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
-    calls: mpsc::Sender<Call>,
+    calls: mpsc::Sender<QueuedRequest>,
     caller: Caller,
 }
 
 /// One request on its way to the event loop.
 #[derive(Debug)]
-pub struct Call {
+pub struct QueuedRequest {
     /// The request.
     pub request: Request,
     /// The client's span, if the request is traced.
-    pub parent: Option<Parent>,
+    pub parent: Option<TraceParent>,
     /// Receives the reply; the caller may have stopped waiting.
     pub reply: oneshot::Sender<Reply>,
 }
 
 /// Why a request got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Closed {
+pub enum HandleError {
     /// The caller lacks permission, or there is no memory for the response. The error says what was applied.
     #[error("{}", .0.message)]
-    Refused(Box<Report>),
+    Refused(Box<Diagnostic>),
     /// The request was not submitted, so it was not applied.
     #[error("the node has stopped and did not accept the request")]
-    NotTaken,
+    NotSubmitted,
     /// The node accepted the request and stopped before it replied: the outcome is unknown.
     #[error("the node stopped before it answered")]
     NotAnswered,
@@ -48,15 +48,15 @@ pub enum Closed {
 
 /// The future reply to a submitted request.
 #[derive(Debug)]
-pub struct Pending(oneshot::Receiver<Reply>);
+pub struct PendingReply(oneshot::Receiver<Reply>);
 
-impl Pending {
+impl PendingReply {
     /// Waits for the answer.
-    pub async fn answer(self) -> Result<Reply, Closed> {
-        let reply = self.0.await.map_err(|_| Closed::NotAnswered)?;
+    pub async fn answer(self) -> Result<Reply, HandleError> {
+        let reply = self.0.await.map_err(|_| HandleError::NotAnswered)?;
         // The caller will convert the reply, which may be slow.
-        offload::convert(offload::size(&reply)).await;
-        request_budget::reserve_reply(&reply).map_err(|report| Closed::Refused(Box::new(report)))?;
+        offload::charge(offload::conversion_bytes(&reply)).await;
+        request_budget::reserve_reply(&reply).map_err(|report| HandleError::Refused(Box::new(report)))?;
         Ok(reply)
     }
 }
@@ -64,7 +64,7 @@ impl Pending {
 impl NodeHandle {
     /// Creates a handle and the queue that the event loop reads. The queue holds `capacity` requests; further
     /// callers wait (backpressure).
-    pub fn channel(capacity: usize) -> (NodeHandle, mpsc::Receiver<Call>) {
+    pub fn channel(capacity: usize) -> (NodeHandle, mpsc::Receiver<QueuedRequest>) {
         let (calls, queue) = mpsc::channel(capacity);
         (NodeHandle { calls, caller: Caller::default() }, queue)
     }
@@ -80,20 +80,27 @@ impl NodeHandle {
     }
 
     /// Submits `request`, waiting for queue space if necessary, but not for the reply.
-    pub async fn submit(&self, request: Request) -> Result<Pending, Closed> {
+    pub async fn submit(&self, request: Request) -> Result<PendingReply, HandleError> {
         self.submit_in(None, request).await
     }
 
     /// Like [`NodeHandle::submit`], as a child of the client's span.
-    pub async fn submit_in(&self, parent: Option<Parent>, request: Request) -> Result<Pending, Closed> {
-        self.caller.may_ask(&request).map_err(|r| Closed::Refused(Box::new(r)))?;
+    pub async fn submit_in(
+        &self,
+        parent: Option<TraceParent>,
+        request: Request,
+    ) -> Result<PendingReply, HandleError> {
+        self.caller.authorize_request(&request).map_err(|r| HandleError::Refused(Box::new(r)))?;
         let (reply, answer) = oneshot::channel();
-        self.calls.send(Call { request, parent, reply }).await.map_err(|_| Closed::NotTaken)?;
-        Ok(Pending(answer))
+        self.calls
+            .send(QueuedRequest { request, parent, reply })
+            .await
+            .map_err(|_| HandleError::NotSubmitted)?;
+        Ok(PendingReply(answer))
     }
 
     /// Submits `request` and waits for the reply.
-    pub async fn request(&self, request: Request) -> Result<Reply, Closed> {
+    pub async fn request(&self, request: Request) -> Result<Reply, HandleError> {
         self.submit(request).await?.answer().await
     }
 }

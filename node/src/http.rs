@@ -5,53 +5,53 @@
 //! fast path ([`http2`]). So do JSON-RPC connections ([`http1_fast_path`]). [`Router`] serves everything else
 //! on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small writes.
 
+mod accounted_body;
 mod admission;
 mod authority;
-mod http2;
+mod client_identity;
 mod deadline;
 mod drain;
 mod frames;
-mod router;
 mod http1;
+mod http1_fast_path;
+mod http2;
+mod idle_connections;
 mod inbound;
-mod accounted_body;
-mod request_drain;
 mod liveness;
 mod pages;
-mod http1_fast_path;
 mod readiness;
 mod refusal;
 mod relay;
-mod client_identity;
-mod idle_connections;
+mod request_drain;
+mod router;
 mod stream;
 
-pub(crate) use deadline::late;
+pub(crate) use deadline::deadline_exceeded;
 pub use drain::Drain;
-pub(crate) use request_drain::lingering;
 pub use readiness::{Check, PROBE_KEY, Readiness};
-pub(crate) use relay::{ClientBody, has_room};
+pub(crate) use relay::{ClientBody, wait_for_capacity};
+pub(crate) use request_drain::drain_request;
 
 use crate::dashboard::Dashboard;
 use crate::event_loop::EventLoop;
 use crate::grpc::{Api, ServerInfo};
 use crate::handle::NodeHandle;
-use crate::memory_budget::Share;
+use crate::memory_budget::ConnectionQuota;
 use crate::task;
-use admission::{Admission, Admitted, Places, REFUSAL_TIME};
-use http2::Calls;
+use admission::{ConnectionAdmission, ConnectionLimits, ConnectionPermit, REFUSAL_TIME};
+use client_identity::ClientIdentity;
 use core::pin::pin;
-use router::Front;
-use http1_fast_path::Posts;
-use client_identity::Shown;
-use idle_connections::Silent;
+use http1_fast_path::JsonRpcConnection;
+use http2::Http2Connection;
+use idle_connections::IdleConnections;
+use router::Router;
 use socket2::{SockFilter, SockRef};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use stream::{Protocol, Stream};
+use stream::{ClientStream, Protocol};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -65,9 +65,9 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// Closes connections that never send anything, because they use up slots.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much longer such a connection is kept once shutdown has begun.
-const FIRST_BYTE_AT_END: Duration = Duration::from_secs(1);
+const FIRST_BYTE_AT_SHUTDOWN: Duration = Duration::from_secs(1);
 /// At shutdown, how long TCP handshakes in progress may take to complete.
-const LAST_CONNECTIONS: Duration = Duration::from_millis(20);
+const ACCEPT_GRACE: Duration = Duration::from_millis(20);
 /// Disconnects a client that reads nothing for this long: its response may hold many megabytes.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 /// How long the body of an HTTP request may take to arrive.
@@ -81,16 +81,16 @@ const FIRST_REQUEST_AT_EXIT: Duration = Duration::from_millis(250);
 const DRAIN_MAX: Duration = Duration::from_secs(6);
 
 /// The server for the client port, before it is given its listener.
-pub struct Clients {
+pub struct ClientServer {
     api: Api,
-    front: Front,
+    router: Router,
     /// The runtime on which `router` runs.
     runtime: Handle,
-    admission: Admission,
+    admission: ConnectionAdmission,
     /// Connections that have not sent anything yet.
-    silent: Silent,
+    idle: IdleConnections,
     /// A second listener, not yet registered with a runtime.
-    also: Option<std::net::TcpListener>,
+    second_listener: Option<std::net::TcpListener>,
     /// No connection is accepted before this is cancelled.
     opened: Option<CancellationToken>,
     readiness: Readiness,
@@ -98,10 +98,14 @@ pub struct Clients {
     served: CancellationToken,
 }
 
-impl Clients {
+impl ClientServer {
     /// Must be called in the runtime that will serve slow-path requests. `shutdown` stops the listener, and
     /// closes each connection after its calls in flight.
-    pub fn new(handle: NodeHandle, info: ServerInfo, shutdown: CancellationToken) -> io::Result<Clients> {
+    pub fn new(
+        handle: NodeHandle,
+        info: ServerInfo,
+        shutdown: CancellationToken,
+    ) -> io::Result<ClientServer> {
         let info = Arc::new(ServerInfo { shutdown: shutdown.child_token(), ..info });
         let (drain, streams) = (info.drain.clone(), info.shutdown.clone());
         task::spawn(async move {
@@ -111,22 +115,22 @@ impl Clients {
         let health = HealthReporter::new();
         let readiness = Readiness::new(handle.clone(), Arc::clone(&info));
         task::spawn(readiness.clone().run(health.clone(), shutdown.clone()));
-        info.traffic.room.set(info.memory_bytes_max, kept_for_clients(&info));
-        let places = Places::new(info.connections_max);
-        let admission = Admission::new(places.served, places.refused);
-        task::spawn(Arc::clone(&info.access).keep_current(shutdown.clone()));
+        info.traffic.memory_budget.set(info.memory_bytes_max, client_reserve_bytes(&info));
+        let limits = ConnectionLimits::new(info.connections_max);
+        let admission = ConnectionAdmission::new(limits.served, limits.refused);
+        task::spawn(Arc::clone(&info.access).watch_users_file(shutdown.clone()));
         let api = Api::new(handle, info);
         let dashboard = Dashboard::start(api.clone(), readiness.clone(), shutdown.clone());
-        let front = Front::new(&api, readiness.clone(), health, dashboard)?;
+        let router = Router::new(&api, readiness.clone(), health, dashboard)?;
         let served = CancellationToken::new();
-        let (runtime, silent) = (Handle::current(), Silent::new(places.silent));
-        Ok(Clients {
+        let (runtime, silent) = (Handle::current(), IdleConnections::new(limits.idle));
+        Ok(ClientServer {
             api,
-            front,
+            router,
             runtime,
             admission,
-            silent,
-            also: None,
+            idle: silent,
+            second_listener: None,
             opened: None,
             readiness,
             shutdown,
@@ -135,8 +139,8 @@ impl Clients {
     }
 
     /// Also serves clients on a second listener.
-    pub fn also_at(self, listener: Option<TcpListener>) -> io::Result<Clients> {
-        Ok(Clients { also: listener.map(TcpListener::into_std).transpose()?, ..self })
+    pub fn with_second_listener(self, listener: Option<TcpListener>) -> io::Result<ClientServer> {
+        Ok(ClientServer { second_listener: listener.map(TcpListener::into_std).transpose()?, ..self })
     }
 
     /// Completes after the node's first successful quorum read.
@@ -145,8 +149,8 @@ impl Clients {
     }
 
     /// Leaves connections in the listen backlog until `opened` is cancelled.
-    pub fn accepting_after(self, opened: CancellationToken) -> Clients {
-        Clients { opened: Some(opened), ..self }
+    pub fn accepting_after(self, opened: CancellationToken) -> ClientServer {
+        ClientServer { opened: Some(opened), ..self }
     }
 
     /// Completes when the listener and all connections have closed, or the drain timeout has expired.
@@ -169,7 +173,7 @@ impl Clients {
         if let Some(opened) = self.opened.take() {
             opened.cancelled().await;
         }
-        let also = self.also.take().and_then(|l| match TcpListener::from_std(l) {
+        let also = self.second_listener.take().and_then(|l| match TcpListener::from_std(l) {
             Ok(listener) => Some(listener),
             Err(e) => {
                 tracing::error!(error = %e, "cannot serve clients at the second address");
@@ -180,14 +184,14 @@ impl Clients {
         let this = Rc::new(self);
         let mut end = pin!(async {
             this.shutdown.cancelled().await;
-            [Some(&listener), also.as_ref()].into_iter().flatten().for_each(take_no_more);
-            tokio::time::sleep(LAST_CONNECTIONS).await;
+            [Some(&listener), also.as_ref()].into_iter().flatten().for_each(drop_new_connections);
+            tokio::time::sleep(ACCEPT_GRACE).await;
         });
         loop {
             let stream = tokio::select! {
                 // Accept pending connections before closing the listener.
                 biased;
-                accepted = either(&listener, also.as_ref()) => match accepted {
+                accepted = accept_either(&listener, also.as_ref()) => match accepted {
                     Ok((stream, _)) => stream,
                     Err(e) => {
                         // Out of file descriptors, or the connection was aborted: neither stops the server.
@@ -211,42 +215,49 @@ impl Clients {
         // Its first call may be in flight. Wait and reject it, so that its outcome is not unknown.
         let too_late = async {
             self.shutdown.cancelled().await;
-            tokio::time::sleep(FIRST_BYTE_AT_END).await;
+            tokio::time::sleep(FIRST_BYTE_AT_SHUTDOWN).await;
         };
-        let crowded_out = self.silent.enter(self.admission.free());
+        let evicted = self.idle.enter(self.admission.free());
         let begun = tokio::select! {
             () = too_late => None,
-            _ = crowded_out => None,
-            begun = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.begin(stream)) => begun.ok().flatten(),
+            _ = evicted => None,
+            begun = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.negotiate(stream)) => begun.ok().flatten(),
         };
-        let Some((begun, shown)) = begun else { return };
+        let Some((begun, identity)) = begun else { return };
         // Only a connection that has sent something takes a slot.
-        let (share, closing) = (Share::new(&self.api.info().traffic.room), self.shutdown.child_token());
-        let Some(admitted) = self.admission.admit(&share, &closing).await else {
+        let (quota, closing) =
+            (ConnectionQuota::new(&self.api.info().traffic.memory_budget), self.shutdown.child_token());
+        let Some(admitted) = self.admission.admit(&quota, &closing).await else {
             let limit = self.admission.limit();
             return tracing::debug!(limit, "closed a client connection: connection limit reached");
         };
-        let mut front = self.front.clone();
-        front.shown = shown;
-        front.share = share;
-        front.opened_at = opened_at;
-        front.refused_above = (!admitted.is_served).then(|| self.admission.limit());
+        let mut router = self.router.clone();
+        router.identity = identity;
+        router.quota = quota;
+        router.opened_at = opened_at;
+        router.refused_above = (!admitted.is_served).then(|| self.admission.limit());
         let ended = match begun {
-            (Protocol::JsonRpc, stream) if front.shown != Shown::Plaintext => {
-                let posts =
-                    Posts { clients: &self, front: &front, event_loop: &event_loop, closing: &closing };
-                match limited(&admitted, &self.shutdown, &closing, posts.serve(stream)).await {
-                    Ok(Some(unusual)) => return self.hand_over(unusual, front, closing, (admitted, served)),
+            (Protocol::JsonRpc, stream) if router.identity != ClientIdentity::RejectedPlaintext => {
+                let posts = JsonRpcConnection {
+                    clients: &self,
+                    router: &router,
+                    event_loop: &event_loop,
+                    closing: &closing,
+                };
+                match with_close_deadline(&admitted, &self.shutdown, &closing, posts.serve(stream)).await {
+                    Ok(Some(unusual)) => {
+                        return self.spawn_http1(unusual, router, closing, (admitted, served));
+                    }
                     ended => ended.map(drop),
                 }
             }
             (Protocol::Http1 | Protocol::JsonRpc, stream) => {
-                return self.hand_over(stream, front, closing, (admitted, served));
+                return self.spawn_http1(stream, router, closing, (admitted, served));
             }
             (Protocol::Http2, stream) => {
-                let calls = Calls::new(Rc::clone(&self), front, event_loop, closing.clone());
+                let calls = Http2Connection::new(Rc::clone(&self), router, event_loop, closing.clone());
                 let connection = async { http2::serve(stream, calls).await.map_err(io::Error::other) };
-                limited(&admitted, &self.shutdown, &closing, connection).await
+                with_close_deadline(&admitted, &self.shutdown, &closing, connection).await
             }
         };
         if let Err(e) = ended {
@@ -255,30 +266,32 @@ impl Clients {
     }
 
     /// Performs the TLS handshake if the client starts one, then detects the protocol.
-    async fn begin(&self, socket: TcpStream) -> Option<((Protocol, Stream), Shown)> {
-        let (socket, shown) = match self.api.info().secure() {
-            None => (tls::Stream::Plain(socket), Shown::Nothing),
+    async fn negotiate(&self, socket: TcpStream) -> Option<((Protocol, ClientStream), ClientIdentity)> {
+        let (socket, identity) = match self.api.info().tls() {
+            None => (tls::MaybeTlsStream::Plain(socket), ClientIdentity::Anonymous),
             Some(secure) if tls::speaks_tls(&socket).await.ok()? => {
                 let (socket, names) = secure.accept_client(socket).await.ok()?;
-                (socket, names.map_or(Shown::Nothing, Shown::Certificate))
+                (socket, names.map_or(ClientIdentity::Anonymous, ClientIdentity::Certificate))
             }
-            Some(secure) if secure.accepts_plain() => (tls::Stream::Plain(socket), Shown::Nothing),
-            Some(_) => (tls::Stream::Plain(socket), Shown::Plaintext),
+            Some(secure) if secure.accepts_plain() => {
+                (tls::MaybeTlsStream::Plain(socket), ClientIdentity::Anonymous)
+            }
+            Some(_) => (tls::MaybeTlsStream::Plain(socket), ClientIdentity::RejectedPlaintext),
         };
-        let (protocol, mut stream) = Stream::begin(socket).await?;
+        let (protocol, mut stream) = ClientStream::detect(socket).await?;
         if protocol == Protocol::Http2 && self.api.info().drain.is_exiting() {
             refuse_unless_used(&mut stream).await?;
         }
-        Some(((protocol, stream), shown))
+        Some(((protocol, stream), identity))
     }
 
     /// Moves an HTTP/1.1 connection off the event loop's thread.
-    fn hand_over(
+    fn spawn_http1(
         &self,
-        stream: Stream,
-        front: Front,
+        stream: ClientStream,
+        router: Router,
         closing: CancellationToken,
-        held: (Admitted, Arc<DropGuard>),
+        held: (ConnectionPermit, Arc<DropGuard>),
     ) {
         let stream = match stream.into_parts() {
             Ok(parts) => parts,
@@ -286,9 +299,10 @@ impl Clients {
         };
         let (shutdown, drain) = (self.shutdown.clone(), self.api.info().drain.clone());
         task::spawn_on(&self.runtime, async move {
-            let connection =
-                async { http1::serve(Stream::from_parts(stream)?, front, drain, closing.clone()).await };
-            if let Err(e) = limited(&held.0, &shutdown, &closing, connection).await {
+            let connection = async {
+                http1::serve(ClientStream::from_parts(stream)?, router, drain, closing.clone()).await
+            };
+            if let Err(e) = with_close_deadline(&held.0, &shutdown, &closing, connection).await {
                 tracing::debug!(error = %e, "client connection closed");
             }
             drop(held);
@@ -297,8 +311,8 @@ impl Clients {
 }
 
 /// Runs a connection. One that is over the limit or was evicted is closed after [`REFUSAL_TIME`].
-async fn limited<T: Default>(
-    admitted: &Admitted,
+async fn with_close_deadline<T: Default>(
+    admitted: &ConnectionPermit,
     shutdown: &CancellationToken,
     closing: &CancellationToken,
     connection: impl Future<Output = io::Result<T>>,
@@ -315,7 +329,7 @@ async fn limited<T: Default>(
     };
     tokio::select! {
         biased;
-        () = task::seldom(too_late) => Ok(T::default()),
+        () = task::poll_when_woken(too_late) => Ok(T::default()),
         ended = connection => ended,
     }
 }
@@ -324,7 +338,7 @@ async fn limited<T: Default>(
 ///
 /// They reconnect right after GOAWAY, and send calls to every connection on which the server's SETTINGS have arrived. Without
 /// SETTINGS their attempt fails, and they use the other endpoints. A client that sends a request without waiting is served.
-async fn refuse_unless_used(stream: &mut Stream) -> Option<()> {
+async fn refuse_unless_used(stream: &mut ClientStream) -> Option<()> {
     if tokio::time::timeout(FIRST_REQUEST_AT_EXIT, stream.read_until_request()).await == Ok(true) {
         return Some(());
     }
@@ -336,7 +350,7 @@ async fn refuse_unless_used(stream: &mut Stream) -> Option<()> {
 
 /// Bytes reserved for requests and responses: a quarter of the limit, but no more than three of the longest values. On a small node
 /// up to a third, so that any value it could accept can be read.
-fn kept_for_clients(info: &ServerInfo) -> usize {
+fn client_reserve_bytes(info: &ServerInfo) -> usize {
     let longest = info.message_bytes_max();
     longest.min(info.memory_bytes_max / 3).max((info.memory_bytes_max / 4).min(3 * longest))
 }
@@ -346,7 +360,7 @@ fn kept_for_clients(info: &ServerInfo) -> usize {
 /// here or at another node.
 ///
 /// Source: Linux, "Linux Socket Filtering": a filter on a listening socket sees the TCP header first.
-fn take_no_more(listener: &TcpListener) {
+fn drop_new_connections(listener: &TcpListener) {
     const FLAGS: u32 = 13;
     const SYN: u32 = 2;
     let filter = [
@@ -361,7 +375,10 @@ fn take_no_more(listener: &TcpListener) {
 }
 
 /// Accepts the next connection on either listener.
-async fn either(listener: &TcpListener, also: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {
+async fn accept_either(
+    listener: &TcpListener,
+    also: Option<&TcpListener>,
+) -> io::Result<(TcpStream, SocketAddr)> {
     let Some(also) = also else { return listener.accept().await };
     tokio::select! {
         accepted = listener.accept() => accepted,

@@ -1,15 +1,15 @@
 //! Adapts this node to the `scalaris` crate, which serves JSON-RPC: core requests, virtual nodes and
 //! permissions.
 
-use crate::access::{Caller, Right};
+use crate::access::{Caller, Permission};
+use crate::error::Diagnostic;
+use crate::grpc::{Api, ApiError, ServerInfo, VALUES_BYTES_MAX, closed, failure, refusal, unexpected};
+use crate::handle::NodeHandle;
+use crate::http::{BODY_TIME_MAX, ClientBody, drain_request};
+use crate::memory_budget::ConnectionQuota;
+use crate::moment::Moment;
 use crate::offload;
 use crate::request_budget;
-use crate::error::Report;
-use crate::grpc::{Api, Problem, ServerInfo, VALUES_BYTES_MAX, closed, failure, refusal, unexpected};
-use crate::handle::NodeHandle;
-use crate::http::{BODY_TIME_MAX, ClientBody, request_drain};
-use crate::moment::Moment;
-use crate::memory_budget::Share;
 use crate::virtual_nodes::VirtualNodes;
 use bytes::Bytes;
 use core::time::Duration;
@@ -17,12 +17,12 @@ use dht::{Reply, Request as Ask};
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
-use scalaris::body::Kind;
+use scalaris::body::ContentKind;
 use scalaris::call::{Operation, VmCall};
 use scalaris::envelope::Error;
-use scalaris::error::Explained;
-use scalaris::fast_path::{Asked, Simple, asked};
-use scalaris::{Call, Facts, Page, Server};
+use scalaris::error::ApplicationError;
+use scalaris::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
+use scalaris::{Call, Page, ScalarisSettings, Server};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -35,21 +35,21 @@ const ENVELOPE_BYTES: usize = 128;
 
 /// How a request body is handled.
 #[allow(clippy::large_enum_variant, reason = "boxing would add an allocation to every fast-path call")]
-pub(crate) enum Taken<'a> {
+pub(crate) enum JsonRpcDispatch<'a> {
     /// The fast path: a single core request that the caller is authorized to make.
-    Simple(Simple, Ask),
+    FastPath(FastPathCall, Ask),
     /// A future that produces the response.
-    Other(LocalBoxFuture<'a, String>),
+    General(LocalBoxFuture<'a, String>),
 }
 
 /// A fast-path call with the core's reply.
-pub(crate) struct Replied {
-    pub(crate) call: Simple,
+pub(crate) struct CompletedCall {
+    pub(crate) call: FastPathCall,
     pub(crate) reply: Reply,
     pub(crate) took: Duration,
 }
 
-impl Replied {
+impl CompletedCall {
     pub(crate) fn value_bytes(&self) -> usize {
         if let Reply::Value { value: Some(value), .. } = &self.reply { value.as_bytes().len() } else { 0 }
     }
@@ -57,11 +57,11 @@ impl Replied {
 
 /// The JSON-RPC endpoints.
 #[derive(Debug)]
-pub(crate) struct JsonRpc(Server<Node>);
+pub(crate) struct JsonRpc(Server<ScalarisNode>);
 
 /// The node behind the endpoints, acting for one caller.
 #[derive(Clone, Debug)]
-struct Node {
+struct ScalarisNode {
     handle: NodeHandle,
     info: Arc<ServerInfo>,
 }
@@ -70,7 +70,7 @@ impl JsonRpc {
     /// The endpoints of the node behind `api`.
     pub(crate) fn new(api: &Api) -> JsonRpc {
         let info = api.info_shared();
-        let facts = Facts {
+        let facts = ScalarisSettings {
             version: info.version,
             overlay_addr: info.overlay_addr,
             client_addr: info.client_addr,
@@ -81,117 +81,123 @@ impl JsonRpc {
             body_bytes_max: info.jsonrpc_bytes_max,
             body_time_max: BODY_TIME_MAX,
         };
-        JsonRpc(Server::new(Node { handle: api.handle().clone(), info }, facts))
+        JsonRpc(Server::new(ScalarisNode { handle: api.handle().clone(), info }, facts))
     }
 
     /// A handle that acts with the permissions of `caller`.
     pub(crate) fn on_behalf_of(&self, caller: Caller) -> JsonRpc {
-        let Node { handle, info } = self.0.node();
-        JsonRpc(self.0.with(Node { handle: handle.on_behalf_of(caller), info: Arc::clone(info) }))
+        let ScalarisNode { handle, info } = self.0.node();
+        JsonRpc(self.0.with(ScalarisNode { handle: handle.on_behalf_of(caller), info: Arc::clone(info) }))
     }
 
     /// Parses a body posted to `page`, on the event loop's thread. Expensive work moves to `runtime`.
-    pub(crate) fn take<'a>(
+    pub(crate) fn dispatch<'a>(
         self: &Arc<Self>,
         runtime: &'a Handle,
         page: Page,
-        kind: Kind,
+        kind: ContentKind,
         body: &[u8],
-    ) -> Taken<'a> {
+    ) -> JsonRpcDispatch<'a> {
         let bytes = body.len();
-        let calls = match (bytes <= offload::TAKEN_APART_MAX).then(|| asked(page, kind, body)) {
-            Some(Asked::Simple(call, request)) if self.0.node().handle.caller().may_ask(&request).is_ok() => {
-                return Taken::Simple(call, request);
+        let calls = match (bytes <= offload::INLINE_PARSE_BYTES_MAX).then(|| parse_body(page, kind, body)) {
+            Some(ParsedRpcBody::FastPath(call, request))
+                if self.0.node().handle.caller().authorize_request(&request).is_ok() =>
+            {
+                return JsonRpcDispatch::FastPath(call, request);
             }
-            Some(Asked::Other(calls)) => calls,
-            Some(Asked::Simple(..)) | None => {
+            Some(ParsedRpcBody::Other(calls)) => calls,
+            Some(ParsedRpcBody::FastPath(..)) | None => {
                 let (this, body) = (Arc::clone(self), body.to_vec());
                 // The connection has one call at a time, so a quota for this call equals the connection's.
-                let lease = Share::new(&self.0.node().info.traffic.room).lease();
+                let reservation =
+                    ConnectionQuota::new(&self.0.node().info.traffic.memory_budget).new_reservation();
                 let answer = async move { this.0.answer_body(page, kind, &body).await };
-                return Taken::Other(here(runtime, request_budget::scope(lease, false, answer)));
+                return JsonRpcDispatch::General(start_inline(
+                    runtime,
+                    request_budget::scope(reservation, false, answer),
+                ));
             }
         };
         let this = Arc::clone(self);
-        Taken::Other(here(runtime, async move {
-            offload::convert(bytes).await;
+        JsonRpcDispatch::General(start_inline(runtime, async move {
+            offload::charge(bytes).await;
             this.0.answer_calls(calls).await
         }))
     }
 
     /// Writes the JSON response for a small reply to `out`.
-    pub(crate) fn tell(&self, replied: Replied, out: &mut String) {
-        self.0.answer_simple(replied.call, replied.reply, replied.took, out);
+    pub(crate) fn write_response(&self, replied: CompletedCall, out: &mut String) {
+        self.0.answer_fast_path(replied.call, replied.reply, replied.took, out);
     }
 
     /// Returns the JSON response for any reply. A large value is converted on `runtime`.
-    pub(crate) async fn told(self: Arc<Self>, runtime: &Handle, replied: Replied) -> String {
+    pub(crate) async fn build_response(self: Arc<Self>, runtime: &Handle, replied: CompletedCall) -> String {
         let bytes = replied.value_bytes();
-        let tell = move || {
+        let render = move || {
             let mut out = String::with_capacity(bytes + ENVELOPE_BYTES);
-            self.tell(replied, &mut out);
+            self.write_response(replied, &mut out);
             out
         };
-        if bytes <= offload::TAKEN_APART_MAX {
-            return tell();
+        if bytes <= offload::INLINE_PARSE_BYTES_MAX {
+            return render();
         }
-        here(runtime, offload::convert(bytes).map(|()| tell())).await
+        start_inline(runtime, offload::charge(bytes).map(|()| render())).await
     }
 
     /// Answers a request for `page`.
-    pub(crate) async fn answer(&self, page: Page, request: Request<ClientBody>) -> Response<Body> {
+    pub(crate) async fn handle(&self, page: Page, request: Request<ClientBody>) -> Response<Body> {
         let (head, mut body) = request.into_parts();
         let answer = self.0.answer(page, &head, &mut body).await;
-        lingering(whole(answer), body)
+        drain_request(full_response(answer), body)
     }
 }
 
-fn here(
+fn start_inline(
     runtime: &Handle,
     answer: impl Future<Output = String> + Send + 'static,
 ) -> LocalBoxFuture<'_, String> {
-    Box::pin(offload::answered_here(runtime, Box::pin(answer)))
+    Box::pin(offload::run_inline_first(runtime, Box::pin(answer)))
 }
 
 /// The response to a caller that is not authorized.
-pub(crate) fn refused(report: &Report) -> Response<Body> {
+pub(crate) fn refused(report: &Diagnostic) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::FORBIDDEN);
-    whole(scalaris::server::refusal(code, explained(report)))
+    full_response(scalaris::server::refusal(code, diagnostic_to_rpc(report)))
 }
 
-fn whole(answer: Response<String>) -> Response<Body> {
+fn full_response(answer: Response<String>) -> Response<Body> {
     answer.map(|text| Body::new(Full::new(Bytes::from(text))))
 }
 
-fn explained(report: &Report) -> Error {
-    let Report { code, message, cause, fix, .. } = report;
-    Explained { code: code.code, message, cause, fix, outcome: code.outcome.word() }.into()
+fn diagnostic_to_rpc(report: &Diagnostic) -> Error {
+    let Diagnostic { code, message, cause, fix, .. } = report;
+    ApplicationError { code: code.code, message, cause, fix, outcome: code.outcome.as_str() }.into()
 }
 
-fn problem(problem: &Problem) -> Error {
-    explained(problem.report())
+fn api_error_to_rpc(problem: &ApiError) -> Error {
+    diagnostic_to_rpc(problem.diagnostic())
 }
 
-impl scalaris::Node for Node {
+impl scalaris::Node for ScalarisNode {
     type Process = VirtualNodes;
 
     async fn submit(&self, request: Ask) -> Result<impl Future<Output = Result<Reply, Error>> + Send, Error> {
-        let pending = self.handle.submit(request).await.map_err(|c| problem(&closed(c)))?;
-        Ok(async { pending.answer().await.map_err(|c| problem(&closed(c))) })
+        let pending = self.handle.submit(request).await.map_err(|c| api_error_to_rpc(&closed(c)))?;
+        Ok(async { pending.answer().await.map_err(|c| api_error_to_rpc(&closed(c))) })
     }
 
     fn explain(&self, key: &str, reply: &Reply) -> Error {
         if let Reply::Failed(f) = reply {
-            return problem(&failure(f, key));
+            return api_error_to_rpc(&failure(f, key));
         }
         if let Reply::Refused { refusal: r, version, value } = reply {
-            return problem(&refusal(r, key, *version, value.as_ref()));
+            return api_error_to_rpc(&refusal(r, key, *version, value.as_ref()));
         }
-        problem(&unexpected(reply))
+        api_error_to_rpc(&unexpected(reply))
     }
 
-    fn admit(&self, call: &Call) -> Result<(), Error> {
-        let may = |right| self.handle.caller().may(right).map_err(|r| explained(&r));
+    fn authorize(&self, call: &Call) -> Result<(), Error> {
+        let may = |right| self.handle.caller().authorize(right).map_err(|r| diagnostic_to_rpc(&r));
         match call {
             Call::Nop
             | Call::Unknown
@@ -204,80 +210,80 @@ impl scalaris::Node for Node {
             // These commit one by one, so all of them are authorized before the first.
             Call::ReqListCommitEach(operations) => operations.iter().try_for_each(|(key, operation)| {
                 may(match operation {
-                    Operation::Read => Right::Read(key.as_bytes()),
-                    Operation::Edit(_) => Right::Write(key.as_bytes()),
+                    Operation::Read => Permission::Read(key.as_bytes()),
+                    Operation::Edit(_) => Permission::Write(key.as_bytes()),
                 })
             }),
-            Call::RangeRead { .. } | Call::RangeReadHere { .. } => may(Right::Read(&[])),
+            Call::RangeRead { .. } | Call::RangeReadHere { .. } => may(Permission::Read(&[])),
             Call::Vm(call) => may(match call {
                 VmCall::GetVersion
                 | VmCall::GetInfo
                 | VmCall::NumberOfNodes
                 | VmCall::GetNodes
-                | VmCall::GetOtherVms(_) => Right::Watch,
-                VmCall::AddNodes(_) => Right::Administer("add nodes"),
-                VmCall::ShutdownNodes(_) | VmCall::KillNodes(_) => Right::Administer("stop nodes"),
-                VmCall::ShutdownVm | VmCall::KillVm => Right::Administer("stop the process"),
+                | VmCall::GetOtherVms(_) => Permission::Watch,
+                VmCall::AddNodes(_) => Permission::Administer("add nodes"),
+                VmCall::ShutdownNodes(_) | VmCall::KillNodes(_) => Permission::Administer("stop nodes"),
+                VmCall::ShutdownVm | VmCall::KillVm => Permission::Administer("stop the process"),
             }),
             Call::GetReplicationFactor
             | Call::Monitor(_)
             | Call::GetRingSize { .. }
-            | Call::WaitForRingSize { .. } => may(Right::Watch),
-            Call::Benchmark(_) => may(Right::Administer("benchmark")),
+            | Call::WaitForRingSize { .. } => may(Permission::Watch),
+            Call::Benchmark(_) => may(Permission::Administer("benchmark")),
         }
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Error> {
-        request_budget::reserve(bytes).map_err(|report| explained(&report))
+        request_budget::reserve(bytes).map_err(|report| diagnostic_to_rpc(&report))
     }
 
     fn convert(&self, bytes: usize) -> impl Future<Output = ()> + Send {
-        offload::convert(bytes)
+        offload::charge(bytes)
     }
 
     fn convert_again(&self, n: usize) -> impl Future<Output = ()> + Send {
-        offload::convert_again(n)
+        offload::charge_repeated(n)
     }
 
     fn leave(&self) -> impl Future<Output = ()> + Send {
-        offload::leave()
+        offload::leave_event_loop()
     }
 
     fn seconds(&self) -> u64 {
-        Moment::now().stamp() / 1000
+        Moment::now().stable_unix_ms() / 1000
     }
 
     fn process(&self) -> Option<&Arc<VirtualNodes>> {
         self.info.virtual_nodes.as_ref()
     }
 
-    fn all_here(&self) -> Vec<Node> {
+    fn local_nodes(&self) -> Vec<ScalarisNode> {
         let others = self.process().map(|p| p.handles()).unwrap_or_default();
-        let node = |handle| Node { handle, info: Arc::clone(&self.info) };
+        let node = |handle| ScalarisNode { handle, info: Arc::clone(&self.info) };
         core::iter::once(self.clone()).chain(others.into_iter().map(node)).collect()
     }
 
     /// If this node uses TLS, the caller's token is never sent in plaintext.
-    fn ask_process(
+    fn forward_to_process(
         &self,
         client_addr: SocketAddr,
         page: Page,
         body: String,
         bytes_max: usize,
     ) -> impl Future<Output = Option<Vec<u8>>> + Send + use<> {
-        let who = self.handle.caller().token().map(|t| format!("Authorization: Bearer {t}\r\n"));
+        let authorization = self.handle.caller().token().map(|t| format!("Authorization: Bearer {t}\r\n"));
         let request = format!(
             "POST {} HTTP/1.1\r\nHost: {client_addr}\r\n{}Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
             page.path(),
-            who.unwrap_or_default(),
+            authorization.unwrap_or_default(),
             body.len()
         );
-        let secure = self.info.secure().cloned();
+        let secure = self.info.tls().cloned();
         async move {
             let socket = TcpStream::connect(client_addr).await.ok()?;
             let mut stream = match secure {
                 Some(secure) => secure.connect(client_addr, socket).await.ok()?,
-                None => tls::Stream::Plain(socket),
+                None => tls::MaybeTlsStream::Plain(socket),
             };
             stream.write_all(request.as_bytes()).await.ok()?;
             let mut answer = Vec::new();

@@ -4,8 +4,6 @@
 
 pub mod access;
 mod allocator;
-mod offload;
-mod request_budget;
 mod buffer;
 pub mod collections;
 pub mod dashboard;
@@ -21,20 +19,22 @@ pub mod identity;
 mod jsonrpc;
 mod listen;
 pub mod logging;
+mod memory_budget;
 pub mod metrics;
 mod moment;
 mod notify;
+mod offload;
 pub mod peer;
-mod slot_ranges;
-mod memory_budget;
+mod request_budget;
 pub mod run;
 pub mod run_error;
 pub mod secure;
 pub mod seeds;
 pub mod serve;
+mod slot_ranges;
 mod task;
 pub mod traces;
 pub mod virtual_nodes;
 mod welcome;
 
-pub use base::{config, error, status, load, services, signals, text};
+pub use base::{config, error, load, services, signals, status, text};

@@ -1,8 +1,8 @@
 //! Finding and binding the addresses of a node.
 
-use crate::config::Picked;
+use crate::config::AutoAddress;
 use crate::dns;
-use crate::run::{CLIENT_PORT, Listen, Settings};
+use crate::run::{CLIENT_PORT, Listen, RunSettings};
 use crate::run_error::RunError;
 use crate::seeds::{HostPort, resolve};
 use core::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    pub(crate) async fn open(settings: &Settings) -> Result<Sockets, RunError> {
+    pub(crate) async fn open(settings: &RunSettings) -> Result<Sockets, RunError> {
         let at = match (settings.listen, settings.advertise) {
             // A separate address is advertised, so the bind address may be a wildcard.
             (Listen::At(at), Some(_)) => at,
@@ -60,9 +60,9 @@ impl Sockets {
 }
 
 /// The address at which others reach a listener; port 0 stands for the one that is bound.
-fn advertised(bound: SocketAddr, told: Option<SocketAddr>) -> SocketAddr {
+fn advertised(bound: SocketAddr, configured: Option<SocketAddr>) -> SocketAddr {
     let port = |a: SocketAddr| if a.port() == 0 { bound.port() } else { a.port() };
-    told.map_or(bound, |a| SocketAddr::new(a.ip(), port(a)))
+    configured.map_or(bound, |a| SocketAddr::new(a.ip(), port(a)))
 }
 
 fn local_addr(listener: &TcpListener) -> Result<SocketAddr, RunError> {
@@ -80,14 +80,14 @@ async fn overlay_address(
             Err(RunError::NotAdvertisable { addr })
         }
         Listen::At(addr) => Ok(addr),
-        Listen::Auto { port } if join.is_empty() => Ok(say(Picked::alone(), port)),
+        Listen::Auto { port } if join.is_empty() => Ok(log_picked(AutoAddress::without_seed(), port)),
         Listen::Auto { port } => {
             let began = Instant::now();
             loop {
                 let (seeds, mut reasons) = resolve(join).await;
                 for seed in &seeds {
-                    match Picked::towards(*seed) {
-                        Ok(picked) => return Ok(say(picked, port)),
+                    match AutoAddress::towards(*seed) {
+                        Ok(picked) => return Ok(log_picked(picked, port)),
                         Err(e) => reasons.push(format!("no route to {seed}: {e}")),
                     }
                 }
@@ -105,8 +105,8 @@ async fn overlay_address(
     }
 }
 
-fn say(picked: Picked, port: u16) -> SocketAddr {
-    info!(address = %picked.ip, why = %picked.why, "selected the overlay address automatically");
+fn log_picked(picked: AutoAddress, port: u16) -> SocketAddr {
+    info!(address = %picked.ip, why = %picked.reason, "selected the overlay address automatically");
     SocketAddr::new(picked.ip, port)
 }
 

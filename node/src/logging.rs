@@ -3,12 +3,12 @@
 mod rate_limit;
 mod tail;
 
-pub use base::log_filter::{LogSettings, OWN, START, filter};
-pub use tail::Tail;
+pub use base::log_filter::{LogSettings, OWN_CRATES, STARTUP_TARGET, filter};
+pub use tail::LogTail;
 
-use rate_limit::Flood;
+use rate_limit::LogRateLimiter;
 
-use crate::welcome::IN_TERMINAL_ELSEWHERE;
+use crate::welcome::HIDDEN_IN_TERMINAL;
 use std::io::IsTerminal;
 use tracing::Metadata;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
@@ -18,7 +18,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 /// Lines buffered for writing; further lines are dropped.
-const LINES_WAITING_MAX: usize = 8192;
+const BUFFERED_LINES_MAX: usize = 8192;
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
@@ -49,15 +49,15 @@ pub enum LogError {
 
 /// Initializes logging. Returns the buffer of recent lines, and a guard that flushes the log when dropped.
 /// Lines that cannot be written, or not fast enough, are dropped, so logging never blocks the node.
-pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(Tail, WorkerGuard), LogError> {
+pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, WorkerGuard), LogError> {
     let filter: Targets = settings.filter.parse().map_err(|e: ParseError| LogError::Filter {
         filter: settings.filter.clone(),
         cause: e.to_string(),
     })?;
     let is_terminal = std::io::stderr().is_terminal();
     let (writer, guard) =
-        NonBlockingBuilder::default().buffered_lines_limit(LINES_WAITING_MAX).finish(std::io::stderr());
-    let is_shown = move |m: &Metadata<'_>| !is_terminal || !IN_TERMINAL_ELSEWHERE.contains(&m.target());
+        NonBlockingBuilder::default().buffered_lines_limit(BUFFERED_LINES_MAX).finish(std::io::stderr());
+    let is_shown = move |m: &Metadata<'_>| !is_terminal || !HIDDEN_IN_TERMINAL.contains(&m.target());
     let builder = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(writer.with_filter(is_shown))
@@ -70,7 +70,7 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(Tail, WorkerGu
         LogFormat::Text => false,
         LogFormat::Json => true,
     };
-    let tail = Tail::default();
+    let tail = LogTail::default();
     let done = if is_json {
         builder
             .json()
@@ -78,13 +78,13 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(Tail, WorkerGu
             .finish()
             .with(filter)
             .with(tail.clone())
-            .with(Flood::default())
+            .with(LogRateLimiter::default())
             .try_init()
     } else {
-        builder.finish().with(filter).with(tail.clone()).with(Flood::default()).try_init()
+        builder.finish().with(filter).with(tail.clone()).with(LogRateLimiter::default()).try_init()
     };
     done.map_err(|_| LogError::Twice)?;
-    for remark in &settings.remarks {
+    for remark in &settings.warnings {
         tracing::warn!("{remark}");
     }
     Ok((tail, guard))

@@ -8,7 +8,7 @@
 //!    connection that holds nothing may take all that is left.
 //! 2. Reads are still served when data fills the memory, because data may not use the client reserve.
 
-use crate::error::{self, Report, size_text};
+use crate::error::{self, Diagnostic, size_text};
 use bytes::Bytes;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -18,31 +18,31 @@ const SMALL_BYTES: usize = 1 << 10;
 
 /// A node's memory limit and current usage.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct MemoryBudget {
     /// The limit for stored data and reservations together.
     limit: AtomicUsize,
     /// Bytes available for reservations however much data is stored.
-    least: AtomicUsize,
+    client_reserve: AtomicUsize,
     data: AtomicUsize,
     held: AtomicUsize,
 }
 
-impl Default for Room {
-    fn default() -> Room {
+impl Default for MemoryBudget {
+    fn default() -> MemoryBudget {
         let of = AtomicUsize::new;
-        Room { limit: of(usize::MAX), least: of(0), data: of(0), held: of(0) }
+        MemoryBudget { limit: of(usize::MAX), client_reserve: of(0), data: of(0), held: of(0) }
     }
 }
 
-impl Room {
+impl MemoryBudget {
     /// Sets the total limit, and the part of it that is reserved for clients.
-    pub(crate) fn set(&self, limit: usize, least: usize) {
+    pub(crate) fn set(&self, limit: usize, client_reserve: usize) {
         self.limit.store(limit, Ordering::Relaxed);
-        self.least.store(least, Ordering::Relaxed);
+        self.client_reserve.store(client_reserve, Ordering::Relaxed);
     }
 
     /// Updates the size of the stored data.
-    pub(crate) fn note_data(&self, bytes: usize) {
+    pub(crate) fn set_data_bytes(&self, bytes: usize) {
         self.data.store(bytes, Ordering::Relaxed);
     }
 
@@ -52,46 +52,46 @@ impl Room {
     }
 
     /// Bytes unavailable for data: the current reservations, and at least the client reserve.
-    pub(crate) fn beside_data(&self) -> usize {
-        self.held().max(self.least.load(Ordering::Relaxed))
+    pub(crate) fn external_bytes(&self) -> usize {
+        self.held().max(self.client_reserve.load(Ordering::Relaxed))
     }
 
     /// Bytes that further requests and responses may use.
     pub(crate) fn available(&self) -> usize {
-        self.all().saturating_sub(self.held())
+        self.capacity().saturating_sub(self.held())
     }
 
-    fn all(&self) -> usize {
+    fn capacity(&self) -> usize {
         let beside_data =
             self.limit.load(Ordering::Relaxed).saturating_sub(self.data.load(Ordering::Relaxed));
-        beside_data.max(self.least.load(Ordering::Relaxed))
+        beside_data.max(self.client_reserve.load(Ordering::Relaxed))
     }
 }
 
 /// One connection's share of the memory budget.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Share(Arc<Part>);
+pub(crate) struct ConnectionQuota(Arc<QuotaState>);
 
 #[derive(Debug, Default)]
-struct Part {
-    room: Arc<Room>,
+struct QuotaState {
+    budget: Arc<MemoryBudget>,
     held: AtomicUsize,
     /// A call has started since the last idle check.
     is_used: AtomicBool,
 }
 
-impl Share {
-    pub(crate) fn new(room: &Arc<Room>) -> Share {
-        Share(Arc::new(Part { room: Arc::clone(room), ..Part::default() }))
+impl ConnectionQuota {
+    pub(crate) fn new(budget: &Arc<MemoryBudget>) -> ConnectionQuota {
+        ConnectionQuota(Arc::new(QuotaState { budget: Arc::clone(budget), ..QuotaState::default() }))
     }
 
-    fn take(&self, bytes: usize) -> Result<(), Full> {
-        let Part { room, held, .. } = &*self.0;
+    fn take(&self, bytes: usize) -> Result<(), QuotaExceeded> {
+        let QuotaState { budget, held, .. } = &*self.0;
         let mine = held.load(Ordering::Relaxed);
-        let left = room.all().saturating_sub(room.held().saturating_sub(mine));
+        let left = budget.capacity().saturating_sub(budget.held().saturating_sub(mine));
         let most = if mine == 0 { left } else { left / 2 };
         if mine.saturating_add(bytes) > most {
-            return Err(Full { mine, bytes, most });
+            return Err(QuotaExceeded { mine, bytes, most });
         }
         self.add(bytes);
         Ok(())
@@ -99,21 +99,21 @@ impl Share {
 
     fn add(&self, bytes: usize) {
         self.0.held.fetch_add(bytes, Ordering::Relaxed);
-        self.0.room.held.fetch_add(bytes, Ordering::Relaxed);
+        self.0.budget.held.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.0.held.fetch_sub(bytes, Ordering::Relaxed);
-        self.0.room.held.fetch_sub(bytes, Ordering::Relaxed);
+        self.0.budget.held.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// An empty reservation that can grow.
-    pub(crate) fn lease(&self) -> Lease {
-        Lease(Arc::new(Held { share: self.of_call(), bytes: AtomicUsize::new(0) }))
+    pub(crate) fn new_reservation(&self) -> Reservation {
+        Reservation(Arc::new(ReservationState { quota: self.for_call(), bytes: AtomicUsize::new(0) }))
     }
 
     /// A clone for one call. The connection counts as busy while it exists.
-    pub(crate) fn of_call(&self) -> Share {
+    pub(crate) fn for_call(&self) -> ConnectionQuota {
         self.0.is_used.store(true, Ordering::Relaxed);
         self.clone()
     }
@@ -124,27 +124,27 @@ impl Share {
     }
 
     /// Reserves `bytes` without checking the limit, for memory that is used regardless.
-    pub(crate) fn hold(&self, bytes: usize) -> Lease {
-        let lease = self.lease();
+    pub(crate) fn force_reserve(&self, bytes: usize) -> Reservation {
+        let reservation = self.new_reservation();
         self.add(bytes);
-        lease.0.bytes.store(bytes, Ordering::Relaxed);
-        lease
+        reservation.0.bytes.store(bytes, Ordering::Relaxed);
+        reservation
     }
 
     /// Reserves memory for a response before it is built; `None` if it is too small to count.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<Option<Lease>, Report> {
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, Diagnostic> {
         if bytes <= SMALL_BYTES {
             return Ok(None);
         }
-        let lease = self.lease();
-        lease.take(bytes).map_err(|full| full.answer())?;
-        Ok(Some(lease))
+        let reservation = self.new_reservation();
+        reservation.take(bytes).map_err(|full| full.response_error())?;
+        Ok(Some(reservation))
     }
 
     /// Counts a response until it has been sent or its connection has closed.
-    pub(crate) fn keep(&self, bytes: Bytes) -> Result<Bytes, Report> {
+    pub(crate) fn account(&self, bytes: Bytes) -> Result<Bytes, Diagnostic> {
         Ok(match self.reserve(bytes.len())? {
-            Some(lease) => lease.kept_with(bytes),
+            Some(reservation) => reservation.attach_to(bytes),
             None => bytes,
         })
     }
@@ -152,62 +152,62 @@ impl Share {
 
 /// Reserved bytes, released when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Lease(Arc<Held>);
+pub(crate) struct Reservation(Arc<ReservationState>);
 
 #[derive(Debug)]
-struct Held {
-    share: Share,
+struct ReservationState {
+    quota: ConnectionQuota,
     bytes: AtomicUsize,
 }
 
-impl Lease {
+impl Reservation {
     /// Reserves more memory for a request, if the quota allows it.
-    pub(crate) fn grow(&self, bytes: usize) -> Result<(), Report> {
-        self.take(bytes).map_err(|full| full.request())
+    pub(crate) fn grow(&self, bytes: usize) -> Result<(), Diagnostic> {
+        self.take(bytes).map_err(|full| full.request_error())
     }
 
     /// Reserves more memory for building a response, if the quota allows it.
-    pub(crate) fn grow_answer(&self, bytes: usize) -> Result<(), Report> {
-        if bytes <= SMALL_BYTES { Ok(()) } else { self.take(bytes).map_err(|full| full.answer()) }
+    pub(crate) fn grow_for_response(&self, bytes: usize) -> Result<(), Diagnostic> {
+        if bytes <= SMALL_BYTES { Ok(()) } else { self.take(bytes).map_err(|full| full.response_error()) }
     }
 
     /// Ties the reservation to the lifetime of `bytes`.
-    pub(crate) fn kept_with(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Kept { bytes, _lease: self })
+    pub(crate) fn attach_to(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(AccountedBytes { bytes, _reservation: self })
     }
 
-    fn take(&self, bytes: usize) -> Result<(), Full> {
-        self.0.share.take(bytes)?;
+    fn take(&self, bytes: usize) -> Result<(), QuotaExceeded> {
+        self.0.quota.take(bytes)?;
         self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 }
 
-impl Drop for Held {
+impl Drop for ReservationState {
     fn drop(&mut self) {
-        self.share.give_back(self.bytes.load(Ordering::Relaxed));
+        self.quota.release(self.bytes.load(Ordering::Relaxed));
     }
 }
 
-struct Kept {
+struct AccountedBytes {
     bytes: Bytes,
-    _lease: Lease,
+    _reservation: Reservation,
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for AccountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// A reservation would exceed the connection's quota.
-struct Full {
+struct QuotaExceeded {
     mine: usize,
     bytes: usize,
     most: usize,
 }
 
-impl Full {
+impl QuotaExceeded {
     fn cause(&self) -> String {
         let text = |n: usize| size_text(u64::try_from(n).unwrap_or(u64::MAX));
         let (mine, bytes, most) = (text(self.mine), text(self.bytes), text(self.most));
@@ -216,9 +216,9 @@ impl Full {
         )
     }
 
-    fn request(&self) -> Report {
+    fn request_error(&self) -> Diagnostic {
         let fix = "send less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
-        Report::new(
+        Diagnostic::new(
             error::REQUESTS_FULL,
             "not enough memory to read the request; nothing was done",
             self.cause(),
@@ -226,11 +226,11 @@ impl Full {
         )
     }
 
-    fn answer(&self) -> Report {
-        let message =
-            "not enough memory for the response, because earlier ones are unread; a write may have been applied";
-        let fix = "read the pending responses, request less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
-        Report::new(error::ANSWERS_FULL, message, self.cause(), fix)
+    fn response_error(&self) -> Diagnostic {
+        let message = "not enough memory for the response, because earlier ones are unread; a write may have been applied";
+        let fix =
+            "read the pending responses, request less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
+        Diagnostic::new(error::ANSWERS_FULL, message, self.cause(), fix)
     }
 }
 
@@ -238,37 +238,37 @@ impl Full {
 mod tests {
     use super::*;
 
-    fn room(limit: usize, least: usize) -> Arc<Room> {
-        let room = Arc::new(Room::default());
-        room.set(limit, least);
-        room
+    fn budget_of(limit: usize, client_reserve: usize) -> Arc<MemoryBudget> {
+        let budget = Arc::new(MemoryBudget::default());
+        budget.set(limit, client_reserve);
+        budget
     }
 
     #[test]
-    fn nobody_takes_what_the_next_one_needs_and_all_comes_back() {
-        let room = room(1 << 20, 0);
-        let shares: Vec<Share> = (0..5).map(|_| Share::new(&room)).collect();
+    fn every_connection_gets_memory_and_all_is_released() {
+        let budget = budget_of(1 << 20, 0);
+        let shares: Vec<ConnectionQuota> = (0..5).map(|_| ConnectionQuota::new(&budget)).collect();
         let mut kept = Vec::new();
-        for share in &shares {
+        for quota in &shares {
             let before = kept.len();
-            while let Ok(bytes) = share.keep(Bytes::from(vec![7; 2048])) {
+            while let Ok(bytes) = quota.account(Bytes::from(vec![7; 2048])) {
                 kept.push(bytes);
             }
             assert!(kept.len() > before, "there is something left for each");
         }
-        assert!(room.held() <= 1 << 20 && kept.iter().all(|b| b[..] == [7; 2048]));
+        assert!(budget.held() <= 1 << 20 && kept.iter().all(|b| b[..] == [7; 2048]));
         drop(kept);
-        assert_eq!(room.held(), 0);
-        assert!(shares[0].keep(Bytes::from(vec![0; 1 << 20])).is_ok(), "one may have it all");
+        assert_eq!(budget.held(), 0);
+        assert!(shares[0].account(Bytes::from(vec![0; 1 << 20])).is_ok(), "one may have it all");
     }
 
     #[test]
-    fn where_data_fill_the_memory_a_read_is_answered_still() {
-        let room = room(1 << 20, 100 << 10);
-        room.note_data(1 << 20);
-        let share = Share::new(&room);
-        let lease = share.lease();
-        assert!(lease.grow(100 << 10).is_ok() && lease.grow(1).is_err());
-        assert!(share.keep(Bytes::from_static(b"small")).is_ok());
+    fn reads_are_served_when_data_fills_the_memory() {
+        let budget = budget_of(1 << 20, 100 << 10);
+        budget.set_data_bytes(1 << 20);
+        let quota = ConnectionQuota::new(&budget);
+        let reservation = quota.new_reservation();
+        assert!(reservation.grow(100 << 10).is_ok() && reservation.grow(1).is_err());
+        assert!(quota.account(Bytes::from_static(b"small")).is_ok());
     }
 }

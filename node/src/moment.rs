@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Peers may report events from before this machine booted, so the origin is one year before boot.
-const BEFORE_START: u64 = 365 * 86_400_000;
+const PRE_BOOT_OFFSET_MS: u64 = 365 * 86_400_000;
 
 /// Milliseconds since one year before boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +19,7 @@ pub(crate) struct Moment(u64);
 
 /// The wall clock, in milliseconds since the Unix epoch.
 #[allow(clippy::disallowed_methods, reason = "for display only; no decision depends on it")]
-fn clock() -> u64 {
+fn wall_clock_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
@@ -29,7 +29,7 @@ impl Moment {
     pub(crate) fn now() -> Moment {
         let t = clock_gettime(ClockId::Boottime);
         let milliseconds = t.tv_sec.saturating_mul(1000).saturating_add(t.tv_nsec / 1_000_000);
-        Moment(BEFORE_START + u64::try_from(milliseconds).unwrap_or(0))
+        Moment(PRE_BOOT_OFFSET_MS + u64::try_from(milliseconds).unwrap_or(0))
     }
 
     /// The moment `milliseconds` earlier.
@@ -48,19 +48,19 @@ impl Moment {
     }
 
     /// Milliseconds since the origin that all moments share.
-    pub(crate) fn count(self) -> u64 {
+    pub(crate) fn monotonic_ms(self) -> u64 {
         self.0
     }
 
     /// Unix time in milliseconds, according to the current wall clock.
-    pub(crate) fn time(self) -> u64 {
-        clock().saturating_sub(self.age())
+    pub(crate) fn unix_ms(self) -> u64 {
+        wall_clock_ms().saturating_sub(self.age())
     }
 
     /// Unix time in milliseconds, with the clock offset fixed at first use: stable and monotonic.
-    pub(crate) fn stamp(self) -> u64 {
+    pub(crate) fn stable_unix_ms(self) -> u64 {
         static ORIGIN: OnceLock<u64> = OnceLock::new();
-        ORIGIN.get_or_init(|| clock().saturating_sub(Moment::now().0)).saturating_add(self.0)
+        ORIGIN.get_or_init(|| wall_clock_ms().saturating_sub(Moment::now().0)).saturating_add(self.0)
     }
 }
 
@@ -73,8 +73,11 @@ mod tests {
         let now = Moment::now();
         let then = now.before(60_000);
         assert!(then < now && then.until(now) == 60_000 && then.age() >= 60_000);
-        assert!(clock().abs_diff(then.time()) < 61_000 && clock().abs_diff(then.time()) >= 60_000);
-        assert_eq!(now.stamp() - then.stamp(), 60_000);
-        assert!(now.stamp().abs_diff(clock()) < 1000);
+        assert!(
+            wall_clock_ms().abs_diff(then.unix_ms()) < 61_000
+                && wall_clock_ms().abs_diff(then.unix_ms()) >= 60_000
+        );
+        assert_eq!(now.stable_unix_ms() - then.stable_unix_ms(), 60_000);
+        assert!(now.stable_unix_ms().abs_diff(wall_clock_ms()) < 1000);
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn ready(clients: SocketAddr) -> String {
 }
 
 /// Sends `state` if `NOTIFY_SOCKET` is set.
-pub(crate) fn tell(state: &str) {
+pub(crate) fn send_state(state: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|s| !s.is_empty())
         && let Err(e) = send(&socket, state)
     {
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_is_told_at_a_path_and_at_a_name() {
+    fn notifies_over_path_and_abstract_sockets() {
         let name = format!("kvnode-notify-{}", std::process::id());
         let path = std::env::temp_dir().join(&name);
         assert_eq!(

@@ -12,8 +12,8 @@
 //!    poll, so it never holds one while it waits for something else.
 
 use crate::allocator::reclaim_freed_blocks;
-use crate::error::Report;
-use crate::grpc::{Problem, TRANSACTION_BYTES_MAX};
+use crate::error::Diagnostic;
+use crate::grpc::{ApiError, TRANSACTION_BYTES_MAX};
 use crate::http::ClientBody;
 use bytes::Bytes;
 use core::cell::Cell;
@@ -24,13 +24,13 @@ use core::pin::{Pin, pin};
 use core::task::{Context, Poll, Waker, ready};
 use core::time::Duration;
 use dht::Reply;
-use dht::collections::Looked;
+use dht::collections::QueryResult;
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
 use std::sync::LazyLock;
 use std::thread::available_parallelism;
-use store::{Edited, Value};
+use store::{EditResult, Value};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tonic::Status;
 use tonic::body::Body;
@@ -38,7 +38,7 @@ use tonic::body::Body;
 /// A call that converts more than this is offloaded.
 const LARGE_BYTES: usize = 256 << 10;
 /// Lists, objects and numbers up to this size are parsed on the event loop's thread: about 1 ms of work.
-pub(crate) const TAKEN_APART_MAX: usize = 16 << 10;
+pub(crate) const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 /// Idle time after which a blocking thread exits. Memory that it allocated and other threads freed stays
 /// resident until it allocates again or exits.
 pub(crate) const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
@@ -49,15 +49,15 @@ const UNCOUNTED_BYTES: usize = 4 << 10;
 
 /// Per-call state that decides whether the call is offloaded.
 #[derive(Default)]
-struct Work {
+struct ConversionCost {
     /// The bytes to convert that are known so far.
     bytes: Cell<usize>,
     /// Whether the current poll is offloaded.
-    is_aside: Cell<bool>,
+    is_offloaded: Cell<bool>,
 }
 
 tokio::task_local! {
-    static WORK: Work;
+    static WORK: ConversionCost;
 }
 
 thread_local! {
@@ -68,12 +68,12 @@ thread_local! {
 }
 
 /// Marks the current thread as the event loop's, so that large calls move off it.
-pub(crate) fn keep_this_thread_free() {
+pub(crate) fn mark_event_loop_thread() {
     IS_KEPT_FREE.set(true);
 }
 
 /// Moves the current call off the event loop's thread, whatever its size.
-pub(crate) async fn leave() {
+pub(crate) async fn leave_event_loop() {
     let mut is_first = true;
     poll_fn(|_| {
         if IS_KEPT_FREE.get() && core::mem::take(&mut is_first) {
@@ -85,108 +85,108 @@ pub(crate) async fn leave() {
     .await;
 }
 
-fn so_far() -> usize {
+fn charged_bytes() -> usize {
     WORK.try_with(|w| w.bytes.get()).unwrap_or(0)
 }
 
 /// Whether the call is large and not offloaded yet. Several sub-futures of a call may run in one poll, and
 /// any of them may have pushed it over the threshold.
-fn is_in_the_way() -> bool {
-    let most = if IS_KEPT_FREE.get() { TAKEN_APART_MAX } else { LARGE_BYTES };
-    WORK.try_with(|w| w.bytes.get() > most && !w.is_aside.get()).unwrap_or(false)
+fn needs_offload() -> bool {
+    let most = if IS_KEPT_FREE.get() { INLINE_PARSE_BYTES_MAX } else { LARGE_BYTES };
+    WORK.try_with(|w| w.bytes.get() > most && !w.is_offloaded.get()).unwrap_or(false)
 }
 
-fn count(bytes: usize) {
+fn add_cost(bytes: usize) {
     // Work outside of a call is not counted.
     let _ = WORK.try_with(|w| w.bytes.set(w.bytes.get().saturating_add(bytes)));
 }
 
 /// Await this before converting `bytes`. If they make the call large, it resumes offloaded.
-pub(crate) async fn convert(bytes: usize) {
-    count(bytes);
-    while is_in_the_way() {
+pub(crate) async fn charge(bytes: usize) {
+    add_cost(bytes);
+    while needs_offload() {
         tokio::task::yield_now().await;
     }
 }
 
 /// Like [`charge`], before each of `n` operations converts everything that was charged so far.
-pub(crate) async fn convert_again(n: usize) {
-    convert(so_far().saturating_mul(n)).await;
+pub(crate) async fn charge_repeated(n: usize) {
+    charge(charged_bytes().saturating_mul(n)).await;
 }
 
 /// The bytes of a core reply that need converting.
-pub(crate) fn size(reply: &Reply) -> usize {
+pub(crate) fn conversion_bytes(reply: &Reply) -> usize {
     // Strings and bytes are copied without conversion.
     let of = |v: &Value| if matches!(v.type_name(), "string" | "bytes") { 0 } else { v.as_bytes().len() };
     match reply {
         Reply::Value { value, .. } | Reply::Changed { value, .. } | Reply::Refused { value, .. } => {
             value.as_ref().map_or(0, of)
         }
-        Reply::Transacted(done) => done.results.iter().map(size).sum(),
-        Reply::Scanned { held, .. } => held.iter().map(|h| of(&h.value)).sum(),
-        Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, Edited::size_bytes),
-        Reply::Looked(looked) => looked.as_ref().as_ref().map_or(0, Looked::size_bytes),
+        Reply::Transacted(done) => done.results.iter().map(conversion_bytes).sum(),
+        Reply::Scanned { keys: held, .. } => held.iter().map(|h| of(&h.value)).sum(),
+        Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
+        Reply::Queried(looked) => looked.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         Reply::Ok
         | Reply::Failed(_)
         | Reply::Status(_)
-        | Reply::Insight(_)
+        | Reply::Stats(_)
         | Reply::Inspected(_)
-        | Reply::Listed(_)
+        | Reply::Collections(_)
         | Reply::Members(_)
         | Reply::Ring(_)
         | Reply::Located(_)
-        | Reply::Salvaged(_)
+        | Reply::Recovered(_)
         | Reply::Dissolved(_)
         | Reply::Left { .. } => 0,
     }
 }
 
 /// The number of permits in use, and the calls that wait for one.
-struct Turns {
+struct OffloadSlots {
     taken: usize,
     waiting: Vec<Waker>,
 }
 
-static TURNS: Mutex<Turns> = Mutex::new(Turns { taken: 0, waiting: Vec::new() });
-static TURNS_MAX: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(1, NonZero::get));
+static SLOTS: Mutex<OffloadSlots> = Mutex::new(OffloadSlots { taken: 0, waiting: Vec::new() });
+static SLOTS_MAX: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(1, NonZero::get));
 
 /// Permission to poll one large call.
-struct Turn;
+struct OffloadPermit;
 
-impl Turn {
-    fn poll_take(context: &Context<'_>) -> Poll<Turn> {
-        let mut turns = TURNS.lock();
-        if turns.taken < *TURNS_MAX {
-            turns.taken += 1;
-            return Poll::Ready(Turn);
+impl OffloadPermit {
+    fn poll_take(context: &Context<'_>) -> Poll<OffloadPermit> {
+        let mut slots = SLOTS.lock();
+        if slots.taken < *SLOTS_MAX {
+            slots.taken += 1;
+            return Poll::Ready(OffloadPermit);
         }
-        if !turns.waiting.iter().any(|w| w.will_wake(context.waker())) {
-            turns.waiting.push(context.waker().clone());
+        if !slots.waiting.iter().any(|w| w.will_wake(context.waker())) {
+            slots.waiting.push(context.waker().clone());
         }
         Poll::Pending
     }
 }
 
-impl Drop for Turn {
+impl Drop for OffloadPermit {
     fn drop(&mut self) {
-        let mut turns = TURNS.lock();
-        turns.taken -= 1;
-        let waiting = core::mem::take(&mut turns.waiting);
-        drop(turns);
+        let mut slots = SLOTS.lock();
+        slots.taken -= 1;
+        let waiting = core::mem::take(&mut slots.waiting);
+        drop(slots);
         // Wake all: a single waker might belong to a call that is no longer polled.
         waiting.into_iter().for_each(Waker::wake);
     }
 }
 
 /// Polls a large call or its response body once a permit is available.
-fn aside<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+fn poll_offloaded<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
     if IS_KEPT_FREE.get() {
         HAS_TO_LEAVE.set(true);
         return Poll::Pending;
     }
-    let _turn = ready!(Turn::poll_take(context));
+    let _permit = ready!(OffloadPermit::poll_take(context));
     reclaim_freed_blocks();
-    if has_threads() { tokio::task::block_in_place(|| poll(context)) } else { poll(context) }
+    if is_multi_threaded() { tokio::task::block_in_place(|| poll(context)) } else { poll(context) }
 }
 
 /// Whether even copying this many bytes is too slow for the event loop's thread.
@@ -195,13 +195,13 @@ pub(crate) fn is_large(bytes: usize) -> bool {
 }
 
 /// Whether a reply is too expensive to convert on the event loop's thread.
-pub(crate) fn is_much(reply: &Reply) -> bool {
+pub(crate) fn is_expensive(reply: &Reply) -> bool {
     let copied = if let Reply::Value { value: Some(value), .. } = reply { value.as_bytes().len() } else { 0 };
-    is_large(copied) || size(reply) > TAKEN_APART_MAX
+    is_large(copied) || conversion_bytes(reply) > INLINE_PARSE_BYTES_MAX
 }
 
 /// Encodes or decodes `bytes` of peer traffic, on a blocking thread if that is large.
-pub(crate) async fn convert_at_once<T: Send + 'static>(
+pub(crate) async fn run_blocking_if_large<T: Send + 'static>(
     bytes: usize,
     convert: impl FnOnce() -> T + Send + 'static,
 ) -> T {
@@ -223,17 +223,17 @@ pub(crate) async fn convert_at_once<T: Send + 'static>(
 }
 
 /// `block_in_place` needs the multi-threaded runtime.
-fn has_threads() -> bool {
+fn is_multi_threaded() -> bool {
     Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
 /// Polls a call, offloaded if it is large.
 fn poll_call<F: Future>(call: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
-    if !is_in_the_way() {
+    if !needs_offload() {
         return call.poll(context);
     }
-    let note = |is_aside| WORK.with(|w| w.is_aside.set(is_aside));
-    aside(context, |context| {
+    let note = |is_offloaded| WORK.with(|w| w.is_offloaded.set(is_offloaded));
+    poll_offloaded(context, |context| {
         note(true);
         let polled = call.poll(context);
         note(false);
@@ -242,25 +242,25 @@ fn poll_call<F: Future>(call: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F:
 }
 
 /// Runs a call, and offloads it once it becomes large.
-pub(crate) async fn answered<F>(answer: F) -> Result<Response<Body>, Infallible>
+pub(crate) async fn run_call<F>(answer: F) -> Result<Response<Body>, Infallible>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     let counted = async {
         let mut answer = pin!(answer);
         let response = poll_fn(|context| poll_call(answer.as_mut(), context)).await?;
-        Ok(if is_in_the_way() { response.map(|body| Body::new(Large(body))) } else { response })
+        Ok(if needs_offload() { response.map(|body| Body::new(OffloadedBody(body))) } else { response })
     };
-    WORK.scope(Work::default(), counted).await
+    WORK.scope(ConversionCost::default(), counted).await
 }
 
 /// Runs a call on the event loop's thread while it is small, then moves it to `runtime`.
-pub(crate) async fn answered_here<F>(runtime: &Handle, mut answer: Pin<Box<F>>) -> F::Output
+pub(crate) async fn run_inline_first<F>(runtime: &Handle, mut answer: Pin<Box<F>>) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
 {
     let counted = poll_fn(move |context| poll_call(answer.as_mut(), context));
-    let mut answer = Box::pin(WORK.scope(Work::default(), counted));
+    let mut answer = Box::pin(WORK.scope(ConversionCost::default(), counted));
     let here = poll_fn(|context| match answer.as_mut().poll(context) {
         Poll::Ready(response) => Poll::Ready(Some(response)),
         Poll::Pending if HAS_TO_LEAVE.take() => Poll::Ready(None),
@@ -268,12 +268,12 @@ where
     });
     match here.await {
         Some(response) => response,
-        None => elsewhere(runtime, answer).await,
+        None => run_on(runtime, answer).await,
     }
 }
 
 /// Runs a future on `runtime` and awaits its output.
-pub(crate) async fn elsewhere<F>(runtime: &Handle, answer: F) -> F::Output
+pub(crate) async fn run_on<F>(runtime: &Handle, answer: F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
 {
@@ -288,9 +288,9 @@ where
 }
 
 /// The response body of a large call. tonic encodes lazily, so polling the body is offloaded too.
-struct Large(Body);
+struct OffloadedBody(Body);
 
-impl HttpBody for Large {
+impl HttpBody for OffloadedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -302,7 +302,7 @@ impl HttpBody for Large {
             // The call has returned to the event loop's thread with a finished response.
             return Pin::new(&mut self.0).poll_frame(context);
         }
-        aside(context, |context| Pin::new(&mut self.0).poll_frame(context))
+        poll_offloaded(context, |context| Pin::new(&mut self.0).poll_frame(context))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -316,20 +316,20 @@ impl HttpBody for Large {
 
 /// A gRPC request body. tonic decodes a message as soon as its last frame arrives, so that frame of a large
 /// message is held back until the call is offloaded.
-pub(crate) struct Asked {
+pub(crate) struct GrpcRequestBody {
     body: ClientBody,
     framing: Framing,
     held: Option<Frame<Bytes>>,
 }
 
-impl Asked {
-    pub(crate) fn new(body: ClientBody) -> Asked {
-        Asked { body, framing: Framing::default(), held: None }
+impl GrpcRequestBody {
+    pub(crate) fn new(body: ClientBody) -> GrpcRequestBody {
+        GrpcRequestBody { body, framing: Framing::default(), held: None }
     }
 
     /// Reserves memory for each message as soon as its length is known, because tonic allocates that length at once. Returns the
     /// length of the messages that `data` completes.
-    fn admit(&mut self, data: &[u8]) -> Result<usize, Report> {
+    fn admit(&mut self, data: &[u8]) -> Result<usize, Diagnostic> {
         let body = &self.body;
         self.framing.advance(data, |length| {
             let copies = match length {
@@ -342,7 +342,7 @@ impl Asked {
             if is_large(length) {
                 reclaim_freed_blocks();
             }
-            body.lease().map_or(Ok(()), |lease| lease.grow(copies * length))
+            body.reservation().map_or(Ok(()), |lease| lease.grow(copies * length))
         })
     }
 }
@@ -390,7 +390,7 @@ impl Framing {
     }
 }
 
-impl HttpBody for Asked {
+impl HttpBody for GrpcRequestBody {
     type Data = Bytes;
     type Error = <ClientBody as HttpBody>::Error;
 
@@ -406,11 +406,11 @@ impl HttpBody for Asked {
             other => return Poll::Ready(other),
         };
         match frame.data_ref().map_or(Ok(0), |data| self.admit(data)) {
-            Err(report) => return Poll::Ready(Some(Err(Box::new(Status::from(Problem::from(report)))))),
+            Err(report) => return Poll::Ready(Some(Err(Box::new(Status::from(ApiError::from(report)))))),
             Ok(0) => {}
             Ok(completed_bytes) => {
-                count(completed_bytes);
-                if is_in_the_way() {
+                add_cost(completed_bytes);
+                if needs_offload() {
                     self.held = Some(frame);
                     context.waker().wake_by_ref();
                     return Poll::Pending;
@@ -436,10 +436,10 @@ mod tests {
     use std::sync::mpsc;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_go_on_while_a_large_call_is_converted() {
+    async fn other_tasks_run_while_a_large_call_is_converted() {
         let (told, hears) = mpsc::channel();
-        let call = tokio::spawn(answered(async move {
-            convert(LARGE_BYTES + 1).await;
+        let call = tokio::spawn(run_call(async move {
+            charge(LARGE_BYTES + 1).await;
             let other = tokio::spawn(async move { told.send(()) });
             // Blocks the only worker thread until the other task has run.
             assert_eq!(hears.recv_timeout(Duration::from_secs(10)), Ok(()));
@@ -450,19 +450,19 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn as_many_large_calls_as_there_are_processors_convert_at_once_and_all_end() {
+    async fn large_calls_are_limited_to_one_per_cpu_and_all_finish() {
         static NOW: AtomicUsize = AtomicUsize::new(0);
         async fn part() {
-            convert(LARGE_BYTES + 1).await;
-            assert!(!is_in_the_way());
-            assert!(NOW.fetch_add(1, Ordering::SeqCst) < *TURNS_MAX);
+            charge(LARGE_BYTES + 1).await;
+            assert!(!needs_offload());
+            assert!(NOW.fetch_add(1, Ordering::SeqCst) < *SLOTS_MAX);
             std::thread::sleep(Duration::from_millis(2));
             NOW.fetch_sub(1, Ordering::SeqCst);
             // The call holds no permit while it sleeps.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let calls = (0..4 * *TURNS_MAX).map(|_| {
-            tokio::spawn(answered(async move {
+        let calls = (0..4 * *SLOTS_MAX).map(|_| {
+            tokio::spawn(run_call(async move {
                 tokio::join!(part(), part(), part());
                 Ok(Response::new(Body::empty()))
             }))

@@ -4,58 +4,58 @@
 //! is about to build something much larger than those bytes reserves it first, and fails the call if the
 //! budget is exhausted. Reservations last until the call is answered.
 
-use crate::error::Report;
+use crate::error::Diagnostic;
 use crate::grpc::CONFLICT_VALUE_BYTES_MAX;
-use crate::memory_budget::{Lease, Room, Share};
+use crate::memory_budget::{ConnectionQuota, MemoryBudget, Reservation};
 use dht::Reply;
-use dht::collections::View;
+use dht::collections::QueryData;
 use proto::client_api::wire_tree_bytes;
 use scalaris::scan::{self, Array};
 use std::sync::Arc;
-use store::collection::{Done, Item, Revision, TxnDone};
+use store::collection::{CollectionItem, RevisionEvents, TxnOpResult, TxnResult};
 
 /// A text request is copied this often after it was received: into one buffer, into parsed strings, and into a value.
 const TEXT_COPIES: usize = 3;
 
-struct Call {
-    lease: Lease,
+struct CallBudget {
+    reservation: Reservation,
     /// Whether values in the core's replies become trees of `kvnode.v1.Value`. Other protocols write them without a tree.
     builds_value_trees: bool,
 }
 
 tokio::task_local! {
-    static CALL: Call;
+    static CALL: CallBudget;
 }
 
 /// Runs a call whose allocations are added to `reservation`.
 pub(crate) fn scope<F: Future>(
-    lease: Lease,
+    reservation: Reservation,
     builds_value_trees: bool,
     call: F,
 ) -> impl Future<Output = F::Output> {
-    CALL.scope(Call { lease, builds_value_trees }, call)
+    CALL.scope(CallBudget { reservation, builds_value_trees }, call)
 }
 
 /// Runs a decoder with a budget of its own, outside of any node.
-pub(crate) fn within<T>(bytes: usize, decode: impl FnOnce() -> T) -> T {
-    let room = Arc::new(Room::default());
+pub(crate) fn with_limit<T>(bytes: usize, decode: impl FnOnce() -> T) -> T {
+    let budget = Arc::new(MemoryBudget::default());
     // A connection gets half.
-    room.set(2 * bytes, 0);
-    let lease = Share::new(&room).hold(1);
-    CALL.sync_scope(Call { lease, builds_value_trees: false }, decode)
+    budget.set(2 * bytes, 0);
+    let reservation = ConnectionQuota::new(&budget).force_reserve(1);
+    CALL.sync_scope(CallBudget { reservation, builds_value_trees: false }, decode)
 }
 
 /// Reserves memory for decoding the current call's request.
-pub(crate) fn reserve(bytes: usize) -> Result<(), Report> {
+pub(crate) fn reserve(bytes: usize) -> Result<(), Diagnostic> {
     if bytes == 0 {
         return Ok(());
     }
     // The node's own requests run outside of any call.
-    CALL.try_with(|call| call.lease.grow(bytes)).unwrap_or(Ok(()))
+    CALL.try_with(|call| call.reservation.grow(bytes)).unwrap_or(Ok(()))
 }
 
 /// Reserves memory for the copies of a request in a text encoding.
-pub(crate) fn reserve_text(bytes: usize) -> Result<(), Report> {
+pub(crate) fn reserve_text(bytes: usize) -> Result<(), Diagnostic> {
     reserve(if bytes < scan::SCANNED_BYTES_MIN { 0 } else { bytes.saturating_mul(TEXT_COPIES) })
 }
 
@@ -74,14 +74,14 @@ pub(crate) fn scan_json(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) ->
 }
 
 /// Reserves memory for building the current call's response.
-pub(crate) fn reserve_answer(bytes: usize) -> Result<(), Report> {
-    CALL.try_with(|call| call.lease.grow_answer(bytes)).unwrap_or(Ok(()))
+pub(crate) fn reserve_response(bytes: usize) -> Result<(), Diagnostic> {
+    CALL.try_with(|call| call.reservation.grow_for_response(bytes)).unwrap_or(Ok(()))
 }
 
 /// Reserves memory for turning `reply` into the current call's response.
-pub(crate) fn reserve_reply(reply: &Reply) -> Result<(), Report> {
-    let reserve = |call: &Call| match call.builds_value_trees {
-        true => call.lease.grow_answer(reply_tree_bytes(reply)),
+pub(crate) fn reserve_reply(reply: &Reply) -> Result<(), Diagnostic> {
+    let reserve = |call: &CallBudget| match call.builds_value_trees {
+        true => call.reservation.grow_for_response(reply_tree_bytes(reply)),
         false => Ok(()),
     };
     CALL.try_with(reserve).unwrap_or(Ok(()))
@@ -97,9 +97,9 @@ pub(crate) fn reply_tree_bytes(reply: &Reply) -> usize {
         done.results.iter().map(reply_tree_bytes).sum()
     } else if let Reply::Edited(edited) = reply {
         edited.iter().flat_map(|e| &e.txn).map(txn_tree_bytes).sum()
-    } else if let Reply::Looked(looked) = reply
+    } else if let Reply::Queried(looked) = reply
         && let Ok(looked) = looked.as_ref()
-        && let View::Page(page) = &looked.view
+        && let QueryData::Page(page) = &looked.data
     {
         items_tree_bytes(&page.items)
     } else {
@@ -108,20 +108,20 @@ pub(crate) fn reply_tree_bytes(reply: &Reply) -> usize {
 }
 
 /// The same for the events of a watch.
-pub(crate) fn revision_tree_bytes(revision: &Revision) -> usize {
-    revision.events.iter().map(|e| items_tree_bytes([&e.now]) + items_tree_bytes(&e.before)).sum()
+pub(crate) fn revision_tree_bytes(revision: &RevisionEvents) -> usize {
+    revision.events.iter().map(|e| items_tree_bytes([&e.current]) + items_tree_bytes(&e.previous)).sum()
 }
 
-fn txn_tree_bytes(txn: &TxnDone) -> usize {
-    let of = |done: &Done| match done {
-        Done::Range(ranged) => items_tree_bytes(&ranged.items),
-        Done::Put { before } => items_tree_bytes(before),
-        Done::Deleted { before, .. } => items_tree_bytes(before),
-        Done::Txn(nested) => txn_tree_bytes(nested),
+fn txn_tree_bytes(txn: &TxnResult) -> usize {
+    let of = |done: &TxnOpResult| match done {
+        TxnOpResult::Range(ranged) => items_tree_bytes(&ranged.items),
+        TxnOpResult::Put { previous: before } => items_tree_bytes(before),
+        TxnOpResult::Deleted { previous: before, .. } => items_tree_bytes(before),
+        TxnOpResult::Txn(nested) => txn_tree_bytes(nested),
     };
     txn.results.iter().map(of).sum()
 }
 
-fn items_tree_bytes<'a>(items: impl IntoIterator<Item = &'a Item>) -> usize {
+fn items_tree_bytes<'a>(items: impl IntoIterator<Item = &'a CollectionItem>) -> usize {
     items.into_iter().flat_map(|item| &item.value).map(wire_tree_bytes).sum()
 }

@@ -8,30 +8,31 @@
 mod gate;
 mod settings;
 
-pub use settings::{Listen, Settings};
+pub use settings::{Listen, RunSettings};
 
 use crate::collections::Collections;
 use crate::config::reachable;
 use crate::dashboard::Journal;
-use crate::event_loop::{self, Begin, Clock, Running};
+use crate::event_loop::{self, Clock, LoopSetup, LoopThread};
 use crate::grpc::ServerInfo;
 use crate::handle::NodeHandle;
-use crate::http::{Clients, Drain};
+use crate::http::{ClientServer, Drain};
 use crate::listen::Sockets;
-use crate::logging::START;
+use crate::logging::STARTUP_TARGET;
 use crate::notify;
 use crate::peer::{PACKETS_FIX, Peers};
 use crate::run_error::RunError;
-use crate::secure::Secure;
+use crate::secure::NodeTls;
 use crate::seeds::{HostPort, StartRequest, start_and_resolve};
 use crate::signals::{StopSignal, StopSignals};
 use crate::traces::{TraceSettings, Tracer};
-use crate::virtual_nodes::{Spec, VirtualNodes};
+use crate::virtual_nodes::{VirtualNodeSpec, VirtualNodes};
 use crate::welcome;
 use core::time::Duration;
-use dht::api::Weakness;
+use dht::api::Degradation;
 use dht::message::JoinRefusal;
 use dht::{DhtNode, Event, Reply, Request};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use ring::{NodeId, NodeRef};
 use std::net::{IpAddr, SocketAddr};
@@ -60,30 +61,30 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(9600);
 const DRAIN_MIN: Duration = Duration::from_millis(100);
 
 /// How long client calls in flight may take when the ring is dissolved.
-const DRAIN_ANEW: Duration = Duration::from_millis(500);
+const DRAIN_BEFORE_RESTART: Duration = Duration::from_millis(500);
 
 /// How a node ended.
 #[derive(Debug)]
-pub enum End {
+pub enum RunOutcome {
     /// Exit with this code immediately, without waiting for remaining tasks.
     Exit(u8),
     /// The node's ring was dissolved in favour of another. Stop all tasks and restart with these settings.
-    Anew(Box<Settings>),
+    Restart(Box<RunSettings>),
 }
 
 /// Runs a node until a signal stops it or its ring is dissolved.
-pub async fn run(settings: Settings) -> Result<End, RunError> {
+pub async fn run(settings: RunSettings) -> Result<RunOutcome, RunError> {
     let mut signals = StopSignals::new().map_err(|e| RunError::Internal { cause: e.to_string() })?;
     let prepared = tokio::select! {
-        prepared = Process::start(settings) => prepared?,
-        signal = signals.next() => return Ok(End::Exit(signal.exit_code())),
+        prepared = NodeProcess::start(settings) => prepared?,
+        signal = signals.next() => return Ok(RunOutcome::Exit(signal.exit_code())),
     };
     prepared.supervise(signals).await
 }
 
 /// A started node, with its tasks and event stream.
-struct Process {
-    settings: Settings,
+struct NodeProcess {
+    settings: RunSettings,
     node: NodeRef,
     client_addr: SocketAddr,
     /// Where clients on this machine reach it.
@@ -98,28 +99,39 @@ struct Process {
     dns_failures: Arc<Mutex<Vec<String>>>,
     denied: Option<String>,
     /// A member of the ring to join after a restart, once this node has abandoned its own.
-    given_up_for: Option<SocketAddr>,
+    rejoin_at: Option<SocketAddr>,
     virtual_nodes: Arc<VirtualNodes>,
     /// The event loop's thread.
-    running: Running,
+    running: LoopThread,
     /// Background tasks. Dropping the set aborts them.
     tasks: JoinSet<Result<(), RunError>>,
     clients: JoinSet<()>,
 }
 
-impl Process {
-    async fn start(mut settings: Settings) -> Result<Process, RunError> {
-        settings.peers.secure = settings.security.clone().map(Secure::load).transpose()?;
-        settings.peers = settings.peers.clone().within(settings.core.memory_bytes_max);
+/// Logs the banner, and a warning if a client port is exposed without authentication.
+fn announce(
+    settings: &RunSettings,
+    node: NodeRef,
+    client_addr: SocketAddr,
+    clients_bound: SocketAddr,
+    etcd: Option<&tokio::net::TcpListener>,
+) {
+    let clients = settings.access.exposure(clients_bound);
+    banner(settings, node, client_addr, &clients.sentence);
+    let etcd = etcd.and_then(|listener| listener.local_addr().ok()).map(|at| settings.access.exposure(at));
+    if let Some(exposed) = [Some(clients), etcd].into_iter().flatten().find(|e| e.is_warning) {
+        warn!("{}", exposed.sentence);
+    }
+}
+
+impl NodeProcess {
+    async fn start(mut settings: RunSettings) -> Result<NodeProcess, RunError> {
+        settings.peers.secure = settings.security.clone().map(NodeTls::load).transpose()?;
+        settings.peers = settings.peers.clone().for_memory_limit(settings.core.memory_bytes_max);
         let Sockets { overlay, bound, addr, clients: client_listener, clients_bound, client_addr, etcd, dns } =
             Sockets::open(&settings).await?;
-        let node = NodeRef { id: draw_node_id()?, addr };
-        let open = settings.access.openness(clients_bound);
-        banner(&settings, node, client_addr, &open.sentence);
-        let also = etcd.as_ref().and_then(|e| e.local_addr().ok()).map(|at| settings.access.openness(at));
-        if let Some(open) = [Some(open), also].into_iter().flatten().find(|o| o.is_loud) {
-            warn!("{}", open.sentence);
-        }
+        let node = NodeRef { id: random_node_id()?, addr };
+        announce(&settings, node, client_addr, clients_bound, etcd.as_ref());
 
         let (handle, calls) = NodeHandle::channel(CALLS_WAITING_MAX);
         let (events_in, events) = mpsc::channel(EVENTS_WAITING_MAX);
@@ -139,7 +151,7 @@ impl Process {
         };
         // The client side: gRPC, HTTP and the dashboard begin here.
         let journal = Journal::default();
-        let virtual_nodes = VirtualNodes::new(Spec {
+        let virtual_nodes = VirtualNodes::new(VirtualNodeSpec {
             overlay: addr,
             client: client_addr,
             core: settings.core.clone(),
@@ -166,13 +178,12 @@ impl Process {
         };
         let drain = info.drain.clone();
         let internal = |e: std::io::Error| RunError::Internal { cause: e.to_string() };
-        let answering = Clients::new(handle.clone(), info, shutdown.clone()).map_err(internal)?;
-        let answering = answering.also_at(etcd).map_err(internal)?;
-        let opened = gate::opens(start.may_create, answering.first_read(), &shutdown);
-        let answering = answering.accepting_after(opened.clone());
+        let server = ClientServer::new(handle.clone(), info, shutdown.clone()).map_err(internal)?;
+        let opened = gate::opens(start.may_create, server.first_read(), &shutdown);
+        let server = server.with_second_listener(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
-        clients.spawn(answering.ended());
-        let running = event_loop::start(Begin {
+        clients.spawn(server.ended());
+        let running = event_loop::start(LoopSetup {
             core: Box::new(core),
             clock,
             peers: Arc::clone(&peers),
@@ -180,7 +191,7 @@ impl Process {
             events: events_in,
             tracer,
             overlay: Some(overlay),
-            clients: Some((client_listener, answering)),
+            clients: Some((client_listener, server)),
         })
         .map_err(internal)?;
         let mut tasks = JoinSet::new();
@@ -192,11 +203,8 @@ impl Process {
             });
         }
         let resolving = start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures));
-        tasks.spawn(async move {
-            resolving.await;
-            Ok(())
-        });
-        Ok(Process {
+        tasks.spawn(resolving.map(Ok));
+        Ok(NodeProcess {
             settings,
             node,
             client_addr,
@@ -210,7 +218,7 @@ impl Process {
             joined,
             dns_failures,
             denied: None,
-            given_up_for: None,
+            rejoin_at: None,
             virtual_nodes,
             running,
             tasks,
@@ -218,20 +226,20 @@ impl Process {
         })
     }
 
-    async fn supervise(mut self, mut signals: StopSignals) -> Result<End, RunError> {
+    async fn supervise(mut self, mut signals: StopSignals) -> Result<RunOutcome, RunError> {
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
         let join_timeout = self.settings.join_timeout;
         let mut join_deadline = Instant::now() + join_timeout.unwrap_or_default();
         loop {
-            if let Some(at) = self.given_up_for {
-                return Ok(self.begin_anew(at).await);
+            if let Some(at) = self.rejoin_at {
+                return Ok(self.restart(at).await);
             }
             let is_joined = *self.joined.borrow();
             tokio::select! {
-                signal = signals.next() => return Ok(End::Exit(self.leave(signal, signals).await)),
+                signal = signals.next() => return Ok(RunOutcome::Exit(self.leave(signal, signals).await)),
                 () = virtual_nodes.asked_to_stop() => {
                     info!("a client requested shutdown with shutdown_vm");
-                    return Ok(End::Exit(self.leave(StopSignal::Terminate, signals).await));
+                    return Ok(RunOutcome::Exit(self.leave(StopSignal::Terminate, signals).await));
                 }
                 event = self.events.recv() => match event {
                     Some(event) => {
@@ -270,18 +278,18 @@ impl Process {
     }
 
     fn on_event(&mut self, event: Event) -> Result<(), RunError> {
-        self.journal.note(&event);
+        self.journal.record(&event);
         match event {
-            Event::Joined { ring, is_creator } => {
+            Event::Joined { ring, is_founder: is_creator } => {
                 self.joined.send_replace(true);
                 let (hosts, leave_timeout) = (self.settings.join.len(), self.settings.leave_timeout);
                 tracing::debug!(hosts, ?leave_timeout, "number of join hosts and leave timeout");
-                notify::tell(&notify::ready(self.client_addr_here));
+                notify::send_state(&notify::ready(self.client_addr_here));
                 let role = if is_creator { "creator" } else { "member" };
                 let client = self.client_addr;
                 let next = format!("kvnode --endpoint {client} status");
                 info!(target: welcome::SERVING, ring = %ring, role, clients = %client, next, "joined the ring and serving");
-                welcome::serving(&welcome::Facts {
+                welcome::serving(&welcome::WelcomeInfo {
                     overlay: self.node.addr,
                     clients: client,
                     replication_factor: self.settings.core.replication_factor,
@@ -289,21 +297,21 @@ impl Process {
                     ca_file: self.settings.security.as_ref().and_then(|s| s.files.ca.clone()),
                 });
             }
-            Event::FoundedAnew { ring, nodes } => {
+            Event::Rebootstrapped { ring, nodes } => {
                 let members = nodes.len() + 1;
                 info!(ring = %ring, members, "no node had any of the ring's data: bootstrapped it again with the nodes present");
             }
-            Event::BeginsAnew { at } => {
+            Event::RestartRequired { at } => {
                 info!(at = %at, "restarting as a new node to rejoin a ring that it left while that ring was empty");
-                self.given_up_for = Some(at);
+                self.rejoin_at = Some(at);
             }
-            Event::Dissolved { ring } => {
+            Event::EmptyRingAbandoned { ring } => {
                 self.joined.send_replace(false);
                 info!(ring = %ring, "abandoned an empty ring to join another");
             }
-            Event::RingGivenUp { ring, other, at } => {
+            Event::RingDissolved { ring, other, at } => {
                 warn!(ring = %ring, other = %other, at = %at, "ring dissolved by command: discarding its data to join another ring");
-                self.given_up_for = Some(at);
+                self.rejoin_at = Some(at);
             }
             Event::JoinDenied { by, refusal } => self.on_denied(by, refusal)?,
             Event::ForeignRing { by, ring } => {
@@ -312,10 +320,10 @@ impl Process {
             }
             Event::MemberUp(node) => info!(member = %node, "member is up"),
             Event::MemberSuspected(node) => warn!(member = %node, "member is not responding"),
-            Event::MemberWeak(node, Weakness::Slow) => {
+            Event::MemberDegraded(node, Degradation::Slow) => {
                 warn!(member = %node, "member is much slower than the others and leads no partitions; give it more CPU")
             }
-            Event::MemberWeak(node, Weakness::SmallPackets(size)) => {
+            Event::MemberDegraded(node, Degradation::SmallPackets(size)) => {
                 warn!(member = %node, fix = PACKETS_FIX, "only packets up to {size} bytes pass to this member; it leads no partitions")
             }
             Event::MemberDead(node) => warn!(member = %node, "member is considered dead"),
@@ -324,7 +332,7 @@ impl Process {
                 info!(member = %node, "member is permanently gone: another process now has its address")
             }
             Event::Replaced { by } => return Err(RunError::Replaced { by }),
-            Event::Salvaged { partition, lineage, keys } => {
+            Event::PartitionRecovered { partition, recovery_epoch: lineage, keys } => {
                 warn!(partition = %partition, lineage, keys, "forced recovery of a partition without a quorum from its remaining data");
             }
         }
@@ -361,19 +369,22 @@ impl Process {
 
     /// Stops a node that has abandoned its ring, and returns the settings for joining the other one. The old
     /// join addresses may belong to the abandoned ring, so they are replaced.
-    async fn begin_anew(mut self, at: SocketAddr) -> End {
+    async fn restart(mut self, at: SocketAddr) -> RunOutcome {
         if !self.peers.flushed(FLUSH_TIMEOUT).await {
-            warn!(messages = self.peers.waiting(), "not all members were notified; they may keep the old ring");
+            warn!(
+                messages = self.peers.waiting(),
+                "not all members were notified; they may keep the old ring"
+            );
         }
         self.shutdown.cancel();
         let drained = async { while self.clients.join_next().await.is_some() {} };
-        if timeout(DRAIN_ANEW, drained).await.is_err() {
+        if timeout(DRAIN_BEFORE_RESTART, drained).await.is_err() {
             info!("aborted client calls in flight");
         }
         // The restarted node needs the ports.
         self.running.stop().await;
         let join = vec![HostPort { host: at.ip().to_string(), port: at.port() }];
-        End::Anew(Box::new(Settings { join, create: false, ..self.settings }))
+        RunOutcome::Restart(Box::new(RunSettings { join, create: false, ..self.settings }))
     }
 
     /// Whether this node is the ring's last member, as far as it knows.
@@ -384,7 +395,7 @@ impl Process {
 
     /// Hands over the replicas and returns the exit code. A second signal exits immediately.
     async fn leave(mut self, signal: StopSignal, mut signals: StopSignals) -> u8 {
-        notify::tell(notify::STOPPING);
+        notify::send_state(notify::STOPPING);
         let began = Instant::now();
         let handle = self.handle.clone();
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
@@ -457,7 +468,7 @@ fn tracer(traces: &TraceSettings, node: NodeRef, clock: Clock, peers: &Peers) ->
     Tracer::start(traces, node, clock.now(), random()?, traffic).map_err(|cause| RunError::Internal { cause })
 }
 
-fn banner(settings: &Settings, node: NodeRef, client: SocketAddr, access: &str) {
+fn banner(settings: &RunSettings, node: NodeRef, client: SocketAddr, access: &str) {
     let own = node.addr;
     let is_own =
         |h: &HostPort| h.port == own.port() && h.host.parse::<IpAddr>().is_ok_and(|ip| ip == own.ip());
@@ -473,7 +484,7 @@ fn banner(settings: &Settings, node: NodeRef, client: SocketAddr, access: &str) 
     let version = env!("CARGO_PKG_VERSION");
     let scheme = if settings.security.is_some() { "https" } else { "http" };
     let clients = format!("{scheme}://{client}");
-    info!(target: START, version, node = %node.id, overlay = %own, clients, role, access, "kvnode starts");
+    info!(target: STARTUP_TARGET, version, node = %node.id, overlay = %own, clients, role, access, "kvnode starts");
 }
 
 fn host_names(hosts: &[HostPort]) -> String {
@@ -488,7 +499,7 @@ fn random() -> Result<u64, RunError> {
     getrandom::u64().map_err(|e| RunError::Internal { cause: format!("no random numbers: {e}") })
 }
 
-fn draw_node_id() -> Result<NodeId, RunError> {
+fn random_node_id() -> Result<NodeId, RunError> {
     loop {
         let id = NodeId(random()?);
         if id != NodeId::ANY {

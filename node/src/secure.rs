@@ -6,14 +6,14 @@
 
 use crate::identity::CertificateNames;
 use crate::task;
-pub use base::security::{Accepts, Security};
+pub use base::security::{TlsMode, TlsSettings};
 use core::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tls::{Certificate, ClientConfig, Contents, Credentials, ServerConfig, Stream};
+use tls::{Certificate, ClientConfig, Contents, Credentials, MaybeTlsStream, ServerConfig};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 /// How often the files are checked for changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a handshake may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Seconds before the certificate's expiry from which a warning is logged once a day.
@@ -41,10 +41,10 @@ struct Configs {
 }
 
 impl Configs {
-    fn new(credentials: &Credentials, accepts: Accepts) -> Result<Configs, tls::Error> {
+    fn new(credentials: &Credentials, accepts: TlsMode) -> Result<Configs, tls::Error> {
         credentials.check_node()?;
         Ok(Configs {
-            for_clients: credentials.for_clients(accepts == Accepts::ClientCertificates)?,
+            for_clients: credentials.for_clients(accepts == TlsMode::ClientCertificates)?,
             for_nodes: credentials.for_nodes()?,
             to_nodes: credentials.to_node(&[])?,
             own: credentials.own().cloned(),
@@ -54,30 +54,34 @@ impl Configs {
 
 /// This node's TLS state.
 #[derive(Debug)]
-pub struct Secure {
-    security: Security,
-    present: RwLock<Arc<Configs>>,
+pub struct NodeTls {
+    security: TlsSettings,
+    current: RwLock<Arc<Configs>>,
     runtime: Handle,
     /// When a client's failed handshake was last logged, by error code.
     warned_at: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
-impl Secure {
+impl NodeTls {
     /// Loads the files. The calling runtime will run the handshakes and reload the files when they change.
-    pub fn load(security: Security) -> Result<Arc<Secure>, tls::Error> {
+    pub fn load(security: TlsSettings) -> Result<Arc<NodeTls>, tls::Error> {
         let contents = security.files.contents()?;
-        let configs = Configs::new(&security.files.load_from(&contents)?, security.accepts)?;
+        let configs = Configs::new(&security.files.load_from(&contents)?, security.mode)?;
         let present = RwLock::new(Arc::new(configs));
-        let secure =
-            Arc::new(Secure { security, present, runtime: Handle::current(), warned_at: Mutex::default() });
+        let secure = Arc::new(NodeTls {
+            security,
+            current: present,
+            runtime: Handle::current(),
+            warned_at: Mutex::default(),
+        });
         let following = Arc::downgrade(&secure);
         task::spawn(async move {
             let (mut contents, mut last, mut reminded) = (contents, None, 0);
             loop {
-                sleep(LOOK_INTERVAL).await;
+                sleep(RELOAD_INTERVAL).await;
                 let Some(secure) = following.upgrade() else { return };
-                secure.look(&mut contents, &mut last);
-                secure.remind(&mut reminded);
+                secure.reload(&mut contents, &mut last);
+                secure.warn_if_expiring(&mut reminded);
             }
         });
         Ok(secure)
@@ -85,13 +89,13 @@ impl Secure {
 
     /// Reloads the files if they have changed. `last` is the previous check's error, so that it is logged only
     /// once. Files may briefly be inconsistent while they are being replaced.
-    fn look(&self, contents: &mut Contents, last: &mut Option<tls::Error>) {
+    fn reload(&self, contents: &mut Contents, last: &mut Option<tls::Error>) {
         let files = &self.security.files;
         let read = files.contents().and_then(|new| {
             if new == *contents {
                 return Ok(None);
             }
-            let configs = Configs::new(&files.load_from(&new)?, self.security.accepts)?;
+            let configs = Configs::new(&files.load_from(&new)?, self.security.mode)?;
             Ok(Some((new, configs)))
         });
         match read {
@@ -100,7 +104,7 @@ impl Secure {
                 let names = configs.own.as_ref().map(Certificate::names_text).unwrap_or_default();
                 info!(names, "reloaded the certificates");
                 (*contents, *last) = (new, None);
-                *self.present.write() = Arc::new(configs);
+                *self.current.write() = Arc::new(configs);
             }
             Err(e) => {
                 if last.as_ref().is_some_and(|l| l.code() == e.code()) {
@@ -117,8 +121,8 @@ impl Secure {
     }
 
     /// Logs a warning if the certificate expires soon.
-    fn remind(&self, reminded: &mut i64) {
-        let (now, present) = (tls::now(), self.present());
+    fn warn_if_expiring(&self, reminded: &mut i64) {
+        let (now, present) = (tls::now(), self.current());
         let Some(own) = present.own.as_ref().filter(|c| c.not_after - now < RENEW_BEFORE) else { return };
         if now - *reminded > REMIND_INTERVAL {
             *reminded = now;
@@ -131,17 +135,17 @@ impl Secure {
         }
     }
 
-    fn present(&self) -> Arc<Configs> {
-        Arc::clone(&self.present.read())
+    fn current(&self) -> Arc<Configs> {
+        Arc::clone(&self.current.read())
     }
 
     /// Whether plaintext connections are accepted too.
     pub(crate) fn accepts_plain(&self) -> bool {
-        self.security.accepts == Accepts::Both
+        self.security.mode == TlsMode::Both
     }
 
     /// Runs a handshake off the event loop's thread. Dropping the future aborts it, which frees its socket.
-    async fn elsewhere<T: Send + 'static>(
+    async fn offload<T: Send + 'static>(
         &self,
         handshake: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
@@ -151,21 +155,22 @@ impl Secure {
         done.map_err(io::Error::other)
     }
 
-    async fn accept(&self, config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Stream> {
+    async fn accept(&self, config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<MaybeTlsStream> {
         let handshake = async { timeout(HANDSHAKE_MAX, tls::accept(config, socket)).await };
         // The socket stays registered with the event loop, which serves it afterwards.
-        self.elsewhere(handshake).await?.map_err(io::Error::other)?
+        self.offload(handshake).await?.map_err(io::Error::other)?
     }
 
     /// Performs the TLS handshake with a client, and returns the names in its certificate.
     pub(crate) async fn accept_client(
         &self,
         socket: TcpStream,
-    ) -> io::Result<(Stream, Option<CertificateNames>)> {
+    ) -> io::Result<(MaybeTlsStream, Option<CertificateNames>)> {
         let from = socket.peer_addr()?;
-        let accepted = self.accept(Arc::clone(&self.present().for_clients), socket).await;
+        let accepted = self.accept(Arc::clone(&self.current().for_clients), socket).await;
         let stream = accepted.inspect_err(|e| self.log_failure(from, e))?;
-        let names = stream.peer().map(|c| CertificateNames { names: c.names.into(), is_node: c.is_node });
+        let names =
+            stream.peer_certificate().map(|c| CertificateNames { names: c.names.into(), is_node: c.is_node });
         Ok((stream, names))
     }
 
@@ -183,20 +188,20 @@ impl Secure {
     }
 
     /// Performs the TLS handshake on an inbound peer connection.
-    pub(crate) async fn accept_node(&self, socket: TcpStream) -> io::Result<Stream> {
-        self.accept(Arc::clone(&self.present().for_nodes), socket).await
+    pub(crate) async fn accept_node(&self, socket: TcpStream) -> io::Result<MaybeTlsStream> {
+        self.accept(Arc::clone(&self.current().for_nodes), socket).await
     }
 
     /// Performs the TLS handshake on an outbound peer connection.
-    pub(crate) async fn connect(&self, addr: SocketAddr, socket: TcpStream) -> io::Result<Stream> {
-        let config = Arc::clone(&self.present().to_nodes);
+    pub(crate) async fn connect(&self, addr: SocketAddr, socket: TcpStream) -> io::Result<MaybeTlsStream> {
+        let config = Arc::clone(&self.current().to_nodes);
         let handshake = async move { tls::connect(config, &addr.ip().to_string(), socket).await };
-        self.elsewhere(handshake).await?
+        self.offload(handshake).await?
     }
 
     /// The TLS error behind `e`, if there is one.
     pub(crate) fn explain(&self, e: &io::Error) -> Option<tls::Error> {
-        tls::explain(e, || self.present().own.clone(), "its certificate")
+        tls::explain(e, || self.current().own.clone(), "its certificate")
     }
 
     /// Configures a client for other nodes with this node's TLS settings.

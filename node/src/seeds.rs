@@ -21,9 +21,9 @@ const RESOLVE_INTERVAL_JOINING: Duration = Duration::from_secs(1);
 const RESOLVE_INTERVAL_JOINED: Duration = Duration::from_secs(30);
 /// How often a member checks that all seed hosts are still members. A seed that restarts at another address
 /// and lists itself bootstraps its own ring, unless its former ring reclaims it during probation.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// After a seed host is lost, names are resolved at every check for this long, then less often.
-const SOON: Duration = Duration::from_secs(600);
+const FAST_RESOLVE_PERIOD: Duration = Duration::from_secs(600);
 const RESOLVE_INTERVAL_LOST: Duration = Duration::from_secs(1);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -118,7 +118,7 @@ pub async fn start_and_resolve(
 ) {
     let mut is_started = false;
     let mut known = Vec::new();
-    let mut members = Known::default();
+    let mut members = SeedMembership::default();
     let has_names = start.hosts.iter().any(|h| h.host.parse::<IpAddr>().is_err());
     loop {
         let (mut seeds, failed) = resolve(&start.hosts).await;
@@ -128,7 +128,7 @@ pub async fn start_and_resolve(
             let all: BTreeSet<SocketAddr> = seeds.into_iter().chain(known.iter().copied()).collect();
             seeds = all.into_iter().collect();
         }
-        note(&failures, failed);
+        record_failures(&failures, failed);
         // Without any address, the core would assume that it is the first node.
         if start.may_create || !seeds.is_empty() {
             if seeds != known {
@@ -142,7 +142,7 @@ pub async fn start_and_resolve(
                 if start.may_create && !seeds.is_empty() {
                     seeds.push(start.own.1);
                 }
-                Request::Start { seeds, creates_at_once: false, replication_factor: start.replication_factor }
+                Request::Start { seeds, skip_probation: false, replication_factor: start.replication_factor }
             };
             if handle.request(request).await.is_err() {
                 return;
@@ -163,17 +163,17 @@ pub async fn start_and_resolve(
 
 /// The seed hosts that have been members, and since when one of them is missing.
 #[derive(Debug, Default)]
-struct Known {
+struct SeedMembership {
     were_members: BTreeSet<SocketAddr>,
     lost_since: Option<Instant>,
 }
 
-impl Known {
+impl SeedMembership {
     /// Waits until names should be resolved again, which is sooner if a seed host has dropped out of the ring.
     async fn wait(&mut self, handle: &NodeHandle, known: &[SocketAddr]) {
         let began = Instant::now();
         loop {
-            sleep(LOOK_INTERVAL).await;
+            sleep(MEMBER_CHECK_INTERVAL).await;
             let Ok(Reply::Members(members)) = handle.request(Request::Members).await else { return };
             let alive = members.iter().filter(|m| m.info.state == MemberState::Alive && !m.is_suspected);
             let alive: BTreeSet<SocketAddr> = alive.map(|m| m.info.node.addr).collect();
@@ -182,7 +182,7 @@ impl Known {
             let interval = if self.were_members.is_subset(&alive) {
                 self.lost_since = None;
                 RESOLVE_INTERVAL_JOINED
-            } else if self.lost_since.get_or_insert(began).elapsed() < SOON {
+            } else if self.lost_since.get_or_insert(began).elapsed() < FAST_RESOLVE_PERIOD {
                 Duration::ZERO
             } else {
                 RESOLVE_INTERVAL_LOST
@@ -194,7 +194,7 @@ impl Known {
     }
 }
 
-fn note(failures: &Mutex<Vec<String>>, failed: Vec<String>) {
+fn record_failures(failures: &Mutex<Vec<String>>, failed: Vec<String>) {
     let mut last = failures.lock();
     for f in failed.iter().filter(|f| !last.contains(f)) {
         warn!(

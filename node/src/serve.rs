@@ -1,11 +1,11 @@
 //! The server command: from checked settings to the running process.
 
-use crate::access::Access;
-use crate::offload::THREAD_KEEP_ALIVE;
-use crate::config::{Host, Listen as ListenSetting, SettingShown, Settings};
-use crate::error::{INTERNAL, Report, SETTING_INVALID, lookup};
+use crate::access::AccessControl;
+use crate::config::{EffectiveSetting, Host, Listen as ListenSetting, Settings};
+use crate::error::{Diagnostic, INTERNAL, SETTING_INVALID, lookup};
 use crate::logging::{self, LogFormat};
-use crate::run::{self, End, Listen};
+use crate::offload::THREAD_KEEP_ALIVE;
+use crate::run::{self, Listen, RunOutcome};
 use crate::run_error::RunError;
 use crate::seeds::HostPort;
 use crate::traces::TraceSettings;
@@ -15,12 +15,12 @@ use std::sync::Arc;
 use tracing_appender::non_blocking::WorkerGuard;
 
 /// How long a node's tasks may take to stop before it is restarted.
-const ANEW_TIMEOUT: Duration = Duration::from_secs(2);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long flushing the log may take.
 const LOG_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// Flushes the log, with a timeout in case standard error is blocked.
-async fn write_the_last(log: WorkerGuard) {
+async fn flush_log(log: WorkerGuard) {
     let written = tokio::task::spawn_blocking(move || drop(log));
     if tokio::time::timeout(LOG_TIMEOUT, written).await.is_err() {
         tracing::debug!("timed out flushing the log");
@@ -30,11 +30,11 @@ async fn write_the_last(log: WorkerGuard) {
 /// Minimum open-file limit. A node uses half of this before any client connects.
 const FILES_MIN: u64 = 32;
 /// Address space that the allocator and the minimum number of threads reserve, used or not.
-const ADDRESSES_MIN_BYTES: u64 = 500 << 20;
+const ADDRESS_SPACE_BYTES_MIN: u64 = 500 << 20;
 
 /// Raises the open-file limit to its hard limit, because the common default of 1024 is below
 /// `connections-max`. Fails if a resource limit is too low for a node.
-fn take_limits() -> Result<(), Report> {
+fn raise_and_check_limits() -> Result<(), Diagnostic> {
     let files = getrlimit(Resource::Nofile);
     // If it cannot be raised it stays as it is.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
@@ -47,14 +47,14 @@ fn take_limits() -> Result<(), Report> {
         ),
         (
             Resource::As,
-            ADDRESSES_MIN_BYTES,
+            ADDRESS_SPACE_BYTES_MIN,
             "bytes of address space",
             "remove it ('ulimit -v unlimited', LimitAS=infinity), and limit the data with --max-memory or the service with MemoryMax=",
         ),
     ] {
         if let Some(limit) = getrlimit(resource).current.filter(|limit| *limit < min) {
             let cause = format!("this process is limited to {limit} {what}, but a node needs at least {min}");
-            return Err(Report::new(
+            return Err(Diagnostic::new(
                 SETTING_INVALID,
                 "a system resource limit is too low for a node",
                 cause,
@@ -67,33 +67,32 @@ fn take_limits() -> Result<(), Report> {
 
 /// Runs the server until it is told to stop. Does not return after a clean end: the process exits at once,
 /// without waiting for tasks that are left.
-pub fn serve(settings: Settings, shown: Vec<SettingShown>) -> Result<(), Report> {
-    take_limits()?;
+pub fn serve(settings: Settings, shown: Vec<EffectiveSetting>) -> Result<(), Diagnostic> {
+    raise_and_check_limits()?;
     let (log, written) = logging::init(LogFormat::Auto, &settings.log).map_err(|e| {
-        Report::new(
+        Diagnostic::new(
             SETTING_INVALID,
             "cannot initialize logging",
             e.to_string(),
             "set --log to a level, such as info",
         )
     })?;
-    let mut settings = run::Settings { shown, log, ..process_settings(settings)? };
+    let mut settings = run::RunSettings { shown, log, ..process_settings(settings)? };
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
-            let fix =
-                "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
-            Report::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
+            let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
+            Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
         })?;
         let ended = runtime.block_on(run::run(settings));
         match ended {
             // Release all of the old node's ports, connections and memory.
-            Ok(End::Anew(anew)) => {
-                runtime.shutdown_timeout(ANEW_TIMEOUT);
-                settings = *anew;
+            Ok(RunOutcome::Restart(restart)) => {
+                runtime.shutdown_timeout(RESTART_TIMEOUT);
+                settings = *restart;
             }
-            Ok(End::Exit(code)) => {
-                runtime.block_on(write_the_last(written));
+            Ok(RunOutcome::Exit(code)) => {
+                runtime.block_on(flush_log(written));
                 runtime.shutdown_background();
                 // A non-zero code identifies the signal that forced the exit. No cleanup remains.
                 return if code == 0 { Ok(()) } else { std::process::exit(i32::from(code)) };
@@ -106,9 +105,9 @@ pub fn serve(settings: Settings, shown: Vec<SettingShown>) -> Result<(), Report>
     }
 }
 
-fn process_settings(s: Settings) -> Result<run::Settings, Report> {
+fn process_settings(s: Settings) -> Result<run::RunSettings, Diagnostic> {
     let core = s.core_config();
-    Ok(run::Settings {
+    Ok(run::RunSettings {
         listen: match s.listen {
             ListenSetting::Addr(a) => Listen::At(a),
             ListenSetting::Auto { port } => Listen::Auto { port },
@@ -118,7 +117,7 @@ fn process_settings(s: Settings) -> Result<run::Settings, Report> {
         advertise: s.advertise,
         http_advertise: s.http_advertise,
         dns_listen: s.dns_listen,
-        access: Arc::new(Access::new(&s.http_names, s.users.as_deref())?),
+        access: Arc::new(AccessControl::new(&s.http_names, s.users.as_deref())?),
         etcd_listen: s.etcd_listen,
         etcd_collection: s.etcd_collection,
         create: s.create,
@@ -130,11 +129,11 @@ fn process_settings(s: Settings) -> Result<run::Settings, Report> {
         security: s.security,
         traces: s.otlp_endpoint.map(|endpoint| TraceSettings { endpoint, per_million: s.trace_per_million }),
         allows_bench: s.allows_bench,
-        ..run::Settings::default()
+        ..run::RunSettings::default()
     })
 }
 
-fn report(e: &RunError) -> Report {
+fn report(e: &RunError) -> Diagnostic {
     let code = lookup(e.code()).unwrap_or(INTERNAL);
-    Report::new(code, "the node cannot run", e.to_string(), e.fix())
+    Diagnostic::new(code, "the node cannot run", e.to_string(), e.fix())
 }

@@ -6,7 +6,7 @@ use ring::{Extent, NodeRef, Slot};
 
 /// A range of partitions in one replica slot, and the node that holds their replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct SlotRange {
     pub(crate) slot: Slot,
     pub(crate) extent: Extent,
     pub(crate) owner: Option<NodeRef>,
@@ -14,9 +14,9 @@ pub(crate) struct Piece {
 }
 
 /// Merges `partitions`, which must be in order, into ranges sorted by slot and extent.
-pub(crate) fn of(partitions: &[PartitionView]) -> Vec<Piece> {
+pub(crate) fn merge(partitions: &[PartitionView]) -> Vec<SlotRange> {
     let slots = partitions.iter().map(|p| p.members.len()).max().unwrap_or(0);
-    let mut out: Vec<Piece> = Vec::new();
+    let mut out: Vec<SlotRange> = Vec::new();
     for slot in (0..Slot::MAX).take(slots) {
         for p in partitions {
             let member = p.members.get(usize::from(slot));
@@ -29,7 +29,7 @@ pub(crate) fn of(partitions: &[PartitionView]) -> Vec<Piece> {
                 {
                     last.extent.hi = p.extent.hi;
                 }
-                _ => out.push(Piece { slot, extent: p.extent, owner, is_live }),
+                _ => out.push(SlotRange { slot, extent: p.extent, owner, is_live }),
             }
         }
     }
@@ -42,7 +42,7 @@ mod tests {
     use ring::{NodeId, PartitionId};
 
     #[test]
-    fn neighbours_with_one_owner_are_one_piece() {
+    fn adjacent_partitions_with_one_owner_are_merged() {
         let node = |n: u8| NodeRef { id: NodeId(n.into()), addr: ([127, 0, 0, n], 1).into() };
         let view = |number: u32, members: &[u8]| PartitionView {
             partition: PartitionId(number),
@@ -50,7 +50,7 @@ mod tests {
             members: members.iter().map(|n| (node(*n), true)).collect(),
             leader: None,
         };
-        let pieces = of(&[view(0, &[1, 2]), view(1, &[1, 3]), view(2, &[1, 3])]);
+        let pieces = merge(&[view(0, &[1, 2]), view(1, &[1, 3]), view(2, &[1, 3])]);
         let short: Vec<_> = pieces.iter().map(|p| (p.slot, p.extent.lo, p.extent.hi, p.owner)).collect();
         let expected = [(0, 0, 29, 1), (1, 0, 9, 2), (1, 10, 29, 3)];
         assert_eq!(short, expected.map(|(s, lo, hi, n)| (s, lo, hi, Some(node(n)))));

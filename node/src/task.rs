@@ -2,7 +2,7 @@
 
 mod wake_filter;
 
-pub(crate) use wake_filter::seldom;
+pub(crate) use wake_filter::poll_when_woken;
 
 use core::pin::Pin;
 use tokio::runtime::Handle;

@@ -10,7 +10,7 @@
 //! 3. A node hands over its replicas before it stops, even on a kill request, so removing virtual nodes cannot
 //!    cost the ring a quorum.
 
-use crate::event_loop::{self, Begin, Clock, Running};
+use crate::event_loop::{self, Clock, LoopSetup, LoopThread};
 use crate::handle::NodeHandle;
 use crate::listen::bind;
 use crate::peer::{PeerOptions, Peers};
@@ -38,12 +38,12 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
 /// How long flushing its last messages may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time for the response to be sent before the process stops.
-const ANSWER_TIME: Duration = Duration::from_millis(200);
+const RESPONSE_GRACE: Duration = Duration::from_millis(200);
 const QUEUE_MAX: usize = 256;
 
 /// What all nodes of the process have in common.
 #[derive(Clone, Debug)]
-pub struct Spec {
+pub struct VirtualNodeSpec {
     /// The overlay address of the first node.
     pub overlay: SocketAddr,
     /// Where the process answers clients.
@@ -57,7 +57,7 @@ pub struct Spec {
 /// The virtual nodes of a process.
 #[derive(Debug)]
 pub struct VirtualNodes {
-    spec: Spec,
+    spec: VirtualNodeSpec,
     /// Held only briefly, never while a node joins or hands over, so that listing the nodes does not block.
     nodes: Mutex<BTreeMap<String, VirtualNode>>,
     /// Serializes additions and removals.
@@ -74,13 +74,13 @@ struct VirtualNode {
     peers: Arc<Peers>,
     /// It is handing over: no longer listed, but it may still hold replicas.
     is_ending: bool,
-    _running: Running,
+    _running: LoopThread,
     _tasks: JoinSet<()>,
 }
 
 impl VirtualNodes {
     /// Creates an empty set.
-    pub fn new(spec: Spec) -> Arc<VirtualNodes> {
+    pub fn new(spec: VirtualNodeSpec) -> Arc<VirtualNodes> {
         let (stop, leaving) = (CancellationToken::new(), CancellationToken::new());
         let (nodes, changing) = (Mutex::default(), tokio::sync::Mutex::default());
         Arc::new(VirtualNodes { spec, nodes, changing, stop, leaving })
@@ -163,21 +163,21 @@ impl Process for VirtualNodes {
 
     async fn add(self: &Arc<Self>, n: usize) -> (Vec<String>, Vec<String>) {
         let this = Arc::clone(self);
-        to_the_end(async move { this.add_each(n).await }).await
+        run_to_completion(async move { this.add_each(n).await }).await
     }
 
-    async fn end(self: &Arc<Self>, names: Vec<String>) -> Vec<String> {
+    async fn stop_nodes(self: &Arc<Self>, names: Vec<String>) -> Vec<String> {
         let this = Arc::clone(self);
-        to_the_end(async move {
+        run_to_completion(async move {
             let _changing = this.changing.lock().await;
             this.end_each(names).await
         })
         .await
     }
 
-    async fn end_any(self: &Arc<Self>, n: usize) -> Vec<String> {
+    async fn stop_any_nodes(self: &Arc<Self>, n: usize) -> Vec<String> {
         let this = Arc::clone(self);
-        to_the_end(async move {
+        run_to_completion(async move {
             // Choose under the lock, so that two concurrent calls do not pick the same node.
             let _changing = this.changing.lock().await;
             let mut names = this.names();
@@ -193,7 +193,7 @@ impl Process for VirtualNodes {
     fn shut_down(&self) {
         let stop = self.stop.clone();
         task::spawn(async move {
-            sleep(ANSWER_TIME).await;
+            sleep(RESPONSE_GRACE).await;
             stop.cancel();
         });
     }
@@ -201,20 +201,20 @@ impl Process for VirtualNodes {
     fn kill(&self) {
         warn!("a client requested an immediate exit with kill_vm");
         task::spawn(async {
-            sleep(ANSWER_TIME).await;
+            sleep(RESPONSE_GRACE).await;
             std::process::exit(137);
         });
     }
 }
 
 /// Runs `f` even if the client disconnects: dropping a node during its handover would amount to a crash.
-async fn to_the_end<T: Default + Send + 'static>(f: impl Future<Output = T> + Send + 'static) -> T {
+async fn run_to_completion<T: Default + Send + 'static>(f: impl Future<Output = T> + Send + 'static) -> T {
     // It fails only if the process ends meanwhile.
     tokio::spawn(f).await.unwrap_or_default()
 }
 
 impl VirtualNode {
-    async fn start(spec: &Spec) -> Result<(String, VirtualNode), String> {
+    async fn start(spec: &VirtualNodeSpec) -> Result<(String, VirtualNode), String> {
         let any_port = SocketAddr::new(spec.overlay.ip(), 0);
         let listener =
             bind(any_port, "overlay", "--listen (LISTEN_ADDRESS)").await.map_err(|e| e.to_string())?;
@@ -232,8 +232,8 @@ impl VirtualNode {
         let core = DhtNode::new(spec.core.clone(), me, Some(spec.client), random()?, clock.now());
         let (joined, mut is_joined) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        tasks.spawn(follow(events, joined));
-        let running = event_loop::start(Begin {
+        tasks.spawn(watch_for_join(events, joined));
+        let running = event_loop::start(LoopSetup {
             core: Box::new(core),
             clock,
             peers: Arc::clone(&peers),
@@ -246,7 +246,7 @@ impl VirtualNode {
         let running = running.map_err(|e| format!("cannot start its thread: {e}"))?;
         let node = VirtualNode { handle, peers, is_ending: false, _running: running, _tasks: tasks };
         let seeds = vec![spec.overlay];
-        let start = Request::Start { seeds, creates_at_once: false, replication_factor: None };
+        let start = Request::Start { seeds, skip_probation: false, replication_factor: None };
         node.handle.request(start).await.map_err(|e| e.to_string())?;
         match timeout(JOIN_TIMEOUT, is_joined.wait_for(|j| *j)).await {
             Ok(Ok(_)) => {
@@ -273,7 +273,7 @@ impl VirtualNode {
 }
 
 /// Sets `joined` when the node has joined.
-async fn follow(mut events: mpsc::Receiver<Event>, joined: watch::Sender<bool>) {
+async fn watch_for_join(mut events: mpsc::Receiver<Event>, joined: watch::Sender<bool>) {
     while let Some(event) = events.recv().await {
         if let Event::Joined { .. } = event {
             joined.send_replace(true);

@@ -2,7 +2,7 @@
 //!
 //! Log lines with the same information are hidden in a terminal ([`HIDDEN_IN_TERMINAL`]).
 
-use crate::logging::START;
+use crate::logging::STARTUP_TARGET;
 use std::io::{self, IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -10,14 +10,14 @@ use std::path::PathBuf;
 /// The log target of the line that reports that the node has joined a ring.
 pub(crate) const SERVING: &str = "kvnode::serving";
 /// Log targets that this module's output replaces in a terminal.
-pub(crate) const IN_TERMINAL_ELSEWHERE: [&str; 2] = [START, SERVING];
+pub(crate) const HIDDEN_IN_TERMINAL: [&str; 2] = [STARTUP_TARGET, SERVING];
 
 /// The default endpoint of client commands.
-const USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8000);
+const DEFAULT_ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8000);
 
 /// The details shown on the start-up screen.
 #[derive(Clone, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct WelcomeInfo {
     pub(crate) overlay: SocketAddr,
     pub(crate) clients: SocketAddr,
     pub(crate) replication_factor: u8,
@@ -27,7 +27,7 @@ pub(crate) struct Facts {
     pub(crate) ca_file: Option<PathBuf>,
 }
 
-fn say(text: &str) {
+fn print_if_terminal(text: &str) {
     let mut err = io::stderr();
     if err.is_terminal() {
         // The terminal may have been closed.
@@ -37,21 +37,24 @@ fn say(text: &str) {
 
 /// Announces that the node is joining, which may take a while.
 pub(crate) fn joining(hosts: &str) {
-    say(&format!("kvnode {} is joining a ring through {hosts} ...\n", env!("CARGO_PKG_VERSION")));
+    print_if_terminal(&format!(
+        "kvnode {} is joining a ring through {hosts} ...\n",
+        env!("CARGO_PKG_VERSION")
+    ));
 }
 
 /// Prints the start-up screen.
-pub(crate) fn serving(facts: &Facts) {
-    say(&screen(facts));
+pub(crate) fn serving(facts: &WelcomeInfo) {
+    print_if_terminal(&screen(facts));
 }
 
-fn screen(f: &Facts) -> String {
-    let at = if f.clients == USUAL { String::new() } else { format!(" --endpoint {}", f.clients) };
+fn screen(f: &WelcomeInfo) -> String {
+    let at = if f.clients == DEFAULT_ENDPOINT { String::new() } else { format!(" --endpoint {}", f.clients) };
     let (scheme, at) = match &f.ca_file {
         Some(ca) => ("https", format!("{at} --ca-file {}", ca.display())),
         None => ("http", at),
     };
-    let overlay = if f.overlay.port() == crate::config::OVERLAY_PORT {
+    let overlay = if f.overlay.port() == crate::config::PEER_PORT {
         f.overlay.ip().to_string()
     } else {
         f.overlay.to_string()
@@ -94,9 +97,9 @@ fn screen(f: &Facts) -> String {
 mod tests {
     use super::*;
 
-    fn facts(ip: &str, joined: Option<&str>) -> Facts {
+    fn facts(ip: &str, joined: Option<&str>) -> WelcomeInfo {
         let at = |port| SocketAddr::new(ip.parse().unwrap(), port);
-        Facts {
+        WelcomeInfo {
             overlay: at(14195),
             clients: at(8000),
             replication_factor: 3,

@@ -11,7 +11,7 @@ mod support;
 
 use std::time::Instant;
 use support::breach::{ALL, Breach};
-use support::{Tally, World};
+use support::{ScheduleStats, World};
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
@@ -51,7 +51,7 @@ fn main() {
 
 fn run(from: u64, count: u64) {
     let start = Instant::now();
-    let (mut failed, mut sum, mut slowest) = (0, Tally::default(), (0, 0));
+    let (mut failed, mut sum, mut slowest) = (0, ScheduleStats::default(), (0, 0));
     for seed in from..from + count {
         match support::run(seed, Breach::None) {
             Ok(t) => {
@@ -60,7 +60,7 @@ fn run(from: u64, count: u64) {
                 sum.entries += t.entries;
                 sum.answers += t.answers;
                 sum.elections += t.elections;
-                sum.fillings += t.fillings;
+                sum.snapshots += t.snapshots;
                 sum.proofs += t.proofs;
                 sum.processes += t.processes;
                 sum.recovery += t.recovery;

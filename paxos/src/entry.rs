@@ -24,13 +24,13 @@ impl fmt::Display for Ballot {
 
 /// What a log entry does when it is applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command<C> {
+pub enum EntryPayload<C> {
     /// The no-op that a new leader appends first. It fences off the proposals of earlier leaders: those that
     /// are not in the log before it never take effect.
-    Lead,
+    NewLeader,
     /// Ends the current membership and names the next members. It is ignored if it follows another leader's
     /// [`EntryPayload::NewLeader`], because it may be stale and name nodes that are long gone.
-    Members(Vec<NodeRef>),
+    Reconfigure(Vec<NodeRef>),
     /// A command for the state machine.
     Apply(C),
 }
@@ -39,9 +39,9 @@ pub enum Command<C> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry<C> {
     /// The ballot that created the entry. It does not change when a later leader proposes the entry again.
-    pub by: Ballot,
+    pub created_by: Ballot,
     /// The payload.
-    pub command: Command<C>,
+    pub command: EntryPayload<C>,
 }
 
 /// A configuration: the nodes that vote from one reconfiguration entry to the next.

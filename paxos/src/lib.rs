@@ -13,7 +13,7 @@ pub mod message;
 pub mod process;
 mod replica;
 
-pub use entry::{Ballot, Command, Entry, Index, Membership};
-pub use message::{Body, Message};
-pub use process::Process;
-pub use replica::{Event, Outbox, Refusal, Replica, Snapshot, Wait};
+pub use entry::{Ballot, Entry, EntryPayload, Index, Membership};
+pub use message::{PaxosBody, PaxosMessage};
+pub use process::ProcessState;
+pub use replica::{ElectionDelay, LogSnapshot, Outbox, ReconfigError, Replica, ReplicaEvent};

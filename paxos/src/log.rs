@@ -10,61 +10,61 @@ use std::sync::Arc;
 
 /// An entry and the ballot under which this replica accepted it.
 #[derive(Debug)]
-pub(crate) struct Accepted<C> {
+pub(crate) struct AcceptedEntry<C> {
     pub(crate) ballot: Ballot,
     pub(crate) entry: Arc<Entry<C>>,
 }
 
-impl<C> Clone for Accepted<C> {
-    fn clone(&self) -> Accepted<C> {
-        Accepted { ballot: self.ballot, entry: Arc::clone(&self.entry) }
+impl<C> Clone for AcceptedEntry<C> {
+    fn clone(&self) -> AcceptedEntry<C> {
+        AcceptedEntry { ballot: self.ballot, entry: Arc::clone(&self.entry) }
     }
 }
 
 /// An empty log keeps an allocation of up to this many entries, so that not every write allocates.
-const CAPACITY_AT_REST: usize = 8;
+const IDLE_CAPACITY_MAX: usize = 8;
 
 /// The retained suffix of a log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log<C> {
-    cut: Index,
-    entries: VecDeque<Accepted<C>>,
+    truncated: Index,
+    entries: VecDeque<AcceptedEntry<C>>,
 }
 
 impl<C> Log<C> {
     /// An empty log whose first entry will have index `truncated + 1`.
-    pub(crate) fn new(cut: Index) -> Log<C> {
-        Log { cut, entries: VecDeque::new() }
+    pub(crate) fn new(truncated: Index) -> Log<C> {
+        Log { truncated, entries: VecDeque::new() }
     }
 
     /// The last index of the truncated prefix.
-    pub(crate) fn cut(&self) -> Index {
-        self.cut
+    pub(crate) fn truncated(&self) -> Index {
+        self.truncated
     }
 
     /// The index of the last entry, or of the truncation point if the log is empty.
     pub(crate) fn last(&self) -> Index {
-        self.cut + len(&self.entries)
+        self.truncated + len(&self.entries)
     }
 
-    fn at(&self, index: Index) -> Option<usize> {
-        index.checked_sub(self.cut + 1).and_then(|i| usize::try_from(i).ok())
+    fn offset_of(&self, index: Index) -> Option<usize> {
+        index.checked_sub(self.truncated + 1).and_then(|i| usize::try_from(i).ok())
     }
 
     /// The entry at `index`, if it is retained.
-    pub(crate) fn get(&self, index: Index) -> Option<&Accepted<C>> {
-        self.at(index).and_then(|i| self.entries.get(i))
+    pub(crate) fn get(&self, index: Index) -> Option<&AcceptedEntry<C>> {
+        self.offset_of(index).and_then(|i| self.entries.get(i))
     }
 
     /// The retained entries from `index` on.
-    pub(crate) fn from(&self, index: Index) -> impl Iterator<Item = &Accepted<C>> {
-        self.entries.iter().skip(self.at(index).unwrap_or(0))
+    pub(crate) fn iter_from(&self, index: Index) -> impl Iterator<Item = &AcceptedEntry<C>> {
+        self.entries.iter().skip(self.offset_of(index).unwrap_or(0))
     }
 
     /// Overwrites the entry at `index`, or appends if `index` is `last() + 1`. Ignores a truncated index.
     pub(crate) fn put(&mut self, index: Index, ballot: Ballot, entry: Arc<Entry<C>>) {
-        let Some(i) = self.at(index) else { return };
-        let new = Accepted { ballot, entry };
+        let Some(i) = self.offset_of(index) else { return };
+        let new = AcceptedEntry { ballot, entry };
         match self.entries.get_mut(i) {
             Some(old) => *old = new,
             None => {
@@ -75,16 +75,16 @@ impl<C> Log<C> {
     }
 
     /// Drops all entries after `index`.
-    pub(crate) fn truncate(&mut self, index: Index) {
-        self.entries.truncate(usize::try_from(index.saturating_sub(self.cut)).unwrap_or(usize::MAX));
+    pub(crate) fn truncate_suffix(&mut self, index: Index) {
+        self.entries.truncate(usize::try_from(index.saturating_sub(self.truncated)).unwrap_or(usize::MAX));
     }
 
     /// Drops all entries up to and including `index`.
-    pub(crate) fn cut_to(&mut self, index: Index) {
-        while self.cut < index && self.entries.pop_front().is_some() {
-            self.cut += 1;
+    pub(crate) fn truncate_prefix(&mut self, index: Index) {
+        while self.truncated < index && self.entries.pop_front().is_some() {
+            self.truncated += 1;
         }
-        if self.entries.is_empty() && self.entries.capacity() > CAPACITY_AT_REST {
+        if self.entries.is_empty() && self.entries.capacity() > IDLE_CAPACITY_MAX {
             self.entries = VecDeque::new();
         }
     }

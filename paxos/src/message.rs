@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 /// A message between two replicas. The transport adds the partition, the sender and the receiver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Message<C> {
+pub struct PaxosMessage<C> {
     /// The sender's current membership. Ballots and votes are valid only within one membership.
     pub membership: Index,
     /// The content.
-    pub body: Body<C>,
+    pub body: PaxosBody<C>,
 }
 
 /// The content of a [`PaxosMessage`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Body<C> {
+pub enum PaxosBody<C> {
     /// Phase 1a: a candidate asks for promises.
     Prepare {
         /// The candidate's ballot.
@@ -35,7 +35,7 @@ pub enum Body<C> {
         entries: Vec<(Ballot, Arc<Entry<C>>)>,
     },
     /// Rejects a `Prepare` or an `Accept` because the acceptor has promised a higher ballot.
-    Refused {
+    Nack {
         /// The rejected ballot.
         ballot: Ballot,
         /// The ballot that the acceptor has promised.
@@ -52,9 +52,9 @@ pub enum Body<C> {
         /// All entries up to this index are decided.
         chosen: Index,
         /// Every member knows that the entries up to this index are decided, so they can be truncated.
-        everywhere: Index,
+        chosen_by_all: Index,
         /// The id of the leader's latest leadership check, see [`crate::ProcessState`].
-        question: u64,
+        check_id: u64,
     },
     /// Phase 2b: the acceptor's cumulative vote.
     Accepted {
@@ -65,14 +65,14 @@ pub enum Body<C> {
         /// The highest index that the acceptor knows to be decided.
         chosen: Index,
         /// Whether the acceptor lacks entries before those of the `Accept`, and so accepted none of them.
-        is_missing: bool,
+        has_gap: bool,
         /// The acceptor's promise count for this leader, see [`crate::ProcessState`].
-        number: u64,
+        promise_count: u64,
         /// The leadership check id, echoed from the `Accept`.
-        question: u64,
+        check_id: u64,
     },
     /// Asks for the decided entries after `chosen`.
-    Ask {
+    CatchUpRequest {
         /// The highest index that the sender knows to be decided.
         chosen: Index,
     },
@@ -86,38 +86,38 @@ pub enum Body<C> {
         chosen: Index,
     },
     /// Tells a lagging replica to catch up: from the log, or from a snapshot if the entries are truncated.
-    Ahead {
+    CatchUpHint {
         /// The highest index that the sender knows to be decided.
         chosen: Index,
         /// The sender has truncated its log up to this index.
-        cut: Index,
+        truncated: Index,
     },
     /// The receiver was removed and the new members have decided an entry, so it can drop its replica.
-    Over {
+    Removed {
         /// The current membership.
         members: Membership,
     },
     /// Asks a caught-up member to start an election now.
-    TakeOver,
+    TransferLeadership,
 }
 
-impl<C> Message<C> {
+impl<C> PaxosMessage<C> {
     /// Whether a process that has no replica of this partition should request a snapshot from the sender.
     /// `removed_at` is the index at which the process dropped its last replica of the partition, or 0.
     /// Messages of memberships up to that index are stale.
-    pub fn wants_replica(&self, forgotten: Index) -> bool {
-        self.membership > forgotten
+    pub fn requires_replica(&self, removed_at: Index) -> bool {
+        self.membership > removed_at
             && match self.body {
-                Body::Prepare { .. }
-                | Body::Accept { .. }
-                | Body::Decided { .. }
-                | Body::Ahead { .. }
-                | Body::TakeOver => true,
-                Body::Promise { .. }
-                | Body::Refused { .. }
-                | Body::Accepted { .. }
-                | Body::Ask { .. }
-                | Body::Over { .. } => false,
+                PaxosBody::Prepare { .. }
+                | PaxosBody::Accept { .. }
+                | PaxosBody::Decided { .. }
+                | PaxosBody::CatchUpHint { .. }
+                | PaxosBody::TransferLeadership => true,
+                PaxosBody::Promise { .. }
+                | PaxosBody::Nack { .. }
+                | PaxosBody::Accepted { .. }
+                | PaxosBody::CatchUpRequest { .. }
+                | PaxosBody::Removed { .. } => false,
             }
     }
 }

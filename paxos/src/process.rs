@@ -19,20 +19,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// State shared by all replicas of one process.
 #[derive(Clone, Debug)]
-pub struct Process {
+pub struct ProcessState {
     /// This process.
     pub me: NodeRef,
     dead: BTreeSet<NodeId>,
-    numbers: BTreeMap<NodeId, u64>,
-    question: u64,
+    promise_counts: BTreeMap<NodeId, u64>,
+    check_id: u64,
     /// Per peer: the latest leadership check that it answered, and the promise count in that reply.
-    answers: BTreeMap<NodeId, (u64, u64)>,
+    check_replies: BTreeMap<NodeId, (u64, u64)>,
 }
 
-impl Process {
+impl ProcessState {
     /// The state of a process that has just started.
-    pub fn new(me: NodeRef) -> Process {
-        Process { me, dead: BTreeSet::new(), numbers: BTreeMap::new(), question: 0, answers: BTreeMap::new() }
+    pub fn new(me: NodeRef) -> ProcessState {
+        ProcessState {
+            me,
+            dead: BTreeSet::new(),
+            promise_counts: BTreeMap::new(),
+            check_id: 0,
+            check_replies: BTreeMap::new(),
+        }
     }
 
     /// Records a proof of death, such as another process at its address. Returns whether it is new.
@@ -46,51 +52,51 @@ impl Process {
     }
 
     /// Starts a leadership check for the pending reads. The caller sends the returned id to their voters.
-    pub fn ask(&mut self) -> u64 {
-        self.question += 1;
-        self.question
+    pub fn start_leadership_check(&mut self) -> u64 {
+        self.check_id += 1;
+        self.check_id
     }
 
     /// The id of the latest leadership check.
-    pub fn question(&self) -> u64 {
-        self.question
+    pub fn check_id(&self) -> u64 {
+        self.check_id
     }
 
     /// How often a replica of this process has promised a ballot that superseded one of `leader`.
-    pub fn number(&self, leader: NodeId) -> u64 {
-        self.numbers.get(&leader).copied().unwrap_or(0)
+    pub fn promise_count(&self, leader: NodeId) -> u64 {
+        self.promise_counts.get(&leader).copied().unwrap_or(0)
     }
 
     /// Called before a local replica promises a ballot that supersedes one of `leader`.
-    pub(crate) fn leave(&mut self, leader: NodeId) {
+    pub(crate) fn bump_promise_count(&mut self, leader: NodeId) {
         if leader != NodeId::ANY {
-            *self.numbers.entry(leader).or_default() += 1;
+            *self.promise_counts.entry(leader).or_default() += 1;
         }
     }
 
     /// Records a peer's reply to a leadership check, with its promise count for this process.
-    pub fn answered(&mut self, node: NodeId, question: u64, number: u64) {
-        let answer = self.answers.entry(node).or_default();
+    pub fn on_check_reply(&mut self, node: NodeId, check_id: u64, promise_count: u64) {
+        let answer = self.check_replies.entry(node).or_default();
         // Both values only grow, so the later reply has the higher check id.
-        if question > answer.0 {
-            *answer = (question, number);
+        if check_id > answer.0 {
+            *answer = (check_id, promise_count);
         }
     }
 
     /// Whether `node` has followed this process from its vote with `promise_count` until check `check_id`.
-    pub(crate) fn still_follows(&self, node: NodeId, number: u64, question: u64) -> bool {
-        self.answers.get(&node).is_some_and(|(q, n)| *q >= question && *n == number)
+    pub(crate) fn still_follows(&self, node: NodeId, promise_count: u64, check_id: u64) -> bool {
+        self.check_replies.get(&node).is_some_and(|(q, n)| *q >= check_id && *n == promise_count)
     }
 
     /// Whether the latest reply of `node` carried `promise_count`, or there is no reply yet.
-    pub(crate) fn is_known(&self, node: NodeId, number: u64) -> bool {
-        self.answers.get(&node).is_none_or(|a| a.1 == number)
+    pub(crate) fn is_promise_count_current(&self, node: NodeId, promise_count: u64) -> bool {
+        self.check_replies.get(&node).is_none_or(|a| a.1 == promise_count)
     }
 
     /// Drops all state about a node that is long gone.
     pub fn forget(&mut self, node: NodeId) {
         self.dead.remove(&node);
-        self.numbers.remove(&node);
-        self.answers.remove(&node);
+        self.promise_counts.remove(&node);
+        self.check_replies.remove(&node);
     }
 }

@@ -7,44 +7,48 @@ mod support;
 
 use core::fmt::Write;
 use core::hash::Hasher;
-use paxos::{Entry, Index, Message, Outbox, Process, Replica};
+use paxos::{Entry, Index, Outbox, PaxosMessage, ProcessState, Replica};
 use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
 use std::sync::Arc;
-use support::scripted::{A, B, C, Stage, node};
+use support::scripted::{A, B, C, ScriptedGroup, node};
 
 /// Hashes a value's `Debug` output.
 #[derive(Default)]
-struct Print(DefaultHasher);
+struct DebugHasher(DefaultHasher);
 
-impl Write for Print {
+impl Write for DebugHasher {
     fn write_str(&mut self, s: &str) -> core::fmt::Result {
         self.0.write(s.as_bytes());
         Ok(())
     }
 }
 
-fn print(value: &impl core::fmt::Debug) -> u64 {
-    let mut print = Print::default();
+fn fingerprint(value: &impl core::fmt::Debug) -> u64 {
+    let mut print = DebugHasher::default();
     write!(print, "{value:?}").unwrap();
     print.0.finish()
 }
 
 #[derive(Clone, Debug)]
 struct State {
-    processes: Vec<Process>,
+    processes: Vec<ProcessState>,
     replicas: Vec<Replica<char>>,
     decided: Vec<Vec<(Index, Arc<Entry<char>>)>>,
     /// Messages in flight, sorted by connection and in FIFO order within each.
-    sent: Vec<(usize, usize, Message<char>)>,
+    sent: Vec<(usize, usize, PaxosMessage<char>)>,
     /// The nodes that may still campaign, write and reconfigure, respectively.
-    tries: Vec<usize>,
+    candidates: Vec<usize>,
     writes: Vec<usize>,
     changes: Vec<usize>,
 }
 
 impl State {
-    fn call(&mut self, n: usize, call: impl FnOnce(&mut Replica<char>, &mut Process, &mut Outbox<char>)) {
+    fn call(
+        &mut self,
+        n: usize,
+        call: impl FnOnce(&mut Replica<char>, &mut ProcessState, &mut Outbox<char>),
+    ) {
         let mut out = Outbox::default();
         call(&mut self.replicas[n], &mut self.processes[n], &mut out);
         while let Some(decided) = self.replicas[n].next_decided() {
@@ -69,13 +73,13 @@ impl State {
             next.call(to, |r, p, out| r.handle(p, node(from), message, out));
             all.push(next);
         }
-        for (i, n) in self.tries.iter().enumerate() {
+        for (i, n) in self.candidates.iter().enumerate() {
             let mut next = self.clone();
-            next.tries.remove(i);
-            next.call(*n, |r, p, out| r.elect(p, out));
+            next.candidates.remove(i);
+            next.call(*n, |r, p, out| r.campaign(p, out));
             all.push(next);
         }
-        for (i, n) in self.writes.iter().enumerate().filter(|(_, n)| self.replicas[**n].serves()) {
+        for (i, n) in self.writes.iter().enumerate().filter(|(_, n)| self.replicas[**n].is_serving()) {
             let mut next = self.clone();
             next.writes.remove(i);
             next.call(*n, |r, p, out| {
@@ -84,7 +88,7 @@ impl State {
             });
             all.push(next);
         }
-        for n in self.changes.iter().filter(|n| self.replicas[**n].serves()) {
+        for n in self.changes.iter().filter(|n| self.replicas[**n].is_serving()) {
             let mut next = self.clone();
             next.changes.clear();
             next.call(*n, |r, p, out| {
@@ -106,19 +110,19 @@ impl State {
 }
 
 #[test]
-fn no_order_of_messages_makes_two_histories() {
+fn replicas_agree_under_every_message_order() {
     println!("{} states", search(&[A]));
 }
 
 /// Visits every reachable state and returns their number.
 fn search(changes: &[usize]) -> usize {
-    let stage = Stage::new(3, 3);
+    let stage = ScriptedGroup::new(3, 3);
     let start = State {
         processes: stage.processes,
         replicas: stage.replicas,
         decided: vec![Vec::new(); 3],
         sent: Vec::new(),
-        tries: vec![A, B],
+        candidates: vec![A, B],
         writes: Vec::new(),
         changes: changes.to_vec(),
     };
@@ -128,7 +132,7 @@ fn search(changes: &[usize]) -> usize {
         state.check();
         changed += u32::from(state.replicas.iter().any(|r| r.members().index > 0));
         for next in state.next() {
-            if seen.insert(print(&next)) {
+            if seen.insert(fingerprint(&next)) {
                 queue.push(next);
             }
         }

@@ -6,7 +6,7 @@ mod support;
 use support::breach::{ALL, Breach};
 
 #[test]
-fn nothing_goes_wrong_and_everything_moves_on() {
+fn random_schedules_preserve_safety_and_liveness() {
     for seed in 1..=200 {
         if let Err(why) = support::run(seed, Breach::None) {
             panic!("{why}");
@@ -16,25 +16,25 @@ fn nothing_goes_wrong_and_everything_moves_on() {
 
 /// Covers the breaches that nearly every schedule exposes.
 #[test]
-fn the_oracle_notices_lies_about_votes() {
+fn the_oracle_detects_falsified_votes() {
     for breach in [Breach::VoteBelowPromise, Breach::VotesUntold, Breach::GapsAccepted, Breach::OldVotesCount]
     {
-        notice(breach, "votes", 100);
+        assert_detected(breach, "votes", 100);
     }
 }
 
 #[test]
 #[ignore = "takes a minute with optimisation, and many without"]
-fn every_rule_broken_on_purpose_is_noticed() {
+fn the_oracle_detects_every_injected_breach() {
     // In parallel, so that one undetected breach does not hide another.
     std::thread::scope(|all| {
         for (breach, rule) in ALL {
-            all.spawn(|| notice(*breach, rule, 100_000));
+            all.spawn(|| assert_detected(*breach, rule, 100_000));
         }
     });
 }
 
-fn notice(breach: Breach, rule: &str, schedules: u64) {
+fn assert_detected(breach: Breach, rule: &str, schedules: u64) {
     let seed = (1..=schedules).find(|seed| support::run(*seed, breach).is_err());
     println!("{breach:?}: seed {seed:?}");
     assert!(seed.is_some(), "{breach:?}: {schedules} schedules detect no violation of: {rule}");

@@ -175,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_value_comes_back_from_the_wire_as_it_was(d in any_data()) {
+        fn values_round_trip(d in any_data()) {
             let v = Value::encode(&d);
             prop_assert_eq!(through_bytes(&v), v);
         }
@@ -196,7 +196,7 @@ mod tests {
         }
 
         #[test]
-        fn conditions_come_back(v: u64) {
+        fn conditions_round_trip(v: u64) {
             for c in [Condition::Always, Condition::Absent, Condition::Version(v)] {
                 prop_assert_eq!(condition_from_wire(condition_to_wire(c)), Ok(c));
             }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_kind_is_no_value() {
+    fn a_value_without_a_kind_is_rejected() {
         assert_eq!(value_from_wire(None), Err(WireError::NoValue));
         assert_eq!(value_from_wire(Some(v1::Value { kind: None })), Err(WireError::NoValue));
         let empty = v1::Value { kind: Some(Kind::BigIntegerValue(Bytes::new())) };

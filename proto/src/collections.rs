@@ -11,7 +11,8 @@ use crate::v1::edit_operation::Kind as Operation;
 use crate::v1::edit_result::Kind as Outcome;
 use crate::v1::span::Kind as Keys;
 use store::collection::{
-    Compare, Done, Item, Op, Put, Range, Ranged, Relation, Revision, Shows, Span, Target, Txn, TxnDone, Until,
+    CollectionItem, Compare, CompareOperand, KeyRange, Op, Projection, Put, RangeEnd, RangeQuery,
+    RangeResult, Relation, RevisionEvents, Txn, TxnOpResult, TxnResult,
 };
 use store::{Key, LeaseId};
 
@@ -28,24 +29,24 @@ fn signed(number: u64) -> i64 {
 }
 
 /// Converts a client's key range. A missing one means all keys.
-pub fn span_from_wire(span: Option<v1::Span>) -> Span {
+pub fn span_from_wire(span: Option<v1::Span>) -> KeyRange {
     match span.and_then(|s| s.kind) {
-        None => Span::all(),
-        Some(Keys::Key(k)) => Span::one(key(&k)),
-        Some(Keys::Prefix(p)) => Span::prefix(p.as_bytes()),
+        None => KeyRange::all(),
+        Some(Keys::Key(k)) => KeyRange::one(key(&k)),
+        Some(Keys::Prefix(p)) => KeyRange::prefix(p.as_bytes()),
         Some(Keys::FromTo(v1::FromTo { from, to })) => {
-            let until = if to.is_empty() { Until::End } else { Until::Before(key(&to)) };
-            Span { from: key(&from), until }
+            let until = if to.is_empty() { RangeEnd::Unbounded } else { RangeEnd::Before(key(&to)) };
+            KeyRange { from: key(&from), until }
         }
     }
 }
 
 /// Converts a client's range request.
-pub fn range_from_wire(range: v1::RangeRequest) -> Result<Range, WireError> {
-    let shows = match v1::Shows::try_from(range.shows) {
-        Ok(v1::Shows::All) => Shows::All,
-        Ok(v1::Shows::Keys) => Shows::Keys,
-        Ok(v1::Shows::Count) => Shows::Count,
+pub fn range_from_wire(range: v1::RangeRequest) -> Result<RangeQuery, WireError> {
+    let projection = match v1::Shows::try_from(range.shows) {
+        Ok(v1::Shows::All) => Projection::All,
+        Ok(v1::Shows::Keys) => Projection::Keys,
+        Ok(v1::Shows::Count) => Projection::Count,
         Err(_) => return Err(WireError::NoKind("Shows")),
     };
     let mut span = span_from_wire(range.span);
@@ -53,13 +54,13 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<Range, WireError> {
         // The immediate successor of a key is that key with a zero byte appended.
         let next = Key::new(&[range.after.as_bytes(), b"\0"].concat());
         if next > span.from {
-            if span.until == Until::Itself {
-                span.until = Until::Before(span.from.clone());
+            if span.until == RangeEnd::SingleKey {
+                span.until = RangeEnd::Before(span.from.clone());
             }
             span.from = next;
         }
     }
-    Ok(Range { revision: range.revision, limit: range.limit, shows, ..Range::of(span) })
+    Ok(RangeQuery { revision: range.revision, limit: range.limit, projection, ..RangeQuery::of(span) })
 }
 
 fn compare(wire: v1::Compare) -> Result<Compare, WireError> {
@@ -71,11 +72,11 @@ fn compare(wire: v1::Compare) -> Result<Compare, WireError> {
         Err(_) => return Err(WireError::NoKind("Relation")),
     };
     let target = match wire.target.ok_or(WireError::NoKind("Compare"))? {
-        Other::Puts(n) => Target::Puts(signed(n)),
-        Other::Created(n) => Target::Created(signed(n)),
-        Other::Changed(n) => Target::Changed(signed(n)),
-        Other::Lease(id) => Target::Lease(id),
-        Other::Value(v) => Target::Value(value_from_wire(Some(v))?),
+        Other::Puts(n) => CompareOperand::Version(signed(n)),
+        Other::Created(n) => CompareOperand::CreateRevision(signed(n)),
+        Other::Changed(n) => CompareOperand::ModRevision(signed(n)),
+        Other::Lease(id) => CompareOperand::Lease(id),
+        Other::Value(v) => CompareOperand::Value(value_from_wire(Some(v))?),
     };
     Ok(Compare { span: span_from_wire(wire.span), relation, target })
 }
@@ -86,9 +87,9 @@ fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
             key: key(&p.key),
             value: p.value.map(|v| value_from_wire(Some(v))).transpose()?,
             lease: (!p.keeps_lease).then_some(LeaseId(p.lease)),
-            shows_before: p.shows_before,
+            include_previous: p.shows_before,
         }),
-        Operation::Delete(d) => Op::Delete { span: span_from_wire(d.span), shows_before: d.shows_before },
+        Operation::Delete(d) => Op::Delete { span: span_from_wire(d.span), include_previous: d.shows_before },
         Operation::Range(r) => Op::Range(range_from_wire(r)?),
         Operation::Edit(e) => Op::Txn(Box::new(edit_from_wire(e)?)),
     })
@@ -107,39 +108,39 @@ pub fn edit_from_wire(edit: v1::EditRequest) -> Result<Txn, WireError> {
 }
 
 /// Converts an item to its protobuf form.
-pub fn item_to_wire(item: &Item) -> v1::Item {
+pub fn item_to_wire(item: &CollectionItem) -> v1::Item {
     v1::Item {
         key: text(&item.key),
         value: item.value.as_ref().map(value_to_wire),
-        created: item.created,
-        changed: item.changed,
-        puts: item.puts,
+        created: item.create_revision,
+        changed: item.mod_revision,
+        puts: item.version,
         lease: item.lease.0,
     }
 }
 
-fn range_to_wire(ranged: &Ranged) -> v1::RangeResponse {
+fn range_to_wire(ranged: &RangeResult) -> v1::RangeResponse {
     v1::RangeResponse {
         items: ranged.items.iter().map(item_to_wire).collect(),
         count: ranged.count,
-        is_more: ranged.is_more,
+        is_more: ranged.has_more,
         revision: ranged.revision,
     }
 }
 
 /// Converts a transaction's result to its protobuf form.
-pub fn edited_to_wire(done: &TxnDone, revision: u64) -> v1::EditResponse {
-    let result = |done: &Done| {
+pub fn edited_to_wire(done: &TxnResult, revision: u64) -> v1::EditResponse {
+    let result = |done: &TxnOpResult| {
         let kind = match done {
-            Done::Range(r) => Outcome::Range(range_to_wire(r)),
-            Done::Put { before } => {
+            TxnOpResult::Range(r) => Outcome::Range(range_to_wire(r)),
+            TxnOpResult::Put { previous: before } => {
                 Outcome::Put(v1::PutItemResult { before: before.as_ref().map(item_to_wire) })
             }
-            Done::Deleted { count, before } => Outcome::Delete(v1::DeleteItemsResult {
+            TxnOpResult::Deleted { count, previous: before } => Outcome::Delete(v1::DeleteItemsResult {
                 count: *count,
                 before: before.iter().map(item_to_wire).collect(),
             }),
-            Done::Txn(t) => Outcome::Edit(edited_to_wire(t, revision)),
+            TxnOpResult::Txn(t) => Outcome::Edit(edited_to_wire(t, revision)),
         };
         v1::EditResult { kind: Some(kind) }
     };
@@ -151,10 +152,10 @@ pub fn edited_to_wire(done: &TxnDone, revision: u64) -> v1::EditResponse {
 }
 
 /// Converts the events of one revision to a watch response.
-pub fn revision_to_wire(revision: &Revision) -> v1::WatchResponse {
-    let event = |e: &store::collection::Event| v1::Event {
-        item: Some(item_to_wire(&e.now)),
-        before: e.before.as_ref().map(item_to_wire),
+pub fn revision_to_wire(revision: &RevisionEvents) -> v1::WatchResponse {
+    let event = |e: &store::collection::KeyEvent| v1::Event {
+        item: Some(item_to_wire(&e.current)),
+        before: e.previous.as_ref().map(item_to_wire),
     };
     let events = revision.events.iter().map(event).collect();
     v1::WatchResponse { revision: revision.revision, events, ring: String::new() }
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_begins_behind_the_last_key_of_the_one_before() {
+    fn a_page_starts_after_the_last_key_of_the_previous_one() {
         let span = |kind| Some(v1::Span { kind: Some(kind) });
         let ask = |kind, after: &str| {
             let after = after.to_owned();
@@ -173,17 +174,17 @@ mod tests {
             range_from_wire(range).expect("well formed").span
         };
         let prefix = || Keys::Prefix("a/".to_owned());
-        assert_eq!(ask(prefix(), ""), Span::prefix(b"a/"));
+        assert_eq!(ask(prefix(), ""), KeyRange::prefix(b"a/"));
         let rest = ask(prefix(), "a/b");
         assert!(!rest.contains(&key("a/b")) && rest.contains(&key("a/b\0")) && rest.contains(&key("a/c")));
         assert!(!rest.contains(&key("a0")), "the upper bound is unchanged");
-        assert_eq!(ask(prefix(), "A"), Span::prefix(b"a/"), "a cursor before the range has no effect");
+        assert_eq!(ask(prefix(), "A"), KeyRange::prefix(b"a/"), "a cursor before the range has no effect");
         assert!(ask(Keys::Key("k".to_owned()), "k").is_empty());
         assert!(ask(Keys::Key("k".to_owned()), "j").contains(&key("k")));
     }
 
     #[test]
-    fn what_has_no_kind_is_an_error() {
+    fn a_missing_or_unknown_kind_is_an_error() {
         let nothing = v1::EditRequest { then: vec![v1::EditOperation::default()], ..Default::default() };
         assert_eq!(edit_from_wire(nothing), Err(WireError::NoKind("EditOperation")));
         let nothing = v1::EditRequest { conditions: vec![v1::Compare::default()], ..Default::default() };

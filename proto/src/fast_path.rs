@@ -11,11 +11,11 @@ use core::str::from_utf8;
 use store::Value;
 
 /// The wire type of length-delimited fields.
-const SIZED: u64 = 2;
+const LENGTH_DELIMITED: u64 = 2;
 
 /// An operation that the fast path can decode.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Usual<'a> {
+pub enum FastPathOp<'a> {
     /// A `GetRequest`.
     Get {
         /// The key.
@@ -47,7 +47,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
 /// The number and content of the next field, if it is length-delimited.
 fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let tag = varint(bytes)?;
-    if tag & 7 != SIZED {
+    if tag & 7 != LENGTH_DELIMITED {
         return None;
     }
     let size = usize::try_from(varint(bytes)?).ok()?;
@@ -57,16 +57,16 @@ fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
 }
 
 /// Decodes a `GetRequest`, or returns `None` if it needs the general decoder.
-pub fn get(mut message: &[u8]) -> Option<Usual<'_>> {
+pub fn get(mut message: &[u8]) -> Option<FastPathOp<'_>> {
     let (1, key) = field(&mut message)? else { return None };
     if !message.is_empty() {
         return None;
     }
-    Some(Usual::Get { key: from_utf8(key).ok()? })
+    Some(FastPathOp::Get { key: from_utf8(key).ok()? })
 }
 
 /// Decodes a `PutRequest`, or returns `None` if it needs the general decoder.
-pub fn put(mut message: &[u8]) -> Option<Usual<'_>> {
+pub fn put(mut message: &[u8]) -> Option<FastPathOp<'_>> {
     let (1, key) = field(&mut message)? else { return None };
     let (2, mut wrapped) = field(&mut message)? else { return None };
     let (kind, content) = field(&mut wrapped)?;
@@ -78,11 +78,11 @@ pub fn put(mut message: &[u8]) -> Option<Usual<'_>> {
         2 => Value::bytes(content),
         _ => return None,
     };
-    Some(Usual::Put { key: from_utf8(key).ok()?, value })
+    Some(FastPathOp::Put { key: from_utf8(key).ok()?, value })
 }
 
 /// Decodes an `Operation` of a batch, or returns `None` if it needs the general decoder.
-pub fn operation(mut message: &[u8]) -> Option<Usual<'_>> {
+pub fn operation(mut message: &[u8]) -> Option<FastPathOp<'_>> {
     let (kind, content) = field(&mut message)?;
     match kind {
         1 if message.is_empty() => get(content),
@@ -110,7 +110,7 @@ mod tests {
     use proptest::prelude::*;
     use prost::Message;
 
-    fn usual_value() -> impl Strategy<Value = Value> {
+    fn fast_path_value() -> impl Strategy<Value = Value> {
         let text = ".{0,300}".prop_map(|s| Value::string(&s));
         prop_oneof![text, proptest::collection::vec(any::<u8>(), 0..300).prop_map(|b| Value::bytes(&b))]
     }
@@ -128,27 +128,27 @@ mod tests {
         }
     }
 
-    fn taken(usual: Usual<'_>) -> (String, Option<Value>) {
-        match usual {
-            Usual::Get { key } => (key.to_owned(), None),
-            Usual::Put { key, value } => (key.to_owned(), Some(value)),
+    fn key_and_value(op: FastPathOp<'_>) -> (String, Option<Value>) {
+        match op {
+            FastPathOp::Get { key } => (key.to_owned(), None),
+            FastPathOp::Put { key, value } => (key.to_owned(), Some(value)),
         }
     }
 
     proptest! {
         #[test]
-        fn usual_operations_are_read(key in ".{1,40}", value in proptest::option::of(usual_value())) {
+        fn common_operations_take_the_fast_path(key in ".{1,40}", value in proptest::option::of(fast_path_value())) {
             let kind = match &value {
                 None => Kind::Get(v1::GetRequest { key: key.clone() }),
                 Some(v) => Kind::Put(v1::PutRequest { key: key.clone(), value: Some(value_to_wire(v)), ..Default::default() }),
             };
             let bytes = v1::Operation { kind: Some(kind) }.encode_to_vec();
-            prop_assert_eq!(operation(&bytes).map(taken), Some((key, value)));
+            prop_assert_eq!(operation(&bytes).map(key_and_value), Some((key, value)));
         }
 
         #[test]
-        fn whatever_is_read_is_what_the_general_decoder_reads(
-            key in ".{0,5}", value in usual_value(), at: prop::sample::Index, with: u8, cut: prop::sample::Index,
+        fn the_fast_path_agrees_with_the_general_decoder(
+            key in ".{0,5}", value in fast_path_value(), at: prop::sample::Index, with: u8, cut: prop::sample::Index,
         ) {
             let put = v1::PutRequest { key, value: Some(value_to_wire(&value)), ..Default::default() };
             let mut bytes = v1::Operation { kind: Some(Kind::Put(put)) }.encode_to_vec();
@@ -156,24 +156,24 @@ mod tests {
             bytes[i] = with;
             bytes.truncate(cut.index(bytes.len()) + 1);
             if let Some(read) = operation(&bytes) {
-                prop_assert_eq!(Some(taken(read)), general(&bytes));
+                prop_assert_eq!(Some(key_and_value(read)), general(&bytes));
             }
         }
 
         #[test]
         fn any_bytes_are_read_alike_or_not_at_all(bytes: Vec<u8>) {
             if let Some(read) = operation(&bytes) {
-                prop_assert_eq!(Some(taken(read)), general(&bytes));
+                prop_assert_eq!(Some(key_and_value(read)), general(&bytes));
             }
         }
     }
 
     #[test]
-    fn a_batch_gives_its_operations_as_they_lie_there() {
+    fn a_batch_splits_into_its_encoded_operations() {
         let get = |key: &str| v1::Operation { kind: Some(Kind::Get(v1::GetRequest { key: key.into() })) };
         let request = v1::BatchRequest { operations: vec![get("a"), get("b")] }.encode_to_vec();
         let keys: Vec<_> =
-            batch(&request).expect("a batch").into_iter().map(|b| operation(b).map(taken)).collect();
+            batch(&request).expect("a batch").into_iter().map(|b| operation(b).map(key_and_value)).collect();
         assert_eq!(keys, [Some(("a".to_owned(), None)), Some(("b".to_owned(), None))]);
         assert_eq!(batch(&[]), Some(Vec::new()));
         assert_eq!(batch(&[0x12, 0]), None);

@@ -7,7 +7,7 @@
 //! 1. Any client input decodes to a log or an error. Reserved keys are an error.
 //! 2. Values that were only read are included if they are small. Larger ones are read again when needed.
 
-use crate::peer::WireError;
+use crate::peer::PeerWireError;
 use messages::tx::TxLog;
 
 /// The first byte: the version of the format.
@@ -23,14 +23,14 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
         return Vec::new();
     }
     let mut carried = log.clone();
-    leave_out(&mut carried);
+    normalize(&mut carried);
     let begun = vec![VERSION];
     postcard::to_extend(&carried, begun).unwrap_or_default()
 }
 
 /// Removes large values that were only read, and clears the consistent-snapshot flag of an empty log.
-fn leave_out(log: &mut TxLog) {
-    log.is_of_one_moment &= !log.entries.is_empty();
+fn normalize(log: &mut TxLog) {
+    log.is_consistent_snapshot &= !log.entries.is_empty();
     for e in log.entries.values_mut() {
         e.value.take_if(|v| v.as_ref().is_some_and(|v| v.as_bytes().len() > READ_BYTES_MAX));
     }
@@ -47,15 +47,15 @@ pub fn keys(bytes: &[u8]) -> usize {
 /// # Errors
 ///
 /// A [`PeerWireError`] if the bytes are not a valid log.
-pub fn decode(bytes: &[u8]) -> Result<TxLog, WireError> {
+pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
     let Some((version, rest)) = bytes.split_first() else { return Ok(TxLog::default()) };
     if *version != VERSION {
-        return Err(WireError::OutOfRange("version"));
+        return Err(PeerWireError::OutOfRange("version"));
     }
     let mut log: TxLog = postcard::from_bytes(rest)?;
-    leave_out(&mut log);
+    normalize(&mut log);
     if log.entries.keys().chain(&log.failed).any(store::Key::is_reserved) {
-        return Err(WireError::OutOfRange("key"));
+        return Err(PeerWireError::OutOfRange("key"));
     }
     Ok(log)
 }
@@ -63,26 +63,30 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use messages::tx::LogEntry;
+    use messages::tx::TxLogEntry;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
-    use store::{Key, Seen, Value};
+    use store::{Key, ObservedState, Value};
 
-    fn entry() -> impl Strategy<Value = LogEntry> {
+    fn entry() -> impl Strategy<Value = TxLogEntry> {
         let value = || proptest::option::of(".{0,8}".prop_map(|s| Value::string(&s)));
         let option = proptest::option::of;
         (any::<(u64, bool)>(), option(value()), option(value())).prop_map(
-            |((n, is_present), value, write)| LogEntry { seen: Seen::of(n, is_present), value, write },
+            |((n, is_present), value, write)| TxLogEntry {
+                seen: ObservedState::of(n, is_present),
+                value,
+                write,
+            },
         )
     }
 
     proptest! {
         #[test]
-        fn a_log_comes_back(entries in proptest::collection::btree_map(".{0,6}", entry(), 0..6), failed in proptest::option::of(".{1,4}"), is_of_one_moment: bool) {
+        fn logs_round_trip(entries in proptest::collection::btree_map(".{0,6}", entry(), 0..6), failed in proptest::option::of(".{1,4}"), is_of_one_moment: bool) {
             let key = |k: String| Key::new(k.as_bytes());
-            let entries: BTreeMap<Key, LogEntry> = entries.into_iter().map(|(k, e)| (key(k), e)).collect();
+            let entries: BTreeMap<Key, TxLogEntry> = entries.into_iter().map(|(k, e)| (key(k), e)).collect();
             let is_of_one_moment = is_of_one_moment && !entries.is_empty();
-            let log = TxLog { entries, failed: failed.map(key), is_of_one_moment };
+            let log = TxLog { entries, failed: failed.map(key), is_consistent_snapshot: is_of_one_moment };
             prop_assert_eq!(keys(&encode(&log)), log.entries.len());
             prop_assert_eq!(decode(&encode(&log)), Ok(log));
         }
@@ -96,15 +100,16 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_log_is_of_no_moment() {
+    fn an_empty_log_is_not_a_consistent_snapshot() {
         assert_eq!(decode(&[VERSION, 0, 0, 1]), Ok(TxLog::default()));
     }
 
     #[test]
-    fn a_long_value_that_was_only_read_is_not_carried_and_one_that_is_written_is() {
+    fn large_values_are_omitted_if_read_but_kept_if_written() {
         let long = Value::string(&"x".repeat(READ_BYTES_MAX + 1));
-        let read = LogEntry { seen: Seen::Version(3), value: Some(Some(long.clone())), write: None };
-        let written = LogEntry { write: Some(Some(long)), ..read.clone() };
+        let read =
+            TxLogEntry { seen: ObservedState::Version(3), value: Some(Some(long.clone())), write: None };
+        let written = TxLogEntry { write: Some(Some(long)), ..read.clone() };
         let entries = [(Key::new(b"r"), read), (Key::new(b"w"), written)].into();
         let log = decode(&encode(&TxLog { entries, ..TxLog::default() })).expect("a log");
         assert!(log.entries.values().all(|e| e.value.is_none()));

@@ -14,7 +14,7 @@ use tonic::server::UnaryService;
 use tonic::{Request, Response, Status};
 
 type AnyCodec = Codec<AnyMessage, Encoded>;
-type Answer = BoxFuture<Response<AnyMessage>, Status>;
+type UnaryFuture = BoxFuture<Response<AnyMessage>, Status>;
 
 type Check = dyn Fn(&str, &[u8]) -> Result<(), Status> + Send + Sync;
 
@@ -30,13 +30,13 @@ impl RequestCheck {
 }
 
 /// A method of a service.
-struct Method<'a>(&'a mut (dyn FnMut(Request<Encoded>) -> Answer + Send));
+struct Method<'a>(&'a mut (dyn FnMut(Request<Encoded>) -> UnaryFuture + Send));
 
 impl UnaryService<Encoded> for Method<'_> {
     type Response = AnyMessage;
-    type Future = Answer;
+    type Future = UnaryFuture;
 
-    fn call(&mut self, request: Request<Encoded>) -> Answer {
+    fn call(&mut self, request: Request<Encoded>) -> UnaryFuture {
         (self.0)(request)
     }
 }
@@ -56,7 +56,7 @@ where
     B::Error: Into<StdError> + Send,
 {
     let uri = request.uri().clone();
-    let mut call = |request: Request<Encoded>| -> Answer {
+    let mut call = |request: Request<Encoded>| -> UnaryFuture {
         let (metadata, extensions, Encoded(bytes)) = request.into_parts();
         let checked = extensions.get::<RequestCheck>().map_or(Ok(()), |check| (check.0)(uri.path(), &bytes));
         match checked.and_then(|()| M::decode(bytes).map_err(|e| malformed(&e))) {

@@ -61,21 +61,21 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn the_generated_code_is_that_of_the_proto_files() {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
+fn generated_code_is_up_to_date() {
+    let checked_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
     if std::env::var_os("UPDATE_EXPECT").is_some() {
-        return generate(&kept);
+        return generate(&checked_in);
     }
     let out = std::env::temp_dir().join(format!("kvnode-generated-{}", std::process::id()));
     fs::create_dir_all(&out).unwrap();
     generate(&out);
-    let made = contents(&out);
+    let fresh = contents(&out);
     fs::remove_dir_all(&out).unwrap();
-    let kept = contents(&kept);
-    assert_eq!(made.keys().collect::<Vec<_>>(), kept.keys().collect::<Vec<_>>());
-    for (name, bytes) in &kept {
+    let checked_in = contents(&checked_in);
+    assert_eq!(fresh.keys().collect::<Vec<_>>(), checked_in.keys().collect::<Vec<_>>());
+    for (name, bytes) in &checked_in {
         assert!(
-            made[name] == *bytes,
+            fresh[name] == *bytes,
             "{} is out of date: the comment at the top of this file says how to regenerate it",
             name.display()
         );

@@ -4,19 +4,21 @@
 //! placement hints. A partition's log is the authority on which nodes hold it (`docs/protocol.md`).
 
 pub mod chord;
-pub mod lookup_cache;
 pub mod ident;
+pub mod lookup_cache;
 pub mod members;
 pub mod partition;
 mod partition_map;
+pub mod placement;
 pub mod space;
 pub mod time;
-pub mod placement;
 
 pub use chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
 pub use ident::{NodeId, NodeRef, RingId};
 pub use partition::{PartitionId, Partitions};
 pub use partition_map::PartitionMap;
+pub use placement::{
+    HashRing, choose_position, compute_placement, partitions_placed_on, pick_preferred_leader,
+};
 pub use space::{Extent, Offset, Position, Slot, Space};
 pub use time::Time;
-pub use placement::{Circle, choose_position, wanted, wanted_at, wanted_leader};

@@ -5,34 +5,34 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A client request does not trigger a new lookup for a partition that was found less than this long ago.
-const FRESH: Duration = Duration::from_millis(500);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// The successors of a partition's position in each slot.
 #[derive(Debug, Default)]
-struct Place {
-    found: Time,
+struct CachedPlacement {
+    updated_at: Time,
     slots: BTreeMap<Slot, Vec<NodeRef>>,
 }
 
 /// The cached results of Chord lookups, by partition.
 #[derive(Debug, Default)]
-pub struct Finds {
-    places: BTreeMap<PartitionId, Place>,
+pub struct LookupCache {
+    placements: BTreeMap<PartitionId, CachedPlacement>,
     /// Partitions that need a lookup.
-    sought: BTreeSet<PartitionId>,
+    pending: BTreeSet<PartitionId>,
 }
 
-impl Finds {
+impl LookupCache {
     /// A partition's target members among the nodes for which `stays` holds. `None` if a slot is unknown.
-    pub fn wanted(
+    pub fn target_members(
         &self,
         id: PartitionId,
         slots: usize,
         stays: impl Fn(NodeId) -> bool,
     ) -> Option<Vec<NodeRef>> {
-        let place = self.places.get(&id).filter(|p| p.slots.len() == slots)?;
+        let placement = self.placements.get(&id).filter(|p| p.slots.len() == slots)?;
         let mut out: Vec<NodeRef> = Vec::with_capacity(slots);
-        for nodes in place.slots.values() {
+        for nodes in placement.slots.values() {
             let free = nodes.iter().find(|n| stays(n.id) && !out.contains(n)).copied();
             out.extend(free);
         }
@@ -40,23 +40,23 @@ impl Finds {
     }
 
     /// Queues a lookup for a partition, unless its cached result is recent.
-    pub fn seek(&mut self, id: PartitionId, now: Time) {
-        if self.places.get(&id).is_none_or(|p| now.since(p.found) >= FRESH) {
-            self.sought.insert(id);
+    pub fn request_lookup(&mut self, id: PartitionId, now: Time) {
+        if self.placements.get(&id).is_none_or(|p| now.since(p.updated_at) >= REFRESH_INTERVAL_MIN) {
+            self.pending.insert(id);
         }
     }
 
     /// Takes the next partition that needs a lookup.
-    pub fn poll_sought(&mut self) -> Option<PartitionId> {
-        self.sought.pop_first()
+    pub fn poll_pending(&mut self) -> Option<PartitionId> {
+        self.pending.pop_first()
     }
 
     /// Records the successors of a partition's position in `slot`. Returns whether they changed.
-    pub fn learn(&mut self, now: Time, id: PartitionId, slot: Slot, nodes: Vec<NodeRef>) -> bool {
-        let place = self.places.entry(id).or_default();
-        place.found = now;
-        let is_news = place.slots.get(&slot) != Some(&nodes);
-        place.slots.insert(slot, nodes);
-        is_news
+    pub fn record(&mut self, now: Time, id: PartitionId, slot: Slot, nodes: Vec<NodeRef>) -> bool {
+        let placement = self.placements.entry(id).or_default();
+        placement.updated_at = now;
+        let has_changed = placement.slots.get(&slot) != Some(&nodes);
+        placement.slots.insert(slot, nodes);
+        has_changed
     }
 }

@@ -76,21 +76,21 @@ impl Partitions {
 
     /// The offsets of a partition. Panics if there is no such partition.
     pub fn extent(&self, partition: PartitionId) -> Extent {
-        let lo = self.begin(partition);
+        let lo = self.first_offset(partition);
         Extent::new(lo, lo.saturating_add(self.length_less_one()).min(self.space.whole().hi))
     }
 
     /// The ring position of the partition's replica in `slot`: that of its first offset in the slot.
     pub fn position(&self, partition: PartitionId, slot: Slot) -> Position {
-        self.space.position(slot, self.begin(partition))
+        self.space.position(slot, self.first_offset(partition))
     }
 
     /// The slot of the preferred leader, provided that there are at least R nodes.
-    pub fn preferred(&self, partition: PartitionId) -> Slot {
+    pub fn preferred_slot(&self, partition: PartitionId) -> Slot {
         u8::try_from(partition.0 % u32::from(self.space.replicas())).unwrap_or(0)
     }
 
-    fn begin(&self, partition: PartitionId) -> Offset {
+    fn first_offset(&self, partition: PartitionId) -> Offset {
         assert!(self.contains(partition), "{partition} is one of {} partitions", self.count);
         let number = u128::from(partition.0);
         number * self.length_less_one() + number
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn only_powers_of_two_up_to_the_largest_are_counts() {
+    fn the_count_must_be_a_power_of_two_within_the_limit() {
         let space = Space::new(3).expect("a valid factor");
         for bad in [0, 3, 1000, 131_072, u32::MAX] {
             assert!(Partitions::new(space, bad).is_none(), "{bad}");
@@ -163,7 +163,7 @@ mod tests {
             for slot in p.space().slots() {
                 prop_assert_eq!(p.space().split(p.position(partition, slot)), (slot, p.extent(partition).lo));
             }
-            prop_assert!(p.space().slots().contains(&p.preferred(partition)));
+            prop_assert!(p.space().slots().contains(&p.preferred_slot(partition)));
         }
     }
 }

@@ -15,7 +15,7 @@ impl<T> Default for PartitionMap<T> {
     }
 }
 
-fn place(id: PartitionId) -> usize {
+fn index_of(id: PartitionId) -> usize {
     usize::try_from(id.0).unwrap_or(usize::MAX)
 }
 
@@ -23,13 +23,13 @@ impl<T> PartitionMap<T> {
     /// The value for a partition.
     #[inline]
     pub fn get(&self, id: PartitionId) -> Option<&T> {
-        self.all.get(place(id))?.as_deref()
+        self.all.get(index_of(id))?.as_deref()
     }
 
     /// The value for a partition, mutably.
     #[inline]
     pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut T> {
-        self.all.get_mut(place(id))?.as_deref_mut()
+        self.all.get_mut(index_of(id))?.as_deref_mut()
     }
 
     /// Whether the partition has a value.
@@ -39,7 +39,7 @@ impl<T> PartitionMap<T> {
 
     /// Sets the value for a partition and returns the previous one.
     pub fn insert(&mut self, id: PartitionId, value: T) -> Option<T> {
-        let at = place(id);
+        let at = index_of(id);
         if at >= self.all.len() {
             self.all.resize_with(at + 1, || None);
         }
@@ -50,7 +50,7 @@ impl<T> PartitionMap<T> {
 
     /// Removes and returns the value for a partition.
     pub fn remove(&mut self, id: PartitionId) -> Option<T> {
-        let old = self.all.get_mut(place(id))?.take()?;
+        let old = self.all.get_mut(index_of(id))?.take()?;
         self.len -= 1;
         Some(*old)
     }

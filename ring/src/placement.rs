@@ -21,25 +21,25 @@ use std::collections::BTreeMap;
 
 /// The live nodes, ordered by position. Each node has one position, and nodes may share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Circle {
+pub struct HashRing {
     /// Sorted by position, then by id.
     nodes: Vec<(Position, NodeRef)>,
 }
 
-impl Circle {
+impl HashRing {
     /// An empty ring.
-    pub fn new() -> Circle {
-        Circle::default()
+    pub fn new() -> HashRing {
+        HashRing::default()
     }
 
     /// Adds a node at `position`, or moves it there if it is already present.
     pub fn insert(&mut self, position: Position, node: NodeRef) {
         self.remove(node.id);
-        self.nodes.insert(self.before(position, node.id), (position, node));
+        self.nodes.insert(self.count_before(position, node.id), (position, node));
     }
 
     /// The number of nodes that sort before (`position`, `node`).
-    fn before(&self, position: Position, node: NodeId) -> usize {
+    fn count_before(&self, position: Position, node: NodeId) -> usize {
         self.nodes.partition_point(|(p, n)| (*p, n.id) < (position, node))
     }
 
@@ -71,22 +71,22 @@ impl Circle {
 
     /// All nodes clockwise from `position`, starting with any node exactly at it.
     pub fn successors(&self, position: Position) -> impl Iterator<Item = (Position, NodeRef)> {
-        let (before, from) = self.nodes.split_at(self.before(position, NodeId(0)));
+        let (before, from) = self.nodes.split_at(self.count_before(position, NodeId(0)));
         from.iter().chain(before).copied()
     }
 }
 
-impl FromIterator<(Position, NodeRef)> for Circle {
-    fn from_iter<I: IntoIterator<Item = (Position, NodeRef)>>(nodes: I) -> Circle {
+impl FromIterator<(Position, NodeRef)> for HashRing {
+    fn from_iter<I: IntoIterator<Item = (Position, NodeRef)>>(nodes: I) -> HashRing {
         let once: BTreeMap<NodeId, (Position, NodeRef)> = nodes.into_iter().map(|n| (n.1.id, n)).collect();
         let mut nodes: Vec<_> = once.into_values().collect();
         nodes.sort_unstable_by_key(|(position, node)| (*position, node.id));
-        Circle { nodes }
+        HashRing { nodes }
     }
 }
 
 /// The target members of a partition, in slot order. With fewer than R nodes, all nodes are included.
-pub fn wanted(partitions: &Partitions, partition: PartitionId, nodes: &Circle) -> Vec<NodeRef> {
+pub fn compute_placement(partitions: &Partitions, partition: PartitionId, nodes: &HashRing) -> Vec<NodeRef> {
     let mut out: Vec<NodeRef> = Vec::with_capacity(usize::from(partitions.space().replicas()));
     for slot in partitions.space().slots() {
         let position = partitions.position(partition, slot);
@@ -98,24 +98,24 @@ pub fn wanted(partitions: &Partitions, partition: PartitionId, nodes: &Circle) -
 
 /// The partitions whose target placement includes `node`. While no arc is longer than a slot, these all have
 /// a position in the node's own arc, so only those partitions are checked.
-pub fn wanted_at(partitions: &Partitions, node: NodeId, nodes: &Circle) -> Vec<PartitionId> {
+pub fn partitions_placed_on(partitions: &Partitions, node: NodeId, nodes: &HashRing) -> Vec<PartitionId> {
     let space = partitions.space();
     let Some(end) = nodes.position(node) else { return Vec::new() };
     let is_even =
         nodes.len() > 1 && space.step().is_none_or(|step| arcs(space, nodes).iter().all(|arc| arc.1 <= step));
-    let last = nodes.nodes[..nodes.before(end, node)].last().or(nodes.nodes.last());
+    let last = nodes.nodes[..nodes.count_before(end, node)].last().or(nodes.nodes.last());
     let before = last.map_or(end, |(position, _)| *position);
     let length = space.distance(before, end);
     let is_near = |id| space.slots().any(|slot| space.distance(partitions.position(id, slot), end) < length);
-    let is_wanted = |id: &PartitionId| wanted(partitions, *id, nodes).iter().any(|n| n.id == node);
-    partitions.all().filter(|id| !is_even || is_near(*id)).filter(is_wanted).collect()
+    let is_target = |id: &PartitionId| compute_placement(partitions, *id, nodes).iter().any(|n| n.id == node);
+    partitions.all().filter(|id| !is_even || is_near(*id)).filter(is_target).collect()
 }
 
 /// The preferred leader among a partition's target members: the one in the preferred slot. With fewer than R
 /// nodes, leadership is spread round-robin by partition id.
-pub fn wanted_leader(partition: PartitionId, wanted: &[NodeRef]) -> Option<NodeRef> {
-    let nth = usize::try_from(partition.0).unwrap_or(0).checked_rem(wanted.len())?;
-    wanted.get(nth).copied()
+pub fn pick_preferred_leader(partition: PartitionId, target: &[NodeRef]) -> Option<NodeRef> {
+    let nth = usize::try_from(partition.0).unwrap_or(0).checked_rem(target.len())?;
+    target.get(nth).copied()
 }
 
 /// Chooses the position of the joining node `new`. It roughly halves one of the longest arcs, so that the
@@ -125,41 +125,41 @@ pub fn wanted_leader(partition: PartitionId, wanted: &[NodeRef]) -> Option<NodeR
 /// join concurrently never choose the same position. They may choose the same arc, in which case one gets
 /// little of it. Load is more even if one host chooses for all nodes that join through it, and includes
 /// those that are still joining in the ring.
-pub fn choose_position(circle: &Circle, partitions: &Partitions, new: NodeId, jitter: u64) -> Position {
+pub fn choose_position(hash_ring: &HashRing, partitions: &Partitions, new: NodeId, jitter: u64) -> Position {
     let space = partitions.space();
-    let chance = mix(new.0 ^ mix(jitter));
-    let mut arcs = arcs(space, circle);
+    let random = mix(new.0 ^ mix(jitter));
+    let mut arcs = arcs(space, hash_ring);
     let Some(longest) = arcs.iter().map(|a| a.1).max() else {
-        return anywhere(space, chance);
+        return random_position(space, random);
     };
     arcs.retain(|a| a.1 >= longest - longest / 16);
-    let nth = usize::try_from(chance >> 32).unwrap_or(0) % arcs.len();
+    let nth = usize::try_from(random >> 32).unwrap_or(0) % arcs.len();
     let (from, length) = arcs.get(nth).copied().unwrap_or_default();
     // Slightly unequal halves keep the longest arc below 1.45 times the mean for every number of nodes.
     // With equal halves it would grow to twice the mean just before each power of two.
-    let n = u128::try_from(circle.len()).unwrap_or(u128::MAX >> 8);
+    let n = u128::try_from(hash_ring.len()).unwrap_or(u128::MAX >> 8);
     let near = length / (4 * n + 3) * (2 * n + 1);
-    let shift = (length >> 38).saturating_mul(u128::from(chance & 0xffff_ffff));
+    let shift = (length >> 38).saturating_mul(u128::from(random & 0xffff_ffff));
     let mut position = space.add(from, near + shift);
-    while circle.successors(position).next().is_some_and(|(taken, _)| taken == position) {
+    while hash_ring.successors(position).next().is_some_and(|(taken, _)| taken == position) {
         position = space.add(position, 1);
     }
     position
 }
 
 /// The start and length of each arc between adjacent nodes.
-fn arcs(space: &Space, circle: &Circle) -> Vec<(Position, u128)> {
-    let Some((mut before, _)) = circle.iter().next_back() else { return Vec::new() };
-    let alone = circle.len() == 1;
+fn arcs(space: &Space, hash_ring: &HashRing) -> Vec<(Position, u128)> {
+    let Some((mut before, _)) = hash_ring.iter().next_back() else { return Vec::new() };
+    let alone = hash_ring.len() == 1;
     let arc = |(position, _): (Position, NodeRef)| {
         let length = if alone { u128::MAX } else { space.distance(before, position) };
         (core::mem::replace(&mut before, position), length)
     };
-    circle.iter().map(arc).collect()
+    hash_ring.iter().map(arc).collect()
 }
 
-fn anywhere(space: &Space, chance: u64) -> Position {
-    let (slot, offset) = space.split(u128::from(chance) << 64 | u128::from(mix(chance)));
+fn random_position(space: &Space, random: u64) -> Position {
+    let (slot, offset) = space.split(u128::from(random) << 64 | u128::from(mix(random)));
     space.position(slot, offset)
 }
 
@@ -186,22 +186,22 @@ mod tests {
             .expect("a valid count")
     }
 
-    fn join(circle: &mut Circle, partitions: &Partitions, id: u64, jitter: u64) {
-        let position = choose_position(circle, partitions, NodeId(id), jitter);
-        circle.insert(position, node(id));
+    fn join(hash_ring: &mut HashRing, partitions: &Partitions, id: u64, jitter: u64) {
+        let position = choose_position(hash_ring, partitions, NodeId(id), jitter);
+        hash_ring.insert(position, node(id));
     }
 
     /// The highest replica count and leader count of any node, in thousandths of the mean.
-    fn imbalance(circle: &Circle, partitions: &Partitions) -> (u64, u64) {
+    fn imbalance(hash_ring: &HashRing, partitions: &Partitions) -> (u64, u64) {
         let mut held: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
         for partition in partitions.all() {
-            let wanted = wanted(partitions, partition, circle);
+            let wanted = compute_placement(partitions, partition, hash_ring);
             for node in &wanted {
                 held.entry(node.id).or_default().0 += 1;
             }
-            held.entry(wanted_leader(partition, &wanted).expect("a leader").id).or_default().1 += 1;
+            held.entry(pick_preferred_leader(partition, &wanted).expect("a leader").id).or_default().1 += 1;
         }
-        let n = u64::try_from(circle.len()).expect("small");
+        let n = u64::try_from(hash_ring.len()).expect("small");
         let ratio = |of: fn(&(u64, u64)) -> u64| {
             held.values().map(of).max().unwrap_or(0) * n * 1000 / held.values().map(of).sum::<u64>()
         };
@@ -214,29 +214,30 @@ mod tests {
         let p = partitions(3);
         let mut worst: BTreeMap<usize, [u64; 4]> = BTreeMap::new();
         for seed in 0..8 {
-            let mut circle = Circle::new();
+            let mut hash_ring = HashRing::new();
             let mut id = seed << 32;
-            let mut come = |circle: &mut Circle| {
+            let mut come = |hash_ring: &mut HashRing| {
                 id += 1;
-                join(circle, &p, id, id);
+                join(hash_ring, &p, id, id);
             };
             for _ in 0..20 {
-                come(&mut circle);
-                let (held, led) = imbalance(&circle, &p);
-                let w = worst.entry(circle.len()).or_default();
+                come(&mut hash_ring);
+                let (held, led) = imbalance(&hash_ring, &p);
+                let w = worst.entry(hash_ring.len()).or_default();
                 (w[0], w[1]) = (w[0].max(held), w[1].max(led));
             }
             // Twice, all but three nodes leave in random order and as many join.
             for round in 0..68 {
                 if round / 17 % 2 == 0 {
-                    let nth = usize::try_from(mix(seed ^ round << 8) >> 32).expect("64 bits") % circle.len();
-                    let gone = circle.iter().nth(nth).expect("it is there").1.id;
-                    circle.remove(gone);
+                    let nth =
+                        usize::try_from(mix(seed ^ round << 8) >> 32).expect("64 bits") % hash_ring.len();
+                    let gone = hash_ring.iter().nth(nth).expect("it is there").1.id;
+                    hash_ring.remove(gone);
                 } else {
-                    come(&mut circle);
+                    come(&mut hash_ring);
                 }
-                let (held, led) = imbalance(&circle, &p);
-                let w = worst.entry(circle.len()).or_default();
+                let (held, led) = imbalance(&hash_ring, &p);
+                let w = worst.entry(hash_ring.len()).or_default();
                 (w[2], w[3]) = (w[2].max(held), w[3].max(led));
             }
         }
@@ -251,28 +252,28 @@ mod tests {
     }
 
     #[test]
-    fn of_two_who_come_at_once_each_has_its_own_place() {
+    fn concurrent_joins_get_distinct_positions() {
         let p = partitions(3);
-        let mut circle = Circle::new();
+        let mut hash_ring = HashRing::new();
         for id in 1..50 {
-            let places = [0, 1000].map(|more| choose_position(&circle, &p, NodeId(id + more), 7));
+            let places = [0, 1000].map(|more| choose_position(&hash_ring, &p, NodeId(id + more), 7));
             assert_ne!(places[0], places[1]);
-            circle.insert(places[0], node(id));
+            hash_ring.insert(places[0], node(id));
         }
     }
 
     #[test]
-    fn wanted_nodes_are_those_that_a_look_at_all_nodes_finds() {
+    fn placement_matches_a_linear_scan() {
         let p = partitions(3);
-        let circle: Circle = (1..=1000).map(|id| (anywhere(p.space(), id), node(id))).collect();
+        let hash_ring: HashRing = (1..=1000).map(|id| (random_position(p.space(), id), node(id))).collect();
         for partition in p.all() {
             let naive: Vec<NodeRef> = p.space().slots().fold(Vec::new(), |mut out, slot| {
                 let begin = p.position(partition, slot);
-                let free = circle.iter().filter(|(_, n)| !out.contains(n));
+                let free = hash_ring.iter().filter(|(_, n)| !out.contains(n));
                 out.extend(free.min_by_key(|(at, _)| p.space().distance(begin, *at)).map(|(_, n)| n));
                 out
             });
-            assert_eq!(wanted(&p, partition, &circle), naive);
+            assert_eq!(compute_placement(&p, partition, &hash_ring), naive);
         }
     }
 
@@ -282,8 +283,8 @@ mod tests {
             r in 0usize..5, ends in proptest::collection::vec(any::<u128>(), 0..12), number: u32,
         ) {
             let p = partitions([1, 3, 4, 5, 7][r]);
-            let circle: Circle = ends.iter().zip(1..).map(|(p, id)| (*p, node(id))).collect();
-            let got = wanted(&p, PartitionId(number % p.count()), &circle);
+            let circle: HashRing = ends.iter().zip(1..).map(|(p, id)| (*p, node(id))).collect();
+            let got = compute_placement(&p, PartitionId(number % p.count()), &circle);
             let distinct: BTreeSet<NodeRef> = got.iter().copied().collect();
             prop_assert_eq!(got.len(), distinct.len());
             prop_assert_eq!(got.len(), circle.len().min(usize::from(p.space().replicas())));
@@ -295,10 +296,10 @@ mod tests {
         ) {
             let p = Partitions::new(Space::new([1, 3, 4, 5, 7][r]).expect("a valid factor"), 64).expect("a valid count");
             let at = |nth: u64, end: u128| if is_even { u128::from(nth) << 122 | end >> 8 } else { end };
-            let circle: Circle = ends.iter().zip(1..).map(|(end, id)| (at(id, *end), node(id))).collect();
+            let circle: HashRing = ends.iter().zip(1..).map(|(end, id)| (at(id, *end), node(id))).collect();
             for (_, n) in circle.iter() {
-                let is_wanted = |id: &PartitionId| wanted(&p, *id, &circle).contains(&n);
-                prop_assert_eq!(wanted_at(&p, n.id, &circle), p.all().filter(is_wanted).collect::<Vec<_>>());
+                let is_wanted = |id: &PartitionId| compute_placement(&p, *id, &circle).contains(&n);
+                prop_assert_eq!(partitions_placed_on(&p, n.id, &circle), p.all().filter(is_wanted).collect::<Vec<_>>());
             }
         }
     }

@@ -14,28 +14,28 @@ use std::borrow::Cow;
 
 /// The declared content type of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ContentKind {
     /// `application/json` or a related media type.
     Json,
     /// Any other media type, or none.
     Other,
 }
 
-impl Kind {
+impl ContentKind {
     /// Classifies a `Content-Type` header.
-    pub fn of_header(content_type: Option<&[u8]>) -> Kind {
+    pub fn of_header(content_type: Option<&[u8]>) -> ContentKind {
         let text = content_type.map(|t| String::from_utf8_lossy(t).to_ascii_lowercase()).unwrap_or_default();
         let name = text.split(';').next().unwrap_or_default().trim();
         let is_json =
             name.starts_with("application/json") || name.ends_with("/json") || name.ends_with("+json");
-        if is_json { Kind::Json } else { Kind::Other }
+        if is_json { ContentKind::Json } else { ContentKind::Other }
     }
 }
 
 /// Decodes a body and strips any byte order mark. Returns `None` if the result is not UTF-8.
-pub fn text(kind: Kind, body: &[u8]) -> Option<Cow<'_, str>> {
+pub fn text(kind: ContentKind, body: &[u8]) -> Option<Cow<'_, str>> {
     const MARK: char = '\u{feff}';
-    if kind == Kind::Json && body.contains(&b'"') || !body.contains(&b'%') {
+    if kind == ContentKind::Json && body.contains(&b'"') || !body.contains(&b'%') {
         let text = core::str::from_utf8(body).ok()?;
         return Some(text.strip_prefix(MARK).unwrap_or(text).into());
     }
@@ -45,19 +45,22 @@ pub fn text(kind: Kind, body: &[u8]) -> Option<Cow<'_, str>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, text};
+    use super::{ContentKind, text};
 
     fn is(body: &str, expected: &str) {
-        assert_eq!(text(Kind::Other, body.as_bytes()).as_deref(), Some(expected));
+        assert_eq!(text(ContentKind::Other, body.as_bytes()).as_deref(), Some(expected));
     }
 
     #[test]
-    fn json_that_is_called_so_stays_as_it_was_sent() {
+    fn declared_json_is_not_percent_decoded() {
         for body in [r#"{"v":"x%20y"}"#, r#"{"v":"50%25 off"}"#, r#"["%C3%BC","100%","a+b"]"#] {
-            assert_eq!(text(Kind::Json, body.as_bytes()).as_deref(), Some(body));
+            assert_eq!(text(ContentKind::Json, body.as_bytes()).as_deref(), Some(body));
         }
-        assert_eq!(text(Kind::Json, b"%7B%22v%22:%22x%2520y%22%7D").as_deref(), Some(r#"{"v":"x%20y"}"#));
-        assert_eq!(text(Kind::Json, b"\xef\xbb\xbf{\"v\":1}").as_deref(), Some(r#"{"v":1}"#));
+        assert_eq!(
+            text(ContentKind::Json, b"%7B%22v%22:%22x%2520y%22%7D").as_deref(),
+            Some(r#"{"v":"x%20y"}"#)
+        );
+        assert_eq!(text(ContentKind::Json, b"\xef\xbb\xbf{\"v\":1}").as_deref(), Some(r#"{"v":1}"#));
         is("\u{feff}{}", "{}");
     }
 
@@ -66,10 +69,10 @@ mod tests {
         for json in
             ["application/json", "Application/JSON; charset=utf-8", "application/json-rpc", "text/json"]
         {
-            assert_eq!(Kind::of_header(Some(json.as_bytes())), Kind::Json, "{json}");
+            assert_eq!(ContentKind::of_header(Some(json.as_bytes())), ContentKind::Json, "{json}");
         }
         for other in [None, Some("application/x-www-form-urlencoded"), Some("text/plain; x=/json")] {
-            assert_eq!(Kind::of_header(other.map(str::as_bytes)), Kind::Other, "{other:?}");
+            assert_eq!(ContentKind::of_header(other.map(str::as_bytes)), ContentKind::Other, "{other:?}");
         }
     }
 
@@ -89,9 +92,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_utf_8_is_no_text() {
-        assert_eq!(text(Kind::Other, b"\xff"), None);
-        assert_eq!(text(Kind::Json, b"\"\xff\""), None);
-        assert_eq!(text(Kind::Other, b"%FF"), None);
+    fn invalid_utf_8_is_rejected() {
+        assert_eq!(text(ContentKind::Other, b"\xff"), None);
+        assert_eq!(text(ContentKind::Json, b"\"\xff\""), None);
+        assert_eq!(text(ContentKind::Other, b"%FF"), None);
     }
 }

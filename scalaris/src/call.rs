@@ -17,22 +17,22 @@ const RING_SIZE_TIMEOUT_MS: u64 = 2000;
 
 /// Why a call's parameters were rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reject {
+pub struct CallError {
     /// The JSON-RPC error code.
     pub code: i32,
     /// The human-readable cause.
     pub cause: String,
 }
 
-impl Reject {
+impl CallError {
     /// A parameter of the wrong shape. Scalaris returns this code when no function clause matches.
-    pub fn misshapen(cause: impl Into<String>) -> Reject {
-        Reject { code: -32601, cause: cause.into() }
+    pub fn wrong_shape(cause: impl Into<String>) -> CallError {
+        CallError { code: -32601, cause: cause.into() }
     }
 
     /// Invalid parameters, for which Scalaris returns HTTP 500.
-    pub fn invalid(cause: impl Into<String>) -> Reject {
-        Reject { code: -32602, cause: cause.into() }
+    pub fn invalid(cause: impl Into<String>) -> CallError {
+        CallError { code: -32602, cause: cause.into() }
     }
 }
 
@@ -122,7 +122,7 @@ pub enum Request {
 
 /// Selects virtual nodes of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum NodeSelector {
     /// The node with this name.
     Name(String),
     /// This many nodes, whichever they are.
@@ -145,9 +145,9 @@ pub enum VmCall {
     /// Starts this many nodes.
     AddNodes(usize),
     /// Stops nodes gracefully, after they have handed over their data.
-    ShutdownNodes(Which),
+    ShutdownNodes(NodeSelector),
     /// Asks for nodes to be stopped immediately. The server treats it like `ShutdownNodes`.
-    KillNodes(Which),
+    KillNodes(NodeSelector),
     /// Lists at most this many other processes of the ring.
     GetOtherVms(usize),
     /// Stops the process gracefully, after it has handed over its data.
@@ -252,7 +252,7 @@ pub enum Call {
 }
 
 /// Parses a method and its parameters into a call of `page`.
-pub fn call(page: Page, method: &str, params: &[Json]) -> Result<Call, Reject> {
+pub fn call(page: Page, method: &str, params: &[Json]) -> Result<Call, CallError> {
     if let ("nop", [_]) = (method, params) {
         return Ok(Call::Nop);
     }
@@ -270,7 +270,7 @@ pub fn call(page: Page, method: &str, params: &[Json]) -> Result<Call, Reject> {
     Ok(found.unwrap_or(Call::Unknown))
 }
 
-fn legacy(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
+fn legacy(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
     if let Some(rest) = method.strip_prefix("rbr_") {
         return rbr(rest, params);
     }
@@ -298,7 +298,7 @@ fn legacy(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
     Ok(Some(own))
 }
 
-fn tx(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
+fn tx(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
     let single = |k, operation| Ok(Some(Call::Single(key(k)?, operation)));
     match (method, params) {
         ("read", [k]) => single(k, Operation::Read),
@@ -312,16 +312,19 @@ fn tx(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
         ("req_list", [list]) => Ok(Some(Call::ReqList(Log::default(), requests(list)?))),
         ("req_list", [log, list]) => {
             let Json::String(token) = log else {
-                return Err(Reject::invalid(format!("the transaction log must be a string, not {}", kind(log))));
+                return Err(CallError::invalid(format!(
+                    "the transaction log must be a string, not {}",
+                    kind(log)
+                )));
             };
-            let log = Log::from_token(token).map_err(|e| Reject::invalid(e.to_string()))?;
+            let log = Log::from_token(token).map_err(|e| CallError::invalid(e.to_string()))?;
             Ok(Some(Call::ReqList(log, requests(list)?)))
         }
         ("req_list_commit_each", [list]) => {
             let each = requests(list)?.into_iter().map(|r| match r {
                 Request::Operation(key, operation) => Ok((key, operation)),
                 Request::Commit => {
-                    Err(Reject::invalid("\"commit\" is not allowed in req_list_commit_each"))
+                    Err(CallError::invalid("\"commit\" is not allowed in req_list_commit_each"))
                 }
             });
             Ok(Some(Call::ReqListCommitEach(each.collect::<Result<_, _>>()?)))
@@ -330,7 +333,7 @@ fn tx(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
     }
 }
 
-fn rdht(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
+fn rdht(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
     let (k, timeout_ms) = match (method, params) {
         ("delete", [k]) => (k, DELETE_TIMEOUT_MS),
         ("delete", [k, timeout]) => (k, natural(timeout, "the timeout")?),
@@ -339,7 +342,7 @@ fn rdht(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
     Ok(Some(Call::Delete { key: key(k)?, timeout_ms }))
 }
 
-fn dht_raw(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
+fn dht_raw(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
     match (method, params) {
         ("range_read", [from, to]) => Ok(Some(Call::RangeRead { from: position(from)?, to: position(to)? })),
         ("range_read_here", [from, to]) => {
@@ -349,7 +352,7 @@ fn dht_raw(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
     }
 }
 
-fn rbr(method: &str, params: &[Json]) -> Result<Option<Call>, Reject> {
+fn rbr(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
     match (method, params) {
         ("read", [k]) => Ok(Some(Call::Single(key(k)?, Operation::Read))),
         ("write", [k, value]) => Ok(Some(Call::RbrWrite(key(k)?, value_of_json(value)?))),
@@ -361,21 +364,23 @@ fn rt(method: &str, params: &[Json]) -> Option<Call> {
     matches!((method, params), ("get_replication_factor", [])).then_some(Call::GetReplicationFactor)
 }
 
-fn vm(method: &str, params: &[Json]) -> Result<Option<VmCall>, Reject> {
+fn vm(method: &str, params: &[Json]) -> Result<Option<VmCall>, CallError> {
     Ok(Some(match (method, params) {
         ("get_version", []) => VmCall::GetVersion,
         ("get_info", []) => VmCall::GetInfo,
         ("number_of_nodes", []) => VmCall::NumberOfNodes,
         ("get_nodes", []) => VmCall::GetNodes,
         ("add_nodes", [n]) => VmCall::AddNodes(count(n, "the number of nodes")?),
-        ("shutdown_node", [name]) => VmCall::ShutdownNodes(Which::Name(node_name(name)?)),
-        ("shutdown_nodes", [n]) => VmCall::ShutdownNodes(Which::Count(count(n, "the number of nodes")?)),
-        ("shutdown_nodes_by_name", [names]) => VmCall::ShutdownNodes(Which::Names(node_names(names)?)),
-        ("kill_node", [name]) => VmCall::KillNodes(Which::Name(node_name(name)?)),
-        ("kill_nodes", [n]) => VmCall::KillNodes(Which::Count(count(n, "the number of nodes")?)),
-        ("kill_nodes_by_name", [names]) => VmCall::KillNodes(Which::Names(node_names(names)?)),
+        ("shutdown_node", [name]) => VmCall::ShutdownNodes(NodeSelector::Name(node_name(name)?)),
+        ("shutdown_nodes", [n]) => {
+            VmCall::ShutdownNodes(NodeSelector::Count(count(n, "the number of nodes")?))
+        }
+        ("shutdown_nodes_by_name", [names]) => VmCall::ShutdownNodes(NodeSelector::Names(node_names(names)?)),
+        ("kill_node", [name]) => VmCall::KillNodes(NodeSelector::Name(node_name(name)?)),
+        ("kill_nodes", [n]) => VmCall::KillNodes(NodeSelector::Count(count(n, "the number of nodes")?)),
+        ("kill_nodes_by_name", [names]) => VmCall::KillNodes(NodeSelector::Names(node_names(names)?)),
         ("get_other_vms", [max]) => match count(max, "the number of processes")? {
-            0 => return Err(Reject::misshapen("the number of processes must be at least 1")),
+            0 => return Err(CallError::wrong_shape("the number of processes must be at least 1")),
             max => VmCall::GetOtherVms(max),
         },
         ("shutdown_vm", []) => VmCall::ShutdownVm,

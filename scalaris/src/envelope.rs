@@ -8,12 +8,12 @@
 //! Differences from Scalaris: where an Erlang exception would cause HTTP 500 or close the connection, the
 //! response is an error with its cause in the member `data`.
 
-use crate::body::{self, Kind};
-use crate::call::{Call, Page, Reject, call};
+use crate::body::{self, ContentKind};
+use crate::call::{Call, CallError, Page, call};
 use crate::json::{Json, parse};
 use crate::log::Log;
 use crate::scan;
-use crate::value::{NotShown, write_typed};
+use crate::value::{Unrepresentable, write_typed};
 use store::Value;
 
 /// The maximum number of calls in one batch.
@@ -32,7 +32,7 @@ pub struct Error {
 
 impl Error {
     /// An error with the standard message for its code.
-    fn usual(code: i32) -> Error {
+    fn standard(code: i32) -> Error {
         let message = match code {
             -32700 => "parse error",
             -32600 => "invalid request",
@@ -43,9 +43,9 @@ impl Error {
     }
 }
 
-impl From<Reject> for Error {
-    fn from(r: Reject) -> Error {
-        Error { data: Some(Json::String(r.cause)), ..Error::usual(r.code) }
+impl From<CallError> for Error {
+    fn from(r: CallError) -> Error {
+        Error { data: Some(Json::String(r.cause)), ..Error::standard(r.code) }
     }
 }
 
@@ -83,13 +83,13 @@ pub enum Calls {
 pub type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Error>;
 
 /// Parses a request body.
-pub fn calls(page: Page, kind: Kind, bytes: &[u8]) -> Calls {
+pub fn calls(page: Page, kind: ContentKind, bytes: &[u8]) -> Calls {
     calls_within(page, kind, bytes, &|_| Ok(()))
 }
 
 /// Parses a request body, reserving memory for JSON trees and logs before building them. If a reservation fails,
 /// its error is the response.
-pub fn calls_within(page: Page, kind: Kind, bytes: &[u8], reserve: Reserve<'_>) -> Calls {
+pub fn calls_within(page: Page, kind: ContentKind, bytes: &[u8], reserve: Reserve<'_>) -> Calls {
     calls_or_error(page, body::text(kind, bytes).as_deref(), reserve)
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn calls_in(page: Page, text: Option<&str>) -> Calls {
 }
 
 fn calls_or_error(page: Page, text: Option<&str>, reserve: Reserve<'_>) -> Calls {
-    let calls = text.ok_or_else(|| Error::usual(-32700)).and_then(|text| parse_calls(page, text, reserve));
+    let calls = text.ok_or_else(|| Error::standard(-32700)).and_then(|text| parse_calls(page, text, reserve));
     calls.unwrap_or_else(|error| Calls::One(Item::Error { id: Json::Null, error }))
 }
 
@@ -115,18 +115,18 @@ fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Er
         });
         if batch > BATCH_MAX {
             let data = format!("a batch of {batch} calls, the limit is {BATCH_MAX}; nothing was applied");
-            return Err(Error { data: Some(Json::String(data)), ..Error::usual(-32600) });
+            return Err(Error { data: Some(Json::String(data)), ..Error::standard(-32600) });
         }
         // The strings are copied into the tree, and from there into values.
         reserve(tree_bytes.saturating_add(2 * text.len()))?;
     }
-    let json = parse(text).map_err(|_| Error::usual(-32700))?;
+    let json = parse(text).map_err(|_| Error::standard(-32700))?;
     let Json::Array(items) = json else {
         reserve(log_bytes(&json))?;
         return Ok(Calls::One(item(page, &json)));
     };
     if items.is_empty() {
-        return Err(Error::usual(-32600));
+        return Err(Error::standard(-32600));
     }
     reserve(items.iter().map(log_bytes).sum())?;
     Ok(Calls::Batch(items.iter().map(|j| item(page, j)).collect()))
@@ -148,7 +148,7 @@ fn log_bytes(call: &Json) -> usize {
 }
 
 fn protocol_error(code: i32) -> Item {
-    Item::Error { id: Json::Null, error: Error::usual(code) }
+    Item::Error { id: Json::Null, error: Error::standard(code) }
 }
 
 fn item(page: Page, json: &Json) -> Item {
@@ -167,7 +167,7 @@ fn item(page: Page, json: &Json) -> Item {
     let Some(id) = member("id") else { return Item::Notification };
     let id = id.clone();
     let Some(Json::Array(params)) = params else {
-        return Item::Error { id, error: Error::usual(-32601) };
+        return Item::Error { id, error: Error::standard(-32601) };
     };
     match call(page, method, params) {
         Ok(call) => Item::Call { id, call },
@@ -190,17 +190,17 @@ pub fn answer(id: Json, outcome: Result<Json, Error>) -> Json {
 }
 
 /// Serializes responses into a body, including its trailing line feed.
-pub fn body_of(answers: &Answers) -> String {
+pub fn body_of(answers: &RpcResponses) -> String {
     // Enough for a typical response.
     let mut out = String::with_capacity(256);
     match answers {
-        Answers::One(one) => {
+        RpcResponses::One(one) => {
             if let Some(json) = one {
                 json.write_to(&mut out);
             }
         }
-        Answers::Batch(all) if all.is_empty() => {}
-        Answers::Batch(all) => {
+        RpcResponses::Batch(all) if all.is_empty() => {}
+        RpcResponses::Batch(all) => {
             out.push('[');
             for (i, json) in all.iter().enumerate() {
                 if i > 0 {
@@ -216,7 +216,11 @@ pub fn body_of(answers: &Answers) -> String {
 }
 
 /// Appends the body for a successful write or read, without building a JSON tree.
-pub(crate) fn write_success(out: &mut String, id: &Json, value: Option<&Value>) -> Result<(), NotShown> {
+pub(crate) fn write_success(
+    out: &mut String,
+    id: &Json,
+    value: Option<&Value>,
+) -> Result<(), Unrepresentable> {
     out.push_str(r#"{"result":{"status":"ok""#);
     if let Some(value) = value {
         out.push_str(r#","value":"#);
@@ -230,7 +234,7 @@ pub(crate) fn write_success(out: &mut String, id: &Json, value: Option<&Value>) 
 
 /// The responses to a request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answers {
+pub enum RpcResponses {
     /// The response to a single call, or `None` for a notification.
     One(Option<Json>),
     /// The responses to a batch.
@@ -254,9 +258,9 @@ mod tests {
             Item::Error { id, error } => Some(answer(id, Err(error))),
             Item::Notification => None,
         };
-        body_of(&match calls(page, Kind::Other, body) {
-            Calls::One(item) => Answers::One(one(item)),
-            Calls::Batch(items) => Answers::Batch(items.into_iter().filter_map(one).collect()),
+        body_of(&match calls(page, ContentKind::Other, body) {
+            Calls::One(item) => RpcResponses::One(one(item)),
+            Calls::Batch(items) => RpcResponses::Batch(items.into_iter().filter_map(one).collect()),
         })
     }
 
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_without_sense_are_errors_with_a_cause() {
+    fn invalid_parameters_are_errors_with_a_cause() {
         for (page, method, params, code) in [
             (Page::Tx, "write", r#"["k","plain"]"#, -32601),
             (Page::Tx, "write", r#"["k",{"type":"as_bin","value":"*"}]"#, -32601),
@@ -419,7 +423,7 @@ mod tests {
                 let tree = answer(id.clone(), Ok(outcome.json().unwrap()));
                 let mut body = String::new();
                 write_success(&mut body, &id, value.as_ref()).unwrap();
-                assert_eq!(body, body_of(&Answers::One(Some(tree))));
+                assert_eq!(body, body_of(&RpcResponses::One(Some(tree))));
             }
         }
     }

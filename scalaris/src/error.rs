@@ -2,7 +2,7 @@
 
 use crate::envelope::Error;
 use crate::json::Json;
-use crate::value::NotShown;
+use crate::value::Unrepresentable;
 
 /// The JSON-RPC code of all application errors.
 const SERVER_ERROR: i32 = -32000;
@@ -24,7 +24,7 @@ pub const CODES: [(&str, &str); 4] = [
 
 /// A failure that Scalaris' result objects cannot express.
 #[derive(Clone, Debug)]
-pub struct Explained<'a> {
+pub struct ApplicationError<'a> {
     /// The kvnode error code.
     pub code: &'a str,
     /// One sentence: what failed.
@@ -37,8 +37,8 @@ pub struct Explained<'a> {
     pub outcome: &'a str,
 }
 
-impl From<Explained<'_>> for Error {
-    fn from(e: Explained<'_>) -> Error {
+impl From<ApplicationError<'_>> for Error {
+    fn from(e: ApplicationError<'_>) -> Error {
         let data = [("code", e.code), ("cause", e.cause), ("fix", e.fix), ("outcome", e.outcome)];
         Error {
             code: SERVER_ERROR,
@@ -50,10 +50,10 @@ impl From<Explained<'_>> for Error {
 
 /// An error for an operation that was not applied.
 pub(crate) fn refused(code: &str, message: &str, cause: &str, fix: &str) -> Error {
-    Explained { code, message, cause, fix, outcome: "not_done" }.into()
+    ApplicationError { code, message, cause, fix, outcome: "not_done" }.into()
 }
 
-pub(crate) fn not_shown(e: NotShown) -> Error {
+pub(crate) fn unrepresentable_error(e: Unrepresentable) -> Error {
     refused(
         VALUE_TOO_LONG,
         "the value cannot be shown as JSON",

@@ -4,7 +4,7 @@
 //! Invariant: the result equals that of [`envelope::calls`] for the same body. All errors are reported by that
 //! general path.
 
-use crate::body::{self, Kind};
+use crate::body::{self, ContentKind};
 use crate::call::Page;
 use crate::envelope::{self, Calls};
 use crate::json::{Json, Parser};
@@ -14,7 +14,7 @@ use store::{Change, Condition, Key, Value};
 
 /// A fast-path call that waits for the core's reply.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Simple {
+pub struct FastPathCall {
     pub(crate) id: Json,
     pub(crate) key: Key,
     pub(crate) is_read: bool,
@@ -22,26 +22,26 @@ pub struct Simple {
 
 /// A parsed request body.
 #[derive(Debug)]
-pub enum Asked {
+pub enum ParsedRpcBody {
     /// A fast-path call, and its request to the core.
-    Simple(Simple, Request),
+    FastPath(FastPathCall, Request),
     /// Anything else.
     Other(Calls),
 }
 
 /// Parses a request body, using the fast path if it applies.
-pub fn asked(page: Page, kind: Kind, bytes: &[u8]) -> Asked {
+pub fn parse_body(page: Page, kind: ContentKind, bytes: &[u8]) -> ParsedRpcBody {
     let text = body::text(kind, bytes);
     let has_them = matches!(page, Page::Tx | Page::Legacy);
     let Some((id, key, value)) = text.as_deref().filter(|_| has_them).and_then(call) else {
-        return Asked::Other(envelope::calls_in(page, text.as_deref()));
+        return ParsedRpcBody::Other(envelope::calls_in(page, text.as_deref()));
     };
-    let call = Simple { id, key: key.clone(), is_read: value.is_none() };
+    let call = FastPathCall { id, key: key.clone(), is_read: value.is_none() };
     let request = match value {
         None => Request::Get { key },
         Some(value) => Request::Change { key, change: Change::Put { value, condition: Condition::Always } },
     };
-    Asked::Simple(call, request)
+    ParsedRpcBody::FastPath(call, request)
 }
 
 /// Parses the request ID, the key and, for a write, the value.
@@ -113,7 +113,7 @@ mod tests {
     ];
 
     /// Returns whether the fast path accepts the body, and if so asserts that the general path agrees.
-    fn is_read_here(text: &str) -> bool {
+    fn takes_fast_path(text: &str) -> bool {
         let Some((id, key, value)) = call(text) else { return false };
         let operation = value.map_or(Operation::Read, |value| Operation::Edit(Edit::Write(value)));
         let call = Call::Single(String::from_utf8(key.as_bytes().to_vec()).unwrap(), operation);
@@ -125,22 +125,28 @@ mod tests {
     }
 
     #[test]
-    fn usual_calls_are_read_here_on_the_pages_that_have_them() {
+    fn typical_calls_take_the_fast_path_on_pages_that_have_them() {
         for text in USUAL {
-            assert!(is_read_here(text), "{text}");
+            assert!(takes_fast_path(text), "{text}");
             let encoded = text.replace('"', "%22");
-            assert!(matches!(asked(Page::Tx, Kind::Json, encoded.as_bytes()), Asked::Simple(..)));
-            assert!(matches!(asked(Page::Rbr, Kind::Json, text.as_bytes()), Asked::Other(_)));
+            assert!(matches!(
+                parse_body(Page::Tx, ContentKind::Json, encoded.as_bytes()),
+                ParsedRpcBody::FastPath(..)
+            ));
+            assert!(matches!(
+                parse_body(Page::Rbr, ContentKind::Json, text.as_bytes()),
+                ParsedRpcBody::Other(_)
+            ));
         }
     }
 
     #[test]
-    fn no_change_of_one_character_is_read_otherwise_than_by_the_tree() {
+    fn single_character_mutations_agree_with_the_general_path() {
         for text in USUAL {
             for (at, c) in text.char_indices() {
                 for put in ["", " ", "\n", "\"", "\\", ",", ":", "{", "}", "[", "]", "0", "é", "\0"] {
                     for rest in [at, at + c.len_utf8()] {
-                        is_read_here(&[&text[..at], put, &text[rest..]].concat());
+                        takes_fast_path(&[&text[..at], put, &text[rest..]].concat());
                     }
                 }
             }
@@ -151,8 +157,8 @@ mod tests {
     fn nesting_has_the_same_limits() {
         for depth in 120..140 {
             let deep = "[".repeat(depth) + &"]".repeat(depth);
-            is_read_here(&USUAL[3].replace("[1,{}]", &deep));
-            assert_eq!(is_read_here(&USUAL[3].replace("-1.5", &deep)), depth < crate::json::DEPTH_MAX);
+            takes_fast_path(&USUAL[3].replace("[1,{}]", &deep));
+            assert_eq!(takes_fast_path(&USUAL[3].replace("-1.5", &deep)), depth < crate::json::DEPTH_MAX);
         }
     }
 
@@ -172,7 +178,7 @@ mod tests {
 
         #[test]
         fn members_may_lack_or_come_twice(members in prop::collection::vec(select(MEMBERS), 2..6)) {
-            is_read_here(&format!("{{{}}}", members.join(",")));
+            takes_fast_path(&format!("{{{}}}", members.join(",")));
         }
     }
 }

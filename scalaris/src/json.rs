@@ -32,7 +32,7 @@ pub enum Json {
     /// An object; a name may occur twice.
     Object(Vec<(String, Json)>),
     /// An object that is already written as text, which is far smaller than its tree. The parser never returns it.
-    Written(Box<str>),
+    Serialized(Box<str>),
 }
 
 /// The text is not JSON.
@@ -63,7 +63,7 @@ impl Json {
     pub fn size(&self) -> usize {
         match self {
             Json::Null | Json::Bool(_) => 4,
-            Json::Number(text) | Json::Written(text) => text.len(),
+            Json::Number(text) | Json::Serialized(text) => text.len(),
             Json::String(text) => text.len() + 2,
             Json::Array(items) => items.iter().map(|j| j.size() + 1).sum::<usize>() + 2,
             Json::Object(members) => members.iter().map(|(n, j)| n.len() + j.size() + 4).sum::<usize>() + 2,
@@ -82,7 +82,7 @@ impl Json {
         match self {
             Json::Null => out.push_str("null"),
             Json::Bool(b) => out.push_str(if *b { "true" } else { "false" }),
-            Json::Number(text) | Json::Written(text) => out.push_str(text),
+            Json::Number(text) | Json::Serialized(text) => out.push_str(text),
             Json::String(text) => write_string(out, text),
             Json::Array(items) => {
                 out.push('[');
@@ -162,14 +162,14 @@ impl<'a> Parser<'a> {
 
     /// Fails unless only whitespace remains.
     pub(crate) fn end(&mut self) -> Result<(), ParseError> {
-        self.blanks();
+        self.skip_whitespace();
         if self.at == self.text.len() { Ok(()) } else { Err(self.error()) }
     }
 
     /// Skips whitespace, and `token` if it is next.
     #[inline]
     pub(crate) fn token(&mut self, token: &str) -> Option<()> {
-        self.blanks();
+        self.skip_whitespace();
         self.take(token).then_some(())
     }
 
@@ -197,7 +197,7 @@ impl<'a> Parser<'a> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    fn blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.peek() {
             self.at += 1;
         }
@@ -219,7 +219,7 @@ impl<'a> Parser<'a> {
 
     /// Parses the next value, which is nested in `depth` arrays and objects.
     pub(crate) fn value(&mut self, depth: usize) -> Result<Json, ParseError> {
-        self.blanks();
+        self.skip_whitespace();
         match self.peek() {
             Some(b'{') => self.object(depth),
             Some(b'[') => self.array(depth),
@@ -240,13 +240,13 @@ impl<'a> Parser<'a> {
         let depth = self.deeper(depth)?;
         self.at += 1;
         let mut items = Vec::new();
-        self.blanks();
+        self.skip_whitespace();
         if self.take("]") {
             return Ok(Json::Array(items));
         }
         loop {
             items.push(self.value(depth)?);
-            self.blanks();
+            self.skip_whitespace();
             if self.take("]") {
                 return Ok(Json::Array(items));
             }
@@ -258,20 +258,20 @@ impl<'a> Parser<'a> {
         let depth = self.deeper(depth)?;
         self.at += 1;
         let mut members = Vec::new();
-        self.blanks();
+        self.skip_whitespace();
         if self.take("}") {
             return Ok(Json::Object(members));
         }
         loop {
-            self.blanks();
+            self.skip_whitespace();
             if self.peek() != Some(b'"') {
                 return Err(self.error());
             }
             let name = self.string()?;
-            self.blanks();
+            self.skip_whitespace();
             self.expect(":")?;
             members.push((name, self.value(depth)?));
-            self.blanks();
+            self.skip_whitespace();
             if self.take("}") {
                 return Ok(Json::Object(members));
             }

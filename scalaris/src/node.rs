@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// Settings and facts that are fixed for the lifetime of the process.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct ScalarisSettings {
     /// The program's version.
     pub version: &'static str,
     /// The address for peer traffic.
@@ -46,7 +46,7 @@ pub trait Node: Clone + Send + Sync + 'static {
     fn explain(&self, key: &str, reply: &Reply) -> Error;
 
     /// Authorizes a call as a whole, before any of it is executed.
-    fn admit(&self, call: &Call) -> Result<(), Error>;
+    fn authorize(&self, call: &Call) -> Result<(), Error>;
 
     /// Reserves `bytes` of the node's memory budget until the response is sent, or rejects the body.
     fn reserve(&self, bytes: usize) -> Result<(), Error>;
@@ -67,11 +67,11 @@ pub trait Node: Clone + Send + Sync + 'static {
     fn process(&self) -> Option<&Arc<Self::Process>>;
 
     /// This node, and the others of its process.
-    fn all_here(&self) -> Vec<Self>;
+    fn local_nodes(&self) -> Vec<Self>;
 
     /// Forwards a request to another process of the ring, as the same caller. Returns the raw HTTP response with
     /// its head, truncated to `bytes_max`, or `None` if there is no response.
-    fn ask_process(
+    fn forward_to_process(
         &self,
         client_addr: SocketAddr,
         page: Page,
@@ -89,10 +89,10 @@ pub trait Process: Send + Sync + 'static {
     fn add(self: &Arc<Self>, n: usize) -> impl Future<Output = (Vec<String>, Vec<String>)> + Send;
 
     /// Stops the named nodes that exist, and returns their names.
-    fn end(self: &Arc<Self>, names: Vec<String>) -> impl Future<Output = Vec<String>> + Send;
+    fn stop_nodes(self: &Arc<Self>, names: Vec<String>) -> impl Future<Output = Vec<String>> + Send;
 
     /// Stops up to `n` of the nodes, and returns their names.
-    fn end_any(self: &Arc<Self>, n: usize) -> impl Future<Output = Vec<String>> + Send;
+    fn stop_any_nodes(self: &Arc<Self>, n: usize) -> impl Future<Output = Vec<String>> + Send;
 
     /// Starts a graceful shutdown, in which the process hands over its data.
     fn shut_down(&self);

@@ -4,7 +4,7 @@
 //! 1. Each object has exactly the members of its Scalaris counterpart, because clients count them.
 
 use crate::json::Json;
-use crate::value::{NotShown, typed_of_value};
+use crate::value::{Unrepresentable, typed_of_value};
 use store::Value;
 
 /// The result of an operation or a commit.
@@ -30,7 +30,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// The result object for the client.
-    pub fn json(&self) -> Result<Json, NotShown> {
+    pub fn json(&self) -> Result<Json, Unrepresentable> {
         let fail = |reason| ("reason", Json::string(reason));
         let failed = ("status", Json::string("fail"));
         let ok = ("status", Json::string("ok"));

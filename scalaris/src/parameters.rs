@@ -1,33 +1,33 @@
 //! Parses call parameters: keys, edits, numbers, names and request lists.
 
-use crate::call::{Edit, Operation, Reject, Request};
+use crate::call::{CallError, Edit, Operation, Request};
 use crate::json::Json;
 use crate::value::{is_typed, kind, value_of_json, value_of_typed};
 use num_bigint::BigUint;
 use store::{Data, Value};
 
-pub(crate) fn key(json: &Json) -> Result<String, Reject> {
+pub(crate) fn key(json: &Json) -> Result<String, CallError> {
     let Json::String(text) = json else {
-        return Err(Reject::invalid(format!("a key must be a string, not {}", kind(json))));
+        return Err(CallError::invalid(format!("a key must be a string, not {}", kind(json))));
     };
     Ok(text.clone())
 }
 
-pub(crate) fn add_del(add: &Json, del: &Json) -> Result<Edit, Reject> {
+pub(crate) fn add_del(add: &Json, del: &Json) -> Result<Edit, CallError> {
     let (Json::Array(_), Json::Array(_)) = (add, del) else { return Ok(Edit::AddDelOnList(None)) };
     Ok(Edit::AddDelOnList(Some((value_of_json(add)?, value_of_json(del)?))))
 }
 
-pub(crate) fn add_on_nr(by: &Json) -> Result<Edit, Reject> {
+pub(crate) fn add_on_nr(by: &Json) -> Result<Edit, CallError> {
     let Json::Number(_) = by else { return Ok(Edit::AddOnNumber(None)) };
     let by = value_of_json(by)?;
     debug_assert!(matches!(by.decode(), Data::Int(_) | Data::Double(_)), "a number");
     Ok(Edit::AddOnNumber(Some(by)))
 }
 
-pub(crate) fn requests(list: &Json) -> Result<Vec<Request>, Reject> {
+pub(crate) fn requests(list: &Json) -> Result<Vec<Request>, CallError> {
     let Json::Array(entries) = list else {
-        return Err(Reject::misshapen(format!("a request list must be an array, not {}", kind(list))));
+        return Err(CallError::wrong_shape(format!("a request list must be an array, not {}", kind(list))));
     };
     // As in Scalaris, anything but an object with exactly one member is silently ignored.
     let named = entries.iter().filter_map(|e| match e {
@@ -40,12 +40,12 @@ pub(crate) fn requests(list: &Json) -> Result<Vec<Request>, Reject> {
         | Json::Number(_)
         | Json::String(_)
         | Json::Array(_)
-        | Json::Written(_) => None,
+        | Json::Serialized(_) => None,
     });
     named.map(|(name, inner)| request(name, inner)).collect()
 }
 
-fn request(name: &str, inner: &Json) -> Result<Request, Reject> {
+fn request(name: &str, inner: &Json) -> Result<Request, CallError> {
     let (k, edit) = match name {
         "read" => return Ok(Request::Operation(key(inner)?, Operation::Read)),
         "commit" => return Ok(Request::Commit),
@@ -67,7 +67,7 @@ fn request(name: &str, inner: &Json) -> Result<Request, Reject> {
             (key(k)?, Edit::TestAndSet { old, new })
         }
         other => {
-            return Err(Reject::invalid(format!(
+            return Err(CallError::invalid(format!(
                 "a request list has no operation \"{}\"; it has read, write, add_del_on_list, add_on_nr, test_and_set \
                  and commit",
                 other.chars().take(40).collect::<String>()
@@ -79,23 +79,23 @@ fn request(name: &str, inner: &Json) -> Result<Request, Reject> {
 
 /// Accepts untyped values, which Scalaris' Python client sends for test_and_set although Scalaris rejects them.
 /// Anything shaped like a typed value must be a valid one, so that malformed bytes are not stored as an object.
-fn typed_or_raw(json: &Json) -> Result<Value, Reject> {
+fn typed_or_raw(json: &Json) -> Result<Value, CallError> {
     if is_typed(json) { value_of_typed(json) } else { value_of_json(json) }
 }
 
-fn only_member<'a>(name: &str, inner: &'a Json) -> Result<(String, &'a Json), Reject> {
+fn only_member<'a>(name: &str, inner: &'a Json) -> Result<(String, &'a Json), CallError> {
     if let Json::Object(members) = inner
         && let [(k, value)] = members.as_slice()
     {
         return Ok((k.clone(), value));
     }
-    Err(Reject::invalid(format!("\"{name}\" takes an object with one member, the key")))
+    Err(CallError::invalid(format!("\"{name}\" takes an object with one member, the key")))
 }
 
-fn members<'a>(name: &str, inner: &'a Json, names: [&str; 3]) -> Result<[&'a Json; 3], Reject> {
+fn members<'a>(name: &str, inner: &'a Json, names: [&str; 3]) -> Result<[&'a Json; 3], CallError> {
     let wrong = || {
         let [a, b, c] = names;
-        Reject::invalid(format!(
+        CallError::invalid(format!(
             "\"{name}\" takes an object with the three members \"{a}\", \"{b}\" and \"{c}\""
         ))
     };
@@ -108,7 +108,7 @@ fn members<'a>(name: &str, inner: &'a Json, names: [&str; 3]) -> Result<[&'a Jso
     Ok([find(a)?, find(b)?, find(c)?])
 }
 
-pub(crate) fn natural(json: &Json, what: &str) -> Result<u64, Reject> {
+pub(crate) fn natural(json: &Json, what: &str) -> Result<u64, CallError> {
     match json {
         Json::Number(text) => text.parse().ok(),
         Json::Null
@@ -116,19 +116,23 @@ pub(crate) fn natural(json: &Json, what: &str) -> Result<u64, Reject> {
         | Json::String(_)
         | Json::Array(_)
         | Json::Object(_)
-        | Json::Written(_) => None,
+        | Json::Serialized(_) => None,
     }
     .ok_or_else(|| {
-        Reject::invalid(format!("{what} must be an integer from 0 to {}, not {}", u64::MAX, shown(json)))
+        CallError::invalid(format!(
+            "{what} must be an integer from 0 to {}, not {}",
+            u64::MAX,
+            describe(json)
+        ))
     })
 }
 
-pub(crate) fn count(json: &Json, what: &str) -> Result<usize, Reject> {
+pub(crate) fn count(json: &Json, what: &str) -> Result<usize, CallError> {
     Ok(usize::try_from(natural(json, what)?).unwrap_or(usize::MAX))
 }
 
-pub(crate) fn position(json: &Json) -> Result<u128, Reject> {
-    let wrong = || Reject::invalid(format!("a position must be an integer >= 0, not {}", shown(json)));
+pub(crate) fn position(json: &Json) -> Result<u128, CallError> {
+    let wrong = || CallError::invalid(format!("a position must be an integer >= 0, not {}", describe(json)));
     let Json::Number(text) = json else { return Err(wrong()) };
     if text.contains(['.', 'e', 'E', '-']) {
         return Err(wrong());
@@ -138,7 +142,7 @@ pub(crate) fn position(json: &Json) -> Result<u128, Reject> {
     Ok(if is_huge { u128::MAX } else { text.parse().unwrap_or(u128::MAX) })
 }
 
-fn shown(json: &Json) -> String {
+fn describe(json: &Json) -> String {
     match json {
         Json::Number(text) => text.chars().take(40).collect(),
         other @ (Json::Null
@@ -146,20 +150,20 @@ fn shown(json: &Json) -> String {
         | Json::String(_)
         | Json::Array(_)
         | Json::Object(_)
-        | Json::Written(_)) => kind(other).to_owned(),
+        | Json::Serialized(_)) => kind(other).to_owned(),
     }
 }
 
-pub(crate) fn node_name(json: &Json) -> Result<String, Reject> {
+pub(crate) fn node_name(json: &Json) -> Result<String, CallError> {
     let Json::String(text) = json else {
-        return Err(Reject::misshapen(format!("a node name must be a string, not {}", kind(json))));
+        return Err(CallError::wrong_shape(format!("a node name must be a string, not {}", kind(json))));
     };
     Ok(text.clone())
 }
 
-pub(crate) fn node_names(json: &Json) -> Result<Vec<String>, Reject> {
+pub(crate) fn node_names(json: &Json) -> Result<Vec<String>, CallError> {
     let Json::Array(names) = json else {
-        return Err(Reject::misshapen(format!("the names must be an array, not {}", kind(json))));
+        return Err(CallError::wrong_shape(format!("the names must be an array, not {}", kind(json))));
     };
     names.iter().map(node_name).collect()
 }

@@ -12,27 +12,27 @@
 mod benchmark;
 mod cluster;
 mod commit;
+mod fast_path;
 mod latencies;
 mod operations;
 mod page;
 mod range;
-mod fast_path;
 mod vm;
 
 pub use page::refusal;
 
 use crate::call::{AutoscaleCall, Call};
-use crate::envelope::{Answers, Calls, Error, Item, answer};
+use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
 use crate::error::{NODE_BUSY, is_unknown, refused};
 use crate::json::Json;
-use crate::node::{Facts, Node};
+use crate::node::{Node, ScalarisSettings};
 use crate::outcome::Outcome;
 use core::time::Duration;
-use dht::api::Status;
+use dht::api::NodeStatus;
 use dht::{Failure, Reply, Request as Ask};
 use latencies::Latencies;
 use std::sync::Arc;
-use store::{Change, Key, Refusal, Value};
+use store::{Change, ChangeRefusal, Key, Value};
 use tokio::time::Instant;
 
 /// Calls of a batch that have not started after this time are not executed.
@@ -51,20 +51,20 @@ pub struct Server<N> {
 /// State shared by all callers.
 #[derive(Debug)]
 struct Shared {
-    facts: Facts,
+    facts: ScalarisSettings,
     latencies: Latencies,
 }
 
 /// The result of a write.
-enum Changed {
+enum WriteResult {
     Done,
-    Refused { refusal: Refusal, version: u64, value: Option<Value> },
+    Refused { refusal: ChangeRefusal, version: u64, value: Option<Value> },
     Failed(Failure),
 }
 
 impl<N: Node> Server<N> {
     /// Creates a server for `node`.
-    pub fn new(node: N, facts: Facts) -> Server<N> {
+    pub fn new(node: N, facts: ScalarisSettings) -> Server<N> {
         Server { node, shared: Arc::new(Shared { facts, latencies: Latencies::default() }) }
     }
 
@@ -78,14 +78,14 @@ impl<N: Node> Server<N> {
         Server { node, shared: Arc::clone(&self.shared) }
     }
 
-    fn facts(&self) -> &Facts {
+    fn facts(&self) -> &ScalarisSettings {
         &self.shared.facts
     }
 
     /// Executes the calls of a body sequentially.
-    async fn answers(&self, calls: Calls) -> Answers {
+    async fn execute_calls(&self, calls: Calls) -> RpcResponses {
         match calls {
-            Calls::One(item) => Answers::One(self.item(item, None).await),
+            Calls::One(item) => RpcResponses::One(self.item(item, None).await),
             Calls::Batch(items) => {
                 let deadline = Instant::now() + BATCH_TIME_MAX;
                 let mut answers = Vec::with_capacity(items.len());
@@ -96,7 +96,7 @@ impl<N: Node> Server<N> {
                     bytes += answer.as_ref().map_or(0, Json::size);
                     answers.extend(answer);
                 }
-                Answers::Batch(answers)
+                RpcResponses::Batch(answers)
             }
         }
     }
@@ -114,7 +114,7 @@ impl<N: Node> Server<N> {
 
     /// Large futures are boxed: otherwise every call would have, and move, a future as large as the largest.
     async fn call(&self, call: Call) -> Result<Json, Error> {
-        self.node.admit(&call)?;
+        self.node.authorize(&call)?;
         match call {
             Call::Nop => Ok(Json::string("ok")),
             Call::Single(key, operation) => self.single(&key, &operation).await,
@@ -140,25 +140,25 @@ impl<N: Node> Server<N> {
     }
 
     /// Submits a request to the core and waits for the reply.
-    async fn ask(&self, ask: Ask) -> Result<Reply, Error> {
+    async fn request_core(&self, ask: Ask) -> Result<Reply, Error> {
         self.node.submit(ask).await?.await
     }
 
-    async fn status(&self) -> Result<Status, Error> {
-        let reply = self.ask(Ask::Status).await?;
+    async fn status(&self) -> Result<NodeStatus, Error> {
+        let reply = self.request_core(Ask::Status).await?;
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(self.unexpected(&reply)) }
     }
 
     /// Submits one write, without retries.
-    async fn change(&self, key: &str, change: Change) -> Result<Changed, Error> {
-        let reply = self.ask(Ask::Change { key: Key::new(key.as_bytes()), change }).await?;
+    async fn change(&self, key: &str, change: Change) -> Result<WriteResult, Error> {
+        let reply = self.request_core(Ask::Change { key: Key::new(key.as_bytes()), change }).await?;
         if let Reply::Changed { .. } = reply {
-            return Ok(Changed::Done);
+            return Ok(WriteResult::Done);
         }
         if let Reply::Refused { refusal, version, value } = reply {
-            return Ok(Changed::Refused { refusal, version, value });
+            return Ok(WriteResult::Refused { refusal, version, value });
         }
-        if let Reply::Failed(f) = reply { Ok(Changed::Failed(f)) } else { Err(self.unexpected(&reply)) }
+        if let Reply::Failed(f) = reply { Ok(WriteResult::Failed(f)) } else { Err(self.unexpected(&reply)) }
     }
 
     /// Maps a failed write to `timeout` if it may have been applied, or to `abort` if a retry may succeed.
@@ -202,9 +202,7 @@ fn batch_too_long() -> Error {
     refused(
         NODE_BUSY,
         "the batch is too large; this call was not executed",
-        &format!(
-            "the calls before it took more than {seconds} s, or their responses exceed {mebibytes} MiB"
-        ),
+        &format!("the calls before it took more than {seconds} s, or their responses exceed {mebibytes} MiB"),
         "send smaller batches",
     )
 }

@@ -10,7 +10,7 @@ use crate::call::{Edit, Operation, Request};
 use crate::log::{Entry, Log};
 use crate::outcome::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Change, Condition, Data, Record, Refusal, Value};
+use store::{Change, ChangeRefusal, Condition, Data, Record, Value};
 
 /// The maximum total size of the lists that one request list edits. A list counts once per edit.
 pub const EDITED_BYTES_MAX: usize = 64 << 20;
@@ -20,7 +20,7 @@ const CHARACTER_BYTES: usize = 3;
 /// A request list edits more than [`EDITED_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("lists of more than {EDITED_BYTES_MAX} bytes are edited, each counted as often as it is edited")]
-pub struct TooMuchEdited;
+pub struct EditLimitExceeded;
 
 /// The result of reading a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub fn keys_to_read(log: &Log, requests: &[Request]) -> BTreeSet<String> {
 }
 
 /// The keys whose values `requests` need. For keys that are only written, existence is enough.
-pub fn keys_looked_at(requests: &[Request]) -> BTreeSet<&str> {
+pub fn keys_needing_values(requests: &[Request]) -> BTreeSet<&str> {
     let keys = requests.iter().filter_map(|r| match r {
         Request::Operation(_, Operation::Edit(Edit::Write(_))) | Request::Commit => None,
         Request::Operation(key, _) => Some(key.as_str()),
@@ -102,8 +102,8 @@ pub fn execute(
     requests: &[Request],
     mut reads: BTreeMap<String, Read>,
     value_bytes_max: usize,
-) -> Result<Vec<Outcome>, TooMuchEdited> {
-    let values = note(log, &mut reads);
+) -> Result<Vec<Outcome>, EditLimitExceeded> {
+    let values = record_reads(log, &mut reads);
     let mut state = State { log, values, value_bytes_max };
     let mut edited_bytes = 0usize;
     let operations = requests.iter().filter_map(|r| match r {
@@ -113,7 +113,7 @@ pub fn execute(
     let outcomes = operations.map(|(key, operation)| {
         edited_bytes = edited_bytes.saturating_add(state.edited_bytes(key, operation));
         if edited_bytes > EDITED_BYTES_MAX {
-            return Err(TooMuchEdited);
+            return Err(EditLimitExceeded);
         }
         Ok(state.step(key, operation))
     });
@@ -121,7 +121,7 @@ pub fn execute(
 }
 
 /// Records the reads in the log and returns their values. A key whose read timed out is omitted.
-fn note(log: &mut Log, reads: &mut BTreeMap<String, Read>) -> BTreeMap<String, Option<Value>> {
+fn record_reads(log: &mut Log, reads: &mut BTreeMap<String, Read>) -> BTreeMap<String, Option<Value>> {
     let mut values = BTreeMap::new();
     for (key, read) in core::mem::take(reads) {
         let entry = log.entries.get_mut(&key);
@@ -200,9 +200,9 @@ fn apply(
     let value = present.map(|v| if is_text_edited(edit, &v) { characters(&v) } else { v });
     let record = Record { version, value };
     match change.apply(&record, value_bytes_max) {
-        store::Outcome::Write(write) => (Outcome::Ok, write),
-        store::Outcome::Nothing => (Outcome::Ok, None),
-        store::Outcome::Refused(r) => (refused(edit, &r, record.value, key), None),
+        store::ChangeOutcome::Write(write) => (Outcome::Ok, write),
+        store::ChangeOutcome::Unchanged => (Outcome::Ok, None),
+        store::ChangeOutcome::Refused(r) => (refused(edit, &r, record.value, key), None),
     }
 }
 
@@ -221,17 +221,18 @@ pub fn change(edit: &Edit) -> Result<Change, Outcome> {
 }
 
 /// Maps a refusal of the store to the client's outcome.
-pub fn refused(edit: &Edit, refusal: &Refusal, present: Option<Value>, key: &str) -> Outcome {
+pub fn refused(edit: &Edit, refusal: &ChangeRefusal, present: Option<Value>, key: &str) -> Outcome {
     match refusal {
-        Refusal::NotFound => Outcome::NotFound,
-        Refusal::ValueDiffers => present.map_or(Outcome::NotFound, Outcome::KeyChanged),
-        Refusal::WrongType { .. } => match edit {
+        ChangeRefusal::NotFound => Outcome::NotFound,
+        ChangeRefusal::ValueDiffers => present.map_or(Outcome::NotFound, Outcome::KeyChanged),
+        ChangeRefusal::WrongType { .. } => match edit {
             Edit::AddDelOnList(_) => Outcome::NotAList,
             Edit::Write(_) | Edit::AddOnNumber(_) | Edit::TestAndSet { .. } => Outcome::NotANumber,
         },
-        Refusal::Exists | Refusal::VersionDiffers | Refusal::Locked | Refusal::TooLarge { .. } => {
-            Outcome::Abort(vec![key.to_owned()])
-        }
+        ChangeRefusal::Exists
+        | ChangeRefusal::VersionDiffers
+        | ChangeRefusal::Locked
+        | ChangeRefusal::TooLarge { .. } => Outcome::Abort(vec![key.to_owned()]),
     }
 }
 
@@ -265,7 +266,12 @@ fn characters(text: &Value) -> Value {
 }
 
 /// Applies a list change to a stored string.
-pub fn edit_text(change: &Change, text: &Value, version: u64, value_bytes_max: usize) -> store::Outcome {
+pub fn edit_text(
+    change: &Change,
+    text: &Value,
+    version: u64,
+    value_bytes_max: usize,
+) -> store::ChangeOutcome {
     let record = Record { version, value: Some(characters(text)) };
     change.apply(&record, value_bytes_max)
 }
@@ -386,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_and_texts_are_not_edited_all_too_often_in_one_call() {
+    fn edited_bytes_per_call_are_limited() {
         let edit = r#"{"add_del_on_list":{"key":"l","add":[],"del":[]}}"#;
         let edits = |n: usize| list(&format!("[{}]", vec![edit; n].join(",")));
         let run = |value: &Value, n: usize| {
@@ -397,13 +403,13 @@ mod tests {
         };
         let long = Value::encode(&Data::List(vec![Data::Bytes(vec![0; 8 << 20])]));
         assert_eq!(run(&long, 7), Ok(7));
-        assert_eq!(run(&long, 8), Err(TooMuchEdited));
+        assert_eq!(run(&long, 8), Err(EditLimitExceeded));
         // A text counts as the list that it becomes.
-        assert_eq!(run(&Value::string(&"x".repeat(22 << 20)), 1), Err(TooMuchEdited));
+        assert_eq!(run(&Value::string(&"x".repeat(22 << 20)), 1), Err(EditLimitExceeded));
     }
 
     #[test]
-    fn a_key_without_an_answer_fails_and_dooms() {
+    fn a_read_timeout_fails_the_key() {
         let mut log = Log::default();
         let requests = list(r#"[{"read":"a"},{"write":{"a":{"type":"as_is","value":2}}}]"#);
         let reads = BTreeMap::from([("a".to_owned(), Read::Timeout)]);
@@ -422,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_with_one_member_is_dropped() {
+    fn malformed_list_entries_are_ignored() {
         assert_eq!(list(r#"[1,"commit",{},{"read":"a","write":"b"},{"commit":null}]"#), [Request::Commit]);
     }
 }

@@ -11,14 +11,14 @@
 //!
 //! Differences from Scalaris: a list and a string are always distinct, and arrays inside objects are lists too.
 
-use crate::call::Reject;
+use crate::call::CallError;
 use crate::json::{Json, write_string};
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use num_bigint::BigInt;
 use std::collections::BTreeMap;
-use store::value::{DEPTH_MAX, Members, View};
+use store::value::{DEPTH_MAX, ObjectMembers, View};
 use store::{Data, Value};
 
 /// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
@@ -41,7 +41,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// A stored value that this interface cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an integer of more than {INTEGER_DIGITS_MAX} digits")]
-pub struct NotShown;
+pub struct Unrepresentable;
 
 /// Decodes base64. Whitespace is skipped, because Ruby's encoder inserts line breaks.
 pub fn bytes_of_base64(text: &str) -> Option<Vec<u8>> {
@@ -60,25 +60,26 @@ pub(crate) fn is_typed(json: &Json) -> bool {
 }
 
 /// Parses a typed value: `{"type": ..., "value": ...}`.
-pub fn value_of_typed(json: &Json) -> Result<Value, Reject> {
+pub fn value_of_typed(json: &Json) -> Result<Value, CallError> {
     let Json::Object(members) = json else {
-        return Err(Reject::misshapen(format!(
+        return Err(CallError::wrong_shape(format!(
             "a value is {{\"type\":\"as_is\",\"value\":...}} or {{\"type\":\"as_bin\",\"value\":\"BASE64\"}}, not {}",
             kind(json)
         )));
     };
     let Some((name, inner)) = pair(members) else {
-        return Err(Reject::invalid("a value must have exactly the two members \"type\" and \"value\""));
+        return Err(CallError::invalid("a value must have exactly the two members \"type\" and \"value\""));
     };
     match (name, inner) {
         ("as_is", inner) => value_of_json(inner),
         ("as_bin", Json::String(text)) => bytes_of_base64(text)
             .map(|b| Value::bytes(&b))
-            .ok_or_else(|| Reject::misshapen("the value of type \"as_bin\" is not base64")),
-        ("as_bin", other) => {
-            Err(Reject::misshapen(format!("the value of type \"as_bin\" is a string, not {}", kind(other))))
-        }
-        (other, _) => Err(Reject::misshapen(format!(
+            .ok_or_else(|| CallError::wrong_shape("the value of type \"as_bin\" is not base64")),
+        ("as_bin", other) => Err(CallError::wrong_shape(format!(
+            "the value of type \"as_bin\" is a string, not {}",
+            kind(other)
+        ))),
+        (other, _) => Err(CallError::wrong_shape(format!(
             "the type of a value is \"as_is\" or \"as_bin\", not \"{}\"",
             other.chars().take(40).collect::<String>()
         ))),
@@ -86,19 +87,19 @@ pub fn value_of_typed(json: &Json) -> Result<Value, Reject> {
 }
 
 /// Parses an untyped value.
-pub fn value_of_json(json: &Json) -> Result<Value, Reject> {
+pub fn value_of_json(json: &Json) -> Result<Value, CallError> {
     Ok(Value::encode(&data_of_json(json, 0)?))
 }
 
 /// Serializes a stored value as a typed value.
-pub fn typed_of_value(value: &Value) -> Result<Json, NotShown> {
+pub fn typed_of_value(value: &Value) -> Result<Json, Unrepresentable> {
     let mut out = String::with_capacity(value.as_bytes().len() + TYPE_BYTES);
     write_typed(&mut out, value)?;
-    Ok(Json::Written(out.into()))
+    Ok(Json::Serialized(out.into()))
 }
 
 /// Appends the text of [`typed_of_value`].
-pub(crate) fn write_typed(out: &mut String, value: &Value) -> Result<(), NotShown> {
+pub(crate) fn write_typed(out: &mut String, value: &Value) -> Result<(), Unrepresentable> {
     let view = value.view();
     if let View::Bytes(_) = view {
         return write_view(out, view, true);
@@ -121,7 +122,7 @@ pub fn kind(json: &Json) -> &'static str {
         Json::Number(_) => "a number",
         Json::String(_) => "a string",
         Json::Array(_) => "an array",
-        Json::Object(_) | Json::Written(_) => "an object",
+        Json::Object(_) | Json::Serialized(_) => "an object",
     }
 }
 
@@ -137,46 +138,46 @@ fn pair(members: &[(String, Json)]) -> Option<(&str, &Json)> {
     }
 }
 
-fn data_of_json(json: &Json, level: usize) -> Result<Data, Reject> {
+fn data_of_json(json: &Json, level: usize) -> Result<Data, CallError> {
     if level > DEPTH_MAX {
-        return Err(Reject::invalid(format!("a value is nested deeper than {DEPTH_MAX} levels")));
+        return Err(CallError::invalid(format!("a value is nested deeper than {DEPTH_MAX} levels")));
     }
     Ok(match json {
         Json::Null => Data::Null,
         Json::Bool(b) => Data::Bool(*b),
         Json::Number(text) => number(text)?,
         Json::String(text) => Data::String(text.clone()),
-        Json::Written(_) => return Err(Reject::invalid("a value that was not parsed")),
+        Json::Serialized(_) => return Err(CallError::invalid("a value that was not parsed")),
         Json::Array(items) => {
             Data::List(items.iter().map(|j| data_of_json(j, level + 1)).collect::<Result<_, _>>()?)
         }
-        Json::Object(members) => match marked(members, level == 0) {
-            Some(Marked::Data(data)) => data,
-            Some(Marked::Wrapped(inner)) => Data::Object(object(inner, level)?),
+        Json::Object(members) => match parse_tagged(members, level == 0) {
+            Some(Tagged::Data(data)) => data,
+            Some(Tagged::Wrapped(inner)) => Data::Object(object(inner, level)?),
             None => Data::Object(object(members, level)?),
         },
     })
 }
 
-fn object(members: &[(String, Json)], level: usize) -> Result<BTreeMap<String, Data>, Reject> {
+fn object(members: &[(String, Json)], level: usize) -> Result<BTreeMap<String, Data>, CallError> {
     members.iter().map(|(name, j)| Ok((name.clone(), data_of_json(j, level + 1)?))).collect()
 }
 
-fn number(text: &str) -> Result<Data, Reject> {
+fn number(text: &str) -> Result<Data, CallError> {
     if text.contains(['.', 'e', 'E']) {
-        return text.parse().map(Data::Double).map_err(|_| Reject::invalid("invalid number"));
+        return text.parse().map(Data::Double).map_err(|_| CallError::invalid("invalid number"));
     }
     let count = text.len();
     if count > INTEGER_DIGITS_MAX {
-        return Err(Reject::invalid(format!(
+        return Err(CallError::invalid(format!(
             "an integer of {count} digits, the limit is {INTEGER_DIGITS_MAX}"
         )));
     }
-    text.parse::<BigInt>().map(Data::Int).map_err(|_| Reject::invalid("invalid number"))
+    text.parse::<BigInt>().map(Data::Int).map_err(|_| CallError::invalid("invalid number"))
 }
 
 /// The meaning of a tagged object.
-enum Marked<'a> {
+enum Tagged<'a> {
     /// Data that JSON cannot represent.
     Data(Data),
     /// An escaped object that looks like a tagged one.
@@ -184,13 +185,13 @@ enum Marked<'a> {
 }
 
 /// Recognizes a tagged object. At the top level, bytes have their own type and need no tag.
-fn marked(members: &[(String, Json)], is_outermost: bool) -> Option<Marked<'_>> {
+fn parse_tagged(members: &[(String, Json)], is_outermost: bool) -> Option<Tagged<'_>> {
     let (name, inner) = pair(members)?;
     match (name, inner) {
         ("as_bin", Json::String(text)) if !is_outermost => {
             // Accept only the canonical encoding, so that the value round-trips.
             let bytes = bytes_of_base64(text)?;
-            (base64_of_bytes(&bytes) == *text).then_some(Marked::Data(Data::Bytes(bytes)))
+            (base64_of_bytes(&bytes) == *text).then_some(Tagged::Data(Data::Bytes(bytes)))
         }
         ("as_double", Json::String(text)) => {
             let d = match text.as_str() {
@@ -199,21 +200,21 @@ fn marked(members: &[(String, Json)], is_outermost: bool) -> Option<Marked<'_>> 
                 "-Infinity" => f64::NEG_INFINITY,
                 _ => return None,
             };
-            Some(Marked::Data(Data::Double(d)))
+            Some(Tagged::Data(Data::Double(d)))
         }
-        ("as_is", Json::Object(inner)) if marked(inner, is_outermost).is_some() => {
-            Some(Marked::Wrapped(inner))
+        ("as_is", Json::Object(inner)) if parse_tagged(inner, is_outermost).is_some() => {
+            Some(Tagged::Wrapped(inner))
         }
         _ => None,
     }
 }
 
 /// Appends a value without building a tree of it.
-fn write_view(out: &mut String, view: View<'_>, is_outermost: bool) -> Result<(), NotShown> {
+fn write_view(out: &mut String, view: View<'_>, is_outermost: bool) -> Result<(), Unrepresentable> {
     match view {
         View::Null => Json::Null.write_to(out),
         View::Bool(b) => Json::Bool(b).write_to(out),
-        View::Int(i) if i.bits() > INTEGER_BITS_MAX => return Err(NotShown),
+        View::Int(i) if i.bits() > INTEGER_BITS_MAX => return Err(Unrepresentable),
         View::Int(i) => out.push_str(&i.to_string()),
         View::Double(d) => double(d).write_to(out),
         View::String(text) => write_string(out, text),
@@ -231,7 +232,7 @@ fn write_view(out: &mut String, view: View<'_>, is_outermost: bool) -> Result<()
             out.push(']');
         }
         View::Object(members) => {
-            let is_wrapped = looks_marked(members.clone(), is_outermost);
+            let is_wrapped = looks_tagged(members.clone(), is_outermost);
             out.push_str(if is_wrapped { AS_IS } else { "" });
             out.push('{');
             for (i, (name, member)) in members.enumerate() {
@@ -247,20 +248,20 @@ fn write_view(out: &mut String, view: View<'_>, is_outermost: bool) -> Result<()
 }
 
 /// Whether the JSON of these members would be parsed as a tagged object.
-fn looks_marked(mut members: Members<'_>, is_outermost: bool) -> bool {
+fn looks_tagged(mut members: ObjectMembers<'_>, is_outermost: bool) -> bool {
     let (Some(("type", View::String(name))), Some(("value", inner)), None) =
         (members.next(), members.next(), members.next())
     else {
         return false;
     };
     match (name, inner) {
-        ("as_is", View::Object(inner)) => looks_marked(inner, is_outermost),
+        ("as_is", View::Object(inner)) => looks_tagged(inner, is_outermost),
         // These two are serialized as tagged objects themselves.
         ("as_is", View::Bytes(_)) => !is_outermost,
         ("as_is", View::Double(d)) => !d.is_finite(),
         ("as_bin" | "as_double", View::String(text)) => {
             let members = [("type", name), ("value", text)].map(|(n, v)| (n.to_owned(), Json::string(v)));
-            marked(&members, is_outermost).is_some()
+            parse_tagged(&members, is_outermost).is_some()
         }
         _ => false,
     }
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_value_is_refused_with_the_reason() {
+    fn invalid_values_are_rejected() {
         for text in [
             "\"plain\"",
             "1",
@@ -393,7 +394,7 @@ mod tests {
         let long = Json::Number("9".repeat(INTEGER_DIGITS_MAX + 1).into());
         assert!(value_of_json(&long).is_err());
         let huge = Value::encode(&Data::List(vec![Data::Int(BigInt::from(1) << 218_000)]));
-        assert_eq!(typed_of_value(&huge), Err(NotShown));
+        assert_eq!(typed_of_value(&huge), Err(Unrepresentable));
     }
 
     #[test]

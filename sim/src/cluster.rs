@@ -8,19 +8,19 @@
 //! 4. Every request gets exactly one reply, unless its process dies.
 
 mod faults;
-mod residue;
 mod inspect;
+mod residue;
 
 pub use residue::Residue;
 
 use crate::coverage::{Coverage, variant};
-use crate::rng::{Draw, Stream};
-use crate::invariants::{Violation, Watch, broken};
+use crate::invariants::{InvariantChecker, Violation, violated};
 use crate::machine::Machine;
 use crate::names;
 use crate::network::Network;
 use crate::process::{Clock, Input, Process};
 use crate::queue::Queue;
+use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
 use crate::transcript::Transcript;
 use core::time::Duration;
@@ -31,7 +31,7 @@ use std::net::SocketAddr;
 
 /// A timer that the driver of the run has scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum SimTimer {
     /// A client's next operation.
     Client(usize),
     /// The next fault.
@@ -39,15 +39,15 @@ pub enum Note {
     /// The end of fault number n.
     FaultEnds(u64),
     /// Retry a graceful leave that failed.
-    LeaveAgain(NodeId),
+    RetryLeave(NodeId),
     /// Evaluate the condition that the driver is waiting for.
-    Look,
+    Poll,
 }
 
 /// Input queue limit of a slow process. Further messages are dropped, as on a connection that is not read.
 const WAITING_MAX: usize = 2000;
 
-const LEAVE_AGAIN: Duration = Duration::from_secs(2);
+const LEAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 enum Queued {
@@ -57,7 +57,7 @@ enum Queued {
     },
     /// A slow process handles its next queued input.
     Turn(NodeId),
-    Note(Note),
+    Note(SimTimer),
 }
 
 /// The end of a request: a reply, or the death of the process.
@@ -79,29 +79,29 @@ pub struct Cluster<M> {
     processes: BTreeMap<NodeId, Process<M>>,
     at_address: BTreeMap<SocketAddr, NodeId>,
     network: Network,
-    watch: Watch,
+    invariants: InvariantChecker,
     coverage: Coverage,
     transcript: Transcript,
-    draw: Draw,
+    draw: SimRng,
     requests: BTreeMap<RequestId, (NodeId, Time)>,
     completions: VecDeque<Completion>,
     request_next: u64,
-    lived: Duration,
+    uptime: Duration,
     arrivals: Vec<Time>,
     /// A crash that triggers after a number of further effects.
-    fuse: Option<Fuse>,
+    pending_crash: Option<PendingCrash>,
     /// Processes that must restart because their ring was dissolved, each with the address to join.
-    given_up: Vec<(NodeRef, SocketAddr)>,
+    restarts: Vec<(NodeRef, SocketAddr)>,
 }
 
 /// A crash scheduled to happen partway through a process's output.
 #[derive(Debug)]
-struct Fuse {
+struct PendingCrash {
     node: NodeId,
     /// Messages and replies that it may still send.
-    left: u64,
+    effects_left: u64,
     /// Whether to skip the crash if a partition would lose its quorum.
-    is_careful: bool,
+    keeps_quorum: bool,
 }
 
 /// The overlay address of host number `host`.
@@ -120,18 +120,18 @@ impl<M: Machine> Cluster<M> {
             queue: Queue::default(),
             processes: BTreeMap::new(),
             at_address: BTreeMap::new(),
-            network: Network::new(settings.weather_calm(), Draw::new(seed, Stream::Network)),
-            watch: Watch::default(),
+            network: Network::new(settings.reliable_network(), SimRng::new(seed, RngStream::Network)),
+            invariants: InvariantChecker::default(),
             coverage: Coverage::default(),
             transcript: Transcript::new(is_printed),
-            draw: Draw::new(seed, Stream::Nodes),
+            draw: SimRng::new(seed, RngStream::Nodes),
             requests: BTreeMap::new(),
             completions: VecDeque::new(),
             request_next: 0,
-            lived: Duration::ZERO,
+            uptime: Duration::ZERO,
             arrivals: Vec::new(),
-            fuse: None,
-            given_up: Vec::new(),
+            pending_crash: None,
+            restarts: Vec::new(),
             settings: settings.clone(),
         }
     }
@@ -173,16 +173,16 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Starts a process at `host` with the join addresses `seeds`, replacing any process there.
-    pub fn start(&mut self, host: u16, seeds: &[u16], creates_at_once: bool) -> Result<NodeId, Violation> {
+    pub fn start(&mut self, host: u16, seeds: &[u16], skip_probation: bool) -> Result<NodeId, Violation> {
         let seeds = seeds.iter().map(|h| address(*h)).collect();
-        self.start_at(address(host), seeds, creates_at_once)
+        self.start_at(address(host), seeds, skip_probation)
     }
 
     fn start_at(
         &mut self,
         addr: SocketAddr,
         seeds: Vec<SocketAddr>,
-        creates_at_once: bool,
+        skip_probation: bool,
     ) -> Result<NodeId, Violation> {
         let drawn = self.draw.bits() | 1;
         let me = NodeRef { id: NodeId(drawn), addr };
@@ -219,7 +219,7 @@ impl<M: Machine> Cluster<M> {
                 handled: 0,
             },
         );
-        self.request(me.id, Request::Start { seeds, creates_at_once, replication_factor: None })?;
+        self.request(me.id, Request::Start { seeds, skip_probation, replication_factor: None })?;
         Ok(me.id)
     }
 
@@ -229,23 +229,23 @@ impl<M: Machine> Cluster<M> {
         let id = RequestId(self.request_next);
         self.requests.insert(id, (node, self.now));
         match self.processes.get_mut(&node) {
-            None => self.give_up(id),
+            None => self.abandon_request(id),
             Some(p) => {
                 p.is_leaving |= request == Request::Leave;
                 let to = p.me;
-                self.give(to, Input::Request { id, request })?;
+                self.deliver(to, Input::Request { id, request })?;
             }
         }
         Ok(id)
     }
 
     /// Schedules a timer for the driver.
-    pub fn remind(&mut self, after: Duration, note: Note) {
+    pub fn schedule(&mut self, after: Duration, note: SimTimer) {
         self.queue_at(self.now + after, Queued::Note(note));
     }
 
     /// Runs the next event. Returns the timer if the event was one of the driver's.
-    pub fn step(&mut self) -> Result<Option<Note>, Violation> {
+    pub fn step(&mut self) -> Result<Option<SimTimer>, Violation> {
         let Some((at, queued)) = self.queue.pop() else { return Ok(None) };
         self.now = self.now.max(at);
         self.order += 1;
@@ -263,9 +263,9 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Checks the replica state of every process.
-    pub fn look_at_all(&mut self) -> Result<(), Violation> {
+    pub fn check_all_records(&mut self) -> Result<(), Violation> {
         for p in self.processes.values() {
-            self.watch.look_at_records(p.me.id, p.ring, p.machine.partitions())?;
+            self.invariants.check_records(p.me.id, p.ring, p.machine.partitions())?;
         }
         Ok(())
     }
@@ -294,10 +294,10 @@ impl<M: Machine> Cluster<M> {
         {
             return Ok(());
         }
-        self.give(to, input)
+        self.deliver(to, input)
     }
 
-    fn give(&mut self, to: NodeRef, input: Input) -> Result<(), Violation> {
+    fn deliver(&mut self, to: NodeRef, input: Input) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&to.id) else { return Ok(()) };
         let is_timeout = matches!(input, Input::Timeout);
         let is_due = is_timeout && p.wake.is_some_and(|w| w <= self.now);
@@ -333,11 +333,11 @@ impl<M: Machine> Cluster<M> {
         let is_timeout = matches!(input, Input::Timeout);
         let local = p.clock.local(self.now);
         if is_timeout && p.machine.next_timeout().is_none_or(|t| t > local) {
-            return self.settle(to.id);
+            return self.drain_effects(to.id);
         }
         match input {
             Input::Message { from, ring, message } => {
-                if !p.machine.hears(ring, &message) {
+                if !p.machine.accepts(ring, &message) {
                     return Ok(());
                 }
                 let (_, name) = names::message(&message);
@@ -359,16 +359,18 @@ impl<M: Machine> Cluster<M> {
                 p.machine.handle_timeout(local);
             }
         }
-        self.settle(to.id)
+        self.drain_effects(to.id)
     }
 
     /// Drains a node's effects, checks its invariants and schedules its next timeout.
-    fn settle(&mut self, node: NodeId) -> Result<(), Violation> {
+    fn drain_effects(&mut self, node: NodeId) -> Result<(), Violation> {
         let mut has_left = false;
         while let Some(p) = self.processes.get_mut(&node) {
             let me = p.me;
             let effect = p.machine.poll_effect();
-            if matches!(effect, Some(Effect::Send { .. } | Effect::Reply { .. })) && self.burn_fuse(node) {
+            if matches!(effect, Some(Effect::Send { .. } | Effect::Reply { .. }))
+                && self.count_down_to_crash(node)
+            {
                 return Ok(());
             }
             match effect {
@@ -379,16 +381,16 @@ impl<M: Machine> Cluster<M> {
             }
         }
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
-        self.watch.look(node, p.ring, p.machine.partitions())?;
+        self.invariants.check_node(node, p.ring, p.machine.partitions())?;
         p.handled += 1;
-        if p.handled.is_multiple_of(self.settings.records_look_every)
-            && let Err(v) = self.watch.look_at_records(node, p.ring, p.machine.partitions())
+        if p.handled.is_multiple_of(self.settings.records_check_interval)
+            && let Err(v) = self.invariants.check_records(node, p.ring, p.machine.partitions())
         {
             self.transcript.line(self.now, format_args!("at {}", p.machine.describe()));
             return Err(v);
         }
-        if let Some(at) = self.given_up.iter().position(|g| g.0.id == node) {
-            let (me, seed) = self.given_up.swap_remove(at);
+        if let Some(at) = self.restarts.iter().position(|g| g.0.id == node) {
+            let (me, seed) = self.restarts.swap_remove(at);
             self.coverage.count("ring given up");
             return self.start_at(me.addr, vec![seed], false).map(|_| ());
         }
@@ -433,7 +435,7 @@ impl<M: Machine> Cluster<M> {
     /// Records a reply. Returns whether it reports that the node has left.
     fn reply(&mut self, node: NodeId, id: RequestId, reply: Reply) -> Result<bool, Violation> {
         if self.requests.remove(&id).is_none_or(|r| r.0 != node) {
-            return broken(
+            return violated(
                 "replies",
                 format!("{node} replied twice, or to a request that it never received: {reply:?}"),
             );
@@ -443,7 +445,7 @@ impl<M: Machine> Cluster<M> {
         let has_left = reply == Reply::Left { is_clean: true };
         if reply == (Reply::Left { is_clean: false }) {
             self.coverage.count("left unclean");
-            self.remind(LEAVE_AGAIN, Note::LeaveAgain(node));
+            self.schedule(LEAVE_RETRY_DELAY, SimTimer::RetryLeave(node));
         }
         self.completions.push_back(Completion { id, reply: Some(reply) });
         Ok(has_left)
@@ -454,27 +456,27 @@ impl<M: Machine> Cluster<M> {
         self.transcript.line(self.now, format_args!("{node} announces {event:?}"));
         self.coverage.event(&event);
         let Some(p) = self.processes.get_mut(&node) else { return };
-        if let Event::Joined { ring, .. } | Event::FoundedAnew { ring, .. } = event {
+        if let Event::Joined { ring, .. } | Event::Rebootstrapped { ring, .. } = event {
             p.ring = Some(ring);
-        } else if let Event::Dissolved { .. } = event {
+        } else if let Event::EmptyRingAbandoned { .. } = event {
             p.ring = None;
-        } else if let Event::RingGivenUp { at, .. } | Event::BeginsAnew { at } = event {
-            self.given_up.push((p.me, at));
+        } else if let Event::RingDissolved { at, .. } | Event::RestartRequired { at } = event {
+            self.restarts.push((p.me, at));
         }
     }
 
     fn remove(&mut self, node: NodeId) {
         let Some(p) = self.processes.remove(&node) else { return };
         self.at_address.remove(&p.me.addr);
-        self.watch.forget(node);
-        self.lived += p.age(self.now);
+        self.invariants.forget(node);
+        self.uptime += p.age(self.now);
         let open: Vec<RequestId> = self.requests.iter().filter(|r| r.1.0 == node).map(|r| *r.0).collect();
         for id in open {
-            self.give_up(id);
+            self.abandon_request(id);
         }
     }
 
-    fn give_up(&mut self, id: RequestId) {
+    fn abandon_request(&mut self, id: RequestId) {
         self.requests.remove(&id);
         self.completions.push_back(Completion { id, reply: None });
     }

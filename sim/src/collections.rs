@@ -1,8 +1,8 @@
 //! The collections workload and its history checker.
 
-pub(crate) mod mutation;
 mod checker;
+pub(crate) mod mutation;
 mod workload;
 
-pub use checker::{Range as SeenRange, Renewal, Seen, Told, Write, check};
-pub use workload::{Clients, Open};
+pub use checker::{AckedWrite, CollectionHistory, Range as SeenRange, Renewal, WatchObservation, check};
+pub use workload::{CollectionClients, PendingCollectionCall};

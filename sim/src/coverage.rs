@@ -8,7 +8,7 @@
 use crate::names::{self, MESSAGES};
 use core::fmt::{self, Debug, Write};
 use dht::Event;
-use dht::message::{Message, Outcome};
+use dht::message::{AttemptResult, Message};
 use std::collections::BTreeMap;
 
 /// The coverage points that a thorough campaign must reach.
@@ -98,21 +98,27 @@ impl Coverage {
         }
         match message {
             Message::Log { message, .. } => {
-                if let paxos::Body::Accept { ballot, entries, .. } = &message.body
-                    && entries.iter().any(|e| e.by != *ballot)
+                if let paxos::PaxosBody::Accept { ballot, entries, .. } = &message.body
+                    && entries.iter().any(|e| e.created_by != *ballot)
                 {
                     self.count("an entry proposed again by another leader");
                 }
             }
             Message::Attempt { attempt, .. } if *attempt > 1 => self.count("retried attempt"),
-            Message::Answered { outcome: Outcome::Denied(d), .. } => {
+            Message::AttemptReply { result: AttemptResult::Rejected(d), .. } => {
                 self.count(&format!("rejected {}", variant(d)));
             }
-            Message::Answered { outcome: Outcome::AskAgain, .. } => self.count("result LeadershipLost"),
-            Message::Answered { outcome: Outcome::Applied(store::Answer::Closed), .. } => {
+            Message::AttemptReply { result: AttemptResult::LeadershipLost, .. } => {
+                self.count("result LeadershipLost")
+            }
+            Message::AttemptReply {
+                result: AttemptResult::Applied(store::CommandResult::Closed), ..
+            } => {
                 self.count("result of a closed session");
             }
-            Message::Part { part, .. } if part.number == 1 => self.count("snapshot in several chunks"),
+            Message::SnapshotChunk { chunk: part, .. } if part.number == 1 => {
+                self.count("snapshot in several chunks")
+            }
             _ => {}
         }
     }
@@ -152,6 +158,6 @@ mod tests {
 
     #[test]
     fn a_variant_is_named_without_its_fields() {
-        assert_eq!(variant(&Message::ThisIs { nonce: 1 }), "IdentityReply");
+        assert_eq!(variant(&Message::IdentityReply { nonce: 1 }), "IdentityReply");
     }
 }

@@ -7,13 +7,13 @@
 //!    propose a membership with both.
 
 use dht::partition::Partition;
-use paxos::{Command, Membership};
+use paxos::{EntryPayload, Membership};
 use ring::{NodeId, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The replication health of a ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Strength {
+pub struct ReplicationHealth {
     /// The fewest members that any partition has beyond its quorum; negative if one has none.
     pub spare_min: i64,
     /// Describes a partition that is under-replicated or leaderless, if there is one.
@@ -22,7 +22,7 @@ pub struct Strength {
     pub mixed: Option<String>,
 }
 
-impl Strength {
+impl ReplicationHealth {
     /// Whether every partition is fully replicated, has a leader and agrees on its membership.
     pub fn is_settled(&self) -> bool {
         self.gap.is_none() && self.mixed.is_none()
@@ -34,14 +34,14 @@ impl Strength {
         without: &BTreeSet<NodeId>,
         count: u32,
         members: usize,
-    ) -> Strength {
+    ) -> ReplicationHealth {
         let mut held: BTreeMap<PartitionId, Vec<(NodeId, &'a Partition)>> = BTreeMap::new();
         for (node, partitions) in nodes {
             for p in partitions {
                 held.entry(p.id).or_default().push((*node, p));
             }
         }
-        let mut out = Strength { spare_min: i64::MAX, gap: None, mixed: None };
+        let mut out = ReplicationHealth { spare_min: i64::MAX, gap: None, mixed: None };
         for id in (0..count).map(PartitionId) {
             let all = held.get(&id).map_or(&[][..], Vec::as_slice);
             let newest: Option<&Membership> =
@@ -54,7 +54,7 @@ impl Strength {
             let is_there = |n: &NodeId| !without.contains(n);
             let has = |n: NodeId| all.iter().any(|(of, p)| *of == n && p.log.members().index == newest.index);
             let there = newest.nodes.iter().filter(|n| is_there(&n.id) && has(n.id)).count();
-            let leads = |(n, p): &&(NodeId, &Partition)| is_there(n) && p.log.serves();
+            let leads = |(n, p): &&(NodeId, &Partition)| is_there(n) && p.log.is_serving();
             let leaders = all.iter().filter(leads).count();
             if there < members || newest.nodes.len() != there {
                 out.gap = Some(format!("{id} has {there} of {members} members, {newest:?}"));
@@ -67,7 +67,7 @@ impl Strength {
             }
             let spare = i64::try_from(there).unwrap_or(0) - i64::try_from(newest.quorum()).unwrap_or(0);
             let is_gone = |n: &NodeId| !is_there(n) || nodes.iter().all(|(of, _)| of != n);
-            let filled = all.iter().flat_map(|(_, p)| p.log.newcomers()).map(|n| n.id);
+            let filled = all.iter().flat_map(|(_, p)| p.log.ready_learners()).map(|n| n.id);
             let gone: BTreeSet<NodeId> =
                 filled.filter(|n| there < newest.nodes.len() && is_gone(n)).collect();
             out.spare_min = out.spare_min.min(spare - i64::try_from(gone.len()).unwrap_or(0));
@@ -86,7 +86,7 @@ impl Strength {
 /// The memberships in a replica's log that it does not yet know to be chosen.
 fn proposed(p: &Partition) -> impl Iterator<Item = Membership> + '_ {
     p.log.undecided().filter_map(|(index, entry)| match &entry.command {
-        Command::Members(nodes) => Some(Membership { index, nodes: nodes.clone() }),
-        Command::Lead | Command::Apply(_) => None,
+        EntryPayload::Reconfigure(nodes) => Some(Membership { index, nodes: nodes.clone() }),
+        EntryPayload::NewLeader | EntryPayload::Apply(_) => None,
     })
 }

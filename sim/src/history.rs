@@ -8,11 +8,11 @@ use core::fmt;
 use dht::{Failure, Reply};
 use ring::Time;
 use std::collections::BTreeMap;
-use store::{Change, Key, Refusal, Value};
+use store::{Change, ChangeRefusal, Key, Value};
 
 /// The operation that a client invoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum ClientAction {
     /// A linearizable read.
     Get,
     /// A write.
@@ -21,7 +21,7 @@ pub enum Action {
 
 /// The outcome of an operation, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ClientOutcome {
     /// The read answered this state.
     Value {
         /// The value, if the key was there.
@@ -39,7 +39,7 @@ pub enum Outcome {
     /// The key's state, given here, did not allow the write.
     Refused {
         /// The reason for the refusal.
-        refusal: Refusal,
+        refusal: ChangeRefusal,
         /// The version.
         version: u64,
         /// The value.
@@ -51,58 +51,63 @@ pub enum Outcome {
     Unknown,
 }
 
-impl Outcome {
+impl ClientOutcome {
     /// Converts a node's reply. A missing reply, or one of an unexpected type, is an unknown outcome.
-    pub fn of(reply: Option<Reply>) -> Outcome {
+    pub fn of(reply: Option<Reply>) -> ClientOutcome {
         match reply {
-            Some(Reply::Value { value, version }) => Outcome::Value { value, version },
-            Some(Reply::Changed { version, value }) => Outcome::Changed { version, value },
-            Some(Reply::Refused { refusal, version, value }) => Outcome::Refused { refusal, version, value },
-            Some(Reply::Failed(Failure::Unknown { .. })) => Outcome::Unknown,
-            Some(Reply::Failed(other)) => Outcome::Failed(crate::coverage::variant(&other)),
+            Some(Reply::Value { value, version }) => ClientOutcome::Value { value, version },
+            Some(Reply::Changed { version, value }) => ClientOutcome::Changed { version, value },
+            Some(Reply::Refused { refusal, version, value }) => {
+                ClientOutcome::Refused { refusal, version, value }
+            }
+            Some(Reply::Failed(Failure::Unknown { .. })) => ClientOutcome::Unknown,
+            Some(Reply::Failed(other)) => ClientOutcome::Failed(crate::coverage::variant(&other)),
             Some(
                 Reply::Ok
                 | Reply::Edited(_)
-                | Reply::Looked(_)
+                | Reply::Queried(_)
                 | Reply::Status(_)
-                | Reply::Insight(_)
+                | Reply::Stats(_)
                 | Reply::Inspected(_)
-                | Reply::Listed(_)
+                | Reply::Collections(_)
                 | Reply::Members(_)
                 | Reply::Ring(_)
                 | Reply::Transacted(_)
                 | Reply::Located(_)
-                | Reply::Salvaged(_)
+                | Reply::Recovered(_)
                 | Reply::Dissolved(_)
                 | Reply::Scanned { .. }
                 | Reply::Left { .. },
             )
-            | None => Outcome::Unknown,
+            | None => ClientOutcome::Unknown,
         }
     }
 
     /// Whether the client got a result: a value, an acknowledgement or a refusal.
     pub fn is_answered(&self) -> bool {
-        matches!(self, Outcome::Value { .. } | Outcome::Changed { .. } | Outcome::Refused { .. })
+        matches!(
+            self,
+            ClientOutcome::Value { .. } | ClientOutcome::Changed { .. } | ClientOutcome::Refused { .. }
+        )
     }
 
     /// The version in the reply, if any.
     pub fn version(&self) -> Option<u64> {
         match self {
-            Outcome::Value { version, .. }
-            | Outcome::Changed { version, .. }
-            | Outcome::Refused { version, .. } => Some(*version).filter(|v| *v > 0),
-            Outcome::Failed(_) | Outcome::Unknown => None,
+            ClientOutcome::Value { version, .. }
+            | ClientOutcome::Changed { version, .. }
+            | ClientOutcome::Refused { version, .. } => Some(*version).filter(|v| *v > 0),
+            ClientOutcome::Failed(_) | ClientOutcome::Unknown => None,
         }
     }
 
     /// The value and version that the client observed, if any.
-    pub fn sight(&self) -> Option<(&Option<Value>, u64)> {
+    pub fn observed_state(&self) -> Option<(&Option<Value>, u64)> {
         match self {
-            Outcome::Value { value, version } | Outcome::Refused { value, version, .. } => {
+            ClientOutcome::Value { value, version } | ClientOutcome::Refused { value, version, .. } => {
                 Some((value, *version))
             }
-            Outcome::Changed { .. } | Outcome::Failed(_) | Outcome::Unknown => None,
+            ClientOutcome::Changed { .. } | ClientOutcome::Failed(_) | ClientOutcome::Unknown => None,
         }
     }
 }
@@ -113,7 +118,7 @@ pub struct Op {
     /// The client that invoked it.
     pub client: usize,
     /// The operation.
-    pub action: Action,
+    pub action: ClientAction,
     /// The sequence number of the invocation.
     pub invoked: u64,
     /// The sequence number of the completion; `None` while pending.
@@ -121,22 +126,22 @@ pub struct Op {
     /// The simulated times of invocation and completion.
     pub times: (Time, Option<Time>),
     /// The outcome.
-    pub outcome: Outcome,
+    pub outcome: ClientOutcome,
 }
 
 impl Op {
     /// The latest point at which it can take effect; unbounded if the outcome is unknown.
     pub fn last_moment(&self) -> u64 {
         match (&self.outcome, self.completed) {
-            (Outcome::Unknown, _) | (_, None) => u64::MAX,
+            (ClientOutcome::Unknown, _) | (_, None) => u64::MAX,
             (_, Some(at)) => at,
         }
     }
 
     /// Whether it neither took effect nor observed anything.
     pub fn is_void(&self) -> bool {
-        matches!(self.outcome, Outcome::Failed(_))
-            || (self.outcome == Outcome::Unknown && self.action == Action::Get)
+        matches!(self.outcome, ClientOutcome::Failed(_))
+            || (self.outcome == ClientOutcome::Unknown && self.action == ClientAction::Get)
     }
 }
 
@@ -147,15 +152,15 @@ impl fmt::Display for Op {
             Some(c) => write!(f, "{c:>6}] {} .. {}", self.times.0, self.times.1.unwrap_or_default())?,
             None => write!(f, " never] {} .. never", self.times.0)?,
         }
-        write!(f, " client {}: {} -> {:?}", self.client, Action::text(&self.action), self.outcome)
+        write!(f, " client {}: {} -> {:?}", self.client, ClientAction::text(&self.action), self.outcome)
     }
 }
 
-impl Action {
+impl ClientAction {
     fn text(&self) -> String {
         match self {
-            Action::Get => "Get".to_owned(),
-            Action::Change(c) => format!("{c:?}"),
+            ClientAction::Get => "Get".to_owned(),
+            ClientAction::Change(c) => format!("{c:?}"),
         }
     }
 }
@@ -168,21 +173,21 @@ pub struct History {
 
 impl History {
     /// Records an invocation and returns its id.
-    pub fn invoke(&mut self, client: usize, key: Key, action: Action, at: (u64, Time)) -> usize {
+    pub fn invoke(&mut self, client: usize, key: Key, action: ClientAction, at: (u64, Time)) -> usize {
         let op = Op {
             client,
             action,
             invoked: at.0,
             completed: None,
             times: (at.1, None),
-            outcome: Outcome::Unknown,
+            outcome: ClientOutcome::Unknown,
         };
         self.ops.push((key, op));
         self.ops.len() - 1
     }
 
     /// Records a completion.
-    pub fn complete(&mut self, id: usize, outcome: Outcome, at: (u64, Time)) {
+    pub fn complete(&mut self, id: usize, outcome: ClientOutcome, at: (u64, Time)) {
         if let Some((_, op)) = self.ops.get_mut(id) {
             op.outcome = outcome;
             op.completed = Some(at.0);

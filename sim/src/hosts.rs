@@ -3,10 +3,10 @@
 //! Invariants:
 //! 1. An invariant violation fails the test, and so does a wait that times out.
 
-use crate::mutation::{Broken, Entry};
-use crate::cluster::{Cluster, Note, address};
+use crate::cluster::{Cluster, SimTimer, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;
+use crate::mutation::{MutantNode, Mutation};
 use crate::network::FaultId;
 use crate::settings::{Profile, Scenario, Settings};
 use core::time::Duration;
@@ -46,17 +46,17 @@ impl Hosts {
     }
 }
 
-impl Hosts<Broken> {
+impl Hosts<MutantNode> {
     /// Creates an empty cluster whose nodes run with this mutation.
-    pub fn breaking(seed: u64, config: Config, rule: &'static Entry) -> Hosts<Broken> {
+    pub fn with_mutation(seed: u64, config: Config, rule: &'static Mutation) -> Hosts<MutantNode> {
         Hosts::of(seed, config, Some(rule))
     }
 }
 
 impl<M: Machine> Hosts<M> {
-    fn of(seed: u64, config: Config, broken: Option<&'static Entry>) -> Hosts<M> {
+    fn of(seed: u64, config: Config, broken: Option<&'static Mutation>) -> Hosts<M> {
         let drawn = Settings::draw(seed, Profile::Steady, Scenario::Load, 5, 0);
-        let settings = Settings { config, broken, ..drawn };
+        let settings = Settings { config, mutation: broken, ..drawn };
         let cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
         Hosts { cluster, done: BTreeMap::new() }
     }
@@ -67,13 +67,13 @@ impl<M: Machine> Hosts<M> {
         for host in 2..=count {
             self.start(host, &[1], false);
         }
-        self.until("the ring formed", |h| h.is_whole(usize::from(count)));
+        self.until("the ring formed", |h| h.is_fully_replicated(usize::from(count)));
         self
     }
 
     /// Starts a process, replacing any that runs on the host.
-    pub fn start(&mut self, host: u16, seeds: &[u16], creates_at_once: bool) -> NodeId {
-        self.cluster.start(host, seeds, creates_at_once).expect("no invariant is violated")
+    pub fn start(&mut self, host: u16, seeds: &[u16], skip_probation: bool) -> NodeId {
+        self.cluster.start(host, seeds, skip_probation).expect("no invariant is violated")
     }
 
     /// The process of a host.
@@ -106,10 +106,10 @@ impl<M: Machine> Hosts<M> {
     }
 
     /// Advances simulated time.
-    pub fn pass(&mut self, millis: u64) {
+    pub fn advance_ms(&mut self, millis: u64) {
         let time = Duration::from_millis(millis);
         let end = self.cluster.now() + time;
-        self.cluster.remind(time, Note::Look);
+        self.cluster.schedule(time, SimTimer::Poll);
         while self.cluster.now() < end {
             self.step();
         }
@@ -119,11 +119,11 @@ impl<M: Machine> Hosts<M> {
     pub fn until(&mut self, what: &str, is_so: impl Fn(&Hosts<M>) -> bool) -> Duration {
         let began = self.cluster.now();
         while !is_so(self) {
-            self.pass(5);
+            self.advance_ms(5);
             assert!(
                 self.cluster.now().since(began) < LIMIT,
                 "{what}: not within {LIMIT:?}, {:?}\n{}",
-                self.cluster.strength(&BTreeSet::new()),
+                self.cluster.replication_health(&BTreeSet::new()),
                 self.cluster.processes().map(|p| p.machine.describe()).collect::<String>()
             );
         }
@@ -131,10 +131,10 @@ impl<M: Machine> Hosts<M> {
     }
 
     /// Whether `nodes` nodes form one ring in which every partition has all its members and a leader.
-    pub fn is_whole(&self, nodes: usize) -> bool {
+    pub fn is_fully_replicated(&self, nodes: usize) -> bool {
         self.cluster.serving().len() == nodes
             && self.rings().len() == 1
-            && self.cluster.strength(&BTreeSet::new()).is_settled()
+            && self.cluster.replication_health(&BTreeSet::new()).is_settled()
     }
 
     /// The set of rings that processes are in; `None` stands for a process in no ring.
@@ -178,7 +178,7 @@ impl<M: Machine> Hosts<M> {
             let id = self.put(host, key);
             match self.reply(id) {
                 Some(Reply::Changed { .. }) => return,
-                Some(Reply::Failed(_)) => self.pass(50),
+                Some(Reply::Failed(_)) => self.advance_ms(50),
                 other => panic!("a write of {key} was answered {other:?}"),
             }
         }
@@ -194,7 +194,7 @@ impl<M: Machine> Hosts<M> {
                 Some(Reply::Failed(
                     Failure::Unavailable { .. } | Failure::NotReady { .. } | Failure::Busy,
                 )) => {
-                    self.pass(50);
+                    self.advance_ms(50);
                 }
                 other => panic!("a read of {key} was answered {other:?}"),
             }
@@ -210,7 +210,7 @@ impl<M: Machine> Hosts<M> {
             open.insert(self.ask(host, get(key)), key);
         }
         while !open.is_empty() {
-            self.pass(5);
+            self.advance_ms(5);
             for (id, key) in core::mem::take(&mut open) {
                 match self.take(id) {
                     None => {

@@ -11,7 +11,7 @@ use dht::partition::Partition;
 use paxos::{Ballot, Index};
 use ring::{NodeId, NodeRef, PartitionId, RingId};
 use std::collections::BTreeMap;
-use store::collection::{Budget, Range, Span};
+use store::collection::{KeyRange, PageBudget, RangeQuery};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,21 +29,21 @@ impl fmt::Display for Violation {
 }
 
 /// Returns a violation as an error.
-pub fn broken<T>(invariant: &'static str, text: String) -> Result<T, Violation> {
+pub fn violated<T>(invariant: &'static str, text: String) -> Result<T, Violation> {
     Err(Violation { invariant, text })
 }
 
 /// A replica's progress at the last check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
+struct ReplicaProgress {
     chosen: Index,
     promised: Ballot,
     members: Index,
 }
 
-impl Seen {
-    fn of(p: &Partition) -> Seen {
-        Seen { chosen: p.log.chosen(), promised: p.log.promised(), members: p.log.members().index }
+impl ReplicaProgress {
+    fn of(p: &Partition) -> ReplicaProgress {
+        ReplicaProgress { chosen: p.log.chosen(), promised: p.log.promised(), members: p.log.members().index }
     }
 }
 
@@ -51,23 +51,23 @@ type State = (RingId, PartitionId, Index);
 
 /// The state that later checks compare against.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct InvariantChecker {
     /// The replicas of each node by their partitions.
-    seen: BTreeMap<NodeId, (RingId, Vec<(PartitionId, Seen)>)>,
+    seen: BTreeMap<NodeId, (RingId, Vec<(PartitionId, ReplicaProgress)>)>,
     memberships: BTreeMap<State, Vec<NodeRef>>,
     /// The state hash of a partition at each log index, and the first node that reached it.
     states: BTreeMap<State, (u64, NodeId)>,
-    spare: Vec<(PartitionId, Seen)>,
+    spare: Vec<(PartitionId, ReplicaProgress)>,
 }
 
-impl Watch {
+impl InvariantChecker {
     /// Forgets a process that has died.
     pub fn forget(&mut self, node: NodeId) {
         self.seen.remove(&node);
     }
 
     /// Checks a node after an input: no replica regresses, and memberships agree.
-    pub fn look<'a>(
+    pub fn check_node<'a>(
         &mut self,
         node: NodeId,
         ring: Option<RingId>,
@@ -81,14 +81,14 @@ impl Watch {
         if core::mem::replace(of, ring) != ring {
             seen_before.clear();
         }
-        if partitions.clone().map(|p| (p.id, Seen::of(p))).eq(seen_before.iter().copied()) {
+        if partitions.clone().map(|p| (p.id, ReplicaProgress::of(p))).eq(seen_before.iter().copied()) {
             return Ok(());
         }
         let mut now = core::mem::take(&mut self.spare);
         now.clear();
         let mut before = seen_before.iter().copied().peekable();
         for p in partitions {
-            let seen = Seen::of(p);
+            let seen = ReplicaProgress::of(p);
             while before.next_if(|(id, _)| *id < p.id).is_some() {}
             let last = before.next_if(|(id, _)| *id == p.id).map(|(_, b)| b);
             now.push((p.id, seen));
@@ -100,10 +100,10 @@ impl Watch {
                     || seen.members < b.members
                     || seen.promised < b.promised && seen.members == b.members)
             {
-                return broken("monotonicity", format!("{} at {node}: {b:?}, then {seen:?}", p.id));
+                return violated("monotonicity", format!("{} at {node}: {b:?}, then {seen:?}", p.id));
             }
             if last.is_none_or(|b| b.members != seen.members) {
-                one_next(&mut self.memberships, ring, p)?;
+                check_membership_agreement(&mut self.memberships, ring, p)?;
             }
         }
         self.spare = core::mem::replace(seen_before, now);
@@ -111,7 +111,7 @@ impl Watch {
     }
 
     /// Checks that all replicas have the same state at the same log index.
-    pub fn look_at_records<'a>(
+    pub fn check_records<'a>(
         &mut self,
         node: NodeId,
         ring: Option<RingId>,
@@ -119,11 +119,11 @@ impl Watch {
     ) -> Result<(), Violation> {
         let Some(ring) = ring else { return Ok(()) };
         for p in partitions {
-            one_next(&mut self.memberships, ring, p)?;
-            let number = number(p);
+            check_membership_agreement(&mut self.memberships, ring, p)?;
+            let number = state_hash(p);
             let (known, first) = *self.states.entry((ring, p.id, p.log.chosen())).or_insert((number, node));
             if known != number {
-                return broken(
+                return violated(
                     "one state per index",
                     format!(
                         "{} after {} differs between {first} and {node}: {:?}",
@@ -139,7 +139,7 @@ impl Watch {
 }
 
 /// Checks that all replicas agree on the nodes of the membership at a given index.
-fn one_next(
+fn check_membership_agreement(
     memberships: &mut BTreeMap<State, Vec<NodeRef>>,
     ring: RingId,
     p: &Partition,
@@ -150,11 +150,11 @@ fn one_next(
         return Ok(());
     }
     let text = format!("{} after {}: {known:?} and {:?}", p.id, members.index, members.nodes);
-    broken("membership agreement", text)
+    violated("membership agreement", text)
 }
 
 /// A hash of a partition's state (FNV-1a).
-fn number(p: &Partition) -> u64 {
+fn state_hash(p: &Partition) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {
         for b in bytes {
@@ -170,11 +170,11 @@ fn number(p: &Partition) -> u64 {
         add(key.as_bytes());
         add(&lock.version.to_be_bytes());
     }
-    for (index, table) in p.records.tables().iter() {
+    for (index, table) in p.records.sessions().iter() {
         add(&index.to_be_bytes());
-        add(&table.low.to_be_bytes());
+        add(&table.acked_up_to.to_be_bytes());
     }
-    for (key, (version, _)) in p.records.mortal() {
+    for (key, (version, _)) in p.records.expiring() {
         add(key.as_bytes());
         add(&version.to_be_bytes());
     }
@@ -182,11 +182,11 @@ fn number(p: &Partition) -> u64 {
         add(name.as_bytes());
         add(&collection.revision().to_be_bytes());
         add(&collection.compacted().to_be_bytes());
-        let all = Budget { keys_max: u64::MAX, bytes_max: u64::MAX };
-        let page = collection.page(&Range::of(Span::all()), all).unwrap_or_default();
+        let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
+        let page = collection.page(&RangeQuery::of(KeyRange::all()), all).unwrap_or_default();
         for item in &page.items {
             add(item.key.as_bytes());
-            add(&item.changed.to_be_bytes());
+            add(&item.mod_revision.to_be_bytes());
             add(item.value.as_ref().map_or(&[][..], |v| v.as_bytes()));
         }
         for (lease, term) in collection.leases() {

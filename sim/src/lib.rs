@@ -7,16 +7,16 @@
 //! Source: the safety and liveness phases of TigerBeetle's simulator; the method of FoundationDB's
 //! (Zhou et al. 2021).
 
-pub mod mutation;
 pub mod cluster;
 pub mod collections;
 pub mod coverage;
-pub mod rng;
+pub mod health;
 pub mod history;
 pub mod hosts;
 pub mod invariants;
 pub mod linearizability;
 pub mod machine;
+pub mod mutation;
 pub mod names;
 pub mod nemesis;
 pub mod network;
@@ -24,9 +24,9 @@ pub mod order;
 pub mod process;
 pub mod queue;
 pub mod report;
+pub mod rng;
 pub mod run;
 pub mod settings;
-pub mod health;
 pub mod swarm;
 pub mod transactions;
 pub mod transcript;
@@ -34,5 +34,5 @@ pub mod workload;
 
 pub use invariants::Violation;
 pub use machine::Machine;
-pub use run::{Outcome, run, run_nodes};
+pub use run::{SimOutcome, run, run_nodes};
 pub use settings::{Profile, Scenario, Settings};

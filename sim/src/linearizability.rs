@@ -15,21 +15,21 @@
 //! Source: Wing and Gong 1993; Lowe 2017 (just-in-time linearization); per key by locality (Herlihy and Wing
 //! 1990).
 
-use crate::history::{Action, Op, Outcome};
+use crate::history::{ClientAction, ClientOutcome, Op};
 use core::fmt::Write;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use store::{Change, Condition, Outcome as Effect, Record, Value};
+use store::{Change, ChangeOutcome as Effect, Condition, Record, Value};
 
 /// The search gives up beyond this many pairs.
 pub const PAIRS_MAX: usize = 50_000;
 
 /// The result of the search.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LinearizabilityVerdict {
     /// There is a legal order.
     Linearizable,
     /// There is no legal order. Holds a readable counterexample.
-    Impossible(String),
+    NotLinearizable(String),
     /// The search limit was reached.
     Undecided,
 }
@@ -46,12 +46,12 @@ struct State {
 type Pair = (State, Vec<usize>);
 
 /// Checks the operations of one key that starts out absent.
-pub fn check(ops: &[Op]) -> Verdict {
-    let ops = useful(ops);
+pub fn check(ops: &[Op]) -> LinearizabilityVerdict {
+    let ops = prune(ops);
     match search(&ops) {
-        Found::Legal => Verdict::Linearizable,
-        Found::TooMany => Verdict::Undecided,
-        Found::Stuck { at, states } => Verdict::Impossible(describe(&ops, at, &states)),
+        Found::Legal => LinearizabilityVerdict::Linearizable,
+        Found::TooMany => LinearizabilityVerdict::Undecided,
+        Found::Stuck { at, states } => LinearizabilityVerdict::NotLinearizable(describe(&ops, at, &states)),
     }
 }
 
@@ -63,24 +63,25 @@ enum Found {
 
 /// Drops operations that cannot affect the verdict: void ones, and puts of unknown outcome whose value was
 /// never observed. Those puts stay if a delete, or a condition on an unobserved version, may depend on them.
-fn useful(ops: &[Op]) -> Vec<Op> {
+fn prune(ops: &[Op]) -> Vec<Op> {
     let told: BTreeSet<u64> = ops.iter().filter_map(|o| o.outcome.version()).collect();
     let is_guess = |o: &Op| match &o.action {
-        Action::Change(c) => asked_version(c).is_some_and(|v| !told.contains(&v)),
-        Action::Get => false,
+        ClientAction::Change(c) => asked_version(c).is_some_and(|v| !told.contains(&v)),
+        ClientAction::Get => false,
     };
     let has_guess = ops.iter().any(is_guess);
-    let has_delete = ops.iter().any(|o| matches!(o.action, Action::Change(Change::Delete { .. })));
+    let has_delete = ops.iter().any(|o| matches!(o.action, ClientAction::Change(Change::Delete { .. })));
     let seen: BTreeSet<&Value> =
-        ops.iter().filter_map(|o| o.outcome.sight().and_then(|s| s.0.as_ref())).collect();
+        ops.iter().filter_map(|o| o.outcome.observed_state().and_then(|s| s.0.as_ref())).collect();
     let is_expected = |v: &Value| {
-        ops.iter().any(|o| matches!(&o.action, Action::Change(Change::TestAndSet { old, .. }) if old == v))
+        ops.iter()
+            .any(|o| matches!(&o.action, ClientAction::Change(Change::TestAndSet { old, .. }) if old == v))
     };
     let is_idle = |o: &Op| match (&o.outcome, &o.action) {
-        (Outcome::Unknown, Action::Change(Change::Put { value, .. })) => {
+        (ClientOutcome::Unknown, ClientAction::Change(Change::Put { value, .. })) => {
             !has_delete && !has_guess && !seen.contains(value) && !is_expected(value)
         }
-        (_, Action::Get | Action::Change(_)) => false,
+        (_, ClientAction::Get | ClientAction::Change(_)) => false,
     };
     let mut out: Vec<Op> = ops.iter().filter(|o| !o.is_void() && !is_idle(o)).cloned().collect();
     out.sort_by_key(|o| o.invoked);
@@ -129,7 +130,7 @@ fn complete(ops: &[Op], pairs: &BTreeSet<Pair>, open: &BTreeSet<usize>, i: usize
         if tried.contains(&pair) {
             continue;
         }
-        follow(ops, &pair, open, &mut work);
+        push_successors(ops, &pair, open, &mut work);
         tried.insert(pair);
         if tried.len() > PAIRS_MAX {
             return None;
@@ -139,7 +140,7 @@ fn complete(ops: &[Op], pairs: &BTreeSet<Pair>, open: &BTreeSet<usize>, i: usize
 }
 
 /// Pushes the pairs that result from linearizing one more operation.
-fn follow(ops: &[Op], (state, taken): &Pair, open: &BTreeSet<usize>, work: &mut Vec<Pair>) {
+fn push_successors(ops: &[Op], (state, taken): &Pair, open: &BTreeSet<usize>, work: &mut Vec<Pair>) {
     let with = |j: usize| {
         let mut all = taken.clone();
         all.insert(all.partition_point(|t| *t < j), j);
@@ -153,7 +154,7 @@ fn follow(ops: &[Op], (state, taken): &Pair, open: &BTreeSet<usize>, work: &mut 
         .filter(|(_, op)| !is_told(op) || op.outcome.version().is_none_or(|v| lowest.is_none_or(|l| v <= l)))
         .collect();
     let from = work.len();
-    let mut unknown: Vec<&Action> = Vec::new();
+    let mut unknown: Vec<&ClientAction> = Vec::new();
     for (j, op) in next {
         if !is_told(op) {
             // Identical unknown operations are interchangeable, so only the earliest is tried.
@@ -194,36 +195,36 @@ fn without_dominated(ops: &[Op], pairs: BTreeSet<Pair>) -> BTreeSet<Pair> {
 /// Applies an operation to the model. `None` if its outcome is impossible in this state.
 fn step(state: &State, op: &Op) -> Option<State> {
     match (&op.action, &op.outcome) {
-        (Action::Get, Outcome::Value { value, version }) => observe(state, value, *version),
-        (Action::Change(change), Outcome::Changed { version, value }) => {
+        (ClientAction::Get, ClientOutcome::Value { value, version }) => observe(state, value, *version),
+        (ClientAction::Change(change), ClientOutcome::Changed { version, value }) => {
             match change.apply(&record_for(state, change), usize::MAX) {
                 Effect::Write(new) => {
-                    let is_told = value.is_none() || *value == new || !change.answers_value();
+                    let is_told = value.is_none() || *value == new || !change.returns_value();
                     let is_legal = is_told && *version > state.version;
                     is_legal.then_some(State { value: new, version: *version, is_exact: true })
                 }
-                Effect::Nothing => observe(state, &state.value, *version),
+                Effect::Unchanged => observe(state, &state.value, *version),
                 Effect::Refused(_) => None,
             }
         }
-        (Action::Change(change), Outcome::Refused { refusal, version, value }) => {
+        (ClientAction::Change(change), ClientOutcome::Refused { refusal, version, value }) => {
             let state = observe(state, value, *version)?;
             let record = Record { version: state.version, value: state.value.clone() };
             match change.apply(&record, usize::MAX) {
                 Effect::Refused(r) if r == *refusal => Some(state),
-                Effect::Refused(_) | Effect::Write(_) | Effect::Nothing => None,
+                Effect::Refused(_) | Effect::Write(_) | Effect::Unchanged => None,
             }
         }
-        (Action::Change(change), Outcome::Unknown) => {
+        (ClientAction::Change(change), ClientOutcome::Unknown) => {
             let record = record_for(state, change);
             match change.apply(&record, usize::MAX) {
                 Effect::Write(value) => {
                     Some(State { value, version: record.version.max(state.version), is_exact: false })
                 }
-                Effect::Nothing | Effect::Refused(_) => None,
+                Effect::Unchanged | Effect::Refused(_) => None,
             }
         }
-        (Action::Get | Action::Change(_), _) => None,
+        (ClientAction::Get | ClientAction::Change(_), _) => None,
     }
 }
 
@@ -272,7 +273,7 @@ fn describe(ops: &[Op], at: usize, states: &[State]) -> String {
     if shown.len() <= 300 {
         let mut i = 0;
         while i < shown.len() {
-            let can_go = shown.get(i).is_some_and(|o| o.outcome.sight().is_some() && o != stuck);
+            let can_go = shown.get(i).is_some_and(|o| o.outcome.observed_state().is_some() && o != stuck);
             let gone = can_go.then(|| shown.remove(i));
             match gone {
                 Some(op) if !matches!(search(&shown), Found::Stuck { .. }) => {

@@ -15,7 +15,7 @@ pub trait Machine {
     /// A new process.
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> Self;
     /// Whether the node accepts this message from a member of `ring`.
-    fn hears(&self, _ring: Option<RingId>, _message: &Message) -> bool {
+    fn accepts(&self, _ring: Option<RingId>, _message: &Message) -> bool {
         true
     }
     /// A message from another node.
@@ -50,8 +50,8 @@ impl Machine for DhtNode {
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> DhtNode {
         DhtNode::new(settings.config.clone(), me, None, seed, now)
     }
-    fn hears(&self, ring: Option<RingId>, message: &Message) -> bool {
-        DhtNode::hears(self, ring, message)
+    fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
+        DhtNode::accepts(self, ring, message)
     }
     fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
         DhtNode::handle_message(self, now, from, message);

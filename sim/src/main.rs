@@ -1,7 +1,7 @@
 //! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
-use sim::{Outcome, Profile, Scenario, Settings, mutation, run_nodes, swarm};
+use sim::{Profile, Scenario, Settings, SimOutcome, mutation, run_nodes, swarm};
 use std::cell::RefCell;
 use std::io::Write;
 use std::process::ExitCode;
@@ -33,13 +33,13 @@ struct Options {
     seeds: u64,
     from: u64,
     is_traced: bool,
-    tells_digests: bool,
+    prints_digests: bool,
     profile: Option<Profile>,
     nodes: Option<u8>,
     ops: usize,
     scenario: Scenario,
     is_harsh: bool,
-    broken: Option<&'static mutation::Entry>,
+    broken: Option<&'static mutation::Mutation>,
     replicas: Option<u8>,
     threads: usize,
     failures_max: u64,
@@ -50,7 +50,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         seeds: 100,
         from: 1,
         is_traced: false,
-        tells_digests: false,
+        prints_digests: false,
         profile: None,
         nodes: None,
         ops: 400,
@@ -71,7 +71,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
             continue;
         }
         if flag == "--digests" {
-            o.tells_digests = true;
+            o.prints_digests = true;
             continue;
         }
         if flag == "--harsh" {
@@ -90,8 +90,8 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                 o.replicas = Some(r.ok_or("--replicas: 1, 3, 4, 5 or 7")?);
             }
             "--break" => {
-                let rule =
-                    mutation::find(&value).ok_or_else(|| format!("no rule {value}; the rules are:\n{}", rules()))?;
+                let rule = mutation::find(&value)
+                    .ok_or_else(|| format!("no rule {value}; the rules are:\n{}", rules()))?;
                 o.broken = Some(rule);
             }
             "--ops" => o.ops = size()?,
@@ -132,7 +132,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
 
 /// Lists the mutations, one per line.
 fn rules() -> String {
-    mutation::RULES.iter().map(|r| format!("  {:20} {}\n", r.name, r.how)).collect()
+    mutation::RULES.iter().map(|r| format!("  {:20} {}\n", r.name, r.description)).collect()
 }
 
 thread_local! {
@@ -141,7 +141,7 @@ thread_local! {
 }
 
 /// A run that takes this long may be livelocked: a node loops without simulated time advancing.
-const LONG: Duration = Duration::from_secs(120);
+const SLOW_RUN_THRESHOLD: Duration = Duration::from_secs(120);
 
 /// The runs in progress, with their start times.
 #[derive(Default)]
@@ -169,7 +169,7 @@ impl Running {
             std::thread::sleep(Duration::from_secs(5));
             let Ok(all) = self.0.lock() else { return };
             told.retain(|t| all.iter().any(|r| r.0 == *t));
-            for (command, began) in all.iter().filter(|r| r.1.elapsed() >= LONG) {
+            for (command, began) in all.iter().filter(|r| r.1.elapsed() >= SLOW_RUN_THRESHOLD) {
                 if !told.contains(command) {
                     eprintln!("still running after {} s\n  {command}", began.elapsed().as_secs());
                     told.push(command.clone());
@@ -199,7 +199,7 @@ fn main() -> ExitCode {
         let nodes = options.nodes.unwrap_or_else(|| nodes(seed));
         let s = Settings::draw(seed, profile, options.scenario, nodes, options.ops);
         let s = s.with_replicas(options.replicas).with_harshness(options.is_harsh);
-        Settings { broken: options.broken, ..s }
+        Settings { mutation: options.broken, ..s }
     };
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -230,8 +230,8 @@ fn main() -> ExitCode {
             running.ends(&command);
             let Ok(mut totals) = totals.lock() else { return };
             totals.add(&outcome);
-            if options.tells_digests {
-                let Outcome { digest, events, ops, transactions, .. } = &outcome;
+            if options.prints_digests {
+                let SimOutcome { digest, events, ops, transactions, .. } = &outcome;
                 say(format_args!("digest {seed} {digest:016x} {events} {ops:?} {transactions:?}"));
             }
             print_failure(&outcome);
@@ -255,7 +255,7 @@ fn say(text: std::fmt::Arguments<'_>) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-fn print_failure(outcome: &Outcome) {
+fn print_failure(outcome: &SimOutcome) {
     if let Some(v) = &outcome.violation {
         say(format_args!(
             "seed {} failed: {v}\n  {}",

@@ -9,59 +9,63 @@
 
 mod rules;
 
-pub use rules::{Entry, RULES, Rule, find};
+pub use rules::{Mutation, RULES, Rule, find};
 
-use crate::collections::mutation::Shown;
+use crate::collections::mutation::CollectionMutator;
 use crate::machine::Machine;
 use crate::settings::Settings;
 use core::mem;
-use dht::message::{Denial, Outcome, Work};
+use dht::message::{AttemptResult, PartitionOp, Rejection};
 use dht::partition::Partition;
 use dht::{DhtNode, Effect, Message, Request, RequestId};
-use paxos::{Ballot, Body, Command, Index, Membership};
+use paxos::{Ballot, EntryPayload, Index, Membership, PaxosBody};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use store::{Action, Answer, Change, Condition, Intent, Key, Seen, Standing};
+use store::{Action, Change, CommandResult, Condition, Intent, Key, ObservedState, TxnStatus};
 
 /// Delay before an attempt is delivered a second time.
-const AGAIN_AFTER: core::time::Duration = core::time::Duration::from_secs(3);
+const REPLAY_DELAY: core::time::Duration = core::time::Duration::from_secs(3);
 
 /// The last index that a leader proposed, with its ballot and leadership check id.
 #[derive(Clone, Copy, Debug)]
-struct Proposed {
+struct LastProposal {
     ballot: Ballot,
     end: Index,
-    question: u64,
+    check_id: u64,
 }
 
 /// A node wrapped so that it violates one rule.
 #[derive(Debug)]
-pub struct Broken {
+pub struct MutantNode {
     node: DhtNode,
     me: NodeRef,
     rule: Rule,
     now: Time,
     /// Forged messages to deliver to the node.
-    told: VecDeque<(NodeRef, Message)>,
+    injected_inbound: VecDeque<(NodeRef, Message)>,
     /// Forged messages to send on the node's behalf.
-    said: VecDeque<Effect>,
-    proposed: BTreeMap<(PartitionId, NodeId), Proposed>,
-    question: u64,
-    again: VecDeque<(Time, NodeRef, Message)>,
-    filled: BTreeMap<(PartitionId, u64), BTreeSet<Key>>,
-    shown: Shown,
+    injected_outbound: VecDeque<Effect>,
+    proposed: BTreeMap<(PartitionId, NodeId), LastProposal>,
+    check_id: u64,
+    replays: VecDeque<(Time, NodeRef, Message)>,
+    snapshot_keys: BTreeMap<(PartitionId, u64), BTreeSet<Key>>,
+    collections: CollectionMutator,
 }
 
-impl Broken {
-    fn say(&mut self, to: NodeRef, message: Message) {
-        self.said.push_back(Effect::Send { to, message, trace: None });
+impl MutantNode {
+    fn inject_outbound(&mut self, to: NodeRef, message: Message) {
+        self.injected_outbound.push_back(Effect::Send { to, message, trace: None });
     }
 
-    fn vote(&mut self, to: NodeRef, partition: PartitionId, membership: Index, p: Proposed) {
-        let Proposed { ballot, end, question } = p;
-        let body = Body::Accepted { ballot, up_to: end, chosen: 0, is_missing: false, number: 0, question };
-        self.say(to, Message::Log { partition, message: paxos::Message { membership, body } });
+    fn vote(&mut self, to: NodeRef, partition: PartitionId, membership: Index, p: LastProposal) {
+        let LastProposal { ballot, end, check_id } = p;
+        let body =
+            PaxosBody::Accepted { ballot, up_to: end, chosen: 0, has_gap: false, promise_count: 0, check_id };
+        self.inject_outbound(
+            to,
+            Message::Log { partition, message: paxos::PaxosMessage { membership, body } },
+        );
     }
 
     fn partition(&self, id: PartitionId) -> Option<&Partition> {
@@ -69,52 +73,55 @@ impl Broken {
     }
 
     /// Returns the message that the node receives in place of `message`.
-    fn hear(&mut self, from: NodeRef, mut message: Message) -> Message {
-        self.shown.hear(from, &message);
+    fn mutate_inbound(&mut self, from: NodeRef, mut message: Message) -> Message {
+        self.collections.observe_inbound(from, &message);
         match &mut message {
-            Message::Log { partition, message } => self.hear_log(from, *partition, message),
-            Message::Confirmed { question, number } => {
+            Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
+            Message::LeadershipCheckReply { check_id, promise_count: number } => {
                 if self.rule == Rule::ReadsConfirmed {
                     *number = 0;
                 }
                 if self.rule == Rule::QuestionsOnce {
-                    *question = self.question;
+                    *check_id = self.check_id;
                 }
             }
-            Message::Part { partition, filling, part, .. } => match self.rule {
+            Message::SnapshotChunk { partition, transfer, chunk: part, .. } => match self.rule {
                 Rule::FillingWhole => {
                     part.records.pop();
                 }
                 Rule::FillingChanges => {
-                    let seen = self.filled.entry((*partition, *filling)).or_default();
+                    let seen = self.snapshot_keys.entry((*partition, *transfer)).or_default();
                     part.records.retain(|(key, _)| seen.insert(key.clone()));
                 }
                 _ => {}
             },
-            Message::Attempt { partition, operation, attempt, work, .. } => match self.rule {
+            Message::Attempt { partition, operation, attempt, op, .. } => match self.rule {
                 Rule::AttemptOnce => {
-                    self.again.push_back((self.now + AGAIN_AFTER, from, message.clone()));
+                    self.replays.push_back((self.now + REPLAY_DELAY, from, message.clone()));
                 }
                 Rule::AnswerDecided => {
-                    let is_plain = matches!(work, Work::Do(_, Action::Change { change, .. })
+                    let is_plain = matches!(op, PartitionOp::Execute(_, Action::Change { change, .. })
                         if matches!(change, Change::Put { condition: Condition::Always, .. }));
                     let (operation, attempt) = (*operation, *attempt);
-                    if let Some(p) = self.partition(*partition).filter(|p| is_plain && p.log.serves()) {
-                        let answer = Answer::Done { version: p.log.last() + 1, value: None };
-                        let outcome = Outcome::Applied(answer);
-                        self.say(from, Message::Answered { operation, attempt, outcome });
+                    if let Some(p) = self.partition(*partition).filter(|p| is_plain && p.log.is_serving()) {
+                        let answer = CommandResult::Done { version: p.log.last() + 1, value: None };
+                        let outcome = AttemptResult::Applied(answer);
+                        self.inject_outbound(
+                            from,
+                            Message::AttemptReply { operation, attempt, result: outcome },
+                        );
                     }
                 }
                 _ => {}
             },
-            Message::Answered { operation, attempt, outcome: Outcome::Denied(d) }
+            Message::AttemptReply { operation, attempt, result: AttemptResult::Rejected(d) }
                 if self.rule == Rule::RefusalOfOne =>
             {
                 for earlier in 1..*attempt {
-                    let outcome = Outcome::Denied(d.clone());
-                    self.told.push_back((
+                    let outcome = AttemptResult::Rejected(d.clone());
+                    self.injected_inbound.push_back((
                         from,
-                        Message::Answered { operation: *operation, attempt: earlier, outcome },
+                        Message::AttemptReply { operation: *operation, attempt: earlier, result: outcome },
                     ));
                 }
             }
@@ -123,7 +130,12 @@ impl Broken {
         message
     }
 
-    fn hear_log(&mut self, from: NodeRef, id: PartitionId, message: &mut paxos::Message<store::Command>) {
+    fn mutate_inbound_paxos(
+        &mut self,
+        from: NodeRef,
+        id: PartitionId,
+        message: &mut paxos::PaxosMessage<store::Command>,
+    ) {
         let own = self.partition(id).map(|p| p.log.members().index);
         if self.rule == Rule::MembershipNamed {
             message.membership = own.unwrap_or(message.membership);
@@ -131,12 +143,12 @@ impl Broken {
         let membership = message.membership;
         let is_ahead = self.rule == Rule::CompleteVotes && own.is_none_or(|o| o < membership);
         match &mut message.body {
-            Body::Promise { entries, .. } if self.rule == Rule::HighestBallot => {
+            PaxosBody::Promise { entries, .. } if self.rule == Rule::HighestBallot => {
                 entries.iter_mut().for_each(|e| e.0 = Ballot::default());
             }
-            Body::Accept { ballot, after, entries, chosen, question, .. } => {
+            PaxosBody::Accept { ballot, after, entries, chosen, check_id, .. } => {
                 let end = *after + u64::try_from(entries.len()).unwrap_or(0);
-                let proposed = Proposed { ballot: *ballot, end, question: *question };
+                let proposed = LastProposal { ballot: *ballot, end, check_id: *check_id };
                 self.proposed.insert((id, from.id), proposed);
                 if self.rule == Rule::DecidedByQuorum {
                     *chosen = end;
@@ -145,23 +157,26 @@ impl Broken {
                 if is_ahead {
                     self.vote(from, id, membership, proposed);
                 }
-                self.forget(from, id, after, &entries);
+                self.remove_early(from, id, after, &entries);
             }
-            Body::Decided { after, entries, .. } => {
+            PaxosBody::Decided { after, entries, .. } => {
                 let (after, entries) = (*after, entries.clone());
-                self.forget(from, id, after, &entries);
+                self.remove_early(from, id, after, &entries);
             }
-            Body::Prepare { ballot, chosen } if is_ahead => {
+            PaxosBody::Prepare { ballot, chosen } if is_ahead => {
                 let (ballot, chosen) = (*ballot, *chosen);
-                let body = Body::Promise { ballot, chosen, after: chosen, entries: Vec::new() };
-                self.say(from, Message::Log { partition: id, message: paxos::Message { membership, body } });
+                let body = PaxosBody::Promise { ballot, chosen, after: chosen, entries: Vec::new() };
+                self.inject_outbound(
+                    from,
+                    Message::Log { partition: id, message: paxos::PaxosMessage { membership, body } },
+                );
             }
-            Body::Accepted { number, question, .. } => {
+            PaxosBody::Accepted { promise_count: number, check_id, .. } => {
                 if self.rule == Rule::ReadsConfirmed {
                     *number = 0;
                 }
                 if self.rule == Rule::QuestionsOnce {
-                    *question = self.question;
+                    *check_id = self.check_id;
                 }
             }
             _ => {}
@@ -169,7 +184,7 @@ impl Broken {
     }
 
     /// Removes the replica as soon as it receives a reconfiguration that excludes it.
-    fn forget(
+    fn remove_early(
         &mut self,
         from: NodeRef,
         partition: PartitionId,
@@ -180,85 +195,103 @@ impl Broken {
             return;
         }
         for (index, entry) in (after + 1..).zip(entries) {
-            if let Command::Members(nodes) = &entry.command
+            if let EntryPayload::Reconfigure(nodes) = &entry.command
                 && nodes.iter().all(|n| n.id != self.me.id)
             {
                 let members = Membership { index, nodes: nodes.clone() };
-                let message = paxos::Message { membership: index, body: Body::Over { members } };
-                self.told.push_back((from, Message::Log { partition, message }));
+                let message = paxos::PaxosMessage { membership: index, body: PaxosBody::Removed { members } };
+                self.injected_inbound.push_back((from, Message::Log { partition, message }));
             }
         }
     }
 
     /// Returns the message to send in place of `message`, or `None` to drop it.
-    fn tell(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
-        self.shown.tell(self.rule, to, &mut message);
+    fn mutate_outbound(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
+        self.collections.mutate_outbound(self.rule, to, &mut message);
         match &mut message {
-            Message::Log { partition, message } => self.tell_log(to, *partition, message),
-            Message::Confirm { question } => {
-                self.question = *question;
+            Message::Log { partition, message } => self.mutate_outbound_paxos(to, *partition, message),
+            Message::LeadershipCheck { check_id } => {
+                self.check_id = *check_id;
                 if self.rule == Rule::ReadsConfirmed {
-                    self.told.push_back((to, Message::Confirmed { question: *question, number: 0 }));
+                    self.injected_inbound.push_back((
+                        to,
+                        Message::LeadershipCheckReply { check_id: *check_id, promise_count: 0 },
+                    ));
                     return None;
                 }
             }
-            Message::Confirmed { number, .. } if self.rule == Rule::NumbersGrow => *number = 0,
-            Message::WhoIsThere { nonce } if self.rule == Rule::ProofOfDeath && to.addr != self.me.addr => {
+            Message::LeadershipCheckReply { promise_count: number, .. } if self.rule == Rule::NumbersGrow => {
+                *number = 0
+            }
+            Message::IdentityProbe { nonce }
+                if self.rule == Rule::ProofOfDeath && to.addr != self.me.addr =>
+            {
                 let somebody = NodeRef { id: NodeId(*nonce), addr: to.addr };
-                self.told.push_back((somebody, Message::ThisIs { nonce: *nonce }));
+                self.injected_inbound.push_back((somebody, Message::IdentityReply { nonce: *nonce }));
                 return None;
             }
-            Message::Answered { outcome, .. } => match (self.rule, &outcome) {
-                (Rule::UnknownStays, Outcome::AskAgain) => {
-                    *outcome = Outcome::Denied(Denial::NotLeader(None));
+            Message::AttemptReply { result: outcome, .. } => match (self.rule, &outcome) {
+                (Rule::UnknownStays, AttemptResult::LeadershipLost) => {
+                    *outcome = AttemptResult::Rejected(Rejection::NotLeader(None));
                 }
-                (Rule::AbortWritten, Outcome::Stands(Standing::Pending)) => {
-                    *outcome = Outcome::Stands(Standing::Aborted);
+                (Rule::AbortWritten, AttemptResult::TxnStatus(TxnStatus::Pending)) => {
+                    *outcome = AttemptResult::TxnStatus(TxnStatus::Aborted);
                 }
                 _ => {}
             },
-            Message::Attempt { partition, attempt, work, .. } => self.ask(*partition, *attempt, work),
-            Message::Salvage { lost, begin, .. } if self.rule == Rule::LineageAbove => *begin = *lost + 1,
+            Message::Attempt { partition, attempt, op, .. } => self.mutate_op(*partition, *attempt, op),
+            Message::ForceRecovery { lost_membership: lost, start_index: begin, .. }
+                if self.rule == Rule::LineageAbove =>
+            {
+                *begin = *lost + 1
+            }
             _ => {}
         }
         Some(message)
     }
 
-    fn tell_log(&mut self, to: NodeRef, id: PartitionId, message: &mut paxos::Message<store::Command>) {
+    fn mutate_outbound_paxos(
+        &mut self,
+        to: NodeRef,
+        id: PartitionId,
+        message: &mut paxos::PaxosMessage<store::Command>,
+    ) {
         let proposed = self.proposed.get(&(id, to.id)).copied();
         match &mut message.body {
-            Body::Refused { ballot, .. } if self.rule == Rule::PromiseKept => {
+            PaxosBody::Nack { ballot, .. } if self.rule == Rule::PromiseKept => {
                 if let Some(p) = proposed.filter(|p| p.ballot == *ballot) {
                     self.vote(to, id, message.membership, p);
                 }
             }
-            Body::Promise { chosen, after, entries, .. } if self.rule == Rule::PromiseTells => {
+            PaxosBody::Promise { chosen, after, entries, .. } if self.rule == Rule::PromiseTells => {
                 entries.clear();
                 *chosen = *after;
             }
-            Body::Accepted { up_to, is_missing, number, .. } => match (self.rule, proposed) {
-                (Rule::NoGaps, Some(p)) if *is_missing => (*up_to, *is_missing) = (p.end, false),
-                (Rule::NumbersGrow, _) => *number = 0,
-                _ => {}
-            },
+            PaxosBody::Accepted { up_to, has_gap: is_missing, promise_count: number, .. } => {
+                match (self.rule, proposed) {
+                    (Rule::NoGaps, Some(p)) if *is_missing => (*up_to, *is_missing) = (p.end, false),
+                    (Rule::NumbersGrow, _) => *number = 0,
+                    _ => {}
+                }
+            }
             _ => {}
         }
     }
 
     /// Mutates an operation that the gateway sends to a partition.
-    fn ask(&self, partition: PartitionId, attempt: u32, work: &mut Work) {
-        match work {
-            Work::Do(ticket, action) => match (self.rule, action) {
-                (Rule::NumberStays, _) => ticket.number += u64::from(attempt - 1) << 32,
+    fn mutate_op(&self, partition: PartitionId, attempt: u32, op: &mut PartitionOp) {
+        match op {
+            PartitionOp::Execute(seq, action) => match (self.rule, action) {
+                (Rule::NumberStays, _) => seq.seq += u64::from(attempt - 1) << 32,
                 (Rule::VersionsCompared, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
-                    keys.iter_mut().for_each(|k| k.1 = Seen::Any);
+                    keys.iter_mut().for_each(|k| k.1 = ObservedState::Any);
                 }
                 (Rule::ReadsLocked, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
                     keys.retain(|k| k.2 != Intent::Keep);
                 }
                 _ => {}
             },
-            Work::End(tx, commits) if self.rule == Rule::EndAsDecided => {
+            PartitionOp::FinishTxn(tx, commits) if self.rule == Rule::EndAsDecided => {
                 *commits &= tx.partition == partition
             }
             _ => {}
@@ -266,8 +299,8 @@ impl Broken {
     }
 
     /// Delivers the forged inbound messages. Returns whether there were any.
-    fn hear_more(&mut self) -> bool {
-        let more = mem::take(&mut self.told);
+    fn deliver_injected(&mut self) -> bool {
+        let more = mem::take(&mut self.injected_inbound);
         let has_more = !more.is_empty();
         for (from, message) in more {
             self.node.handle_message(self.now, from, message);
@@ -276,30 +309,30 @@ impl Broken {
     }
 }
 
-impl Machine for Broken {
+impl Machine for MutantNode {
     const IS_REPLICATED: bool = true;
 
-    fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> Broken {
-        Broken {
+    fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> MutantNode {
+        MutantNode {
             node: <DhtNode as Machine>::new(settings, me, seed, now),
             me,
-            rule: settings.broken.expect("the run says which rule is broken").rule,
+            rule: settings.mutation.expect("the run says which rule is broken").rule,
             now,
-            told: VecDeque::new(),
-            said: VecDeque::new(),
+            injected_inbound: VecDeque::new(),
+            injected_outbound: VecDeque::new(),
             proposed: BTreeMap::new(),
-            question: 0,
-            again: VecDeque::new(),
-            filled: BTreeMap::new(),
-            shown: Shown::default(),
+            check_id: 0,
+            replays: VecDeque::new(),
+            snapshot_keys: BTreeMap::new(),
+            collections: CollectionMutator::default(),
         }
     }
-    fn hears(&self, ring: Option<RingId>, message: &Message) -> bool {
-        self.node.hears(ring, message)
+    fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
+        self.node.accepts(ring, message)
     }
     fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
         self.now = now;
-        let message = self.hear(from, message);
+        let message = self.mutate_inbound(from, message);
         self.node.handle_message(now, from, message);
     }
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
@@ -313,28 +346,28 @@ impl Machine for Broken {
     fn handle_timeout(&mut self, now: Time) {
         self.now = now;
         self.node.handle_timeout(now);
-        while let Some((_, from, message)) = self.again.pop_front_if(|a| a.0 <= now) {
+        while let Some((_, from, message)) = self.replays.pop_front_if(|a| a.0 <= now) {
             self.node.handle_message(now, from, message);
         }
     }
     fn poll_effect(&mut self) -> Option<Effect> {
         loop {
-            if let Some(said) = self.said.pop_front() {
+            if let Some(said) = self.injected_outbound.pop_front() {
                 return Some(said);
             }
             match self.node.poll_effect() {
                 Some(Effect::Send { to, message, trace }) => {
-                    if let Some(message) = self.tell(to, message) {
+                    if let Some(message) = self.mutate_outbound(to, message) {
                         return Some(Effect::Send { to, message, trace });
                     }
                 }
-                None if self.hear_more() => {}
+                None if self.deliver_injected() => {}
                 other => return other,
             }
         }
     }
     fn next_timeout(&self) -> Option<Time> {
-        let again = self.again.front().map(|a| a.0);
+        let again = self.replays.front().map(|a| a.0);
         self.node.next_timeout().into_iter().chain(again).min()
     }
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {

@@ -4,7 +4,7 @@
 //! 1. Each name is that of the variant. The exhaustive match ensures that none is missing.
 
 use dht::Message;
-use paxos::Body;
+use paxos::PaxosBody;
 
 /// The names of all message kinds. Paxos messages are named after their body.
 pub const MESSAGES: &[&str] = &[
@@ -51,39 +51,39 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::Join { .. } => 0,
         Message::JoinAccepted(_) => 1,
         Message::JoinDenied(_) => 2,
-        Message::Knock { .. } => 3,
-        Message::KnockDenied(_) => 4,
+        Message::RejoinProbe { .. } => 3,
+        Message::RejoinDenied(_) => 4,
         Message::Dissolve { .. } => 5,
         Message::Gossip(_) => 6,
-        Message::WhoIsThere { .. } => 7,
-        Message::ThisIs { .. } => 8,
-        Message::Confirm { .. } => 9,
-        Message::Confirmed { .. } => 10,
+        Message::IdentityProbe { .. } => 7,
+        Message::IdentityReply { .. } => 8,
+        Message::LeadershipCheck { .. } => 9,
+        Message::LeadershipCheckReply { .. } => 10,
         Message::Attempt { .. } => 11,
-        Message::Answered { .. } => 12,
-        Message::FillMe { .. } => 13,
-        Message::Part { .. } => 14,
-        Message::Took { .. } => 15,
-        Message::Leads { .. } => 16,
+        Message::AttemptReply { .. } => 12,
+        Message::SnapshotRequest { .. } => 13,
+        Message::SnapshotChunk { .. } => 14,
+        Message::SnapshotAck { .. } => 15,
+        Message::LeaderHint { .. } => 16,
         Message::Inspect { .. } => 17,
-        Message::Inspected { .. } => 18,
-        Message::List { .. } => 19,
-        Message::Listed { .. } => 20,
-        Message::Survey { .. } => 21,
-        Message::Surveyed { .. } => 22,
-        Message::Salvage { .. } => 23,
+        Message::InspectReply { .. } => 18,
+        Message::ListCollections { .. } => 19,
+        Message::ListCollectionsReply { .. } => 20,
+        Message::RecoverySurvey { .. } => 21,
+        Message::RecoverySurveyReply { .. } => 22,
+        Message::ForceRecovery { .. } => 23,
         Message::Chord(_) => 24,
         Message::Log { message, .. } => match message.body {
-            Body::Prepare { .. } => 25,
-            Body::Promise { .. } => 26,
-            Body::Refused { .. } => 27,
-            Body::Accept { .. } => 28,
-            Body::Accepted { .. } => 29,
-            Body::Ask { .. } => 30,
-            Body::Decided { .. } => 31,
-            Body::Ahead { .. } => 32,
-            Body::Over { .. } => 33,
-            Body::TakeOver => 34,
+            PaxosBody::Prepare { .. } => 25,
+            PaxosBody::Promise { .. } => 26,
+            PaxosBody::Nack { .. } => 27,
+            PaxosBody::Accept { .. } => 28,
+            PaxosBody::Accepted { .. } => 29,
+            PaxosBody::CatchUpRequest { .. } => 30,
+            PaxosBody::Decided { .. } => 31,
+            PaxosBody::CatchUpHint { .. } => 32,
+            PaxosBody::Removed { .. } => 33,
+            PaxosBody::TransferLeadership => 34,
         },
     };
     (place, MESSAGES.get(place).and_then(|n| n.strip_prefix("message ")).unwrap_or("?"))
@@ -94,15 +94,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_places_of_names_are_those_of_the_list() {
-        assert_eq!(message(&Message::ThisIs { nonce: 1 }).1, "IdentityReply");
-        assert_eq!(message(&Message::Survey { survey: 1 }).1, "RecoverySurvey");
+    fn message_indexes_match_the_name_list() {
+        assert_eq!(message(&Message::IdentityReply { nonce: 1 }).1, "IdentityReply");
+        assert_eq!(message(&Message::RecoverySurvey { survey: 1 }).1, "RecoverySurvey");
         let log = |body| Message::Log {
             partition: ring::PartitionId(0),
-            message: paxos::Message { membership: 1, body },
+            message: paxos::PaxosMessage { membership: 1, body },
         };
-        assert_eq!(message(&log(Body::TakeOver)).1, "TransferLeadership");
-        assert_eq!(message(&log(Body::Ask { chosen: 1 })).1, "CatchUpRequest");
+        assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
+        assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
         assert_eq!(MESSAGES.len(), 35);
     }
 }

@@ -12,11 +12,11 @@
 
 mod nodes;
 
-use crate::cluster::{Cluster, Note, address};
-use crate::rng::Draw;
+use crate::cluster::{Cluster, SimTimer, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::network::FaultId;
+use crate::rng::SimRng;
 use crate::settings::{Profile, Scenario, Settings};
 use crate::swarm::Swarm;
 use core::time::Duration;
@@ -61,7 +61,7 @@ pub enum Fault {
 }
 
 #[derive(Debug)]
-enum Under {
+enum ActiveFault {
     Network(FaultId),
     Paused(NodeId),
     Slow(NodeId),
@@ -71,7 +71,7 @@ enum Under {
 /// Injects and heals the faults of one run.
 #[derive(Debug)]
 pub struct Nemesis {
-    draw: Draw,
+    draw: SimRng,
     profile: Profile,
     losses_max: usize,
     is_bold: bool,
@@ -84,7 +84,7 @@ pub struct Nemesis {
     nodes: u8,
     replicas: u8,
     fault_next: u64,
-    under_way: BTreeMap<u64, Under>,
+    active: BTreeMap<u64, ActiveFault>,
     outages: Vec<(Time, Option<Time>, u64)>,
     tally: BTreeMap<&'static str, u64>,
     swarm: Option<Swarm>,
@@ -94,13 +94,13 @@ pub struct Nemesis {
 
 impl Nemesis {
     /// Creates the nemesis for a run.
-    pub fn new(settings: &Settings, mut draw: Draw) -> Nemesis {
+    pub fn new(settings: &Settings, mut draw: SimRng) -> Nemesis {
         Nemesis {
             is_bold: draw.chance(500),
             is_harsh: settings.is_harsh,
             is_scripted: matches!(settings.scenario, Scenario::GrowShrink | Scenario::Salvage),
             // Rejoining depends on timing: a founder with a fast clock bootstraps a second ring.
-            is_lossless: settings.weather.loss_per_mille == 0 && settings.clock_drift_per_mille <= 80,
+            is_lossless: settings.network.loss_per_mille == 0 && settings.clock_drift_per_mille <= 80,
             quiet_until: Time(0),
             clocks_stand_until: Time(0),
             draw,
@@ -109,7 +109,7 @@ impl Nemesis {
             nodes: settings.nodes,
             replicas: settings.config.replication_factor,
             fault_next: 0,
-            under_way: BTreeMap::new(),
+            active: BTreeMap::new(),
             outages: Vec::new(),
             tally: BTreeMap::new(),
             swarm: settings.swarm.clone(),
@@ -131,8 +131,8 @@ impl Nemesis {
     }
 
     /// Whether a fault is active or within its recovery time.
-    pub fn is_felt(&self, now: Time) -> bool {
-        !self.under_way.is_empty() || self.last_fault.is_some_and(|t| t + self.recovery >= now)
+    pub fn is_fault_recent(&self, now: Time) -> bool {
+        !self.active.is_empty() || self.last_fault.is_some_and(|t| t + self.recovery >= now)
     }
 
     /// Picks the next fault and injects it, if that is allowed now.
@@ -174,7 +174,7 @@ impl Nemesis {
                 Ok(())
             }
             Fault::Isolate | Fault::Halves | Fault::Split | Fault::OneWay | Fault::Partial | Fault::Clog => {
-                self.disturb(cluster, fault);
+                self.inject_network_fault(cluster, fault);
                 Ok(())
             }
         }
@@ -182,12 +182,12 @@ impl Nemesis {
 
     /// Ends a fault.
     pub fn end<M: Machine>(&mut self, cluster: &mut Cluster<M>, fault: u64) -> Result<(), Violation> {
-        match self.under_way.remove(&fault) {
-            Some(Under::Network(id)) => cluster.network().end(id),
-            Some(Under::Paused(node)) => cluster.resume(node)?,
-            Some(Under::Slow(node)) => cluster.slow_down(node, None)?,
-            Some(Under::Down(host)) => {
-                cluster.put_out_fuse(address(host));
+        match self.active.remove(&fault) {
+            Some(ActiveFault::Network(id)) => cluster.network().end(id),
+            Some(ActiveFault::Paused(node)) => cluster.resume(node)?,
+            Some(ActiveFault::Slow(node)) => cluster.slow_down(node, None)?,
+            Some(ActiveFault::Down(host)) => {
+                cluster.cancel_pending_crash(address(host));
                 if cluster.processes().any(|p| p.me.addr == address(host)) {
                     // Its pending crash never triggered.
                     return Ok(());
@@ -195,14 +195,14 @@ impl Nemesis {
                 let seeds = self.seeds(cluster, host);
                 if seeds.is_empty() {
                     // There is no node to join yet; retry later.
-                    self.under_way.insert(fault, Under::Down(host));
-                    cluster.remind(Duration::from_secs(1), Note::FaultEnds(fault));
+                    self.active.insert(fault, ActiveFault::Down(host));
+                    cluster.schedule(Duration::from_secs(1), SimTimer::FaultEnds(fault));
                     return Ok(());
                 }
                 let is_alone = host == 1 && self.is_lossless && self.draw.chance(600);
                 if is_alone && (self.disturbances() > 0 || cluster.now() < self.clocks_stand_until) {
-                    self.under_way.insert(fault, Under::Down(host));
-                    cluster.remind(Duration::from_secs(1), Note::FaultEnds(fault));
+                    self.active.insert(fault, ActiveFault::Down(host));
+                    cluster.schedule(Duration::from_secs(1), SimTimer::FaultEnds(fault));
                     return Ok(());
                 }
                 if is_alone {
@@ -223,11 +223,11 @@ impl Nemesis {
     }
 
     /// Heals all faults except crashes, and injects none for `time`.
-    pub fn rest<M: Machine>(&mut self, cluster: &mut Cluster<M>, time: Duration) -> Result<(), Violation> {
+    pub fn suspend<M: Machine>(&mut self, cluster: &mut Cluster<M>, time: Duration) -> Result<(), Violation> {
         self.quiet_until = cluster.now() + time;
         cluster.network().heal();
-        let is_down = |u: &Under| matches!(u, Under::Down(_));
-        let others: Vec<u64> = self.under_way.iter().filter(|u| !is_down(u.1)).map(|u| *u.0).collect();
+        let is_down = |u: &ActiveFault| matches!(u, ActiveFault::Down(_));
+        let others: Vec<u64> = self.active.iter().filter(|u| !is_down(u.1)).map(|u| *u.0).collect();
         for fault in others {
             self.end(cluster, fault)?;
         }
@@ -236,11 +236,11 @@ impl Nemesis {
 
     /// Heals all faults and starts enough nodes for full replication.
     pub fn heal<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
-        self.rest(cluster, Duration::ZERO)?;
+        self.suspend(cluster, Duration::ZERO)?;
         // Restart every crashed host that has a node to join.
-        for under in core::mem::take(&mut self.under_way).into_values() {
-            if let Under::Down(host) = under {
-                cluster.put_out_fuse(address(host));
+        for under in core::mem::take(&mut self.active).into_values() {
+            if let ActiveFault::Down(host) = under {
+                cluster.cancel_pending_crash(address(host));
                 if cluster.processes().any(|p| p.me.addr == address(host)) {
                     continue;
                 }
@@ -251,7 +251,7 @@ impl Nemesis {
                 }
             }
         }
-        self.show_the_way(cluster)?;
+        self.restart_stranded_joiners(cluster)?;
         for o in &mut self.outages {
             o.1.get_or_insert(cluster.now());
         }
@@ -263,7 +263,7 @@ impl Nemesis {
     }
 
     /// Restarts, with current addresses, each node whose join addresses have all left, as an operator would.
-    fn show_the_way<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
+    fn restart_stranded_joiners<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let serving: BTreeSet<SocketAddr> = cluster.serving().iter().map(|n| n.addr).collect();
         let is_lost = |h: &u16| {
             cluster.processes().any(|p| {
@@ -286,11 +286,11 @@ impl Nemesis {
         *self.tally.entry(what).or_default() += 1;
     }
 
-    fn begin<M: Machine>(&mut self, cluster: &mut Cluster<M>, under: Under, lasts: Duration) {
+    fn begin<M: Machine>(&mut self, cluster: &mut Cluster<M>, under: ActiveFault, lasts: Duration) {
         self.fault_next += 1;
-        self.under_way.insert(self.fault_next, under);
+        self.active.insert(self.fault_next, under);
         self.outages.push((cluster.now(), None, self.fault_next));
-        cluster.remind(lasts, Note::FaultEnds(self.fault_next));
+        cluster.schedule(lasts, SimTimer::FaultEnds(self.fault_next));
     }
 
     fn seeds<M: Machine>(&mut self, cluster: &Cluster<M>, without: u16) -> Vec<u16> {
@@ -301,22 +301,22 @@ impl Nemesis {
     }
 
     /// A random fault duration in this range, scaled for a swarm run.
-    fn lasting(&mut self, low_millis: u64, high_millis: u64) -> Duration {
+    fn fault_duration(&mut self, low_millis: u64, high_millis: u64) -> Duration {
         let usual = self.draw.millis(low_millis, high_millis);
         usual * self.swarm.as_ref().map_or(1000, |s| s.stretch_per_mille) / 1000
     }
 
-    fn is_disturbed_enough(&self) -> bool {
+    fn is_at_fault_limit(&self) -> bool {
         self.disturbances() >= self.swarm.as_ref().map_or(DISTURBANCES_MAX, |s| s.at_once_max)
     }
 
     fn disturbances(&self) -> usize {
-        self.under_way.values().filter(|u| !matches!(u, Under::Down(_))).count()
+        self.active.values().filter(|u| !matches!(u, ActiveFault::Down(_))).count()
     }
 
-    fn disturb<M: Machine>(&mut self, cluster: &mut Cluster<M>, fault: Fault) {
+    fn inject_network_fault<M: Machine>(&mut self, cluster: &mut Cluster<M>, fault: Fault) {
         let mut all: Vec<SocketAddr> = cluster.processes().map(|p| p.me.addr).collect();
-        if all.len() < 2 || self.is_disturbed_enough() {
+        if all.len() < 2 || self.is_at_fault_limit() {
             return;
         }
         for i in (1..all.len()).rev() {
@@ -358,7 +358,7 @@ impl Nemesis {
         } else {
             cluster.network().cut(links)
         };
-        let lasts = self.lasting(100, 8000);
-        self.begin(cluster, Under::Network(id), lasts);
+        let lasts = self.fault_duration(100, 8000);
+        self.begin(cluster, ActiveFault::Network(id), lasts);
     }
 }

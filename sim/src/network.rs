@@ -6,8 +6,8 @@
 //! 2. A cut link drops a message whether it was sent before or during the cut.
 //! 3. A node's messages to itself always arrive immediately.
 
-use crate::rng::Draw;
 use crate::names;
+use crate::rng::SimRng;
 use core::time::Duration;
 use dht::Message;
 use ring::Time;
@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 
 /// How the network of a run behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// The mean delay of a message.
     pub delay: Duration,
     /// The loss rate.
@@ -33,10 +33,10 @@ pub struct Weather {
     pub hint_per_mille: u64,
 }
 
-impl Weather {
+impl NetworkConditions {
     /// A network without faults.
-    pub fn calm(delay: Duration) -> Weather {
-        Weather {
+    pub fn reliable(delay: Duration) -> NetworkConditions {
+        NetworkConditions {
             delay,
             loss_per_mille: 0,
             duplicate_per_mille: 0,
@@ -55,7 +55,7 @@ impl Weather {
 
 /// The faults of the network that took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct NetworkStats {
     /// Messages sent.
     pub sent: u64,
     /// Lost by chance.
@@ -82,44 +82,44 @@ struct Cut {
 /// The network.
 #[derive(Debug)]
 pub struct Network {
-    weather: Weather,
-    draw: Draw,
+    conditions: NetworkConditions,
+    draw: SimRng,
     cuts: BTreeMap<FaultId, Cut>,
     clogs: BTreeMap<FaultId, (BTreeSet<(SocketAddr, SocketAddr)>, Duration)>,
     newest: BTreeMap<(SocketAddr, SocketAddr), Time>,
     fault_next: u64,
-    tally: Tally,
+    tally: NetworkStats,
 }
 
 impl Network {
     /// Creates a network with these conditions.
-    pub fn new(weather: Weather, draw: Draw) -> Network {
+    pub fn new(conditions: NetworkConditions, draw: SimRng) -> Network {
         Network {
-            weather,
+            conditions,
             draw,
             cuts: BTreeMap::new(),
             clogs: BTreeMap::new(),
             newest: BTreeMap::new(),
             fault_next: 0,
-            tally: Tally::default(),
+            tally: NetworkStats::default(),
         }
     }
 
     /// The faults that took effect so far.
-    pub fn tally(&self) -> Tally {
+    pub fn tally(&self) -> NetworkStats {
         self.tally
     }
 
     /// Changes the conditions; cuts and clogs remain.
-    pub fn set_weather(&mut self, weather: Weather) {
-        self.weather = weather;
+    pub fn set_conditions(&mut self, conditions: NetworkConditions) {
+        self.conditions = conditions;
     }
 
     /// Removes every cut and clog, and makes the network reliable.
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.clogs.clear();
-        self.weather = Weather::calm(self.weather.delay);
+        self.conditions = NetworkConditions::reliable(self.conditions.delay);
     }
 
     /// Blocks these directed links until [`Network::end`].
@@ -174,10 +174,10 @@ impl Network {
             return;
         }
         let is_once = matches!(message, Message::Attempt { .. });
-        let w = self.weather;
+        let w = self.conditions;
         if self.draw.chance(w.replay_per_mille) {
             // For an at-most-once message, the replay replaces the original.
-            out.push(now + w.replay_delay_max.min(self.draw.tailed(w.replay_delay_max / 4)));
+            out.push(now + w.replay_delay_max.min(self.draw.heavy_tailed(w.replay_delay_max / 4)));
             self.tally.replayed += 1;
             if is_once {
                 return;
@@ -193,7 +193,7 @@ impl Network {
             return;
         }
         let clog = self.clogs.values().filter(|c| c.0.contains(&(from, to))).map(|c| c.1).max();
-        let mut at = now + self.draw.tailed(w.delay) + clog.unwrap_or(Duration::ZERO);
+        let mut at = now + self.draw.heavy_tailed(w.delay) + clog.unwrap_or(Duration::ZERO);
         if w.is_ordered {
             let newest = self.newest.entry((from, to)).or_default();
             at = at.max(*newest);
@@ -201,7 +201,7 @@ impl Network {
         }
         out.push(at);
         if !is_once && self.draw.chance(w.duplicate_per_mille) {
-            out.push(at + self.draw.tailed(w.delay * 2));
+            out.push(at + self.draw.heavy_tailed(w.delay * 2));
             self.tally.duplicated += 1;
         }
     }
@@ -215,8 +215,8 @@ impl Network {
 
     /// When, if at all, a peer learns that its connection to a dead process broke.
     pub fn hint(&mut self, now: Time) -> Option<Time> {
-        let w = self.weather;
-        self.draw.chance(w.hint_per_mille).then(|| now + self.draw.tailed(w.delay))
+        let w = self.conditions;
+        self.draw.chance(w.hint_per_mille).then(|| now + self.draw.heavy_tailed(w.delay))
     }
 
     fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
@@ -232,7 +232,7 @@ impl Network {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Stream;
+    use crate::rng::RngStream;
 
     fn addr(i: u8) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, i], 14195))
@@ -240,8 +240,11 @@ mod tests {
 
     #[test]
     fn a_cut_is_directed_and_ends() {
-        let mut n = Network::new(Weather::calm(Duration::from_millis(1)), Draw::new(1, Stream::Network));
-        let m = Message::ThisIs { nonce: 1 };
+        let mut n = Network::new(
+            NetworkConditions::reliable(Duration::from_millis(1)),
+            SimRng::new(1, RngStream::Network),
+        );
+        let m = Message::IdentityReply { nonce: 1 };
         let mut out = Vec::new();
         let cut = n.cut(BTreeSet::from([(addr(1), addr(2))]));
         n.arrivals(Time(0), addr(1), addr(2), &m, &mut out);
@@ -255,21 +258,21 @@ mod tests {
 
     #[test]
     fn an_attempt_never_arrives_twice() {
-        let weather = Weather {
+        let conditions = NetworkConditions {
             duplicate_per_mille: 500,
             replay_per_mille: 500,
             replay_delay_max: Duration::from_secs(9),
-            ..Weather::calm(Duration::from_millis(1))
+            ..NetworkConditions::reliable(Duration::from_millis(1))
         };
-        let mut n = Network::new(weather, Draw::new(1, Stream::Network));
-        let work = dht::message::Work::Read(store::Key::new(b"k"));
+        let mut n = Network::new(conditions, SimRng::new(1, RngStream::Network));
+        let work = dht::message::PartitionOp::Read(store::Key::new(b"k"));
         let m = Message::Attempt {
             partition: ring::PartitionId(0),
             operation: 1,
             attempt: 1,
-            waits: true,
-            number: 0,
-            work,
+            waits_for_locks: true,
+            promise_count: 0,
+            op: work,
         };
         let mut out = Vec::new();
         for _ in 0..500 {

@@ -6,9 +6,9 @@
 //! 3. An append-only list contains every acknowledged element, and no element twice. This check is exact, so
 //!    such keys need no search.
 
-use crate::history::{Action, History, Op, Outcome};
-use crate::invariants::{Violation, broken};
-use crate::linearizability::{self, Verdict};
+use crate::history::{ClientAction, ClientOutcome, History, Op};
+use crate::invariants::{Violation, violated};
+use crate::linearizability::{self, LinearizabilityVerdict};
 use num_bigint::BigInt;
 use std::collections::BTreeMap;
 use store::{Change, Data, Value};
@@ -26,10 +26,10 @@ pub fn check(history: &History) -> Result<usize, Violation> {
         }
         counter_counts_once(&ops).map_err(named)?;
         match linearizability::check(&ops) {
-            Verdict::Linearizable => {}
-            Verdict::Undecided => undecided += 1,
-            Verdict::Impossible(text) => {
-                return broken("I5", format!("key {key:?} is not linearizable:\n{text}"));
+            LinearizabilityVerdict::Linearizable => {}
+            LinearizabilityVerdict::Undecided => undecided += 1,
+            LinearizabilityVerdict::NotLinearizable(text) => {
+                return violated("I5", format!("key {key:?} is not linearizable:\n{text}"));
             }
         }
     }
@@ -66,12 +66,16 @@ pub fn a_version_has_one_value(ops: &[Op]) -> Result<(), String> {
     for op in ops {
         let Some(version) = op.outcome.version() else { continue };
         let value = match (&op.outcome, &op.action) {
-            (Outcome::Changed { value: Some(v), .. }, _) => Some(v.clone()),
-            (Outcome::Changed { .. }, Action::Change(Change::Put { value, .. })) => Some(value.clone()),
-            (Outcome::Changed { .. }, Action::Change(Change::TestAndSet { new, .. })) => Some(new.clone()),
-            (Outcome::Changed { .. }, Action::Change(Change::Delete { .. })) => None,
-            (Outcome::Changed { .. }, Action::Change(_) | Action::Get) => continue,
-            (outcome, _) => outcome.sight().and_then(|s| s.0.clone()),
+            (ClientOutcome::Changed { value: Some(v), .. }, _) => Some(v.clone()),
+            (ClientOutcome::Changed { .. }, ClientAction::Change(Change::Put { value, .. })) => {
+                Some(value.clone())
+            }
+            (ClientOutcome::Changed { .. }, ClientAction::Change(Change::TestAndSet { new, .. })) => {
+                Some(new.clone())
+            }
+            (ClientOutcome::Changed { .. }, ClientAction::Change(Change::Delete { .. })) => None,
+            (ClientOutcome::Changed { .. }, ClientAction::Change(_) | ClientAction::Get) => continue,
+            (outcome, _) => outcome.observed_state().and_then(|s| s.0.clone()),
         };
         let (first, by) = known.entry(version).or_insert_with(|| (value.clone(), op));
         if *first != value {
@@ -86,27 +90,29 @@ pub fn counter_counts_once(ops: &[Op]) -> Result<(), String> {
     let (mut done, mut maybe) = (BigInt::ZERO, BigInt::ZERO);
     for op in ops {
         match (&op.action, &op.outcome) {
-            (Action::Change(Change::AddOnNumber { by }), outcome) => {
+            (ClientAction::Change(Change::AddOnNumber { by }), outcome) => {
                 let Data::Int(by) = by.decode() else { return Ok(()) };
                 if by < BigInt::ZERO {
                     return Ok(());
                 }
                 match outcome {
-                    Outcome::Changed { .. } => done += by,
-                    Outcome::Unknown => maybe += by,
-                    Outcome::Value { .. } | Outcome::Refused { .. } | Outcome::Failed(_) => {}
+                    ClientOutcome::Changed { .. } => done += by,
+                    ClientOutcome::Unknown => maybe += by,
+                    ClientOutcome::Value { .. }
+                    | ClientOutcome::Refused { .. }
+                    | ClientOutcome::Failed(_) => {}
                 }
             }
-            (Action::Change(_), _) => return Ok(()),
-            (Action::Get, _) => {}
+            (ClientAction::Change(_), _) => return Ok(()),
+            (ClientAction::Get, _) => {}
         }
     }
-    let last_change = ops.iter().filter(|o| o.action != Action::Get).filter_map(|o| o.completed).max();
-    let last = ops
-        .iter()
-        .rfind(|o| matches!(o.outcome, Outcome::Value { .. }) && last_change.is_none_or(|c| c < o.invoked));
+    let last_change = ops.iter().filter(|o| o.action != ClientAction::Get).filter_map(|o| o.completed).max();
+    let last = ops.iter().rfind(|o| {
+        matches!(o.outcome, ClientOutcome::Value { .. }) && last_change.is_none_or(|c| c < o.invoked)
+    });
     let Some(op) = last else { return Ok(()) };
-    let total = match op.outcome.sight().and_then(|s| s.0.as_ref()).map(Value::decode) {
+    let total = match op.outcome.observed_state().and_then(|s| s.0.as_ref()).map(Value::decode) {
         None => BigInt::ZERO,
         Some(Data::Int(i)) => i,
         Some(other) => return Err(format!("a counter became {other:?}")),
@@ -119,7 +125,7 @@ pub fn counter_counts_once(ops: &[Op]) -> Result<(), String> {
 
 /// The element that an operation appends, if it is a plain append.
 fn added(op: &Op) -> Option<Value> {
-    let Action::Change(Change::AddDelOnList { add, remove }) = &op.action else { return None };
+    let ClientAction::Change(Change::AddDelOnList { add, remove }) = &op.action else { return None };
     match (add.decode(), remove.decode()) {
         (Data::List(a), Data::List(r)) if a.len() == 1 && r.is_empty() => a.first().map(Value::encode),
         (_, _) => None,
@@ -127,15 +133,16 @@ fn added(op: &Op) -> Option<Value> {
 }
 
 fn is_list_of_additions(ops: &[Op]) -> bool {
-    ops.iter().any(|o| o.action != Action::Get)
+    ops.iter().any(|o| o.action != ClientAction::Get)
         && ops.iter().all(|o| {
-            (o.action == Action::Get || added(o).is_some()) && !matches!(o.outcome, Outcome::Refused { .. })
+            (o.action == ClientAction::Get || added(o).is_some())
+                && !matches!(o.outcome, ClientOutcome::Refused { .. })
         })
 }
 
 /// The elements that a read saw, oldest first.
 fn elements(op: &Op) -> Option<Result<Vec<Value>, String>> {
-    let Outcome::Value { value, .. } = &op.outcome else { return None };
+    let ClientOutcome::Value { value, .. } = &op.outcome else { return None };
     Some(match value.as_ref().map(Value::decode) {
         None => Ok(Vec::new()),
         Some(Data::List(l)) => Ok(l.iter().rev().map(Value::encode).collect()),
@@ -164,9 +171,11 @@ pub fn list_keeps_all(ops: &[Op]) -> Result<(), String> {
     for op in ops {
         let Some(e) = added(op) else { continue };
         match (place.get(&e), &op.outcome) {
-            (Some(_), Outcome::Failed(_)) => return Err(format!("a failed append is visible:\n=>{op}")),
+            (Some(_), ClientOutcome::Failed(_)) => {
+                return Err(format!("a failed append is visible:\n=>{op}"));
+            }
             (Some(p), _) => line.push(((*p, false), 0, op)),
-            (None, Outcome::Changed { version, .. }) => line.push(((usize::MAX, false), *version, op)),
+            (None, ClientOutcome::Changed { version, .. }) => line.push(((usize::MAX, false), *version, op)),
             (None, _) => {}
         }
         adders.insert(e, op);
@@ -192,7 +201,7 @@ pub fn list_keeps_all(ops: &[Op]) -> Result<(), String> {
             ));
         }
         if let Some(v) = op.outcome.version() {
-            if v < version || (v == version && op.action != Action::Get) {
+            if v < version || (v == version && op.action != ClientAction::Get) {
                 return Err(format!("version {v} after {version} in the order of the list:\n=>{op}"));
             }
             version = v;

@@ -58,7 +58,7 @@ impl Clock {
     }
 
     /// Whether the clock is frozen.
-    pub fn is_standing(&self, now: Time) -> bool {
+    pub fn is_frozen(&self, now: Time) -> bool {
         let passed = now.0.saturating_mul(self.rate_per_mille) / 1000;
         self.offset.saturating_add(passed) < self.reached.0
     }
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_shows_a_moment_only_when_it_has_come() {
+    fn a_timer_never_fires_before_its_local_time() {
         for rate_per_mille in [900, 1000, 1037, 1100] {
             let c = Clock { offset: 12345, rate_per_mille, reached: Time(0) };
             for t in [0, 1, 999, 1_000_000] {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_back_stands_still_instead() {
+    fn a_backward_jump_freezes_the_clock() {
         let mut c = Clock { offset: 100_000, rate_per_mille: 1000, reached: Time(0) };
         c.jump(Time(50_000), Duration::from_millis(30), false);
         let shown: Vec<u64> = [50_000, 79_999, 80_000, 80_001].map(|t| c.local(Time(t)).0).to_vec();
@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_stands_still_no_longer_than_it_was_last_told_to() {
+    fn clock_freezes_do_not_accumulate() {
         let mut c = Clock { offset: 100_000, rate_per_mille: 1000, reached: Time(0) };
         for at in [0, 10_000, 20_000] {
             c.jump(Time(at), Duration::from_millis(30), false);
         }
         let shown: Vec<u64> = [20_000, 50_000, 50_001].map(|t| c.local(Time(t)).0).to_vec();
         assert_eq!(shown, [100_000, 100_000, 100_001]);
-        assert_eq!([20_000, 49_999, 50_000].map(|t| c.is_standing(Time(t))), [true, true, false]);
+        assert_eq!([20_000, 49_999, 50_000].map(|t| c.is_frozen(Time(t))), [true, true, false]);
         c.jump(Time(60_000), Duration::from_millis(30), false);
         c.jump(Time(70_000), Duration::from_millis(5), true);
         assert_eq!(c.local(Time(70_000)), Time(115_000));

@@ -2,7 +2,7 @@
 
 use crate::cluster::Residue;
 use crate::coverage::Coverage;
-use crate::run::Outcome;
+use crate::run::SimOutcome;
 use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ pub struct Totals {
     faults: BTreeMap<&'static str, u64>,
     messages: u64,
     events: u64,
-    lived: Duration,
-    lived_in_faults: Duration,
+    uptime: Duration,
+    uptime_under_faults: Duration,
     undecided: usize,
     residue: Residue,
     coverage: Coverage,
@@ -27,7 +27,7 @@ pub struct Totals {
 
 impl Totals {
     /// Adds a run.
-    pub fn add(&mut self, o: &Outcome) {
+    pub fn add(&mut self, o: &SimOutcome) {
         self.runs += 1;
         self.failed += u64::from(o.violation.is_some());
         for (a, b) in self.ops.iter_mut().zip(o.ops) {
@@ -51,8 +51,8 @@ impl Totals {
         }
         self.messages += o.network.sent;
         self.events += o.events;
-        self.lived += o.lived;
-        self.lived_in_faults += o.lived_in_faults;
+        self.uptime += o.uptime;
+        self.uptime_under_faults += o.uptime_under_faults;
         self.undecided += o.undecided;
         self.residue.replicas_max = self.residue.replicas_max.max(o.residue.replicas_max);
         self.residue.entries += o.residue.entries;
@@ -101,8 +101,8 @@ impl fmt::Display for Totals {
         writeln!(
             f,
             "simulated node-hours: {}, of these under faults {}; messages {}, events {}; inconclusive keys: {}",
-            hours(self.lived),
-            hours(self.lived_in_faults),
+            hours(self.uptime),
+            hours(self.uptime_under_faults),
             self.messages,
             self.events,
             self.undecided

@@ -10,7 +10,7 @@ use rand_core::{RngCore, SeedableRng};
 
 /// The component that a random stream belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
+pub enum RngStream {
     /// Sizes, times and limits of a run.
     Settings,
     /// Delays, losses, duplicates.
@@ -29,22 +29,22 @@ pub enum Stream {
 
 /// A seeded random number generator.
 #[derive(Clone, Debug)]
-pub struct Draw(ChaCha8Rng);
+pub struct SimRng(ChaCha8Rng);
 
-impl Draw {
+impl SimRng {
     /// Creates the generator for one stream of `seed`.
-    pub fn new(seed: u64, stream: Stream) -> Draw {
+    pub fn new(seed: u64, stream: RngStream) -> SimRng {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         rng.set_stream(match stream {
-            Stream::Settings => 1,
-            Stream::Network => 2,
-            Stream::Nemesis => 3,
-            Stream::Workload => 4,
-            Stream::Nodes => 5,
-            Stream::Transactions => 6,
-            Stream::Collections => 7,
+            RngStream::Settings => 1,
+            RngStream::Network => 2,
+            RngStream::Nemesis => 3,
+            RngStream::Workload => 4,
+            RngStream::Nodes => 5,
+            RngStream::Transactions => 6,
+            RngStream::Collections => 7,
         });
-        Draw(rng)
+        SimRng(rng)
     }
 
     /// 64 random bits.
@@ -78,7 +78,7 @@ impl Draw {
     }
 
     /// A time around `mean` with a heavy tail: one in a hundred is up to 30 times as long.
-    pub fn tailed(&mut self, mean: Duration) -> Duration {
+    pub fn heavy_tailed(&mut self, mean: Duration) -> Duration {
         let mean = u64::try_from(mean.as_micros()).unwrap_or(u64::MAX);
         let micros = match self.below(100) {
             0 => self.between(mean, mean.saturating_mul(30)),
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_draws_the_same_and_streams_differ() {
-        let (mut a, mut b) = (Draw::new(7, Stream::Network), Draw::new(7, Stream::Network));
+    fn streams_are_reproducible_and_independent() {
+        let (mut a, mut b) = (SimRng::new(7, RngStream::Network), SimRng::new(7, RngStream::Network));
         assert!((0..100).all(|_| a.bits() == b.bits()));
-        assert_ne!(Draw::new(7, Stream::Network).bits(), Draw::new(7, Stream::Nemesis).bits());
+        assert_ne!(SimRng::new(7, RngStream::Network).bits(), SimRng::new(7, RngStream::Nemesis).bits());
     }
 }

@@ -11,27 +11,27 @@ mod clients;
 mod healed;
 mod scripts;
 
-use crate::mutation::Broken;
-use crate::cluster::{Cluster, Note, Residue};
+use crate::cluster::{Cluster, Residue, SimTimer};
 use crate::collections;
 use crate::coverage::Coverage;
-use crate::rng::{Draw, Stream};
-use crate::history::{self, Action, History};
-use crate::invariants::{Violation, broken};
+use crate::history::{self, ClientAction, History};
+use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
+use crate::mutation::MutantNode;
 use crate::nemesis::Nemesis;
-use crate::network::Tally;
+use crate::network::NetworkStats;
 use crate::order;
+use crate::rng::{RngStream, SimRng};
 use crate::settings::{Scenario, Settings};
-use crate::transactions::workload::{Clients, Open};
+use crate::transactions::workload::{PendingTxn, TxnClients};
 use crate::workload::Workload;
 use core::time::Duration;
-use dht::api::SalvageReport;
+use dht::api::RecoveryReport;
 use dht::{DhtNode, Request, RequestId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FORM_TIME: Duration = Duration::from_secs(120);
 const LOAD_TIME: Duration = Duration::from_secs(900);
 const HEAL_TIME: Duration = Duration::from_secs(120);
@@ -43,7 +43,7 @@ const TRIES_MAX: usize = 5;
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct SimOutcome {
     /// The run's settings.
     pub settings: Settings,
     /// The violation, if there was one.
@@ -57,7 +57,7 @@ pub struct Outcome {
     /// Faults of the nemesis that took effect.
     pub faults: BTreeMap<&'static str, u64>,
     /// Faults of the network that took effect.
-    pub network: Tally,
+    pub network: NetworkStats,
     /// Protocol points reached.
     pub coverage: Coverage,
     /// The hash of the transcript.
@@ -65,9 +65,9 @@ pub struct Outcome {
     /// How many events there were.
     pub events: u64,
     /// The summed uptime of all nodes.
-    pub lived: Duration,
+    pub uptime: Duration,
     /// The part of the uptime with an active fault, a recovery from one, or an unreliable network.
-    pub lived_in_faults: Duration,
+    pub uptime_under_faults: Duration,
     /// Keys for which the linearizability search was inconclusive.
     pub undecided: usize,
     /// Replicas and log entries that remain at the end.
@@ -77,17 +77,17 @@ pub struct Outcome {
 }
 
 /// Executes one run with machines of type `M`.
-pub fn run<M: Machine>(settings: &Settings, is_printed: bool) -> Outcome {
+pub fn run<M: Machine>(settings: &Settings, is_printed: bool) -> SimOutcome {
     let mut run = Run::<M>::new(settings, is_printed);
     let violation = run.all().err();
     run.outcome(violation)
 }
 
 /// Executes one run with real nodes, mutated if the settings say so.
-pub fn run_nodes(settings: &Settings, is_printed: bool) -> Outcome {
-    match settings.broken {
+pub fn run_nodes(settings: &Settings, is_printed: bool) -> SimOutcome {
+    match settings.mutation {
         None => run::<DhtNode>(settings, is_printed),
-        Some(_) => run::<Broken>(settings, is_printed),
+        Some(_) => run::<MutantNode>(settings, is_printed),
     }
 }
 
@@ -99,23 +99,23 @@ struct Run<M> {
     nemesis: Nemesis,
     history: History,
     /// The open requests of clients: (operation, client, key, action).
-    open: BTreeMap<RequestId, (usize, usize, Key, Action)>,
-    clients: Clients,
+    open: BTreeMap<RequestId, (usize, usize, Key, ClientAction)>,
+    clients: TxnClients,
     /// The open requests of transactional clients.
-    open_txns: BTreeMap<RequestId, Open>,
+    open_txns: BTreeMap<RequestId, PendingTxn>,
     /// Follow-up calls of transactions that are yet to be sent.
-    next_calls: Vec<(Open, Request)>,
-    collections: collections::Clients,
+    next_calls: Vec<(PendingTxn, Request)>,
+    collections: collections::CollectionClients,
     /// The open requests of clients of collections.
-    open_looks: BTreeMap<RequestId, collections::Open>,
+    open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
     issued: usize,
     is_loading: bool,
     /// Whether every collection request in the current round got a result.
-    are_seen: bool,
+    are_queries_answered: bool,
     undecided: usize,
-    lived_in_faults: Duration,
+    uptime_under_faults: Duration,
     /// The report of the last forced recovery.
-    salvaged: Option<SalvageReport>,
+    recovery_report: Option<RecoveryReport>,
 }
 
 impl<M: Machine> Run<M> {
@@ -125,30 +125,30 @@ impl<M: Machine> Run<M> {
             settings: settings.clone(),
             cluster: Cluster::new(settings, is_printed),
             workload: Workload::new(
-                Draw::new(seed, Stream::Workload),
+                SimRng::new(seed, RngStream::Workload),
                 settings.cold_keys,
                 settings.scenario == Scenario::Hot,
             )
             .keeping_keys(settings.scenario == Scenario::GrowShrink),
-            nemesis: Nemesis::new(settings, Draw::new(seed, Stream::Nemesis)),
+            nemesis: Nemesis::new(settings, SimRng::new(seed, RngStream::Nemesis)),
             history: History::default(),
             open: BTreeMap::new(),
-            clients: Clients::new(Draw::new(seed, Stream::Transactions)),
+            clients: TxnClients::new(SimRng::new(seed, RngStream::Transactions)),
             open_txns: BTreeMap::new(),
             next_calls: Vec::new(),
-            collections: collections::Clients::new(Draw::new(seed, Stream::Collections)),
-            open_looks: BTreeMap::new(),
+            collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
+            open_collection_calls: BTreeMap::new(),
             issued: 0,
             is_loading: false,
-            are_seen: true,
+            are_queries_answered: true,
             undecided: 0,
-            lived_in_faults: Duration::ZERO,
-            salvaged: None,
+            uptime_under_faults: Duration::ZERO,
+            recovery_report: None,
         }
     }
 
     fn all(&mut self) -> Result<(), Violation> {
-        self.cluster.remind(LOOK_INTERVAL, Note::Look);
+        self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
         match self.settings.scenario {
             Scenario::Load | Scenario::Hot | Scenario::Transactions | Scenario::Collections => {
                 self.form(self.settings.nodes)?;
@@ -158,7 +158,7 @@ impl<M: Machine> Run<M> {
                 if !self.is_in_time(limit, Run::is_load_over)? {
                     // Faults can make each reply take half a minute. Let the pending requests finish without them.
                     self.is_loading = false;
-                    self.nemesis.rest(&mut self.cluster, limit)?;
+                    self.nemesis.suspend(&mut self.cluster, limit)?;
                     self.until(limit, "the clients did not finish", Run::is_answered_now)?;
                 }
             }
@@ -168,49 +168,55 @@ impl<M: Machine> Run<M> {
         self.is_loading = false;
         self.nemesis.heal(&mut self.cluster)?;
         let heal_time = self.settings.stretched(HEAL_TIME);
-        self.until(heal_time, "the ring did not heal", |r| r.is_answered() && r.unrest().is_none())?;
+        self.until(heal_time, "the ring did not heal", |r| {
+            r.is_answered() && r.why_not_converged().is_none()
+        })?;
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
-        self.demand(&keys, |_, _| Action::Get)?;
-        self.demand(&keys, |w, k| Action::Change(w.plain(k)))?;
-        self.demand(&keys, |_, _| Action::Get)?;
-        self.look_at_transactions()?;
-        self.look_at_collections()?;
-        self.until(heal_time, "the ring did not converge", |r| r.unrest().is_none())?;
-        self.cluster.look_at_all()?;
-        self.transactions_are_serial()?;
+        self.require_success(&keys, |_, _| ClientAction::Get)?;
+        self.require_success(&keys, |w, k| ClientAction::Change(w.plain(k)))?;
+        self.require_success(&keys, |_, _| ClientAction::Get)?;
+        self.final_transaction_reads()?;
+        self.check_collections()?;
+        self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
+        self.cluster.check_all_records()?;
+        self.check_serializability()?;
         self.undecided = order::check(&self.history)?;
-        self.half_succeeded()
+        self.check_availability()
     }
 
     /// Starts `nodes` nodes one after another and waits until they form one fully replicated ring.
     fn form(&mut self, nodes: u8) -> Result<(), Violation> {
-        if self.settings.is_rough_start {
-            self.cluster.network().set_weather(self.settings.weather);
+        if self.settings.has_faults_at_start {
+            self.cluster.network().set_conditions(self.settings.network);
         }
         let at_once = self.workload.draw().chance(500);
         self.cluster.start(1, &[1], at_once)?;
         for host in 2..=u16::from(nodes) {
             let pause = self.workload.draw().millis(0, 800);
             let until = self.cluster.now() + pause;
-            self.until(pause + LOOK_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= until)?;
+            self.until(pause + POLL_INTERVAL * 2, "simulated time did not advance", |r| {
+                r.cluster.now() >= until
+            })?;
             self.cluster.start(host, &[1], false)?;
         }
-        self.until(self.settings.stretched(FORM_TIME), "the ring did not form", |r| r.unrest().is_none())
+        self.until(self.settings.stretched(FORM_TIME), "the ring did not form", |r| {
+            r.why_not_converged().is_none()
+        })
     }
 
     fn start_load(&mut self) {
-        self.cluster.network().set_weather(self.settings.weather);
+        self.cluster.network().set_conditions(self.settings.network);
         self.is_loading = true;
         for client in 0..self.settings.clients {
-            self.remind_client(client);
+            self.schedule_client(client);
         }
-        self.cluster.remind(self.settings.fault_interval, Note::Nemesis);
+        self.cluster.schedule(self.settings.fault_interval, SimTimer::Nemesis);
     }
 
     /// Advances simulated time.
-    fn pass(&mut self, time: Duration) -> Result<(), Violation> {
+    fn run_for(&mut self, time: Duration) -> Result<(), Violation> {
         let end = self.cluster.now() + time;
-        self.until(time + LOOK_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= end)
+        self.until(time + POLL_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= end)
     }
 
     fn is_load_over(&mut self) -> bool {
@@ -218,12 +224,12 @@ impl<M: Machine> Run<M> {
     }
 
     /// Why the ring is not yet fully replicated and idle, or `None` if it is.
-    fn unrest(&self) -> Option<String> {
+    fn why_not_converged(&self) -> Option<String> {
         if let Some(p) = self.cluster.processes().find(|p| p.is_leaving || p.is_paused) {
             return Some(format!("{} is still leaving or paused", p.me));
         }
         let now = self.cluster.now();
-        if let Some(p) = self.cluster.processes().find(|p| p.clock.is_standing(now)) {
+        if let Some(p) = self.cluster.processes().find(|p| p.clock.is_frozen(now)) {
             return Some(format!("the clock of {} is still frozen, so its timers cannot fire", p.me));
         }
         let ring = self.cluster.ring();
@@ -242,7 +248,7 @@ impl<M: Machine> Run<M> {
         {
             return Some(why);
         }
-        let strength = self.cluster.strength(&BTreeSet::new());
+        let strength = self.cluster.replication_health(&BTreeSet::new());
         strength.gap.or(strength.mixed)
     }
 
@@ -256,9 +262,10 @@ impl<M: Machine> Run<M> {
         if self.is_in_time(limit, is_done)? {
             return Ok(());
         }
-        let why = self.unrest().unwrap_or_else(|| format!("{} operations are open", self.open.len()));
+        let why =
+            self.why_not_converged().unwrap_or_else(|| format!("{} operations are open", self.open.len()));
         let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
-        broken("I6", format!("{otherwise}: {why}\n{nodes}"))
+        violated("I6", format!("{otherwise}: {why}\n{nodes}"))
     }
 
     /// Runs until `is_done`. Returns false if `limit` elapses first.
@@ -278,7 +285,7 @@ impl<M: Machine> Run<M> {
             }
             if self.cluster.transcript().events() > events_max {
                 let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
-                return broken("I6", format!("the event limit was exceeded (livelock)\n{nodes}"));
+                return violated("I6", format!("the event limit was exceeded (livelock)\n{nodes}"));
             }
         }
     }
@@ -290,29 +297,29 @@ impl<M: Machine> Run<M> {
         self.issue_next_calls()?;
         match note {
             None => return Ok(false),
-            Some(Note::Look) => {
-                self.cluster.remind(LOOK_INTERVAL, Note::Look);
+            Some(SimTimer::Poll) => {
+                self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
                 if self.is_loading
-                    && (self.settings.weather.is_faulty() || self.nemesis.is_felt(self.cluster.now()))
+                    && (self.settings.network.is_faulty() || self.nemesis.is_fault_recent(self.cluster.now()))
                 {
                     let nodes = u32::try_from(self.cluster.processes().count()).unwrap_or(u32::MAX);
-                    self.lived_in_faults += LOOK_INTERVAL * nodes;
+                    self.uptime_under_faults += POLL_INTERVAL * nodes;
                 }
                 return Ok(true);
             }
-            Some(Note::Client(client)) => self.issue_next(client)?,
-            Some(Note::Nemesis) if self.is_loading => {
+            Some(SimTimer::Client(client)) => self.issue_next(client)?,
+            Some(SimTimer::Nemesis) if self.is_loading => {
                 self.nemesis.act(&mut self.cluster)?;
-                let next = self.workload.draw().tailed(self.settings.fault_interval);
-                self.cluster.remind(next, Note::Nemesis);
+                let next = self.workload.draw().heavy_tailed(self.settings.fault_interval);
+                self.cluster.schedule(next, SimTimer::Nemesis);
             }
-            Some(Note::Nemesis) => {}
-            Some(Note::LeaveAgain(node)) => {
+            Some(SimTimer::Nemesis) => {}
+            Some(SimTimer::RetryLeave(node)) => {
                 if self.cluster.processes().any(|p| p.me.id == node) {
                     self.cluster.request(node, Request::Leave)?;
                 }
             }
-            Some(Note::FaultEnds(fault)) => self.nemesis.end(&mut self.cluster, fault)?,
+            Some(SimTimer::FaultEnds(fault)) => self.nemesis.end(&mut self.cluster, fault)?,
         }
         self.complete();
         self.issue_next_calls()?;
@@ -323,18 +330,18 @@ impl<M: Machine> Run<M> {
         self.is_answered()
     }
 
-    fn outcome(mut self, violation: Option<Violation>) -> Outcome {
+    fn outcome(mut self, violation: Option<Violation>) -> SimOutcome {
         let mut ops = [0; 4];
         for (_, op) in self.history.iter() {
             let [answered, refused, failed, unknown] = &mut ops;
             *match op.outcome {
-                history::Outcome::Value { .. } | history::Outcome::Changed { .. } => answered,
-                history::Outcome::Refused { .. } => refused,
-                history::Outcome::Failed(_) => failed,
-                history::Outcome::Unknown => unknown,
+                history::ClientOutcome::Value { .. } | history::ClientOutcome::Changed { .. } => answered,
+                history::ClientOutcome::Refused { .. } => refused,
+                history::ClientOutcome::Failed(_) => failed,
+                history::ClientOutcome::Unknown => unknown,
             } += 1;
         }
-        Outcome {
+        SimOutcome {
             violation,
             ops,
             transactions: self.clients.fates,
@@ -344,8 +351,8 @@ impl<M: Machine> Run<M> {
             coverage: self.cluster.coverage().clone(),
             digest: self.cluster.transcript().digest(),
             events: self.cluster.transcript().events(),
-            lived: self.cluster.lived(),
-            lived_in_faults: self.lived_in_faults,
+            uptime: self.cluster.total_uptime(),
+            uptime_under_faults: self.uptime_under_faults,
             undecided: self.undecided,
             residue: self.cluster.residue(),
             history: self.history,

@@ -4,8 +4,8 @@
 //! 1. The seed, profile, scenario, node count and operation count identify a run.
 
 use crate::mutation;
-use crate::rng::{Draw, Stream};
-use crate::network::Weather;
+use crate::network::NetworkConditions;
+use crate::rng::{RngStream, SimRng};
 use crate::swarm::{self, Swarm};
 use core::time::Duration;
 use dht::Config;
@@ -83,17 +83,17 @@ pub struct Settings {
     /// The settings of every node.
     pub config: Config,
     /// Network conditions during the safety phase.
-    pub weather: Weather,
+    pub network: NetworkConditions,
     /// Whether there are faults while the ring forms.
-    pub is_rough_start: bool,
+    pub has_faults_at_start: bool,
     /// The maximum clock drift.
     pub clock_drift_per_mille: u64,
     /// A node's replica state is checked once per this many inputs.
-    pub records_look_every: u64,
+    pub records_check_interval: u64,
     /// How many clients.
     pub clients: usize,
     /// How long a client waits between two operations, on average.
-    pub think: Duration,
+    pub think_time: Duration,
     /// The mean time between faults.
     pub fault_interval: Duration,
     /// How many keys are rarely used.
@@ -101,13 +101,13 @@ pub struct Settings {
     /// The nemesis settings of a swarm run.
     pub swarm: Option<Swarm>,
     /// The mutation that all nodes run with, if any.
-    pub broken: Option<&'static mutation::Entry>,
+    pub mutation: Option<&'static mutation::Mutation>,
 }
 
 impl Settings {
     /// Generates the settings for a seed.
     pub fn draw(seed: u64, asked: Profile, scenario: Scenario, nodes: u8, ops: usize) -> Settings {
-        let mut d = Draw::new(seed, Stream::Settings);
+        let mut d = SimRng::new(seed, RngStream::Settings);
         let profile = match asked {
             Profile::All => d
                 .pick(&[
@@ -135,23 +135,23 @@ impl Settings {
             nodes: nodes.max(1),
             ops,
             config: config(&mut d),
-            weather: weather(&mut d, profile, delay),
-            is_rough_start: profile != Profile::Steady && d.chance(250),
+            network: draw_network(&mut d, profile, delay),
+            has_faults_at_start: profile != Profile::Steady && d.chance(250),
             clock_drift_per_mille: if d.chance(300) { d.between(1, 80) } else { 0 },
-            records_look_every: 32,
+            records_check_interval: 32,
             clients: d.index(6) + 3,
-            think: if is_dense { d.millis(2, 60) } else { d.millis(20, 300) },
+            think_time: if is_dense { d.millis(2, 60) } else { d.millis(20, 300) },
             fault_interval: d.millis(400, 4000),
             cold_keys: if scenario == Scenario::Hot { d.between(1, 5) } else { d.between(20, 120) },
             swarm: None,
-            broken: None,
+            mutation: None,
         };
         if profile == Profile::Swarm {
             swarm::apply(&mut s);
         }
         if scenario == Scenario::Collections && d.chance(500) {
             // Compact history while clients read and watch it.
-            s.config.history_time = d.millis(500, 20_000);
+            s.config.history_retention = d.millis(500, 20_000);
             s.config.history_revisions_max = d.index(200) + 3;
         } else if scenario == Scenario::Collections && d.chance(500) {
             // Memory pressure forces constant compaction and log truncation.
@@ -172,8 +172,8 @@ impl Settings {
     pub fn with_harshness(mut self, is_harsh: bool) -> Settings {
         self.is_harsh = is_harsh;
         if is_harsh {
-            let mut d = Draw::new(self.seed ^ 0x4a75, Stream::Settings);
-            let w = &mut self.weather;
+            let mut d = SimRng::new(self.seed ^ 0x4a75, RngStream::Settings);
+            let w = &mut self.network;
             w.loss_per_mille = d.between(50, 300);
             w.duplicate_per_mille = d.between(0, 300);
             w.replay_per_mille = d.between(0, 50);
@@ -184,14 +184,14 @@ impl Settings {
             let soon = |t: Duration| t * u32::try_from(soon).unwrap_or(1000) / 1000;
             (self.config.suspect_after, self.config.dead_after) =
                 (soon(Duration::from_millis(450)), soon(Duration::from_millis(700)));
-            self.think = d.millis(10, 120);
+            self.think_time = d.millis(10, 120);
         }
         self
     }
 
     /// The network without faults.
-    pub fn weather_calm(&self) -> Weather {
-        Weather::calm(self.weather.delay)
+    pub fn reliable_network(&self) -> NetworkConditions {
+        NetworkConditions::reliable(self.network.delay)
     }
 
     /// Scales a time limit to the timeouts of a swarm run.
@@ -216,7 +216,7 @@ impl Settings {
             Scenario::Collections => " --scenario collections",
         };
         let replicas = self.replicas_asked.map(|r| format!(" --replicas {r}")).unwrap_or_default();
-        let broken = self.broken.map(|r| format!(" --break {}", r.name)).unwrap_or_default();
+        let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();
         let harsh = if self.is_harsh { " --harsh" } else { "" };
         format!(
             "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{replicas}{harsh}{broken} --trace",
@@ -228,7 +228,7 @@ impl Settings {
     }
 }
 
-fn config(d: &mut Draw) -> Config {
+fn config(d: &mut SimRng) -> Config {
     let base = Config::default();
     let scale = d.pick(&[700, 1000, 1000, 1500, 2500]).unwrap_or(1000);
     let scaled = |t: Duration| t * scale / 1000;
@@ -242,21 +242,21 @@ fn config(d: &mut Draw) -> Config {
         suspect_after: scaled(base.suspect_after),
         dead_after: scaled(base.dead_after),
         probation: scaled(base.probation),
-        knock_interval: scaled(base.knock_interval),
-        tend_interval: scaled(base.tend_interval),
+        rejoin_probe_interval: scaled(base.rejoin_probe_interval),
+        leader_tick_interval: scaled(base.leader_tick_interval),
         election_wait_max: scaled(base.election_wait_max),
-        move_interval: scaled(base.move_interval),
-        settle_time: scaled(base.settle_time),
-        part_bytes_max: d.pick(&[64, 300, 1000, 4096]).unwrap_or(300),
-        fillings_bytes_max: d.pick(&[300, 2000, 8000, 1 << 20]).unwrap_or(2000),
-        commit_memory: d.pick(&[30, 60]).map(Duration::from_secs).unwrap_or(base.commit_memory),
+        rebalance_interval: scaled(base.rebalance_interval),
+        rebalance_delay: scaled(base.rebalance_delay),
+        snapshot_chunk_bytes_max: d.pick(&[64, 300, 1000, 4096]).unwrap_or(300),
+        snapshot_in_flight_bytes_max: d.pick(&[300, 2000, 8000, 1 << 20]).unwrap_or(2000),
+        commit_id_retention: d.pick(&[30, 60]).map(Duration::from_secs).unwrap_or(base.commit_id_retention),
         ..base
     }
 }
 
-fn weather(d: &mut Draw, profile: Profile, delay: Duration) -> Weather {
+fn draw_network(d: &mut SimRng, profile: Profile, delay: Duration) -> NetworkConditions {
     let (loss_max, rough) = match profile {
-        Profile::Steady => return Weather::calm(delay),
+        Profile::Steady => return NetworkConditions::reliable(delay),
         Profile::Messages => (300, 1),
         Profile::Churn => (50, 2),
         Profile::Crash | Profile::Swarm | Profile::All => (150, 1),
@@ -264,7 +264,7 @@ fn weather(d: &mut Draw, profile: Profile, delay: Duration) -> Weather {
     // Each fault is disabled in some runs, so that it cannot mask a bug that another would expose.
     let mut some = |max: u64| if d.chance(400) { 0 } else { d.between(0, max / rough) };
     let (loss_per_mille, duplicate_per_mille, replay_per_mille) = (some(loss_max), some(200), some(20));
-    Weather {
+    NetworkConditions {
         delay,
         loss_per_mille,
         duplicate_per_mille,

@@ -10,9 +10,9 @@
 //!
 //! Source: Groce, Zhang, Eide, Chen, Regehr 2012, Swarm Testing; TigerBeetle's simulator for the tunables.
 
-use crate::rng::{Draw, Stream};
 use crate::nemesis::Fault;
-use crate::network::Weather;
+use crate::network::NetworkConditions;
+use crate::rng::{RngStream, SimRng};
 use crate::settings::Scenario;
 use crate::settings::Settings;
 use core::time::Duration;
@@ -62,9 +62,9 @@ pub struct Swarm {
     pub stretch_per_mille: u32,
 }
 
-fn kinds(d: &mut Draw) -> Vec<Kind> {
+fn kinds(d: &mut SimRng) -> Vec<Kind> {
     let mut left = KINDS.to_vec();
-    let mut take = |d: &mut Draw| left.swap_remove(d.index(left.len()));
+    let mut take = |d: &mut SimRng| left.swap_remove(d.index(left.len()));
     match d.below(10) {
         0..=1 => vec![take(d)],
         2..=4 => vec![take(d), take(d)],
@@ -84,8 +84,8 @@ pub fn nodes(seed: u64) -> u8 {
     u8::try_from(n).unwrap_or(5)
 }
 
-fn draw(seed: u64, concern: u64) -> Draw {
-    Draw::new(seed ^ 0x7377_6172_6d00 ^ concern, Stream::Settings)
+fn draw(seed: u64, concern: u64) -> SimRng {
+    SimRng::new(seed ^ 0x7377_6172_6d00 ^ concern, RngStream::Settings)
 }
 
 /// Turns `s` into the settings of a swarm run.
@@ -95,10 +95,10 @@ pub fn apply(s: &mut Settings) {
     let has = |k: Kind| kinds.contains(&k);
     let stretch = d.pick(&[500, 700, 1000, 1000, 1500, 2500, 4000, 8000]).unwrap_or(1000);
     s.config = config(&mut d, stretch);
-    let weather = weather(&mut d, &has);
-    s.weather = weather;
+    let weather = draw_network(&mut d, &has);
+    s.network = weather;
     s.clock_drift_per_mille = if has(Kind::Drift) { d.between(5, 250) } else { 0 };
-    s.is_rough_start = d.chance(250);
+    s.has_faults_at_start = d.chance(250);
     let mut faults: Vec<Fault> =
         kinds.iter().filter_map(|k| if let Kind::Of(f) = k { Some(*f) } else { None }).collect();
     if has(Kind::Churn) {
@@ -108,13 +108,13 @@ pub fn apply(s: &mut Settings) {
     let think = d.millis(20, 400) * stretch / 1000;
     if s.scenario == Scenario::Load {
         // The other scenarios keep their own think time, because they depend on contention.
-        s.think = think;
+        s.think_time = think;
     }
     s.fault_interval = d.millis(200, 3000) * stretch / 1000;
     s.swarm = Some(Swarm { faults, at_once_max: d.index(4) + 1, stretch_per_mille: stretch.max(1000) });
 }
 
-fn weather(d: &mut Draw, has: &impl Fn(Kind) -> bool) -> Weather {
+fn draw_network(d: &mut SimRng, has: &impl Fn(Kind) -> bool) -> NetworkConditions {
     let delay = Duration::from_micros(d.pick(&[100, 300, 1000, 3000, 8000]).unwrap_or(300));
     let mut of = |kind: Kind, low: u64, high: u64| {
         let n = d.between(low, high);
@@ -123,7 +123,7 @@ fn weather(d: &mut Draw, has: &impl Fn(Kind) -> bool) -> Weather {
     let loss_per_mille = of(Kind::Loss, 10, 300);
     let duplicate_per_mille = of(Kind::Duplication, 10, 300);
     let replay_per_mille = of(Kind::Replay, 1, 40);
-    Weather {
+    NetworkConditions {
         delay,
         loss_per_mille,
         duplicate_per_mille,
@@ -135,7 +135,7 @@ fn weather(d: &mut Draw, has: &impl Fn(Kind) -> bool) -> Weather {
 }
 
 /// Scales all timeouts by `stretch`, and some by an additional random factor.
-fn config(d: &mut Draw, stretch: u32) -> Config {
+fn config(d: &mut SimRng, stretch: u32) -> Config {
     let base = Config::default();
     let all = |t: Duration| t * stretch / 1000;
     let mut own = |t: Duration| {
@@ -145,38 +145,39 @@ fn config(d: &mut Draw, stretch: u32) -> Config {
     let attempt_timeout = own(base.attempt_timeout);
     let ping_interval = own(base.ping_interval);
     let suspect_after = own(base.suspect_after).max(ping_interval * 3);
-    let (tend_interval, election_wait_max) = (own(base.tend_interval), own(base.election_wait_max));
-    let (move_interval, settle_time) = (own(base.move_interval), own(base.settle_time));
-    let (lock_age_max, filling_timeout) = (own(base.lock_age_max), own(base.filling_timeout));
-    let (lock_patience, transaction_patience) = (own(base.lock_patience), own(base.transaction_patience));
+    let (tend_interval, election_wait_max) = (own(base.leader_tick_interval), own(base.election_wait_max));
+    let (move_interval, settle_time) = (own(base.rebalance_interval), own(base.rebalance_delay));
+    let (lock_age_max, filling_timeout) = (own(base.lock_age_max), own(base.snapshot_timeout));
+    let (lock_patience, transaction_patience) =
+        (own(base.lock_wait_timeout), own(base.transaction_retry_timeout));
     let replication_factor = d.pick(&[3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 5, 4, 4, 1, 7]).unwrap_or(3);
     // Some rings route by Chord alone.
     let has_table = d.chance(800);
     Config {
         replication_factor,
         table_members_max: if has_table { base.table_members_max } else { 0 },
-        remembers_leaders: has_table,
+        caches_leaders: has_table,
         successors: usize::from(replication_factor) * 2,
         partitions: d.pick(&[1, 2, 4, 4, 8, 32]).unwrap_or(4),
         operation_deadline: base.operation_deadline * stretch.max(1000) / 1000,
-        commit_memory: base.commit_memory * stretch.max(1000) / 1000,
+        commit_id_retention: base.commit_id_retention * stretch.max(1000) / 1000,
         attempt_timeout,
         lock_age_max,
-        lock_patience,
-        transaction_patience,
-        filling_timeout,
+        lock_wait_timeout: lock_patience,
+        transaction_retry_timeout: transaction_patience,
+        snapshot_timeout: filling_timeout,
         ping_interval,
         suspect_after,
         dead_after: suspect_after * 9 / 5,
         probation: all(base.probation),
-        knock_interval: all(base.knock_interval),
-        tend_interval,
+        rejoin_probe_interval: all(base.rejoin_probe_interval),
+        leader_tick_interval: tend_interval,
         election_wait_max,
-        move_interval,
-        settle_time,
+        rebalance_interval: move_interval,
+        rebalance_delay: settle_time,
         waiting_per_partition_max: d.pick(&[8, 64, 4096]).unwrap_or(4096),
-        part_bytes_max: d.pick(&[64, 300, 1000, 4096, 64 << 10]).unwrap_or(300),
-        fillings_bytes_max: d.pick(&[300, 2000, 8000, 1 << 20]).unwrap_or(2000),
+        snapshot_chunk_bytes_max: d.pick(&[64, 300, 1000, 4096, 64 << 10]).unwrap_or(300),
+        snapshot_in_flight_bytes_max: d.pick(&[300, 2000, 8000, 1 << 20]).unwrap_or(2000),
         ..base
     }
 }
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_is_in_order_whatever_it_is() {
+    fn random_settings_are_consistent() {
         for seed in 0..500 {
             let s = Settings::draw(seed, Profile::Swarm, Scenario::Load, 5, 100);
             let c = &s.config;

@@ -4,8 +4,8 @@
 //! 1. Every written value is unique, so a value identifies its writer.
 //! 2. Counters are only added to, lists only prepended to; registers see every other change.
 
-use crate::rng::Draw;
-use crate::history::{Action, Outcome};
+use crate::history::{ClientAction, ClientOutcome};
+use crate::rng::SimRng;
 use std::collections::BTreeMap;
 use store::{Change, Condition, Data, Key, Value};
 
@@ -19,7 +19,7 @@ const LISTS: u64 = 2;
 /// The clients of a run.
 #[derive(Debug)]
 pub struct Workload {
-    draw: Draw,
+    draw: SimRng,
     cold_keys: u64,
     /// Whether cold keys also get conditional writes and deletes, and deletes are more frequent.
     is_hot: bool,
@@ -33,7 +33,7 @@ pub struct Workload {
 
 impl Workload {
     /// Creates a workload with `cold_keys` cold keys.
-    pub fn new(draw: Draw, cold_keys: u64, is_hot: bool) -> Workload {
+    pub fn new(draw: SimRng, cold_keys: u64, is_hot: bool) -> Workload {
         Workload { draw, cold_keys, is_hot, keeps_keys: false, written: 0, asked: 0, seen: BTreeMap::new() }
     }
 
@@ -43,12 +43,12 @@ impl Workload {
     }
 
     /// The workload's random number generator.
-    pub fn draw(&mut self) -> &mut Draw {
+    pub fn draw(&mut self) -> &mut SimRng {
         &mut self.draw
     }
 
     /// The next operation of a client.
-    pub fn next(&mut self, client: usize) -> (Key, Action) {
+    pub fn next(&mut self, client: usize) -> (Key, ClientAction) {
         let (kind, count) = match self.draw.below(10) {
             0..=2 => ('r', REGISTERS),
             3..=4 => ('c', COUNTERS),
@@ -61,14 +61,14 @@ impl Workload {
         let key = Key::new(name.as_bytes());
         let reads = if name.starts_with('k') { 400 } else { 350 };
         if self.draw.chance(reads) {
-            return (key, Action::Get);
+            return (key, ClientAction::Get);
         }
         let change = if name.starts_with('r') || name.starts_with('k') && self.is_hot {
             self.register(client, &key)
         } else {
             self.plain(&key)
         };
-        (key, Action::Change(change))
+        (key, ClientAction::Change(change))
     }
 
     /// A change that every state of the key allows.
@@ -84,18 +84,19 @@ impl Workload {
     }
 
     /// Records what a client observed, for use in its later conditional writes.
-    pub fn saw(&mut self, client: usize, key: &Key, action: &Action, outcome: &Outcome) {
+    pub fn saw(&mut self, client: usize, key: &Key, action: &ClientAction, outcome: &ClientOutcome) {
         let sight = match (outcome, action) {
-            (Outcome::Value { value, version } | Outcome::Refused { value, version, .. }, _) => {
+            (ClientOutcome::Value { value, version } | ClientOutcome::Refused { value, version, .. }, _) => {
                 (value.clone(), *version)
             }
-            (Outcome::Changed { version, .. }, Action::Change(Change::Put { value, .. })) => {
+            (ClientOutcome::Changed { version, .. }, ClientAction::Change(Change::Put { value, .. })) => {
                 (Some(value.clone()), *version)
             }
-            (Outcome::Changed { version, .. }, Action::Change(Change::TestAndSet { new, .. })) => {
-                (Some(new.clone()), *version)
-            }
-            (Outcome::Changed { .. } | Outcome::Failed(_) | Outcome::Unknown, _) => return,
+            (
+                ClientOutcome::Changed { version, .. },
+                ClientAction::Change(Change::TestAndSet { new, .. }),
+            ) => (Some(new.clone()), *version),
+            (ClientOutcome::Changed { .. } | ClientOutcome::Failed(_) | ClientOutcome::Unknown, _) => return,
         };
         self.seen.insert((client, key.clone()), sight);
     }

@@ -1,6 +1,6 @@
 //! Tests the serializability checker with histories that are known to be valid or invalid.
 
-use sim::transactions::{Fate, Read, Txn, Write, check};
+use sim::transactions::{Read, Txn, TxnFate, Write, check};
 use store::Key;
 
 fn key(name: &str) -> Key {
@@ -26,14 +26,14 @@ fn txn(from: u64, to: u64, reads: &[(&str, u64, u64)], writes: &[(&str, u64, u64
         client: 0,
         invoked: from,
         completed: Some(to),
-        fate: Fate::Committed,
+        fate: TxnFate::Committed,
         reads: reads.iter().map(read).collect(),
         writes: writes.iter().map(write).collect(),
     }
 }
 
-fn with(fate: Fate, t: Txn) -> Txn {
-    let completed = t.completed.filter(|_| fate != Fate::Unknown);
+fn with(fate: TxnFate, t: Txn) -> Txn {
+    let completed = t.completed.filter(|_| fate != TxnFate::Unknown);
     Txn { fate, completed, ..t }
 }
 
@@ -133,7 +133,7 @@ fn what_is_serializable_but_against_real_time_is_named_so() {
 
 #[test]
 fn aborted_and_intermediate_reads_are_named() {
-    let aborted = with(Fate::Aborted, txn(1, 2, &[], &[("x", 1, 0)]));
+    let aborted = with(TxnFate::Aborted, txn(1, 2, &[], &[("x", 1, 0)]));
     assert_eq!(found(&[aborted, txn(3, 4, &[("x", 1, 10)], &[])]), "G1a (aborted read)");
     let mut twice = txn(1, 2, &[], &[("x", 1, 0), ("x", 2, 10)]);
     twice.writes[0].is_overwritten = true;
@@ -149,7 +149,7 @@ fn a_write_that_was_done_twice_is_named() {
 
 #[test]
 fn an_unknown_transaction_counts_once_somebody_saw_it() {
-    let unknown = with(Fate::Unknown, txn(1, 2, &[], &[("x", 1, 0), ("y", 2, 0)]));
+    let unknown = with(TxnFate::Unknown, txn(1, 2, &[], &[("x", 1, 0), ("y", 2, 0)]));
     let unseen = [unknown.clone(), txn(3, 4, &[("x", 0, 0), ("y", 0, 0)], &[])];
     assert_eq!(check(&unseen), Ok(()));
     let torn = [
@@ -174,7 +174,7 @@ fn lists_lose_nothing_and_show_nothing_twice() {
 
 #[test]
 fn an_unknown_addition_is_in_all_of_its_lists_or_in_none() {
-    let mut both = with(Fate::Unknown, append(1, 1));
+    let mut both = with(TxnFate::Unknown, append(1, 1));
     both.writes[0].version = None;
     both.writes.push(Write { key: key("m"), write: 2, ..both.writes[0].clone() });
     let m = |seen: &[u64]| {

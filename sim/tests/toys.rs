@@ -4,15 +4,15 @@
 
 mod toy;
 
-use sim::{Outcome, Profile, Scenario, Settings, run};
+use sim::{Profile, Scenario, Settings, SimOutcome, run};
 use toy::*;
 
-fn toys<const BUG: u8>(profile: Profile, seeds: u64) -> Vec<Outcome> {
+fn toys<const BUG: u8>(profile: Profile, seeds: u64) -> Vec<SimOutcome> {
     let of = |seed| Settings::draw(seed, profile, Scenario::Load, 4, 250);
     (1..=seeds).map(|s| run::<Toy<BUG>>(&of(s), false)).collect()
 }
 
-fn found(outcomes: &[Outcome], invariant: &str) -> usize {
+fn found(outcomes: &[SimOutcome], invariant: &str) -> usize {
     outcomes.iter().filter(|o| o.violation.as_ref().is_some_and(|v| v.invariant == invariant)).count()
 }
 
@@ -30,7 +30,7 @@ fn a_right_machine_passes_with_and_without_faults() {
 #[test]
 fn faults_of_the_network_take_effect() {
     let all = toys::<RIGHT>(Profile::Messages, 20);
-    let sum = |f: fn(&Outcome) -> u64| all.iter().map(f).sum::<u64>();
+    let sum = |f: fn(&SimOutcome) -> u64| all.iter().map(f).sum::<u64>();
     assert!(sum(|o| o.network.lost) > 100);
     assert!(sum(|o| o.network.cut) > 100);
     assert!(sum(|o| o.network.duplicated) > 50);

@@ -80,7 +80,7 @@ pub type TypeName = &'static str;
 
 /// Why a change was not applied. Every variant describes the key's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum ChangeRefusal {
     /// The key does not exist.
     NotFound,
     /// The key exists, but the condition requires it to be absent.
@@ -140,30 +140,30 @@ mod type_name {
 
 /// The effect of a change on a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ChangeOutcome {
     /// The new value, or none for a deletion.
     Write(Option<Value>),
     /// The operation succeeded without a write, because it would not change the value.
-    Nothing,
+    Unchanged,
     /// The change does not apply to the key's current state.
-    Refused(Refusal),
+    Refused(ChangeRefusal),
 }
 
 impl Change {
     /// Computes the effect of this change on `record`. Values are limited to `value_max_bytes`, and sums also
     /// to [`NUMBER_BYTES_MAX`].
-    pub fn apply(&self, record: &Record, value_max_bytes: usize) -> Outcome {
-        let out = self.next(record);
+    pub fn apply(&self, record: &Record, value_max_bytes: usize) -> ChangeOutcome {
+        let out = self.evaluate(record);
         let value_max_bytes =
-            if self.answers_value() { value_max_bytes.min(NUMBER_BYTES_MAX) } else { value_max_bytes };
+            if self.returns_value() { value_max_bytes.min(NUMBER_BYTES_MAX) } else { value_max_bytes };
         match &out {
-            Outcome::Write(Some(v)) if v.as_bytes().len() > value_max_bytes => {
-                Outcome::Refused(Refusal::TooLarge {
+            ChangeOutcome::Write(Some(v)) if v.as_bytes().len() > value_max_bytes => {
+                ChangeOutcome::Refused(ChangeRefusal::TooLarge {
                     size_bytes: v.as_bytes().len(),
                     limit_bytes: value_max_bytes,
                 })
             }
-            Outcome::Write(_) | Outcome::Nothing | Outcome::Refused(_) => out,
+            ChangeOutcome::Write(_) | ChangeOutcome::Unchanged | ChangeOutcome::Refused(_) => out,
         }
     }
 
@@ -194,28 +194,28 @@ impl Change {
     }
 
     /// Whether the result includes the new value, which the client session then caches.
-    pub fn answers_value(&self) -> bool {
+    pub fn returns_value(&self) -> bool {
         matches!(self, Change::AddOnNumber { .. })
     }
 
-    fn next(&self, record: &Record) -> Outcome {
-        let refused = Outcome::Refused;
+    fn evaluate(&self, record: &Record) -> ChangeOutcome {
+        let refused = ChangeOutcome::Refused;
         match self {
             Change::Put { value, condition } | Change::PutFor { value, condition, .. } => {
-                match check(*condition, record) {
+                match check_condition(*condition, record) {
                     Some(r) => refused(r),
-                    None => Outcome::Write(Some(value.clone())),
+                    None => ChangeOutcome::Write(Some(value.clone())),
                 }
             }
-            Change::Delete { condition } => match (check(*condition, record), &record.value) {
+            Change::Delete { condition } => match (check_condition(*condition, record), &record.value) {
                 (Some(r), _) => refused(r),
-                (None, None) => refused(Refusal::NotFound),
-                (None, Some(_)) => Outcome::Write(None),
+                (None, None) => refused(ChangeRefusal::NotFound),
+                (None, Some(_)) => ChangeOutcome::Write(None),
             },
             Change::TestAndSet { old, new } => match &record.value {
-                None => refused(Refusal::NotFound),
-                Some(v) if v == old => Outcome::Write(Some(new.clone())),
-                Some(_) => refused(Refusal::ValueDiffers),
+                None => refused(ChangeRefusal::NotFound),
+                Some(v) if v == old => ChangeOutcome::Write(Some(new.clone())),
+                Some(_) => refused(ChangeRefusal::ValueDiffers),
             },
             Change::AddOnNumber { by } => add_number(record.value.as_ref(), by),
             Change::AddDelOnList { add, remove } => edit_list(record.value.as_ref(), add, remove),
@@ -223,12 +223,12 @@ impl Change {
     }
 }
 
-fn check(condition: Condition, record: &Record) -> Option<Refusal> {
+fn check_condition(condition: Condition, record: &Record) -> Option<ChangeRefusal> {
     match (condition, &record.value) {
         (Condition::Always, _) | (Condition::Absent, None) => None,
-        (Condition::Absent, Some(_)) => Some(Refusal::Exists),
-        (Condition::Version(_), None) => Some(Refusal::NotFound),
-        (Condition::Version(v), Some(_)) => (v != record.version).then_some(Refusal::VersionDiffers),
+        (Condition::Absent, Some(_)) => Some(ChangeRefusal::Exists),
+        (Condition::Version(_), None) => Some(ChangeRefusal::NotFound),
+        (Condition::Version(v), Some(_)) => (v != record.version).then_some(ChangeRefusal::VersionDiffers),
     }
 }
 
@@ -239,28 +239,28 @@ fn to_double(i: &BigInt) -> f64 {
     i.to_string().parse().unwrap_or(f64::INFINITY)
 }
 
-fn add_number(current: Option<&Value>, by: &Value) -> Outcome {
+fn add_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
     let wrong = |v: &Value| {
-        Outcome::Refused(Refusal::WrongType { found: v.type_name(), needed: "integer or double" })
+        ChangeOutcome::Refused(ChangeRefusal::WrongType { found: v.type_name(), needed: "integer or double" })
     };
     // Check the types first, to avoid decoding a huge list only to reject it.
     let is_number = |v: &&Value| matches!(v.type_name(), "integer" | "double");
     if let Some(other) = current.into_iter().chain([by]).find(|v| !is_number(v)) {
         return wrong(other);
     }
-    let Some(current) = current else { return Outcome::Write(Some(by.clone())) };
+    let Some(current) = current else { return ChangeOutcome::Write(Some(by.clone())) };
     let sum = match (current.decode(), by.decode()) {
         (Data::Int(a), Data::Int(b)) => {
             if b == BigInt::ZERO {
-                return Outcome::Nothing;
+                return ChangeOutcome::Unchanged;
             }
             Data::Int(a + b)
         }
-        (Data::Int(_) | Data::Double(_), Data::Double(0.0)) => return Outcome::Nothing,
+        (Data::Int(_) | Data::Double(_), Data::Double(0.0)) => return ChangeOutcome::Unchanged,
         (Data::Int(a), Data::Double(b)) => Data::Double(to_double(&a) + b),
         (Data::Double(a), Data::Int(b)) => {
             if b == BigInt::ZERO {
-                return Outcome::Nothing;
+                return ChangeOutcome::Unchanged;
             }
             Data::Double(a + to_double(&b))
         }
@@ -268,12 +268,13 @@ fn add_number(current: Option<&Value>, by: &Value) -> Outcome {
         (Data::Int(_) | Data::Double(_), _) => return wrong(by),
         _ => return wrong(current),
     };
-    Outcome::Write(Some(Value::encode(&sum)))
+    ChangeOutcome::Write(Some(Value::encode(&sum)))
 }
 
 /// Edits the encoding directly, because a list may have millions of items and this blocks the event loop.
-fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> Outcome {
-    let wrong = |v: &Value| Outcome::Refused(Refusal::WrongType { found: v.type_name(), needed: "list" });
+fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutcome {
+    let wrong =
+        |v: &Value| ChangeOutcome::Refused(ChangeRefusal::WrongType { found: v.type_name(), needed: "list" });
     let (new, del) = match (add.items(), remove.items()) {
         (Some(a), Some(d)) => (a, d),
         (None, _) => return wrong(add),
@@ -302,9 +303,9 @@ fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> Outcome {
     let size_hint = add.as_bytes().len() + current.map_or(0, |v| v.as_bytes().len());
     let edited = Value::list(kept, size_hint);
     if current.is_some() && !is_longer && !is_shorter {
-        Outcome::Nothing
+        ChangeOutcome::Unchanged
     } else {
-        Outcome::Write(Some(edited))
+        ChangeOutcome::Write(Some(edited))
     }
 }
 
@@ -324,12 +325,12 @@ mod tests {
     #[test]
     fn a_missing_number_is_zero_and_adding_zero_changes_nothing() {
         let add = |r: &Record, i| Change::AddOnNumber { by: Value::int(i) }.apply(r, 100);
-        assert_eq!(add(&with(None), 0), Outcome::Write(Some(Value::int(0))));
-        assert_eq!(add(&with(Some(Value::int(4))), 3), Outcome::Write(Some(Value::int(7))));
-        assert_eq!(add(&with(Some(Value::int(4))), 0), Outcome::Nothing);
+        assert_eq!(add(&with(None), 0), ChangeOutcome::Write(Some(Value::int(0))));
+        assert_eq!(add(&with(Some(Value::int(4))), 3), ChangeOutcome::Write(Some(Value::int(7))));
+        assert_eq!(add(&with(Some(Value::int(4))), 0), ChangeOutcome::Unchanged);
         assert!(matches!(
             add(&with(Some(Value::string("x"))), 1),
-            Outcome::Refused(Refusal::WrongType { .. })
+            ChangeOutcome::Refused(ChangeRefusal::WrongType { .. })
         ));
     }
 
@@ -337,18 +338,18 @@ mod tests {
     fn an_integer_and_a_double_give_a_double() {
         let by = Value::encode(&Data::Double(0.5));
         let out = Change::AddOnNumber { by }.apply(&with(Some(Value::int(4))), 100);
-        assert_eq!(out, Outcome::Write(Some(Value::encode(&Data::Double(4.5)))));
+        assert_eq!(out, ChangeOutcome::Write(Some(Value::encode(&Data::Double(4.5)))));
     }
 
     #[test]
     fn lists_are_prepended_to_and_lose_first_occurrences() {
         let c = Change::AddDelOnList { add: ints(&[1, 2]), remove: ints(&[2, 9]) };
-        assert_eq!(c.apply(&with(Some(ints(&[2, 3]))), 100), Outcome::Write(Some(ints(&[1, 2, 3]))));
+        assert_eq!(c.apply(&with(Some(ints(&[2, 3]))), 100), ChangeOutcome::Write(Some(ints(&[1, 2, 3]))));
     }
 
     proptest! {
         #[test]
-        fn each_removal_takes_the_first_that_is_there(
+        fn each_removal_drops_the_first_occurrence(
             old in vec(0i64..4, 0..9), add in vec(0i64..4, 0..4), remove in vec(0i64..5, 0..6)
         ) {
             let mut expected: Vec<i64> = add.iter().chain(&old).copied().collect();
@@ -360,29 +361,35 @@ mod tests {
             let c = Change::AddDelOnList { add: ints(&add), remove: ints(&remove) };
             let out = c.apply(&with(Some(ints(&old))), 1000);
             let is_same = add.is_empty() && expected.len() == old.len();
-            prop_assert_eq!(out, if is_same { Outcome::Nothing } else { Outcome::Write(Some(ints(&expected))) });
+            prop_assert_eq!(out, if is_same { ChangeOutcome::Unchanged } else { ChangeOutcome::Write(Some(ints(&expected))) });
         }
     }
 
     #[test]
-    fn a_number_that_is_added_to_has_a_limit_of_its_own() {
+    fn sums_have_their_own_size_limit() {
         let long = Value::encode(&Data::Int(BigInt::from(1) << (8 * NUMBER_BYTES_MAX)));
         let put = Change::Put { value: long.clone(), condition: Condition::Always };
-        assert!(matches!(put.apply(&with(None), usize::MAX), Outcome::Write(_)));
+        assert!(matches!(put.apply(&with(None), usize::MAX), ChangeOutcome::Write(_)));
         let add = Change::AddOnNumber { by: Value::int(1) }.apply(&with(Some(long.clone())), usize::MAX);
-        assert!(matches!(add, Outcome::Refused(Refusal::TooLarge { limit_bytes: NUMBER_BYTES_MAX, .. })));
+        assert!(matches!(
+            add,
+            ChangeOutcome::Refused(ChangeRefusal::TooLarge { limit_bytes: NUMBER_BYTES_MAX, .. })
+        ));
         let half = Value::encode(&Data::Double(0.5));
         let sum = Change::AddOnNumber { by: half }.apply(&with(Some(long)), usize::MAX);
-        assert_eq!(sum, Outcome::Write(Some(Value::encode(&Data::Double(f64::INFINITY)))));
+        assert_eq!(sum, ChangeOutcome::Write(Some(Value::encode(&Data::Double(f64::INFINITY)))));
     }
 
     #[test]
     fn conditions_compare_versions() {
         let c = Change::Put { value: Value::int(1), condition: Condition::Version(6) };
-        assert_eq!(c.apply(&with(Some(Value::int(0))), 100), Outcome::Refused(Refusal::VersionDiffers));
+        assert_eq!(
+            c.apply(&with(Some(Value::int(0))), 100),
+            ChangeOutcome::Refused(ChangeRefusal::VersionDiffers)
+        );
         let c = Change::Put { value: Value::int(1), condition: Condition::Absent };
-        assert_eq!(c.apply(&with(Some(Value::int(0))), 100), Outcome::Refused(Refusal::Exists));
-        assert_eq!(c.apply(&with(None), 100), Outcome::Write(Some(Value::int(1))));
+        assert_eq!(c.apply(&with(Some(Value::int(0))), 100), ChangeOutcome::Refused(ChangeRefusal::Exists));
+        assert_eq!(c.apply(&with(None), 100), ChangeOutcome::Write(Some(Value::int(1))));
     }
 
     #[test]
@@ -390,7 +397,7 @@ mod tests {
         let c = Change::Put { value: Value::string("too long"), condition: Condition::Always };
         assert!(matches!(
             c.apply(&with(None), 5),
-            Outcome::Refused(Refusal::TooLarge { size_bytes: 9, limit_bytes: 5 })
+            ChangeOutcome::Refused(ChangeRefusal::TooLarge { size_bytes: 9, limit_bytes: 5 })
         ));
     }
 }

@@ -14,58 +14,60 @@ mod history;
 mod item;
 mod query;
 mod reclaim;
+mod snapshot;
 #[cfg(test)]
 mod tests;
-mod snapshot;
 mod txn;
 
-use history::History;
-pub use history::Version;
-pub use item::{Event, Item, LeaseId, Revision, Span, Until};
-pub use query::{Budget, By, Order, Page, Range, Ranged, Shows};
-pub use txn::{Compare, Done, KEYS_MAX, Op, Put, Relation, SHOWN_BYTES_MAX, Target, Txn, TxnDone};
+use history::KeyHistory;
+pub use history::KeyVersion;
+pub use item::{CollectionItem, KeyEvent, KeyRange, LeaseId, RangeEnd, RevisionEvents};
+pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQuery, RangeResult};
+pub use txn::{
+    Compare, CompareOperand, KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Relation, Txn, TxnOpResult, TxnResult,
+};
 
 use crate::key::Key;
 use crate::record::Index;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use txn::Changing;
+use txn::PendingRevision;
 
 /// Approximate memory overhead of a key, excluding its own bytes and its versions.
 const KEY_BYTES: usize = 100;
 /// Approximate memory of one key in the change log.
 const CHANGE_BYTES: usize = 48;
 /// Key changes that one log entry purges, rounded up to a whole revision. Purging blocks the event loop.
-const FORGOTTEN_MAX: usize = 2000;
+const PURGE_BATCH_MAX: usize = 2000;
 
 /// The bytes by which values are compared and sorted. Strings and bytes are compared without their type tag.
-fn plain(value: &Value) -> &[u8] {
+fn comparable_bytes(value: &Value) -> &[u8] {
     let is_plain = matches!(value.type_name(), "string" | "bytes");
     value.as_bytes().get(usize::from(is_plain)..).unwrap_or_default()
 }
 
 /// Why a read or an edit of a collection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Fault {
+pub enum StoreError {
     /// The requested revision was compacted. Holds the compaction revision.
     #[error("revisions before {0} have been compacted")]
     Compacted(Index),
     /// The requested revision is in the future. Holds the current revision.
     #[error("the collection is at revision {0}")]
-    Future(Index),
+    FutureRevision(Index),
     /// The lease does not exist.
     #[error("lease not found")]
-    NoLease,
+    LeaseNotFound,
     /// A lease with this ID already exists.
     #[error("lease already exists")]
     LeaseExists,
     /// A put was to keep the value or lease of a key that does not exist.
     #[error("key not found")]
-    NoKey,
+    KeyNotFound,
     /// The transaction scans too many keys or returns too many bytes.
-    #[error("the request scans more than {KEYS_MAX} keys or returns more than {SHOWN_BYTES_MAX} bytes")]
-    TooMuch,
+    #[error("the request scans more than {KEYS_MAX} keys or returns more than {RESULT_BYTES_MAX} bytes")]
+    TooLarge,
 }
 
 /// A change of a collection.
@@ -99,9 +101,9 @@ impl Edit {
     }
 
     /// Whether a node accepts this edit even when its memory is full.
-    pub fn shrinks(&self) -> bool {
+    pub fn is_allowed_when_full(&self) -> bool {
         match self {
-            Edit::Txn(t) => t.shrinks(),
+            Edit::Txn(t) => t.is_allowed_when_full(),
             Edit::Grant { .. } => false,
             Edit::Revoke { .. } | Edit::Compact { .. } => true,
         }
@@ -110,17 +112,17 @@ impl Edit {
 
 /// The result of a successful edit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Edited {
+pub struct EditResult {
     /// The collection's revision after the edit. It is new only if a key changed.
     pub revision: Index,
     /// The transaction's result, for [`Edit::Txn`].
-    pub txn: Option<TxnDone>,
+    pub txn: Option<TxnResult>,
 }
 
-impl Edited {
+impl EditResult {
     /// Approximate size of the returned keys and values.
     pub fn size_bytes(&self) -> usize {
-        self.txn.as_ref().map_or(0, TxnDone::size_bytes)
+        self.txn.as_ref().map_or(0, TxnResult::size_bytes)
     }
 }
 
@@ -137,7 +139,7 @@ pub struct Lease {
 
 /// Limits on the history that a collection retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HistoryMax {
+pub struct HistoryLimits {
     /// The maximum number of revisions.
     pub revisions: usize,
     /// The maximum bytes of history, excluding the current state.
@@ -147,7 +149,7 @@ pub struct HistoryMax {
 /// The keys of one collection with their history, and its leases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collection {
-    histories: BTreeMap<Key, History>,
+    histories: BTreeMap<Key, KeyHistory>,
     /// The change log: the keys that each revision changed, in order.
     changes: VecDeque<(Index, Box<[Key]>)>,
     leases: BTreeMap<LeaseId, Lease>,
@@ -211,85 +213,92 @@ impl Collection {
     }
 
     /// Whether it has no keys, leases or events left, so that it can be dropped.
-    pub fn is_over(&self) -> bool {
+    pub fn is_droppable(&self) -> bool {
         self.live == 0 && self.leases.is_empty() && self.changes.is_empty()
     }
 
     /// Applies the edit of the log entry at `index`.
-    pub(crate) fn edit(&mut self, index: Index, edit: &Edit) -> Result<Edited, Fault> {
+    pub(crate) fn edit(&mut self, index: Index, edit: &Edit) -> Result<EditResult, StoreError> {
         let mut txn = None;
         match edit {
             Edit::Txn(t) => txn = Some(self.txn(index, t)?),
             Edit::Grant { lease, ttl_s } => {
                 if self.leases.contains_key(lease) {
-                    return Err(Fault::LeaseExists);
+                    return Err(StoreError::LeaseExists);
                 }
                 self.leases.insert(*lease, Lease { granted: index, ttl_s: *ttl_s, keys: BTreeSet::new() });
                 self.bytes += KEY_BYTES;
             }
             Edit::Revoke { lease } => {
-                if !self.end_lease(index, *lease) {
-                    return Err(Fault::NoLease);
+                if !self.revoke_lease(index, *lease) {
+                    return Err(StoreError::LeaseNotFound);
                 }
             }
             Edit::Compact { revision } => {
                 if *revision > self.revision() {
-                    return Err(Fault::Future(self.revision()));
+                    return Err(StoreError::FutureRevision(self.revision()));
                 } else if *revision <= self.compacted {
-                    return Err(Fault::Compacted(self.compacted));
+                    return Err(StoreError::Compacted(self.compacted));
                 }
                 self.compacted = *revision;
             }
         }
-        Ok(Edited { revision: self.revision(), txn })
+        Ok(EditResult { revision: self.revision(), txn })
     }
 
     /// Expires the lease that the entry at `granted` created. A later lease with the same ID is unaffected.
     pub(crate) fn expire(&mut self, index: Index, lease: LeaseId, granted: Index) {
         if self.leases.get(&lease).is_some_and(|l| l.granted == granted) {
-            self.end_lease(index, lease);
+            self.revoke_lease(index, lease);
         }
     }
 
-    fn end_lease(&mut self, index: Index, lease: LeaseId) -> bool {
+    fn revoke_lease(&mut self, index: Index, lease: LeaseId) -> bool {
         let Some(Lease { keys, .. }) = self.leases.remove(&lease) else { return false };
         self.bytes = self.bytes.saturating_sub(KEY_BYTES);
-        let mut changing = Changing { index, keys: Vec::new() };
+        let mut pending = PendingRevision { index, keys: Vec::new() };
         for key in keys {
-            self.delete(&mut changing, key);
+            self.delete(&mut pending, key);
         }
-        self.finish(changing);
+        self.commit_revision(pending);
         true
     }
 
     /// Compacts the history before `first`. The latest revision can be compacted only if the collection has
     /// no keys or leases.
     pub(crate) fn compact(&mut self, first: Index) {
-        let is_left = self.live > 0 || !self.leases.is_empty();
-        let last = if is_left { self.revision } else { self.revision + 1 };
+        let is_in_use = self.live > 0 || !self.leases.is_empty();
+        let last = if is_in_use { self.revision } else { self.revision + 1 };
         self.compacted = self.compacted.max(first.min(last));
     }
 
     /// Appends the revision to the change log, if it changed any key.
-    fn finish(&mut self, changing: Changing) {
-        if !changing.keys.is_empty() {
-            self.revision = changing.index;
-            self.bytes += CHANGE_BYTES * changing.keys.len();
-            self.changes.push_back((changing.index, changing.keys.into()));
+    fn commit_revision(&mut self, pending: PendingRevision) {
+        if !pending.keys.is_empty() {
+            self.revision = pending.index;
+            self.bytes += CHANGE_BYTES * pending.keys.len();
+            self.changes.push_back((pending.index, pending.keys.into()));
         }
     }
 
     fn write(
         &mut self,
-        changing: &mut Changing,
+        pending: &mut PendingRevision,
         key: &Key,
         (created, puts): (Index, u32),
         lease: LeaseId,
         value: Option<Value>,
     ) {
-        let turn = u32::try_from(changing.keys.len()).unwrap_or(u32::MAX);
-        let version = Version { changed: changing.index, created, puts, turn, lease, value };
-        changing.keys.push(key.clone());
+        let sub_revision = u32::try_from(pending.keys.len()).unwrap_or(u32::MAX);
+        let version = KeyVersion {
+            mod_revision: pending.index,
+            create_revision: created,
+            version: puts,
+            sub_revision,
+            lease,
+            value,
+        };
+        pending.keys.push(key.clone());
         let size = version.size_bytes();
         self.bytes += size;
         let history = match self.histories.get_mut(key) {
@@ -318,9 +327,9 @@ impl Collection {
         history.push(version);
     }
 
-    fn delete(&mut self, changing: &mut Changing, key: Key) -> Option<Item> {
+    fn delete(&mut self, pending: &mut PendingRevision, key: Key) -> Option<CollectionItem> {
         let before = self.histories.get(&key)?.live()?.item(&key);
-        self.write(changing, &key, (0, 0), LeaseId::NONE, None);
+        self.write(pending, &key, (0, 0), LeaseId::NONE, None);
         Some(before)
     }
 
@@ -328,11 +337,11 @@ impl Collection {
     pub fn changes(
         &self,
         after: Index,
-        shows_before: bool,
+        include_previous: bool,
         bytes_max: usize,
-    ) -> Result<Vec<Revision>, Fault> {
+    ) -> Result<Vec<RevisionEvents>, StoreError> {
         if after + 1 < self.compacted {
-            return Err(Fault::Compacted(self.compacted));
+            return Err(StoreError::Compacted(self.compacted));
         }
         let from = self.changes.partition_point(|(r, _)| *r <= after);
         let mut bytes = 0;
@@ -343,11 +352,14 @@ impl Collection {
             }
             let event = |key: &Key| {
                 let (version, before) = self.histories.get(key)?.at(*revision)?;
-                let is_live = |v: &&Version| shows_before && v.value.is_some();
-                Some(Event { now: version.item(key), before: before.filter(is_live).map(|v| v.item(key)) })
+                let is_live = |v: &&KeyVersion| include_previous && v.value.is_some();
+                Some(KeyEvent {
+                    current: version.item(key),
+                    previous: before.filter(is_live).map(|v| v.item(key)),
+                })
             };
-            let events: Vec<Event> = keys.iter().filter_map(event).collect();
-            let revision = Revision { revision: *revision, events };
+            let events: Vec<KeyEvent> = keys.iter().filter_map(event).collect();
+            let revision = RevisionEvents { revision: *revision, events };
             bytes += revision.size_bytes();
             all.push(revision);
         }
@@ -355,7 +367,7 @@ impl Collection {
     }
 
     /// The revision to compact at, if the history exceeds `max`.
-    pub fn excess(&self, max: HistoryMax) -> Option<Index> {
+    pub fn retention_compaction_point(&self, max: HistoryLimits) -> Option<Index> {
         let len = self.changes.len();
         let over = if len > max.revisions {
             len - max.revisions / 10 * 9
@@ -370,14 +382,14 @@ impl Collection {
     }
 
     /// Whether compacted history still occupies memory.
-    pub fn has_leftovers(&self) -> bool {
+    pub fn needs_purge(&self) -> bool {
         self.changes.front().is_some_and(|(r, _)| *r < self.compacted)
     }
 
     /// Frees one batch of compacted history. Returns the keys that have no versions left.
-    pub(crate) fn forget(&mut self) -> Vec<Key> {
+    pub(crate) fn purge(&mut self) -> Vec<Key> {
         let mut gone = Vec::new();
-        let mut left = FORGOTTEN_MAX;
+        let mut left = PURGE_BATCH_MAX;
         while left > 0
             && let Some((_, keys)) = self.changes.pop_front_if(|(r, _)| *r < self.compacted)
         {
@@ -385,7 +397,7 @@ impl Collection {
             self.bytes = self.bytes.saturating_sub(CHANGE_BYTES * keys.len());
             for key in keys {
                 let Some(history) = self.histories.get_mut(&key) else { continue };
-                self.bytes = self.bytes.saturating_sub(history.forget(self.compacted));
+                self.bytes = self.bytes.saturating_sub(history.purge(self.compacted));
                 if history.is_empty() {
                     self.bytes = self.bytes.saturating_sub(KEY_BYTES + key.as_bytes().len());
                     self.histories.remove(&key);

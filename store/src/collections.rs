@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
 
-use crate::collection::{Collection, Edit, Edited, Fault, LeaseId, Version};
+use crate::collection::{Collection, Edit, EditResult, KeyVersion, LeaseId, StoreError};
 use crate::key::Key;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
@@ -12,25 +12,25 @@ use std::collections::BTreeMap;
 
 /// The history of one key of a collection, as sent in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Patch {
+pub struct KeyHistoryChunk {
     pub(crate) collection: Key,
     pub(crate) key: Key,
     /// `versions` replaces the receiver's versions at or after this revision.
     pub(crate) since: Index,
     /// If this is empty and the receiver has no version before `since`, it removes the key.
-    pub(crate) versions: Vec<Version>,
+    pub(crate) versions: Vec<KeyVersion>,
 }
 
-impl Patch {
+impl KeyHistoryChunk {
     pub(crate) fn size_bytes(&self) -> usize {
-        let versions: usize = self.versions.iter().map(Version::size_bytes).sum();
+        let versions: usize = self.versions.iter().map(KeyVersion::size_bytes).sum();
         24 + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
     }
 }
 
 /// The state of a collection other than its keys, as sent in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Frame {
+pub struct CollectionMetadata {
     pub(crate) name: Key,
     pub(crate) revision: Index,
     pub(crate) compacted: Index,
@@ -123,9 +123,9 @@ impl Collections {
         index: Index,
         name: &Key,
         edit: &Edit,
-        note: impl FnMut(&Key),
-    ) -> Result<Edited, Fault> {
-        self.change(index, name, note, |c| c.edit(index, edit))
+        on_changed: impl FnMut(&Key),
+    ) -> Result<EditResult, StoreError> {
+        self.change(index, name, on_changed, |c| c.edit(index, edit))
     }
 
     /// Expires a lease.
@@ -134,21 +134,21 @@ impl Collections {
         index: Index,
         name: &Key,
         lease: (LeaseId, Index),
-        note: impl FnMut(&Key),
+        on_changed: impl FnMut(&Key),
     ) {
-        self.change(index, name, note, |c| c.expire(index, lease.0, lease.1));
+        self.change(index, name, on_changed, |c| c.expire(index, lease.0, lease.1));
     }
 
     /// Compacts the history before revision `first`, and drops the collection if nothing is left.
-    pub(crate) fn tidy(&mut self, index: Index, name: &Key, first: Index, note: impl FnMut(&Key)) {
-        self.change(index, name, note, |c| c.compact(first));
+    pub(crate) fn compact(&mut self, index: Index, name: &Key, first: Index, on_changed: impl FnMut(&Key)) {
+        self.change(index, name, on_changed, |c| c.compact(first));
     }
 
     fn change<T>(
         &mut self,
         index: Index,
         name: &Key,
-        mut note: impl FnMut(&Key),
+        mut on_changed: impl FnMut(&Key),
         change: impl FnOnce(&mut Collection) -> T,
     ) -> T {
         let dropped = self.dropped;
@@ -156,12 +156,12 @@ impl Collections {
         self.totals.subtract(collection);
         let done = change(collection);
         if collection.revision() == index {
-            collection.last_changed().iter().for_each(&mut note);
+            collection.last_changed().iter().for_each(&mut on_changed);
         }
-        if collection.has_leftovers() {
-            collection.forget().iter().for_each(note);
+        if collection.needs_purge() {
+            collection.purge().iter().for_each(on_changed);
         }
-        if collection.is_over() {
+        if collection.is_droppable() {
             self.dropped = dropped.max(collection.revision());
             self.all.remove(name);
         } else {
@@ -171,25 +171,25 @@ impl Collections {
     }
 
     /// Installs one key's history from a snapshot.
-    pub(crate) fn patch(&mut self, patch: Patch) {
-        let Patch { collection, key, since, versions } = patch;
-        self.all.entry(collection).or_default().patch(key, since, versions);
+    pub(crate) fn install_history(&mut self, chunk: KeyHistoryChunk) {
+        let KeyHistoryChunk { collection, key, since, versions } = chunk;
+        self.all.entry(collection).or_default().install_history(key, since, versions);
     }
 
     /// Installs the metadata from the last chunk of a snapshot.
-    pub(crate) fn complete(&mut self, frames: Vec<Frame>, dropped: Index) {
+    pub(crate) fn finish_snapshot(&mut self, all_metadata: Vec<CollectionMetadata>, dropped: Index) {
         let mut before = core::mem::take(&mut self.all);
         self.totals = Totals::default();
-        for frame in frames {
-            let mut collection = before.remove(&frame.name).unwrap_or_default();
-            collection.complete(&frame);
+        for metadata in all_metadata {
+            let mut collection = before.remove(&metadata.name).unwrap_or_default();
+            collection.finish_snapshot(&metadata);
             self.totals.add(&collection);
-            self.all.insert(frame.name, collection);
+            self.all.insert(metadata.name, collection);
         }
         self.dropped = dropped;
     }
 
-    pub(crate) fn frames(&self) -> Vec<Frame> {
-        self.all.iter().map(|(name, c)| c.frame(name)).collect()
+    pub(crate) fn metadata(&self) -> Vec<CollectionMetadata> {
+        self.all.iter().map(|(name, c)| c.metadata(name)).collect()
     }
 }

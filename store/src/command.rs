@@ -3,57 +3,57 @@
 //! A command carries every input that could differ between replicas, so applying it is deterministic. The
 //! meaning of a command never changes: new behaviour needs a new command.
 
-use crate::change::{Change, Refusal};
-use crate::collection::{Edit, Edited, Fault, LeaseId};
+use crate::change::{Change, ChangeRefusal};
+use crate::collection::{Edit, EditResult, LeaseId, StoreError};
 use crate::key::Key;
 use crate::record::Index;
-use crate::transaction::{Intent, OpId, Seen, TxId};
+use crate::transaction::{CommitId, Intent, ObservedState, TxId};
 use crate::value::Value;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Ticket {
+pub struct SessionSeq {
     /// The session's ID: the index of the entry that opened it.
-    pub table: Index,
+    pub session: Index,
     /// The operation's sequence number in the session, from 1.
-    pub number: u64,
+    pub seq: u64,
     /// The gateway has all results up to this sequence number. No operation at or below it is applied again.
-    pub low: u64,
+    pub acked_up_to: u64,
 }
 
 /// A command to a partition's state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Opens a client session for a gateway. The index of this entry becomes the session's ID.
-    Open {
+    OpenSession {
         /// The gateway's node.
         gateway: NodeId,
         /// Chosen by the gateway, so that a retry does not open a second session.
         nonce: u64,
     },
     /// Closes a client session permanently, because its gateway is gone or no longer needs it.
-    Close {
+    CloseSession {
         /// The session's ID.
-        table: Index,
+        session: Index,
     },
     /// Applies an operation at most once.
-    Do {
+    Execute {
         /// The operation's session and sequence number.
-        ticket: Ticket,
+        seq: SessionSeq,
         /// The operation.
         action: Action,
     },
     /// Releases a transaction's locks in this partition, and installs its writes if it committed.
-    End {
+    FinishTxn {
         /// The transaction.
         tx: TxId,
         /// Whether it was committed.
         commits: bool,
     },
     /// Drops a commit decision that every participant has applied.
-    Settled {
+    ForgetDecision {
         /// The transaction.
         tx: TxId,
     },
@@ -68,7 +68,7 @@ pub enum Command {
         keys: Vec<(Key, Index)>,
     },
     /// Ends a lease whose TTL has expired, and deletes its keys.
-    EndLease {
+    ExpireLease {
         /// The collection.
         collection: Key,
         /// The lease.
@@ -77,7 +77,7 @@ pub enum Command {
         granted: Index,
     },
     /// Compacts a collection's history before a revision.
-    Tidy {
+    Compact {
         /// The collection.
         collection: Key,
         /// The oldest revision that stays readable.
@@ -107,9 +107,9 @@ pub enum Action {
     /// Commits, in one step, a transaction whose keys are all in this partition.
     Commit {
         /// Each key with the state that the transaction observed and its write intent.
-        keys: Vec<(Key, Seen, Intent)>,
+        keys: Vec<(Key, ObservedState, Intent)>,
         /// The commit ID, if the client may retry the commit.
-        op: Option<OpId>,
+        op: Option<CommitId>,
     },
     /// Locks all of a transaction's keys in this partition, or none. A transaction may repeat this to add
     /// its write intents once it knows them.
@@ -117,14 +117,14 @@ pub enum Action {
         /// The transaction. Its ID says where the decision will be recorded.
         tx: TxId,
         /// Each key with the state that the transaction observed and its write intent.
-        keys: Vec<(Key, Seen, Intent)>,
+        keys: Vec<(Key, ObservedState, Intent)>,
     },
     /// Records the decision to commit. This operation's session and sequence number are the transaction's ID.
     Decide {
         /// The partitions in which the transaction holds locks.
-        parts: Vec<PartitionId>,
+        participants: Vec<PartitionId>,
         /// The commit ID, if the client may retry the commit.
-        op: Option<OpId>,
+        op: Option<CommitId>,
     },
     /// Records the decision to abort, unless already decided. Anyone blocked for too long may send this.
     Abort {
@@ -134,13 +134,13 @@ pub enum Action {
     /// Resolves a retried commit that cannot proceed: either it committed earlier, or it never will.
     Resolve {
         /// The commit ID.
-        op: OpId,
+        op: CommitId,
     },
 }
 
 /// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum CommandResult {
     /// The command succeeded.
     Done {
         /// The index of the entry that applied it, or the key's current version if nothing had to be written.
@@ -151,14 +151,14 @@ pub enum Answer {
     /// The change does not apply to the key's current state.
     Refused {
         /// The reason.
-        refusal: Refusal,
+        refusal: ChangeRefusal,
         /// The key's version.
         version: Index,
         /// The key's value.
         value: Option<Value>,
     },
     /// The result of [`Action::Edit`].
-    Edited(Box<Result<Edited, Fault>>),
+    Edited(Box<Result<EditResult, StoreError>>),
     /// These keys changed after the transaction read them.
     Conflict(Vec<Key>),
     /// This transaction has locked a key. Nothing was applied, so the same sequence number may be retried.
@@ -171,16 +171,19 @@ pub enum Answer {
     Closed,
 }
 
-impl Answer {
+impl CommandResult {
     /// Approximate bytes of the keys and values in it.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Answer::Done { value, .. } | Answer::Refused { value, .. } => {
+            CommandResult::Done { value, .. } | CommandResult::Refused { value, .. } => {
                 value.as_ref().map_or(0, |v| v.as_bytes().len())
             }
-            Answer::Edited(edited) => edited.as_ref().as_ref().map_or(0, Edited::size_bytes),
-            Answer::Conflict(keys) => keys.iter().map(|k| k.as_bytes().len()).sum(),
-            Answer::Locked(_) | Answer::Aborted | Answer::Committed | Answer::Closed => 0,
+            CommandResult::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
+            CommandResult::Conflict(keys) => keys.iter().map(|k| k.as_bytes().len()).sum(),
+            CommandResult::Locked(_)
+            | CommandResult::Aborted
+            | CommandResult::Committed
+            | CommandResult::Closed => 0,
         }
     }
 }
@@ -189,15 +192,15 @@ impl Command {
     /// Approximate size in the log and on the wire.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Command::Do { action, .. } => 48 + action.size_bytes(),
+            Command::Execute { action, .. } => 48 + action.size_bytes(),
             Command::Expire { keys } => 48 + 48 * keys.len(),
-            Command::Open { .. }
-            | Command::Close { .. }
-            | Command::End { .. }
-            | Command::Settled { .. }
+            Command::OpenSession { .. }
+            | Command::CloseSession { .. }
+            | Command::FinishTxn { .. }
+            | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
-            | Command::EndLease { .. }
-            | Command::Tidy { .. } => 48,
+            | Command::ExpireLease { .. }
+            | Command::Compact { .. } => 48,
         }
     }
 }
@@ -205,23 +208,23 @@ impl Command {
 impl Action {
     /// Bytes of keys and values that it carries.
     pub fn size_bytes(&self) -> usize {
-        let of_keys = |keys: &[(Key, Seen, Intent)]| {
+        let of_keys = |keys: &[(Key, ObservedState, Intent)]| {
             keys.iter().map(|(k, _, i)| 32 + k.as_bytes().len() + i.size_bytes()).sum()
         };
         match self {
             Action::Change { key, change, .. } => key.as_bytes().len() + change.size_bytes(),
             Action::Edit { collection, edit } => collection.as_bytes().len() + edit.size_bytes(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => of_keys(keys),
-            Action::Decide { parts, .. } => 8 * parts.len(),
+            Action::Decide { participants: parts, .. } => 8 * parts.len(),
             Action::Abort { .. } | Action::Resolve { .. } => 0,
         }
     }
 
     /// Whether a node accepts it even when its memory is full, because it adds no live data.
-    pub fn shrinks(&self) -> bool {
+    pub fn is_allowed_when_full(&self) -> bool {
         match self {
             Action::Change { change, .. } => matches!(change, Change::Delete { .. }),
-            Action::Edit { edit, .. } => edit.shrinks(),
+            Action::Edit { edit, .. } => edit.is_allowed_when_full(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => {
                 keys.iter().all(|(_, _, i)| matches!(i, Intent::Keep | Intent::Delete))
             }

@@ -16,10 +16,10 @@ const INLINE_MAX: usize = 22;
 /// A client's key. Short keys are stored inline, which saves an allocation per map entry. Clones of a longer
 /// key share its bytes.
 #[derive(Clone)]
-pub struct Key(Bytes);
+pub struct Key(KeyRepr);
 
 #[derive(Clone)]
-enum Bytes {
+enum KeyRepr {
     Inline { len: u8, bytes: [u8; INLINE_MAX] },
     Shared(Arc<[u8]>),
 }
@@ -31,9 +31,9 @@ impl Key {
         match (u8::try_from(bytes.len()), inline.get_mut(..bytes.len())) {
             (Ok(len), Some(room)) => {
                 room.copy_from_slice(bytes);
-                Key(Bytes::Inline { len, bytes: inline })
+                Key(KeyRepr::Inline { len, bytes: inline })
             }
-            _ => Key(Bytes::Shared(bytes.into())),
+            _ => Key(KeyRepr::Shared(bytes.into())),
         }
     }
 
@@ -46,8 +46,8 @@ impl Key {
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            Bytes::Inline { len, bytes } => bytes.get(..usize::from(*len)).unwrap_or(bytes),
-            Bytes::Shared(bytes) => bytes,
+            KeyRepr::Inline { len, bytes } => bytes.get(..usize::from(*len)).unwrap_or(bytes),
+            KeyRepr::Shared(bytes) => bytes,
         }
     }
 }
@@ -69,7 +69,7 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
-        if let (Bytes::Inline { bytes: a, .. }, Bytes::Inline { bytes: b, .. }) = (&self.0, &other.0) {
+        if let (KeyRepr::Inline { bytes: a, .. }, KeyRepr::Inline { bytes: b, .. }) = (&self.0, &other.0) {
             // Inline keys are zero-padded, so a difference in the first 16 bytes decides without `memcmp`.
             let [a, b] = [a, b].map(|bytes| bytes.first_chunk().copied().map(u128::from_be_bytes));
             if a != b {

@@ -10,14 +10,14 @@
 //!
 //! Source: `docs/protocol.md`, on client sessions and transactions.
 
-use crate::change::{Change, Outcome};
+use crate::change::{Change, ChangeOutcome};
 use crate::collections::Collections;
-use crate::command::{Action, Answer, Command, Ticket};
-use crate::snapshot::{Outgoing, Place};
+use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::key::Key;
 use crate::record::{Index, Record};
-use crate::sessions::{Known, Tables};
-use crate::transaction::{Decision, Intent, Lock, OpId, Seen, TxId};
+use crate::sessions::{ClientSessions, SeqStatus};
+use crate::snapshot::{OutgoingSnapshot, SnapshotCursor};
+use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -29,24 +29,24 @@ const RECORD_BYTES: usize = 100;
 #[derive(Debug, Default)]
 pub struct Records {
     pub(crate) records: BTreeMap<Key, Record>,
-    pub(crate) tables: Tables,
+    pub(crate) sessions: ClientSessions,
     pub(crate) locks: BTreeMap<Key, Lock>,
     /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
     /// Commit IDs that a client may retry, with the index that recorded each and whether it committed.
-    pub(crate) commits: BTreeMap<OpId, (Index, bool)>,
+    pub(crate) commits: BTreeMap<CommitId, (Index, bool)>,
     /// The last entry that removed a key.
     pub(crate) removed: Index,
     /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
-    pub(crate) mortal: BTreeMap<Key, (Index, u64)>,
+    pub(crate) expiring: BTreeMap<Key, (Index, u64)>,
     pub(crate) collections: Collections,
     bytes: usize,
-    pub(crate) outgoing: Vec<Outgoing>,
+    pub(crate) outgoing: Vec<OutgoingSnapshot>,
 }
 
 /// The result of looking up a plain key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look<'a> {
+pub struct KeyView<'a> {
     /// The key's record, if it exists.
     pub record: Option<&'a Record>,
     /// A transaction's lock on the key. If that transaction has committed, `record` is stale.
@@ -57,7 +57,7 @@ pub struct Look<'a> {
 
 /// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum TxnStatus {
     /// It is committed.
     Committed,
     /// It is aborted and can never commit.
@@ -68,20 +68,20 @@ pub enum Standing {
 
 impl Records {
     /// Reads a key.
-    pub fn look(&self, key: &Key) -> Look<'_> {
+    pub fn lookup(&self, key: &Key) -> KeyView<'_> {
         // Transactions are rare compared to reads, so most partitions have no locks.
         let lock = if self.locks.is_empty() { None } else { self.locks.get(key) };
-        Look { record: self.records.get(key), lock, removed: self.removed }
+        KeyView { record: self.records.get(key), lock, removed: self.removed }
     }
 
     /// The status of a transaction whose decision is recorded in this partition.
-    pub fn standing(&self, tx: &TxId) -> Standing {
-        match self.decisions.get(&(tx.table, tx.number)) {
-            Some(Decision::Committed(_)) => Standing::Committed,
-            Some(Decision::Aborted) => Standing::Aborted,
-            None => match self.tables.get(tx.table) {
-                Some(t) if tx.number > t.low => Standing::Pending,
-                Some(_) | None => Standing::Aborted,
+    pub fn txn_status(&self, tx: &TxId) -> TxnStatus {
+        match self.decisions.get(&(tx.session, tx.seq)) {
+            Some(Decision::Committed(_)) => TxnStatus::Committed,
+            Some(Decision::Aborted) => TxnStatus::Aborted,
+            None => match self.sessions.get(tx.session) {
+                Some(t) if tx.seq > t.acked_up_to => TxnStatus::Pending,
+                Some(_) | None => TxnStatus::Aborted,
             },
         }
     }
@@ -98,8 +98,8 @@ impl Records {
     }
 
     /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
-    pub fn mortal(&self) -> &BTreeMap<Key, (Index, u64)> {
-        &self.mortal
+    pub fn expiring(&self) -> &BTreeMap<Key, (Index, u64)> {
+        &self.expiring
     }
 
     /// The collections of this partition.
@@ -114,13 +114,13 @@ impl Records {
     }
 
     /// Whether no lock and no decision is left.
-    pub fn has_no_transactions(&self) -> bool {
+    pub fn has_no_open_transactions(&self) -> bool {
         self.locks.is_empty() && self.decisions.is_empty()
     }
 
     /// Whether no lock, no decision and no commit ID is left.
-    pub fn is_without_transactions(&self) -> bool {
-        self.has_no_transactions() && self.commits.is_empty()
+    pub fn has_no_transaction_state(&self) -> bool {
+        self.has_no_open_transactions() && self.commits.is_empty()
     }
 
     /// Whether no key is locked.
@@ -139,8 +139,8 @@ impl Records {
     }
 
     /// The gateways' client sessions.
-    pub fn tables(&self) -> &Tables {
-        &self.tables
+    pub fn sessions(&self) -> &ClientSessions {
+        &self.sessions
     }
 
     /// The locks of transactions.
@@ -149,8 +149,8 @@ impl Records {
     }
 
     /// The decisions whose coordinator's session is closed. Transaction recovery must deliver them.
-    pub fn orphans(&self) -> impl Iterator<Item = (Index, u64, &Decision)> {
-        let is_orphan = |t: Index| self.tables.get(t).is_none();
+    pub fn orphaned_decisions(&self) -> impl Iterator<Item = (Index, u64, &Decision)> {
+        let is_orphan = |t: Index| self.sessions.get(t).is_none();
         self.decisions.iter().filter(move |((t, _), _)| is_orphan(*t)).map(|((t, n), d)| (*t, *n, d))
     }
 
@@ -160,102 +160,104 @@ impl Records {
     }
 
     /// Applies the command of the entry at `index`.
-    pub fn apply(&mut self, index: Index, command: &Command) -> Answer {
+    pub fn apply(&mut self, index: Index, command: &Command) -> CommandResult {
         match command {
-            Command::Do { ticket, action } => self.apply_once(index, ticket, action),
-            Command::Open { gateway, nonce } => {
-                Answer::Done { version: self.tables.open(index, *gateway, *nonce), value: None }
+            Command::Execute { seq, action } => self.apply_once(index, seq, action),
+            Command::OpenSession { gateway, nonce } => {
+                CommandResult::Done { version: self.sessions.open(index, *gateway, *nonce), value: None }
             }
-            Command::Close { table } => {
-                self.tables.close(*table);
-                let is_kept = |t: Index, d: &Decision| t != *table || matches!(d, Decision::Committed(_));
+            Command::CloseSession { session } => {
+                self.sessions.close(*session);
+                let is_kept = |t: Index, d: &Decision| t != *session || matches!(d, Decision::Committed(_));
                 self.decisions.retain(|(t, _), d| is_kept(*t, d));
-                Answer::Closed
+                CommandResult::Closed
             }
-            Command::End { tx, commits } => self.end(index, tx, *commits),
-            Command::Settled { tx } => {
-                self.decisions.remove(&(tx.table, tx.number));
-                Answer::Done { version: index, value: None }
+            Command::FinishTxn { tx, commits } => self.finish_txn(index, tx, *commits),
+            Command::ForgetDecision { tx } => {
+                self.decisions.remove(&(tx.session, tx.seq));
+                CommandResult::Done { version: index, value: None }
             }
             Command::ForgetCommits { up_to } => {
                 self.commits.retain(|_, (at, _)| *at > *up_to);
-                Answer::Done { version: index, value: None }
+                CommandResult::Done { version: index, value: None }
             }
             Command::Expire { keys } => {
                 for (key, version) in keys {
-                    let is_over = self.mortal.get(key).is_some_and(|(v, _)| v == version);
+                    let is_expired = self.expiring.get(key).is_some_and(|(v, _)| v == version);
                     // A locked key does not expire, because the transaction has already validated it.
-                    if is_over && !self.locks.contains_key(key) {
+                    if is_expired && !self.locks.contains_key(key) {
                         self.write(index, key, None);
                     }
                 }
-                Answer::Done { version: index, value: None }
+                CommandResult::Done { version: index, value: None }
             }
-            Command::EndLease { collection, lease, granted } => {
-                let note = note_in(&mut self.outgoing, collection, index);
-                self.collections.expire(index, collection, (*lease, *granted), note);
-                Answer::Done { version: index, value: None }
+            Command::ExpireLease { collection, lease, granted } => {
+                let on_changed = change_tracker(&mut self.outgoing, collection, index);
+                self.collections.expire(index, collection, (*lease, *granted), on_changed);
+                CommandResult::Done { version: index, value: None }
             }
-            Command::Tidy { collection, first } => {
-                let note = note_in(&mut self.outgoing, collection, index);
-                self.collections.tidy(index, collection, *first, note);
-                Answer::Done { version: index, value: None }
+            Command::Compact { collection, first } => {
+                let on_changed = change_tracker(&mut self.outgoing, collection, index);
+                self.collections.compact(index, collection, *first, on_changed);
+                CommandResult::Done { version: index, value: None }
             }
         }
     }
 
-    fn apply_once(&mut self, index: Index, ticket: &Ticket, action: &Action) -> Answer {
-        match self.tables.look(ticket) {
-            Known::Over => return Answer::Closed,
-            Known::Done(answer) => return answer,
-            Known::New => {}
+    fn apply_once(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
+        match self.sessions.lookup(seq) {
+            SeqStatus::Stale => return CommandResult::Closed,
+            SeqStatus::Done(answer) => return answer,
+            SeqStatus::New => {}
         }
         if !self.decisions.is_empty() {
             // A coordinator acknowledges a decision only after every participant has applied it.
-            let low = self.tables.get(ticket.table).map_or(0, |t| t.low);
-            self.decisions.retain(|(t, n), _| *t != ticket.table || *n > low);
+            let acked_up_to = self.sessions.get(seq.session).map_or(0, |t| t.acked_up_to);
+            self.decisions.retain(|(t, n), _| *t != seq.session || *n > acked_up_to);
         }
-        let answer = self.act(index, ticket, action);
-        if !matches!(answer, Answer::Locked(_)) {
-            self.tables.note(ticket, &answer);
+        let answer = self.execute(index, seq, action);
+        if !matches!(answer, CommandResult::Locked(_)) {
+            self.sessions.record_result(seq, &answer);
         }
         answer
     }
 
-    fn act(&mut self, index: Index, ticket: &Ticket, action: &Action) -> Answer {
+    fn execute(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match action {
             Action::Change { key, change, value_bytes_max } => {
                 if let Some(lock) = self.locks.get(key) {
-                    return Answer::Locked(lock.tx);
+                    return CommandResult::Locked(lock.tx);
                 }
                 let absent = Record::default();
                 let record = self.records.get(key).unwrap_or(&absent);
                 let limit = usize::try_from(*value_bytes_max).unwrap_or(usize::MAX);
                 match change.apply(record, limit) {
-                    Outcome::Write(new) => {
-                        let value = new.clone().filter(|_| change.answers_value());
+                    ChangeOutcome::Write(new) => {
+                        let value = new.clone().filter(|_| change.returns_value());
                         self.write(index, key, new);
                         if let Change::PutFor { ttl_ms, .. } = change {
-                            self.mortal.insert(key.clone(), (index, *ttl_ms));
+                            self.expiring.insert(key.clone(), (index, *ttl_ms));
                         }
-                        Answer::Done { version: index, value }
+                        CommandResult::Done { version: index, value }
                     }
-                    Outcome::Nothing => {
-                        let value = record.value.clone().filter(|_| change.answers_value());
-                        Answer::Done { version: record.version, value }
+                    ChangeOutcome::Unchanged => {
+                        let value = record.value.clone().filter(|_| change.returns_value());
+                        CommandResult::Done { version: record.version, value }
                     }
-                    Outcome::Refused(refusal) => {
-                        Answer::Refused { refusal, version: record.version, value: record.value.clone() }
-                    }
+                    ChangeOutcome::Refused(refusal) => CommandResult::Refused {
+                        refusal,
+                        version: record.version,
+                        value: record.value.clone(),
+                    },
                 }
             }
             Action::Edit { collection, edit } => {
-                let note = note_in(&mut self.outgoing, collection, index);
-                Answer::Edited(Box::new(self.collections.edit(index, collection, edit, note)))
+                let on_changed = change_tracker(&mut self.outgoing, collection, index);
+                CommandResult::Edited(Box::new(self.collections.edit(index, collection, edit, on_changed)))
             }
             Action::Commit { keys, op } => self.commit(index, keys, *op),
             Action::Lock { tx, keys } => {
-                if let Some(answer) = self.in_the_way(keys, Some(*tx)) {
+                if let Some(answer) = self.find_conflict(keys, Some(*tx)) {
                     return answer;
                 }
                 for (key, _, intent) in keys {
@@ -265,48 +267,54 @@ impl Records {
                         self.bytes = self.bytes.saturating_sub(lock_bytes(key, &before));
                     }
                 }
-                Answer::Done { version: index, value: None }
+                CommandResult::Done { version: index, value: None }
             }
-            Action::Decide { parts, op } => {
-                let name = (ticket.table, ticket.number);
+            Action::Decide { participants, op } => {
+                let name = (seq.session, seq.seq);
                 if self.decisions.contains_key(&name) {
-                    return Answer::Aborted;
+                    return CommandResult::Aborted;
                 }
                 match op.and_then(|op| self.commits.get(&op)) {
-                    Some((_, was_done)) => {
-                        let answer = if *was_done { Answer::Committed } else { Answer::Aborted };
+                    Some((_, was_committed)) => {
+                        let answer =
+                            if *was_committed { CommandResult::Committed } else { CommandResult::Aborted };
                         self.decisions.insert(name, Decision::Aborted);
                         answer
                     }
                     None => {
-                        self.decisions.insert(name, Decision::Committed(parts.clone()));
+                        self.decisions.insert(name, Decision::Committed(participants.clone()));
                         if let Some(op) = op {
                             self.commits.insert(*op, (index, true));
                         }
-                        Answer::Done { version: index, value: None }
+                        CommandResult::Done { version: index, value: None }
                     }
                 }
             }
-            Action::Abort { tx } => match self.standing(tx) {
-                Standing::Committed => Answer::Committed,
-                Standing::Aborted => Answer::Aborted,
-                Standing::Pending => {
-                    self.decisions.insert((tx.table, tx.number), Decision::Aborted);
-                    Answer::Aborted
+            Action::Abort { tx } => match self.txn_status(tx) {
+                TxnStatus::Committed => CommandResult::Committed,
+                TxnStatus::Aborted => CommandResult::Aborted,
+                TxnStatus::Pending => {
+                    self.decisions.insert((tx.session, tx.seq), Decision::Aborted);
+                    CommandResult::Aborted
                 }
             },
             Action::Resolve { op } => {
-                let (_, was_done) = self.commits.entry(*op).or_insert((index, false));
-                if *was_done { Answer::Committed } else { Answer::Aborted }
+                let (_, was_committed) = self.commits.entry(*op).or_insert((index, false));
+                if *was_committed { CommandResult::Committed } else { CommandResult::Aborted }
             }
         }
     }
 
-    fn commit(&mut self, index: Index, keys: &[(Key, Seen, Intent)], op: Option<OpId>) -> Answer {
-        if let Some((_, was_done)) = op.and_then(|op| self.commits.get(&op)) {
-            return if *was_done { Answer::Committed } else { Answer::Aborted };
+    fn commit(
+        &mut self,
+        index: Index,
+        keys: &[(Key, ObservedState, Intent)],
+        op: Option<CommitId>,
+    ) -> CommandResult {
+        if let Some((_, was_committed)) = op.and_then(|op| self.commits.get(&op)) {
+            return if *was_committed { CommandResult::Committed } else { CommandResult::Aborted };
         }
-        if let Some(answer) = self.in_the_way(keys, None) {
+        if let Some(answer) = self.find_conflict(keys, None) {
             return answer;
         }
         for (key, _, intent) in keys {
@@ -315,21 +323,25 @@ impl Records {
         if let Some(op) = op {
             self.commits.insert(op, (index, true));
         }
-        Answer::Done { version: index, value: None }
+        CommandResult::Done { version: index, value: None }
     }
 
     /// Finds another transaction's lock on one of the keys, or else the keys that changed after being read.
-    fn in_the_way(&self, keys: &[(Key, Seen, Intent)], own: Option<TxId>) -> Option<Answer> {
+    fn find_conflict(
+        &self,
+        keys: &[(Key, ObservedState, Intent)],
+        own: Option<TxId>,
+    ) -> Option<CommandResult> {
         let of_another = |k: &Key| self.locks.get(k).filter(|l| Some(l.tx) != own);
         if let Some(lock) = keys.iter().find_map(|(k, _, _)| of_another(k)) {
-            return Some(Answer::Locked(lock.tx));
+            return Some(CommandResult::Locked(lock.tx));
         }
-        let differs = |(k, seen, _): &&(Key, Seen, Intent)| !seen.matches(self.records.get(k));
+        let differs = |(k, seen, _): &&(Key, ObservedState, Intent)| !seen.matches(self.records.get(k));
         let changed: Vec<Key> = keys.iter().filter(differs).map(|(k, _, _)| k.clone()).collect();
-        (!changed.is_empty()).then_some(Answer::Conflict(changed))
+        (!changed.is_empty()).then_some(CommandResult::Conflict(changed))
     }
 
-    fn end(&mut self, index: Index, tx: &TxId, commits: bool) -> Answer {
+    fn finish_txn(&mut self, index: Index, tx: &TxId, commits: bool) -> CommandResult {
         let keys: Vec<Key> = self.locks.iter().filter(|(_, l)| l.tx == *tx).map(|(k, _)| k.clone()).collect();
         for key in keys {
             if let Some(lock) = self.locks.remove(&key) {
@@ -339,7 +351,7 @@ impl Records {
                 }
             }
         }
-        Answer::Done { version: index, value: None }
+        CommandResult::Done { version: index, value: None }
     }
 
     fn install(&mut self, index: Index, version: Index, key: &Key, intent: &Intent) {
@@ -352,10 +364,10 @@ impl Records {
 
     fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
         for o in &mut self.outgoing {
-            o.note(Place::Key(key.clone()), version);
+            o.mark_changed(SnapshotCursor::Key(key.clone()), version);
         }
-        if !self.mortal.is_empty() {
-            self.mortal.remove(key);
+        if !self.expiring.is_empty() {
+            self.expiring.remove(key);
         }
         let old = match value {
             Some(_) => {
@@ -374,25 +386,29 @@ impl Records {
     }
 
     /// Recomputes the byte count after a snapshot was installed.
-    pub(crate) fn weigh(&mut self) {
+    pub(crate) fn recount_bytes(&mut self) {
         self.bytes = self.records.iter().map(|(k, r)| record_bytes(k, r)).sum::<usize>()
             + self.locks.iter().map(|(k, l)| lock_bytes(k, l)).sum::<usize>();
     }
 
     /// The participants of a committed transaction whose decision is recorded here.
-    pub fn parts(&self, tx: &TxId) -> &[PartitionId] {
-        match self.decisions.get(&(tx.table, tx.number)) {
-            Some(Decision::Committed(parts)) => parts,
+    pub fn participants(&self, tx: &TxId) -> &[PartitionId] {
+        match self.decisions.get(&(tx.session, tx.seq)) {
+            Some(Decision::Committed(participants)) => participants,
             Some(Decision::Aborted) | None => &[],
         }
     }
 }
 
 /// Returns a callback that marks a collection's key as changed in all outgoing snapshots.
-fn note_in<'a>(outgoing: &'a mut [Outgoing], collection: &'a Key, index: Index) -> impl FnMut(&Key) + 'a {
+fn change_tracker<'a>(
+    outgoing: &'a mut [OutgoingSnapshot],
+    collection: &'a Key,
+    index: Index,
+) -> impl FnMut(&Key) + 'a {
     move |key| {
         for o in &mut *outgoing {
-            o.note(Place::In(collection.clone(), key.clone()), index);
+            o.mark_changed(SnapshotCursor::CollectionKey(collection.clone(), key.clone()), index);
         }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! Source: Lee et al. 2015, Implementing linearizability at large scale and low latency (RIFL).
 
-use crate::command::{Answer, Ticket};
+use crate::command::{CommandResult, SessionSeq};
 use crate::record::Index;
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
@@ -15,93 +15,93 @@ use std::collections::BTreeMap;
 
 /// One gateway's client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Table {
+pub struct ClientSession {
     /// The gateway that owns the session.
     pub gateway: NodeId,
     /// The nonce of the request that opened the session.
     pub nonce: u64,
     /// The gateway has acknowledged all results up to this sequence number.
-    pub low: u64,
+    pub acked_up_to: u64,
     /// The cached results above that, sorted by sequence number.
-    answers: Vec<(u64, Answer)>,
+    results: Vec<(u64, CommandResult)>,
 }
 
-impl Table {
+impl ClientSession {
     /// Approximate bytes of keys and values in the cached responses.
     pub fn size_bytes(&self) -> usize {
-        self.answers.iter().map(|(_, answer)| answer.size_bytes()).sum()
+        self.results.iter().map(|(_, answer)| answer.size_bytes()).sum()
     }
 }
 
 /// What a session knows about a sequence number.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum SeqStatus {
     /// It has not been applied yet.
     New,
     /// It was applied, with this result.
-    Done(Answer),
+    Done(CommandResult),
     /// It must not be applied: the session is closed, or the gateway has acknowledged it.
-    Over,
+    Stale,
 }
 
 /// The client sessions of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tables {
-    open: BTreeMap<Index, Table>,
+pub struct ClientSessions {
+    open: BTreeMap<Index, ClientSession>,
 }
 
-impl Tables {
+impl ClientSessions {
     /// Opens a session with the ID `index`. A retry with the same nonce returns the existing session's ID.
     pub(crate) fn open(&mut self, index: Index, gateway: NodeId, nonce: u64) -> Index {
         let known = self.open.iter().find(|(_, t)| t.gateway == gateway && t.nonce == nonce).map(|(i, _)| *i);
         known.unwrap_or_else(|| {
-            self.open.insert(index, Table { gateway, nonce, low: 0, answers: Vec::new() });
+            self.open.insert(index, ClientSession { gateway, nonce, acked_up_to: 0, results: Vec::new() });
             index
         })
     }
 
     /// Closes a session.
-    pub(crate) fn close(&mut self, table: Index) {
-        self.open.remove(&table);
+    pub(crate) fn close(&mut self, session: Index) {
+        self.open.remove(&session);
     }
 
     /// The session with this ID, if it is open.
-    pub fn get(&self, table: Index) -> Option<&Table> {
-        self.open.get(&table)
+    pub fn get(&self, session: Index) -> Option<&ClientSession> {
+        self.open.get(&session)
     }
 
     /// All open sessions.
-    pub fn iter(&self) -> impl Iterator<Item = (Index, &Table)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Index, &ClientSession)> {
         self.open.iter().map(|(i, t)| (*i, t))
     }
 
     /// Restores the sessions from a snapshot.
-    pub(crate) fn from_parts(parts: Vec<(Index, Table)>) -> Tables {
-        Tables { open: parts.into_iter().collect() }
+    pub(crate) fn from_snapshot(sessions: Vec<(Index, ClientSession)>) -> ClientSessions {
+        ClientSessions { open: sessions.into_iter().collect() }
     }
 
     /// Drops the results that the gateway acknowledges, then looks up the sequence number.
-    pub(crate) fn look(&mut self, ticket: &Ticket) -> Known {
-        let Some(table) = self.open.get_mut(&ticket.table) else { return Known::Over };
-        if ticket.low > table.low {
-            table.low = ticket.low;
-            let gone = table.answers.partition_point(|(n, _)| *n <= ticket.low);
-            table.answers.drain(..gone);
+    pub(crate) fn lookup(&mut self, seq: &SessionSeq) -> SeqStatus {
+        let Some(session) = self.open.get_mut(&seq.session) else { return SeqStatus::Stale };
+        if seq.acked_up_to > session.acked_up_to {
+            session.acked_up_to = seq.acked_up_to;
+            let gone = session.results.partition_point(|(n, _)| *n <= seq.acked_up_to);
+            session.results.drain(..gone);
         }
-        if ticket.number <= table.low {
-            return Known::Over;
+        if seq.seq <= session.acked_up_to {
+            return SeqStatus::Stale;
         }
-        match table.answers.binary_search_by_key(&ticket.number, |(n, _)| *n) {
-            Ok(at) => table.answers.get(at).map_or(Known::Over, |(_, a)| Known::Done(a.clone())),
-            Err(_) => Known::New,
+        match session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) {
+            Ok(at) => session.results.get(at).map_or(SeqStatus::Stale, |(_, a)| SeqStatus::Done(a.clone())),
+            Err(_) => SeqStatus::New,
         }
     }
 
     /// Caches the result of an applied operation.
-    pub(crate) fn note(&mut self, ticket: &Ticket, answer: &Answer) {
-        let Some(table) = self.open.get_mut(&ticket.table) else { return };
-        if let Err(at) = table.answers.binary_search_by_key(&ticket.number, |(n, _)| *n) {
-            table.answers.insert(at, (ticket.number, answer.clone()));
+    pub(crate) fn record_result(&mut self, seq: &SessionSeq, answer: &CommandResult) {
+        let Some(session) = self.open.get_mut(&seq.session) else { return };
+        if let Err(at) = session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) {
+            session.results.insert(at, (seq.seq, answer.clone()));
         }
     }
 }

@@ -8,167 +8,183 @@
 //! 1. After the last chunk, the receiver has exactly the sender's state at that moment.
 //! 2. Chunks are applied once and in order, so a late duplicate cannot restore old data.
 
-use crate::collections::{Frame, Patch};
+use crate::collections::{CollectionMetadata, KeyHistoryChunk};
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::records::Records;
-use crate::sessions::{Table, Tables};
-use crate::transaction::{Decision, Locked, OpId};
+use crate::sessions::{ClientSession, ClientSessions};
+use crate::transaction::{CommitId, Decision, KeyLock};
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A snapshot that this replica is sending.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingSnapshot {
     id: u64,
     /// Everything up to this position has been sent.
-    given: Option<Place>,
+    sent_up_to: Option<SnapshotCursor>,
     /// Keys that changed after they were sent, each with the index of its first such change.
-    changed: BTreeMap<Place, Index>,
+    changed: BTreeMap<SnapshotCursor, Index>,
     next: u32,
 }
 
 /// A position in a snapshot. Plain keys are sent before the keys of collections.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum SnapshotCursor {
     /// A plain key.
     Key(Key),
     /// A collection's name and one of its keys.
-    In(Key, Key),
+    CollectionKey(Key, Key),
 }
 
-impl Outgoing {
+impl OutgoingSnapshot {
     /// Records that the entry at `index` changed a key, which must be sent again if it was sent already.
-    pub(crate) fn note(&mut self, place: Place, index: Index) {
-        if self.given.as_ref().is_some_and(|g| place <= *g) {
-            self.changed.entry(place).or_insert(index);
+    pub(crate) fn mark_changed(&mut self, cursor: SnapshotCursor, index: Index) {
+        if self.sent_up_to.as_ref().is_some_and(|g| cursor <= *g) {
+            self.changed.entry(cursor).or_insert(index);
         }
     }
 }
 
 /// Approximate bytes that still fit into a chunk.
-struct Room(usize);
+struct ChunkBudget(usize);
 
-impl Room {
-    fn is_left(&self) -> bool {
+impl ChunkBudget {
+    fn has_space(&self) -> bool {
         self.0 > 0
     }
 
-    fn take(&mut self, bytes: usize) {
+    fn spend(&mut self, bytes: usize) {
         self.0 = self.0.saturating_sub(bytes);
     }
 }
 
-fn size(key: &Key, record: Option<&Record>) -> usize {
+fn record_wire_bytes(key: &Key, record: Option<&Record>) -> usize {
     40 + key.as_bytes().len() + record.and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len())
 }
 
 /// One chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Part {
+pub struct SnapshotChunk {
     /// The chunk's sequence number, from 0.
     pub number: u32,
     /// Plain keys with their records. `None` means that the key was deleted.
     pub records: Vec<(Key, Option<Record>)>,
     /// Histories of keys in collections.
-    pub patches: Vec<Patch>,
+    pub histories: Vec<KeyHistoryChunk>,
     /// The rest of the partition's state. Only the last chunk has it.
-    pub rest: Option<Box<Rest>>,
+    pub metadata: Option<Box<SnapshotMetadata>>,
 }
 
-impl Part {
+impl SnapshotChunk {
     /// Approximate bytes of its keys and values.
     pub fn size_bytes(&self) -> usize {
         let value = |r: &Record| r.value.as_ref().map_or(0, |v| v.as_bytes().len());
         let records = self.records.iter().map(|(k, r)| 24 + k.as_bytes().len() + r.as_ref().map_or(0, value));
-        records.chain(self.patches.iter().map(Patch::size_bytes)).sum()
+        records.chain(self.histories.iter().map(KeyHistoryChunk::size_bytes)).sum()
     }
 }
 
 /// The state of a partition other than its keys and values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Rest {
-    tables: Vec<(Index, Table)>,
-    locks: Vec<Locked>,
+pub struct SnapshotMetadata {
+    sessions: Vec<(Index, ClientSession)>,
+    locks: Vec<KeyLock>,
     decisions: Vec<((Index, u64), Decision)>,
-    commits: Vec<(OpId, (Index, bool))>,
+    commits: Vec<(CommitId, (Index, bool))>,
     removed: Index,
-    mortal: Vec<(Key, (Index, u64))>,
-    collections: Vec<Frame>,
+    expiring: Vec<(Key, (Index, u64))>,
+    collections: Vec<CollectionMetadata>,
     collections_dropped: Index,
 }
 
 impl Records {
     /// Starts sending a snapshot. The caller chooses `id`.
-    pub fn begin_filling(&mut self, id: u64) {
-        self.end_filling(id);
-        self.outgoing.push(Outgoing { id, given: None, changed: BTreeMap::new(), next: 0 });
+    pub fn begin_snapshot(&mut self, id: u64) {
+        self.end_snapshot(id);
+        self.outgoing.push(OutgoingSnapshot { id, sent_up_to: None, changed: BTreeMap::new(), next: 0 });
     }
 
     /// Cancels an outgoing snapshot.
-    pub fn end_filling(&mut self, id: u64) {
+    pub fn end_snapshot(&mut self, id: u64) {
         self.outgoing.retain(|o| o.id != id);
     }
 
     /// Builds the next chunk, of about `bytes_max`. The last one completes the snapshot at the current state.
-    pub fn next_part(&mut self, id: u64, bytes_max: usize) -> Option<Part> {
+    pub fn next_chunk(&mut self, id: u64, bytes_max: usize) -> Option<SnapshotChunk> {
         let at = self.outgoing.iter().position(|o| o.id == id)?;
         let mut out = self.outgoing.swap_remove(at);
-        let mut part = Part { number: out.next, records: Vec::new(), patches: Vec::new(), rest: None };
+        let mut chunk =
+            SnapshotChunk { number: out.next, records: Vec::new(), histories: Vec::new(), metadata: None };
         out.next += 1;
-        let mut room = Room(bytes_max);
-        let is_last = self.give_changed(&mut out, &mut part, &mut room)
-            && self.give_keys(&mut out, &mut part, &mut room)
-            && self.give_collections(&mut out, &mut part, &mut room);
+        let mut budget = ChunkBudget(bytes_max);
+        let is_last = self.add_changed(&mut out, &mut chunk, &mut budget)
+            && self.add_keys(&mut out, &mut chunk, &mut budget)
+            && self.add_collections(&mut out, &mut chunk, &mut budget);
         if is_last {
-            part.rest = Some(Box::new(self.rest()));
+            chunk.metadata = Some(Box::new(self.snapshot_metadata()));
         } else {
             self.outgoing.push(out);
         }
-        Some(part)
+        Some(chunk)
     }
 
     /// Adds the keys that changed after they were sent. Like the next two, returns whether all of them fit.
-    fn give_changed(&self, out: &mut Outgoing, part: &mut Part, room: &mut Room) -> bool {
-        while room.is_left()
-            && let Some((place, since)) = out.changed.pop_first()
+    fn add_changed(
+        &self,
+        out: &mut OutgoingSnapshot,
+        chunk: &mut SnapshotChunk,
+        budget: &mut ChunkBudget,
+    ) -> bool {
+        while budget.has_space()
+            && let Some((cursor, since)) = out.changed.pop_first()
         {
-            match place {
-                Place::Key(key) => {
+            match cursor {
+                SnapshotCursor::Key(key) => {
                     let record = self.records.get(&key).cloned();
-                    room.take(size(&key, record.as_ref()));
-                    part.records.push((key, record));
+                    budget.spend(record_wire_bytes(&key, record.as_ref()));
+                    chunk.records.push((key, record));
                 }
-                Place::In(name, key) => {
-                    let patch = self.collections.get(&name).changed_key(&name, key, since);
-                    room.take(patch.size_bytes());
-                    part.patches.push(patch);
+                SnapshotCursor::CollectionKey(name, key) => {
+                    let history = self.collections.get(&name).history_chunk_since(&name, key, since);
+                    budget.spend(history.size_bytes());
+                    chunk.histories.push(history);
                 }
             }
         }
         out.changed.is_empty()
     }
 
-    fn give_keys(&self, out: &mut Outgoing, part: &mut Part, room: &mut Room) -> bool {
-        let from = match &out.given {
+    fn add_keys(
+        &self,
+        out: &mut OutgoingSnapshot,
+        chunk: &mut SnapshotChunk,
+        budget: &mut ChunkBudget,
+    ) -> bool {
+        let from = match &out.sent_up_to {
             None => Bound::Unbounded,
-            Some(Place::Key(last)) => Bound::Excluded(last.clone()),
-            Some(Place::In(..)) => return true,
+            Some(SnapshotCursor::Key(last)) => Bound::Excluded(last.clone()),
+            Some(SnapshotCursor::CollectionKey(..)) => return true,
         };
         for (key, record) in self.records.range((from, Bound::Unbounded)) {
-            if !room.is_left() {
+            if !budget.has_space() {
                 return false;
             }
-            room.take(size(key, Some(record)));
-            out.given = Some(Place::Key(key.clone()));
-            part.records.push((key.clone(), Some(record.clone())));
+            budget.spend(record_wire_bytes(key, Some(record)));
+            out.sent_up_to = Some(SnapshotCursor::Key(key.clone()));
+            chunk.records.push((key.clone(), Some(record.clone())));
         }
         true
     }
 
-    fn give_collections(&self, out: &mut Outgoing, part: &mut Part, room: &mut Room) -> bool {
-        let begun = if let Some(Place::In(name, key)) = &out.given {
+    fn add_collections(
+        &self,
+        out: &mut OutgoingSnapshot,
+        chunk: &mut SnapshotChunk,
+        budget: &mut ChunkBudget,
+    ) -> bool {
+        let begun = if let Some(SnapshotCursor::CollectionKey(name, key)) = &out.sent_up_to {
             Some((name.clone(), key.clone()))
         } else {
             None
@@ -176,27 +192,27 @@ impl Records {
         let from = begun.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Included(name.clone()));
         for (name, collection) in self.collections.all.range((from, Bound::Unbounded)) {
             let after = begun.as_ref().filter(|b| b.0 == *name).map(|b| &b.1);
-            for patch in collection.patches(name, after) {
-                if !room.is_left() {
+            for history in collection.history_chunks(name, after) {
+                if !budget.has_space() {
                     return false;
                 }
-                room.take(patch.size_bytes());
-                out.given = Some(Place::In(name.clone(), patch.key.clone()));
-                part.patches.push(patch);
+                budget.spend(history.size_bytes());
+                out.sent_up_to = Some(SnapshotCursor::CollectionKey(name.clone(), history.key.clone()));
+                chunk.histories.push(history);
             }
         }
         true
     }
 
-    fn rest(&self) -> Rest {
-        Rest {
-            tables: self.tables.iter().map(|(i, t)| (i, t.clone())).collect(),
+    fn snapshot_metadata(&self) -> SnapshotMetadata {
+        SnapshotMetadata {
+            sessions: self.sessions.iter().map(|(i, t)| (i, t.clone())).collect(),
             locks: self.locks.iter().map(|(k, l)| (k.clone(), l.clone())).collect(),
             decisions: self.decisions.iter().map(|(n, d)| (*n, d.clone())).collect(),
             commits: self.commits.iter().map(|(o, c)| (*o, *c)).collect(),
             removed: self.removed,
-            mortal: self.mortal.iter().map(|(k, m)| (k.clone(), *m)).collect(),
-            collections: self.collections.frames(),
+            expiring: self.expiring.iter().map(|(k, m)| (k.clone(), *m)).collect(),
+            collections: self.collections.metadata(),
             collections_dropped: self.collections.dropped,
         }
     }
@@ -204,42 +220,42 @@ impl Records {
 
 /// A snapshot that is being received. The replica keeps its old state until the snapshot is complete.
 #[derive(Debug, Default)]
-pub struct Filling {
+pub struct IncomingSnapshot {
     records: Records,
     next: u32,
 }
 
-impl Filling {
+impl IncomingSnapshot {
     /// The number of chunks received.
-    pub fn parts(&self) -> u32 {
+    pub fn chunks_received(&self) -> u32 {
         self.next
     }
 
     /// Applies a chunk, and returns the complete state after the last one. Ignores chunks out of sequence.
-    pub fn take(&mut self, part: Part) -> Option<Records> {
-        if part.number != self.next {
+    pub fn receive(&mut self, chunk: SnapshotChunk) -> Option<Records> {
+        if chunk.number != self.next {
             return None;
         }
         self.next += 1;
-        for (key, record) in part.records {
+        for (key, record) in chunk.records {
             match record {
                 Some(record) => self.records.records.insert(key, record),
                 None => self.records.records.remove(&key),
             };
         }
-        for patch in part.patches {
-            self.records.collections.patch(patch);
+        for history in chunk.histories {
+            self.records.collections.install_history(history);
         }
-        let rest = part.rest?;
+        let metadata = chunk.metadata?;
         let mut records = core::mem::take(&mut self.records);
-        records.tables = Tables::from_parts(rest.tables);
-        records.locks = rest.locks.into_iter().collect();
-        records.decisions = rest.decisions.into_iter().collect();
-        records.commits = rest.commits.into_iter().collect();
-        records.removed = rest.removed;
-        records.mortal = rest.mortal.into_iter().collect();
-        records.collections.complete(rest.collections, rest.collections_dropped);
-        records.weigh();
+        records.sessions = ClientSessions::from_snapshot(metadata.sessions);
+        records.locks = metadata.locks.into_iter().collect();
+        records.decisions = metadata.decisions.into_iter().collect();
+        records.commits = metadata.commits.into_iter().collect();
+        records.removed = metadata.removed;
+        records.expiring = metadata.expiring.into_iter().collect();
+        records.collections.finish_snapshot(metadata.collections, metadata.collections_dropped);
+        records.recount_bytes();
         Some(records)
     }
 }

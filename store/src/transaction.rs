@@ -24,33 +24,33 @@ pub struct TxId {
     /// The partition of the first key written.
     pub partition: PartitionId,
     /// The coordinator's client session in that partition.
-    pub table: Index,
+    pub session: Index,
     /// The sequence number of the deciding operation in that session.
-    pub number: u64,
+    pub seq: u64,
 }
 
 impl fmt::Display for TxId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.partition, self.table, self.number)
+        write!(f, "{}/{}/{}", self.partition, self.session, self.seq)
     }
 }
 
 /// The first half of a commit ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct SessionId(pub u64);
+pub struct CommitSessionId(pub u64);
 
 /// The ID of a commit, which lets a client retry it at any node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct OpId {
+pub struct CommitId {
     /// The session that the commit belongs to.
-    pub session: SessionId,
+    pub session: CommitSessionId,
     /// The commit's number in the session.
     pub seq: u64,
 }
 
 /// The state of a key that a transaction observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Seen {
+pub enum ObservedState {
     /// The key did not exist. Holds the index of the last deletion of any key in its partition.
     Absent(u64),
     /// The key existed with this version.
@@ -59,27 +59,27 @@ pub enum Seen {
     Any,
 }
 
-impl Seen {
+impl ObservedState {
     /// The state that a read returned. For an absent key, `version` is the partition's last deletion.
-    pub fn of(version: u64, is_present: bool) -> Seen {
-        if is_present { Seen::Version(version) } else { Seen::Absent(version) }
+    pub fn of(version: u64, is_present: bool) -> ObservedState {
+        if is_present { ObservedState::Version(version) } else { ObservedState::Absent(version) }
     }
 
     /// Every later version of the key is greater than this number.
     pub fn number(self) -> u64 {
         match self {
-            Seen::Absent(n) | Seen::Version(n) => n,
-            Seen::Any => 0,
+            ObservedState::Absent(n) | ObservedState::Version(n) => n,
+            ObservedState::Any => 0,
         }
     }
 
     /// Whether a later read that returns `now` proves that the key did not change in between.
     ///
     /// If an absent key has a higher deletion index, it may have existed in the meantime.
-    pub fn still_holds(self, now: Seen) -> bool {
+    pub fn still_holds(self, now: ObservedState) -> bool {
         match (self, now) {
-            (Seen::Version(a), Seen::Version(b)) => a == b,
-            (Seen::Absent(a), Seen::Absent(b)) => b <= a,
+            (ObservedState::Version(a), ObservedState::Version(b)) => a == b,
+            (ObservedState::Absent(a), ObservedState::Absent(b)) => b <= a,
             _ => false,
         }
     }
@@ -87,9 +87,9 @@ impl Seen {
     /// Whether the key is in this state now. That is sufficient for a transaction that also locks it.
     pub fn matches(self, record: Option<&Record>) -> bool {
         match (self, record) {
-            (Seen::Version(v), Some(r)) => v == r.version,
-            (Seen::Absent(_), None) | (Seen::Any, _) => true,
-            (Seen::Absent(_), Some(_)) | (Seen::Version(_), None) => false,
+            (ObservedState::Version(v), Some(r)) => v == r.version,
+            (ObservedState::Absent(_), None) | (ObservedState::Any, _) => true,
+            (ObservedState::Absent(_), Some(_)) | (ObservedState::Version(_), None) => false,
         }
     }
 }
@@ -136,4 +136,4 @@ pub struct Lock {
 }
 
 /// A key with its lock, as sent in a snapshot.
-pub type Locked = (Key, Lock);
+pub type KeyLock = (Key, Lock);

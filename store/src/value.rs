@@ -10,7 +10,7 @@
 
 mod view;
 
-pub use view::{Elements, Members, Shape, View};
+pub use view::{Elements, ObjectMembers, Shape, View};
 
 use crate::varint;
 use num_bigint::BigInt;
@@ -258,7 +258,7 @@ fn put(out: &mut Vec<u8>, data: &Data) {
 }
 
 fn decode(bytes: &[u8]) -> Result<Data, ValueError> {
-    take(bytes, 0)
+    decode_at_depth(bytes, 0)
 }
 
 fn take_len(rest: &mut &[u8]) -> Result<usize, ValueError> {
@@ -294,7 +294,7 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
     }
     let (&kind, mut rest) = bytes.split_first().ok_or(ValueError::Malformed)?;
     let is_text = |b: &[u8]| core::str::from_utf8(b).is_ok();
-    let is_sound = match kind {
+    let is_valid = match kind {
         NULL | FALSE | TRUE => rest.is_empty(),
         // Only the shortest encoding is canonical.
         INT => match *rest {
@@ -323,12 +323,12 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
             true
         }
         BYTES => true,
-        _ => return take(bytes, depth).map(drop),
+        _ => return decode_at_depth(bytes, depth).map(drop),
     };
-    if is_sound { Ok(()) } else { Err(ValueError::Malformed) }
+    if is_valid { Ok(()) } else { Err(ValueError::Malformed) }
 }
 
-fn take(bytes: &[u8], depth: usize) -> Result<Data, ValueError> {
+fn decode_at_depth(bytes: &[u8], depth: usize) -> Result<Data, ValueError> {
     if depth > DEPTH_MAX {
         return Err(ValueError::TooDeep);
     }
@@ -360,7 +360,7 @@ fn take(bytes: &[u8], depth: usize) -> Result<Data, ValueError> {
         LIST => {
             let mut items = Vec::new();
             while !rest.is_empty() {
-                items.push(take(take_slice(&mut rest)?, depth + 1)?);
+                items.push(decode_at_depth(take_slice(&mut rest)?, depth + 1)?);
             }
             Ok(Data::List(items))
         }
@@ -371,7 +371,7 @@ fn take(bytes: &[u8], depth: usize) -> Result<Data, ValueError> {
                 if members.last_key_value().is_some_and(|(last, _)| *last >= name) {
                     return Err(ValueError::Malformed);
                 }
-                let d = take(take_slice(&mut rest)?, depth + 1)?;
+                let d = decode_at_depth(take_slice(&mut rest)?, depth + 1)?;
                 members.insert(name, d);
             }
             Ok(Data::Object(members))
@@ -404,21 +404,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_decodes_to_itself(d in data()) {
+        fn encoding_round_trips(d in data()) {
             let v = Value::encode(&d);
             prop_assert_eq!(v.decode(), d);
             prop_assert!(Value::try_from_bytes(v.as_bytes()).is_ok());
         }
 
         #[test]
-        fn what_is_refused_is_what_cannot_be_taken_apart(d in data(), at: prop::sample::Index, byte: u8, len: prop::sample::Index) {
+        fn validation_agrees_with_decoding(d in data(), at: prop::sample::Index, byte: u8, len: prop::sample::Index) {
             let mut b = Value::encode(&d).as_bytes().to_vec();
             prop_assert_eq!(check(&b, 0), Ok(()));
             let i = at.index(b.len());
             b[i] = byte;
-            prop_assert_eq!(check(&b, 0), take(&b, 0).map(drop));
+            prop_assert_eq!(check(&b, 0), decode_at_depth(&b, 0).map(drop));
             b.truncate(len.index(b.len() + 1));
-            prop_assert_eq!(check(&b, 0), take(&b, 0).map(drop));
+            prop_assert_eq!(check(&b, 0), decode_at_depth(&b, 0).map(drop));
         }
 
         #[test]

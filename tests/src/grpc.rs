@@ -1,7 +1,7 @@
 //! A raw gRPC client without the Rust client's retries, so that tests see every failure.
 
 use crate::Res;
-use crate::load::{Client, Connect, Fate};
+use crate::load::{Client, Connect, WriteOutcome};
 use proto::codec::Codec;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::kv_client::KvClient;
@@ -38,7 +38,7 @@ fn call<T>(message: T) -> Request<T> {
     request
 }
 
-fn told(endpoint: &str, status: &Status) -> String {
+fn describe_status(endpoint: &str, status: &Status) -> String {
     format!("{endpoint}: {:?}: {}", status.code(), status.message())
 }
 
@@ -48,13 +48,13 @@ pub fn text(text: &str) -> Value {
 }
 
 /// Classifies a failed write. It counts as not applied only if the node says so.
-pub fn fate(endpoint: &str, status: &Status) -> Fate {
+pub fn write_outcome(endpoint: &str, status: &Status) -> WriteOutcome {
     let details = status.get_error_details();
     let outcome = details.error_info().and_then(|i| i.metadata.get("outcome")).map(String::as_str);
-    let reason = told(endpoint, status);
+    let reason = describe_status(endpoint, status);
     match outcome {
-        Some("not_done") => Fate::NotDone(reason),
-        _ => Fate::Unknown(reason),
+        Some("not_done") => WriteOutcome::NotDone(reason),
+        _ => WriteOutcome::Unknown(reason),
     }
 }
 
@@ -89,7 +89,7 @@ impl Grpc {
         self.runtime
             .block_on(client.status(call(StatusRequest {})))
             .map(|r| r.into_inner())
-            .map_err(|s| told(&self.endpoint, &s))
+            .map_err(|s| describe_status(&self.endpoint, &s))
     }
 
     /// Reads any value; none if the key is not there.
@@ -99,7 +99,7 @@ impl Grpc {
         match answer {
             Ok(answer) => Ok(answer.into_inner().value.and_then(|v| v.kind)),
             Err(status) if status.code() == Code::NotFound => Ok(None),
-            Err(status) => Err(told(&self.endpoint, &status)),
+            Err(status) => Err(describe_status(&self.endpoint, &status)),
         }
     }
 
@@ -107,7 +107,10 @@ impl Grpc {
     pub fn delete(&self, key: &str) -> Res<()> {
         let mut client = KvClient::new(self.channel.clone());
         let request = DeleteRequest { key: key.to_owned(), ..Default::default() };
-        self.runtime.block_on(client.delete(call(request))).map(|_| ()).map_err(|s| told(&self.endpoint, &s))
+        self.runtime
+            .block_on(client.delete(call(request)))
+            .map(|_| ())
+            .map_err(|s| describe_status(&self.endpoint, &s))
     }
 
     /// Writes any value.
@@ -119,7 +122,7 @@ impl Grpc {
 }
 
 /// Calls Put with a malformed message: the condition field holds invalid bytes.
-pub fn put_nonsense(endpoint: &str) -> Res<Status> {
+pub fn put_malformed(endpoint: &str) -> Res<Status> {
     let runtime = runtime()?;
     runtime.block_on(async {
         let mut client = tonic::client::Grpc::new(channel(endpoint)?);
@@ -135,10 +138,10 @@ pub fn put_nonsense(endpoint: &str) -> Res<Status> {
 }
 
 impl Client for Grpc {
-    fn put(&mut self, key: &str, value: &str) -> Fate {
+    fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
         match self.put_value(key, text(value)) {
-            Ok(_) => Fate::Done,
-            Err(status) => fate(&self.endpoint, &status),
+            Ok(_) => WriteOutcome::Done,
+            Err(status) => write_outcome(&self.endpoint, &status),
         }
     }
 
@@ -166,7 +169,7 @@ pub fn sees_members(endpoint: &str, n: usize) -> Res<()> {
 }
 
 /// Whether the node sees every replica of every key alive and complete, and any one node may be lost.
-pub fn sees_full_strength(endpoint: &str) -> Res<()> {
+pub fn sees_fully_replicated(endpoint: &str) -> Res<()> {
     let status = status(endpoint)?;
     if status.fully_replicated && status.tolerated_failures >= 1 {
         return Ok(());

@@ -5,15 +5,15 @@
 //! count that it would hold. None of them runs, so the node's messages are lost and it suspects nobody.
 
 use crate::Res;
-use dht::message::{RingInfo, Welcome};
+use dht::message::{JoinGrant, RingInfo};
 use dht::{Config, DhtNode, Message, Request, RequestId};
-use kvnode::event_loop::{self, Begin, Clock};
+use kvnode::event_loop::{self, Clock, LoopSetup};
 use kvnode::grpc::ServerInfo;
 use kvnode::handle::NodeHandle;
-use kvnode::http::Clients;
+use kvnode::http::ClientServer;
 use kvnode::peer::{PeerOptions, Peers};
 use ring::members::{MemberInfo, MemberState};
-use ring::{Circle, NodeId, NodeRef, Partitions, RingId, Space, choose_position, placement};
+use ring::{HashRing, NodeId, NodeRef, Partitions, RingId, Space, choose_position, compute_placement};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -33,30 +33,34 @@ const KEYS_PER_MEMBER: u32 = 20;
 const KEY_BYTES: u64 = 1100;
 
 /// A loopback address at which nothing listens.
-fn nowhere(member: u16, port: u16) -> SocketAddr {
+fn unused_addr(member: u16, port: u16) -> SocketAddr {
     let [high, low] = member.to_be_bytes();
     SocketAddr::from(([127, 200, high, low], port))
 }
 
 /// The join response for the last member of the ring, and its sender.
-fn told(newcomer: NodeId) -> Res<(NodeRef, Message)> {
+fn join_response(newcomer: NodeId) -> Res<(NodeRef, Message)> {
     let partitions = Space::new(REPLICATION_FACTOR)
         .and_then(|s| Partitions::new(s, Partitions::COUNT_DEFAULT))
         .ok_or("the large ring is none that can be")?;
-    let mut circle = Circle::new();
+    let mut circle = HashRing::new();
     for member in 1..MEMBERS {
-        let node = NodeRef { id: NodeId(1000 + u64::from(member)), addr: nowhere(member, 14195) };
+        let node = NodeRef { id: NodeId(1000 + u64::from(member)), addr: unused_addr(member, 14195) };
         let position = choose_position(&circle, &partitions, node.id, u64::from(member));
         circle.insert(position, node);
     }
     let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
     for partition in partitions.all() {
-        wanted(&partitions, partition, &circle).iter().for_each(|n| *replicas.entry(n.id).or_default() += 1);
+        compute_placement(&partitions, partition, &circle)
+            .iter()
+            .for_each(|n| *replicas.entry(n.id).or_default() += 1);
     }
     let mut keys: BTreeMap<NodeId, u64> = BTreeMap::new();
     for i in 0..KEYS_PER_MEMBER * u32::from(MEMBERS) {
         let partition = partitions.locate(format!("key {i}").as_bytes()).0;
-        wanted(&partitions, partition, &circle).iter().for_each(|n| *keys.entry(n.id).or_default() += 1);
+        compute_placement(&partitions, partition, &circle)
+            .iter()
+            .for_each(|n| *keys.entry(n.id).or_default() += 1);
     }
     let member = |(end, node): (u128, NodeRef)| {
         let keys = keys.get(&node.id).copied().unwrap_or(0);
@@ -65,13 +69,13 @@ fn told(newcomer: NodeId) -> Res<(NodeRef, Message)> {
             client_addr: Some(SocketAddr::new(node.addr.ip(), 8000)),
             incarnation: 1,
             state: MemberState::Alive,
-            end,
+            position: end,
             replicas: replicas.get(&node.id).copied().unwrap_or(0),
             keys,
             bytes: keys * KEY_BYTES,
             is_full: false,
-            late_ms: 0,
-            packet_bytes: 0,
+            scheduling_delay_ms: 0,
+            packet_bytes_max: 0,
         }
     };
     let from = circle.iter().next().ok_or("the large ring has no members")?.1;
@@ -84,7 +88,7 @@ fn told(newcomer: NodeId) -> Res<(NodeRef, Message)> {
     };
     let position = choose_position(&circle, &partitions, newcomer, 0);
     let members = circle.iter().map(member).collect();
-    Ok((from, Message::JoinAccepted(Welcome { info, position, members, founders: Vec::new() })))
+    Ok((from, Message::JoinAccepted(JoinGrant { info, position, members, founders: Vec::new() })))
 }
 
 /// Runs the last node of a ring of a thousand until the process exits. Returns its client address.
@@ -119,17 +123,17 @@ async fn serve(ip: Ipv4Addr) -> Res<SocketAddr> {
         ping_interval: NEVER,
         suspect_after: 2 * NEVER,
         dead_after: 3 * NEVER,
-        settle_time: NEVER,
+        rebalance_delay: NEVER,
         ..Config::default()
     };
     let mut core = DhtNode::new(config, me, Some(client), 7, clock.now());
-    let (from, message) = told(me.id)?;
-    let start = Request::Start { seeds: vec![from.addr], creates_at_once: false, replication_factor: None };
+    let (from, message) = join_response(me.id)?;
+    let start = Request::Start { seeds: vec![from.addr], skip_probation: false, replication_factor: None };
     core.handle_request(clock.now(), RequestId(0), start);
     core.handle_message(clock.now(), from, message);
     tokio::spawn(async move { while announced.recv().await.is_some() {} });
-    let clients = Clients::new(handle, ServerInfo::new(me.addr, client), CancellationToken::new());
-    let begin = Begin {
+    let clients = ClientServer::new(handle, ServerInfo::new(me.addr, client), CancellationToken::new());
+    let begin = LoopSetup {
         core: Box::new(core),
         clock,
         peers: Peers::new(me, PeerOptions::default()),

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// The three outcomes of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum WriteOutcome {
     /// The write was applied exactly once.
     Done,
     /// The write was not applied and never will be.
@@ -30,7 +30,7 @@ pub enum Fate {
 /// A client that is connected to one node.
 pub trait Client: Send {
     /// Writes text.
-    fn put(&mut self, key: &str, value: &str) -> Fate;
+    fn put(&mut self, key: &str, value: &str) -> WriteOutcome;
     /// Reads text.
     fn get(&mut self, key: &str) -> Res<Option<String>>;
 }
@@ -48,13 +48,13 @@ struct CommandLine {
 }
 
 impl Client for CommandLine {
-    fn put(&mut self, key: &str, value: &str) -> Fate {
+    fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
         match cli::run(&["put", "--endpoint", &self.endpoint, key, value]) {
-            Err(e) => Fate::NotDone(e),
+            Err(e) => WriteOutcome::NotDone(e),
             Ok(out) => match out.code {
-                Some(0) => Fate::Done,
-                Some(2 | 4 | 6 | 7) => Fate::NotDone(out.stderr),
-                _ => Fate::Unknown(out.stderr),
+                Some(0) => WriteOutcome::Done,
+                Some(2 | 4 | 6 | 7) => WriteOutcome::NotDone(out.stderr),
+                _ => WriteOutcome::Unknown(out.stderr),
             },
         }
     }
@@ -71,38 +71,38 @@ impl Client for CommandLine {
 
 /// What a writer knows of one of its keys.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct KeyExpectation {
     /// The highest number acknowledged or read.
-    sure: u64,
+    confirmed: u64,
     /// Numbers whose outcome is not known.
-    open: BTreeSet<u64>,
+    unknown: BTreeSet<u64>,
 }
 
-impl Known {
+impl KeyExpectation {
     fn check(&mut self, key: &str, read: Option<&str>) -> Res<()> {
         let Some(text) = read else {
-            return if self.sure == 0 {
+            return if self.confirmed == 0 {
                 Ok(())
             } else {
-                Err(format!("{key} is gone, {} was there", self.sure))
+                Err(format!("{key} is gone, {} was there", self.confirmed))
             };
         };
         let number: u64 = text.parse().map_err(|_| format!("{key} holds {text:?}, which nobody wrote"))?;
-        if number != self.sure && !self.open.contains(&number) {
+        if number != self.confirmed && !self.unknown.contains(&number) {
             return Err(format!(
                 "{key} holds {number}; acknowledged or read: {}, unknown: {:?}",
-                self.sure, self.open
+                self.confirmed, self.unknown
             ));
         }
-        self.sure = self.sure.max(number);
+        self.confirmed = self.confirmed.max(number);
         Ok(())
     }
 }
 
 /// What the writers saw.
 #[derive(Debug, Default)]
-pub struct Report {
-    known: BTreeMap<String, Known>,
+pub struct LoadReport {
+    known: BTreeMap<String, KeyExpectation>,
     acknowledged_at: Vec<Instant>,
     /// Reads that were answered.
     pub reads: u64,
@@ -112,7 +112,7 @@ pub struct Report {
     pub violations: Vec<String>,
 }
 
-impl Report {
+impl LoadReport {
     /// Writes acknowledged.
     pub fn writes(&self) -> usize {
         self.acknowledged_at.len()
@@ -147,7 +147,7 @@ impl Report {
         }
     }
 
-    fn merge(&mut self, other: Report) {
+    fn merge(&mut self, other: LoadReport) {
         self.known.extend(other.known);
         self.acknowledged_at.extend(other.acknowledged_at);
         self.reads += other.reads;
@@ -160,7 +160,7 @@ impl Report {
 pub struct Load {
     stop: Arc<AtomicBool>,
     endpoints: Arc<Mutex<Vec<String>>>,
-    writers: Vec<JoinHandle<Report>>,
+    writers: Vec<JoinHandle<LoadReport>>,
 }
 
 impl Load {
@@ -178,7 +178,7 @@ impl Load {
                     endpoints: shared.clone(),
                     stop: stop.clone(),
                     clients: BTreeMap::new(),
-                    report: Report::default(),
+                    report: LoadReport::default(),
                 };
                 std::thread::spawn(move || writer.run())
             })
@@ -192,9 +192,9 @@ impl Load {
     }
 
     /// Stops the writers and returns their merged report.
-    pub fn finish(mut self) -> Res<Report> {
+    pub fn finish(mut self) -> Res<LoadReport> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut report = Report::default();
+        let mut report = LoadReport::default();
         for writer in self.writers.drain(..) {
             report.merge(writer.join().map_err(|_| "a writer panicked".to_owned())?);
         }
@@ -220,11 +220,11 @@ struct Writer {
     endpoints: Arc<Mutex<Vec<String>>>,
     stop: Arc<AtomicBool>,
     clients: BTreeMap<String, Box<dyn Client>>,
-    report: Report,
+    report: LoadReport,
 }
 
 impl Writer {
-    fn run(mut self) -> Report {
+    fn run(mut self) -> LoadReport {
         let mut number = 0u64;
         while !self.stop.load(Ordering::Relaxed) {
             number += 1;
@@ -251,13 +251,13 @@ impl Writer {
         let client = self.clients.entry(endpoint.clone()).or_insert_with(|| connect(&endpoint));
         let known = self.report.known.entry(key.to_owned()).or_default();
         match client.put(key, &number.to_string()) {
-            Fate::Done => {
-                known.sure = number;
+            WriteOutcome::Done => {
+                known.confirmed = number;
                 self.report.acknowledged_at.push(Instant::now());
             }
-            Fate::NotDone(reason) => self.report.failures.push((endpoint, reason)),
-            Fate::Unknown(reason) => {
-                known.open.insert(number);
+            WriteOutcome::NotDone(reason) => self.report.failures.push((endpoint, reason)),
+            WriteOutcome::Unknown(reason) => {
+                known.unknown.insert(number);
                 self.report.failures.push((endpoint, reason));
             }
         }
@@ -284,8 +284,8 @@ impl Writer {
 mod tests {
     use super::*;
 
-    fn known(sure: u64, open: &[u64]) -> Known {
-        Known { sure, open: open.iter().copied().collect() }
+    fn known(sure: u64, open: &[u64]) -> KeyExpectation {
+        KeyExpectation { confirmed: sure, unknown: open.iter().copied().collect() }
     }
 
     #[test]
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_once_is_not_unread() {
+    fn reads_never_go_back_in_time() {
         let mut k = known(7, &[8]);
         assert!(k.check("k", Some("8")).is_ok());
         assert!(k.check("k", Some("7")).is_err());
@@ -314,7 +314,7 @@ mod tests {
     fn the_longest_gap_counts_from_the_beginning_to_the_end() {
         let t = Instant::now();
         let at = |ms| t + Duration::from_millis(ms);
-        let report = Report { acknowledged_at: vec![at(100), at(150), at(400)], ..Report::default() };
+        let report = LoadReport { acknowledged_at: vec![at(100), at(150), at(400)], ..LoadReport::default() };
         assert_eq!(report.longest_gap(t, at(500)), Duration::from_millis(250));
         assert_eq!(report.longest_gap(t, at(1000)), Duration::from_millis(600));
     }

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// The first argument of a test binary that was re-executed inside the machines' network.
-pub const BESIDE: &str = "--beside-machines";
+pub const PRIVATE_NETWORK_FLAG: &str = "--beside-machines";
 /// Generous, because a restarted engine first waits for the other engines.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -51,10 +51,10 @@ fn missing(programs: &str) -> Option<String> {
 }
 
 /// Re-executes this test binary inside the machines' network to run the test `name`.
-pub fn run_beside(name: &str) -> Res<()> {
+pub fn run_in_private_network(name: &str) -> Res<()> {
     let me = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let mut command = script();
-    command.arg("network").arg(me).args([BESIDE, name]).env("WIRE_TEST_BINARY", kvnode()?);
+    command.arg("network").arg(me).args([PRIVATE_NETWORK_FLAG, name]).env("WIRE_TEST_BINARY", kvnode()?);
     match command.stdin(Stdio::null()).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("{status}; the reason stands above")),

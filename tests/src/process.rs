@@ -143,8 +143,8 @@ impl Node {
     }
 
     /// Waits until it sees that any one node may be lost.
-    pub fn wait_full_strength(&self) -> Res<()> {
-        until("full replication", READY_WITHIN, || grpc::sees_full_strength(&self.endpoint()))
+    pub fn wait_fully_replicated(&self) -> Res<()> {
+        until("full replication", READY_WITHIN, || grpc::sees_fully_replicated(&self.endpoint()))
     }
 
     /// Sends it a signal by name.
@@ -217,7 +217,7 @@ pub fn start_ring_of(program: &Path, places: Range<u8>, env: &[(&str, &str)]) ->
     for node in &nodes {
         node.wait_members(n, READY_WITHIN)?;
         if n >= 3 {
-            node.wait_full_strength()?;
+            node.wait_fully_replicated()?;
         }
     }
     Ok(nodes)

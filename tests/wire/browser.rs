@@ -34,7 +34,7 @@ pub(crate) fn dashboard() -> Res<()> {
 }
 
 /// Cross-site requests, including DNS rebinding, and the login at a node with users.
-pub(crate) fn doors() -> Res<()> {
+pub(crate) fn csrf_and_login() -> Res<()> {
     let users = scratch("users")?.join(format!("{}.toml", std::process::id()));
     let path = users.to_string_lossy();
     let root = cli::run(&["user", "--users", &path, "add", "root", "--write", "", "--administer"])?;

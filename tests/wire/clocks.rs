@@ -71,7 +71,7 @@ pub(crate) fn nothing_ends_early() -> Res<()> {
     for n in &mut nodes {
         n.node.wait_ready()?;
     }
-    nodes.iter().try_for_each(|n| n.node.wait_full_strength())?;
+    nodes.iter().try_for_each(|n| n.node.wait_fully_replicated())?;
     let at = nodes[0].node.client_addr();
     let ask = |path: &str, body: &str| match post(at, path, body)? {
         (200, body) => Ok(body),

@@ -59,10 +59,10 @@ impl Ring {
         Ok(())
     }
 
-    fn wait_full_strength(&self) -> Res<()> {
+    fn wait_fully_replicated(&self) -> Res<()> {
         for endpoint in self.endpoints() {
             until(&format!("{endpoint} is fully replicated"), SETTLES_WITHIN, || {
-                grpc::sees_full_strength(&endpoint)
+                grpc::sees_fully_replicated(&endpoint)
             })?;
         }
         Ok(())
@@ -110,7 +110,7 @@ pub(crate) fn kill_one() -> Res<()> {
     for victim in 0..3usize {
         let connect = by_grpc();
         let mut ring = Ring::start()?;
-        ring.wait_full_strength()?;
+        ring.wait_fully_replicated()?;
         let gone = ring.nodes.remove(victim);
         let load = Load::start("kill", &connect, &ring.endpoints(), WRITERS, KEYS);
         steady();
@@ -122,7 +122,7 @@ pub(crate) fn kill_one() -> Res<()> {
         let known = if victim == 0 { FIRST + 1 } else { FIRST };
         ring.add(FIRST + 3, known)?;
         ring.wait_members(3)?;
-        ring.wait_full_strength()?;
+        ring.wait_fully_replicated()?;
         let mut report = load.finish()?;
         let gap = report.longest_gap(killed_at, through);
         println!("container {victim} killed: {} writes, longest gap {gap:?}", report.writes());
@@ -136,7 +136,7 @@ pub(crate) fn kill_one() -> Res<()> {
 pub(crate) fn stop_one() -> Res<()> {
     let connect = by_grpc();
     let mut ring = Ring::start()?;
-    ring.wait_full_strength()?;
+    ring.wait_fully_replicated()?;
     let gone = ring.nodes.remove(1);
     let load = Load::start("stop", &connect, &ring.endpoints(), WRITERS, KEYS);
     steady();
@@ -155,14 +155,14 @@ pub(crate) fn stop_one() -> Res<()> {
 }
 
 /// The first node's only seed is itself. After a crash it rejoins instead of bootstrapping a second ring.
-pub(crate) fn first_comes_home() -> Res<()> {
+pub(crate) fn first_rejoins() -> Res<()> {
     let mut ring = Ring::start()?;
-    ring.wait_full_strength()?;
+    ring.wait_fully_replicated()?;
     cli::put(&ring.nodes[0].endpoint(), "before", "crash")?;
     ring.nodes[0].kill()?;
     ring.nodes[0].restart()?;
     ring.wait_members(3)?;
-    ring.wait_full_strength()?;
+    ring.wait_fully_replicated()?;
     let endpoint = ring.nodes[0].endpoint();
     let read = until("a read at the first", SETTLES_WITHIN, || cli::get(&endpoint, "before"))?;
     ensure(read == "crash", || format!("the first gives {read:?}"))

@@ -2,7 +2,7 @@
 
 use harness::binary::{kvnode, older_kvnode, previous_release};
 use harness::grpc::{Grpc, by_grpc};
-use harness::load::{Client, Fate, Load};
+use harness::load::{Client, Load, WriteOutcome};
 use harness::poll::{ensure, until};
 use harness::process::{Node, start_ring_of};
 use harness::{Res, cli};
@@ -47,8 +47,8 @@ fn counts(told: &Value, expected: [u64; 5]) -> Res<()> {
 
 fn put(ring: &mut Grpc, key: &str, value: &str) -> Res<()> {
     match ring.put(key, value) {
-        Fate::Done => Ok(()),
-        Fate::NotDone(why) | Fate::Unknown(why) => Err(format!("put {key}: {why}")),
+        WriteOutcome::Done => Ok(()),
+        WriteOutcome::NotDone(why) | WriteOutcome::Unknown(why) => Err(format!("put {key}: {why}")),
     }
 }
 

@@ -96,7 +96,7 @@ fn on_machines(folder: &Path) -> Res<()> {
     for (machine, endpoint) in machines.iter().zip(&all) {
         until("three machines are one ring", SETTLES_WITHIN, || {
             grpc::sees_members(endpoint, 3)?;
-            grpc::sees_full_strength(endpoint)
+            grpc::sees_fully_replicated(endpoint)
         })?;
         holds(machine, endpoint)?;
     }
@@ -104,7 +104,7 @@ fn on_machines(folder: &Path) -> Res<()> {
     let connect = by_grpc();
     let load = Load::start("upgrade", &connect, &[all[0].clone()], WRITERS, KEYS);
     install(second, &new)?;
-    until("the upgraded node is back", SETTLES_WITHIN, || grpc::sees_full_strength(&all[0]))?;
+    until("the upgraded node is back", SETTLES_WITHIN, || grpc::sees_fully_replicated(&all[0]))?;
     third.run(&["dpkg", "--purge", "kvnode"])?;
     until("the removed node has left", SETTLES_WITHIN, || grpc::sees_members(&all[0], 2))?;
     let mut report = load.finish()?;

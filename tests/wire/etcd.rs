@@ -26,12 +26,12 @@ pub(crate) fn missing(program: &str, version: &str) -> Option<String> {
 struct Ctl(String);
 
 /// A background command and its output file. Dropping it kills the process.
-struct Going {
+struct BackgroundCommand {
     child: Child,
     output: PathBuf,
 }
 
-impl Going {
+impl BackgroundCommand {
     fn output(&self) -> String {
         fs::read_to_string(&self.output).unwrap_or_default()
     }
@@ -44,7 +44,7 @@ impl Going {
     }
 }
 
-impl Drop for Going {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         // It may have ended by itself.
         let _ = self.child.kill();
@@ -86,12 +86,12 @@ impl Ctl {
         ensure(text == expected, || format!("etcdctl {args:?} printed {text:?}, not {expected:?}"))
     }
 
-    fn begin(&self, name: &str, args: &[&str]) -> Res<Going> {
+    fn begin(&self, name: &str, args: &[&str]) -> Res<BackgroundCommand> {
         let output = scratch("etcd")?.join(name);
         let fail = |e: std::io::Error| format!("etcdctl {args:?}: {e}");
         let file = File::create(&output).map_err(fail)?;
         let child = self.command(args).stdin(Stdio::null()).stdout(file).spawn().map_err(fail)?;
-        Ok(Going { child, output })
+        Ok(BackgroundCommand { child, output })
     }
 }
 

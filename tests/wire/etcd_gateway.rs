@@ -32,7 +32,7 @@ fn ask(node: &Node, path: &str, body: &Json) -> Res<Json> {
 }
 
 /// A candidate creates the leader key if it is absent, and otherwise checks whether it holds the key.
-fn stand(node: &Node, name: &str, lease: &Json) -> Res<Json> {
+fn campaign(node: &Node, name: &str, lease: &Json) -> Res<Json> {
     let value = json!({ "key": LEADER, "target": "VALUE", "value": name });
     let own = json!({ "compare": [value], "success": [{ "request_range": { "key": LEADER } }] });
     let txn = json!({
@@ -56,7 +56,7 @@ fn watch(at: SocketAddr, revision: &Json) -> Res<TcpStream> {
 }
 
 /// Reads until all of `wanted` has arrived, in this order.
-fn hears(stream: &mut TcpStream, wanted: &[&str]) -> Res<()> {
+fn expect_in_stream(stream: &mut TcpStream, wanted: &[&str]) -> Res<()> {
     let (mut heard, mut part) = (String::new(), [0; 4096]);
     loop {
         let rest = wanted.iter().try_fold(heard.as_str(), |rest, w| rest.split_once(w).map(|(_, rest)| rest));
@@ -82,19 +82,19 @@ pub(crate) fn leader() -> Res<()> {
 
     let grant = json!({ "TTL": TTL });
     let (one, two) = (ask(first, "/v3/lease/grant", &grant)?, ask(second, "/v3/lease/grant", &grant)?);
-    let won = stand(first, ONE, &one["ID"])?;
+    let won = campaign(first, ONE, &one["ID"])?;
     ensure(won["succeeded"] == true, || format!("nobody had the key, and the answer was {won}"))?;
     let since = &won["header"]["revision"];
     let mut told = watch(second.client_addr(), since)?;
-    hears(&mut told, &["\"created\":true", "\"kv\":", "\n"])?;
+    expect_in_stream(&mut told, &["\"created\":true", "\"kv\":", "\n"])?;
 
-    let lost = stand(second, TWO, &two["ID"])?;
+    let lost = campaign(second, TWO, &two["ID"])?;
     let nested = &lost["responses"][0]["response_txn"];
     let is_absent = lost.get("succeeded").is_none() && nested.get("succeeded").is_none();
     ensure(is_absent && nested.is_object(), || {
         format!("another one had the key, and the answer was {lost}")
     })?;
-    let again = stand(second, ONE, &one["ID"])?;
+    let again = campaign(second, ONE, &one["ID"])?;
     let found = &again["responses"][0]["response_txn"]["responses"][0]["response_range"]["kvs"][0];
     ensure(found["create_revision"] == *since && found["lease"] == one["ID"], || format!("it is {again}"))?;
 
@@ -109,9 +109,9 @@ pub(crate) fn leader() -> Res<()> {
 
     // Nobody renews the leader's lease any more, and the node that it used is gone.
     nodes.remove(0).kill()?;
-    hears(&mut told, &["\"type\":\"DELETE\""])?;
+    expect_in_stream(&mut told, &["\"type\":\"DELETE\""])?;
     let lease = ask(&nodes[0], "/v3/lease/grant", &grant)?;
-    let won = stand(&nodes[0], TWO, &lease["ID"])?;
+    let won = campaign(&nodes[0], TWO, &lease["ID"])?;
     ensure(won["succeeded"] == true, || format!("the key was gone, and the answer was {won}"))
 }
 

@@ -7,12 +7,10 @@
 
 mod archive;
 mod browser;
-mod scalaris_clients;
 mod clocks;
 mod connections;
 mod containers;
 mod copy_command;
-mod status_counts;
 mod debian;
 mod discovery;
 mod dns;
@@ -20,22 +18,24 @@ mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
 mod expansion;
-mod multi_host;
 mod kube_apiserver;
 mod kubernetes;
 mod malformed;
 mod memory;
 mod monitoring;
+mod multi_host;
+mod observability;
 mod patroni;
 mod processes;
 mod reflection;
 mod rejoin;
 mod resolvers;
 mod scalaris;
-mod observability;
+mod scalaris_clients;
+mod status_counts;
+mod usage_errors;
 mod users_file;
 mod watches;
-mod usage_errors;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
 use harness::{Res, binary, docker, machines};
@@ -111,7 +111,7 @@ const CASES: &[Case] = &[
     case("processes::writes_continue_when_any_node_is_killed", processes::kill_one, Need::Nothing),
     case("processes::a_graceful_leave_fails_no_call", processes::leave_one, Need::Nothing),
     case("processes::a_ready_node_holds_its_replicas", processes::ready_with_data, Need::Nothing),
-    case("processes::the_first_node_rejoins_after_a_crash", processes::first_comes_home, Need::Nothing),
+    case("processes::the_first_node_rejoins_after_a_crash", processes::first_rejoins, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("expansion::requests_are_refused_before_they_are_decoded", expansion::requests, Need::Nothing),
     case("expansion::stored_lists_are_read_within_the_memory", expansion::stored_values, Need::Nothing),
@@ -131,7 +131,11 @@ const CASES: &[Case] = &[
     case("usage_errors::a_key_that_is_too_long", usage_errors::key_too_long, Need::Nothing),
     case("usage_errors::a_value_that_is_too_long", usage_errors::value_too_long, Need::Nothing),
     case("usage_errors::two_rings_with_data", usage_errors::two_rings_with_data, Need::Nothing),
-    case("usage_errors::a_flag_or_variable_that_does_not_exist", usage_errors::unknown_setting, Need::Nothing),
+    case(
+        "usage_errors::a_flag_or_variable_that_does_not_exist",
+        usage_errors::unknown_setting,
+        Need::Nothing,
+    ),
     case("usage_errors::a_key_that_is_not_there", usage_errors::missing_key, Need::Nothing),
     case("usage_errors::malformed_requests", malformed::garbage, Need::Nothing),
     case("scalaris::json_rpc_and_grpc_share_one_store", scalaris::one_store, Need::Nothing),
@@ -143,11 +147,23 @@ const CASES: &[Case] = &[
     case("reflection::a_client_discovers_the_api", reflection::learns, Need::Python),
     case("connections::grpcio_sees_no_error_when_a_node_stops", connections::grpcio, Need::Python),
     case("observability::an_idle_ring_writes_no_log", observability::quiet, Need::Nothing),
-    case("observability::the_log_on_the_dashboard_names_no_key", observability::log_names_no_key, Need::Nothing),
+    case(
+        "observability::the_log_on_the_dashboard_names_no_key",
+        observability::log_names_no_key,
+        Need::Nothing,
+    ),
     case("observability::command_line_and_dashboard_agree", observability::same_facts, Need::Nothing),
-    case("observability::a_public_port_without_authentication_warns", observability::open_to_the_world, Need::Network),
+    case(
+        "observability::a_public_port_without_authentication_warns",
+        observability::public_without_authentication,
+        Need::Network,
+    ),
     case("observability::quorum_loss_is_reported_and_recovered", observability::lost_majority, Need::Nothing),
-    case("observability::the_reported_fault_tolerance_holds", observability::tolerated_is_true, Need::Nothing),
+    case(
+        "observability::the_reported_fault_tolerance_holds",
+        observability::tolerated_is_true,
+        Need::Nothing,
+    ),
     case("observability::the_dashboard_scales_to_a_thousand_nodes", observability::large_ring, Need::Nothing),
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
     case("watches::end_when_an_older_ring_is_recreated", watches::previous_release_recreated, Need::Previous),
@@ -160,14 +176,22 @@ const CASES: &[Case] = &[
     case("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
     case("copy_command::an_older_ring_can_be_the_source", copy_command::older_version, Need::Older),
     case("copy_command::collections_leases_and_ttls_are_copied", copy_command::everything, Need::Nothing),
-    case("copy_command::the_last_release_is_copied_with_a_warning", copy_command::last_release, Need::Previous),
-    case("status_counts::collections_and_leases_are_counted", status_counts::collections_and_leases, Need::Nothing),
+    case(
+        "copy_command::the_last_release_is_copied_with_a_warning",
+        copy_command::last_release,
+        Need::Previous,
+    ),
+    case(
+        "status_counts::collections_and_leases_are_counted",
+        status_counts::collections_and_leases,
+        Need::Nothing,
+    ),
     case("status_counts::refused_writes_are_a_finding", status_counts::refused_writes, Need::Nothing),
     case("users_file::an_edit_keeps_owner_and_symlink", users_file::keeps_owner_and_symlink, Need::Nothing),
     case("users_file::concurrent_edits_are_all_kept", users_file::concurrent_edits, Need::Nothing),
     case("users_file::streams_and_status_follow_it", users_file::streams_and_findings, Need::Nothing),
     case("browser::the_dashboard_works_end_to_end", browser::dashboard, Need::Browser),
-    case("browser::cross_site_requests_fail_and_a_login_persists", browser::doors, Need::Browser),
+    case("browser::cross_site_requests_fail_and_a_login_persists", browser::csrf_and_login, Need::Browser),
     case("monitoring::alert_rules_fire_when_they_should", monitoring::rules, Need::Prometheus),
     case("monitoring::every_panel_has_data", monitoring::panels, Need::Prometheus),
     case("etcd::its_command_line_works_unchanged", etcd::commands, Need::Etcdctl),
@@ -185,7 +209,7 @@ const CASES: &[Case] = &[
     case("containers::three_serve_within_two_seconds", containers::three, Need::Engine),
     case("containers::writes_continue_when_any_node_is_killed", containers::kill_one, Need::Engine),
     case("containers::docker_stop_fails_no_call", containers::stop_one, Need::Engine),
-    case("containers::the_first_node_rejoins_after_a_crash", containers::first_comes_home, Need::Engine),
+    case("containers::the_first_node_rejoins_after_a_crash", containers::first_rejoins, Need::Engine),
     case("containers::one_without_settings_is_usable", containers::lone, Need::Engine),
     case("containers::one_without_ipv6_serves_ipv4", containers::without_ipv6, Need::Engine),
     case("containers::the_compose_files_make_a_ring_with_tls", containers::composed_with_tls, Need::Compose),
@@ -234,7 +258,7 @@ fn unmet(need: Need, wanted: bool) -> Option<String> {
 }
 
 /// Runs one test directly, in a process that was re-executed inside the private network.
-fn beside_machines(name: &str) -> ExitCode {
+fn run_single_case(name: &str) -> ExitCode {
     let case = CASES.iter().find(|c| c.name == name);
     match case.map_or_else(|| Err(format!("there is no test {name}")), |c| (c.run)()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -248,9 +272,9 @@ fn beside_machines(name: &str) -> ExitCode {
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().collect();
     if let [_, flag, name] = words.as_slice()
-        && flag == machines::BESIDE
+        && flag == machines::PRIVATE_NETWORK_FLAG
     {
-        return beside_machines(name);
+        return run_single_case(name);
     }
     let mut arguments = Arguments::from_args();
     arguments.test_threads = Some(1);
@@ -281,7 +305,7 @@ fn main() -> ExitCode {
         );
         let run = move || {
             let began = Instant::now();
-            let ran = if is_beside { machines::run_beside(c.name) } else { (c.run)() };
+            let ran = if is_beside { machines::run_in_private_network(c.name) } else { (c.run)() };
             println!("{} s: {}", began.elapsed().as_secs(), c.name);
             ran
         };

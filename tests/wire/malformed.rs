@@ -63,7 +63,7 @@ pub(crate) fn garbage() -> Res<()> {
         }
     }
     for node in &nodes {
-        let status = grpc::put_nonsense(&node.endpoint())?;
+        let status = grpc::put_malformed(&node.endpoint())?;
         ensure(status.code() == Code::InvalidArgument, || format!("nonsense was answered {status}"))?;
     }
     for node in &mut nodes {

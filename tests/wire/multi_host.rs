@@ -66,7 +66,7 @@ impl Site {
         for endpoint in self.endpoints() {
             until(&format!("{endpoint} sees a whole ring"), SETTLES_WITHIN, || {
                 grpc::sees_members(&endpoint, self.machines.len())?;
-                grpc::sees_full_strength(&endpoint)
+                grpc::sees_fully_replicated(&endpoint)
             })?;
         }
         Ok(())

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 const QUIET: Duration = Duration::from_secs(8);
 const WATCHES: u32 = 4;
 /// Status fields that change from one moment to the next.
-const FLEETING: [&str; 4] =
+const VOLATILE_FIELDS: [&str; 4] =
     ["uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
 /// Keys that are looked at.
 const KEYS: u32 = 40;
 /// The others detect a killed node within this time.
-const MISSED_WITHIN: Duration = Duration::from_secs(10);
+const FAILURE_DETECTED_WITHIN: Duration = Duration::from_secs(10);
 /// Members of the large ring.
 const LARGE_RING: usize = 1000;
 const FIRST_BYTES_MAX: usize = 1 << 20;
@@ -45,7 +45,7 @@ pub(crate) fn quiet() -> Res<()> {
 }
 
 /// A node on a public address without users logs a prominent warning. Must run in a private network.
-pub(crate) fn open_to_the_world() -> Res<()> {
+pub(crate) fn public_without_authentication() -> Res<()> {
     // An address reserved for documentation, which no machine has.
     let ip = Ipv4Addr::new(203, 0, 113, 7);
     let added = Command::new("ip").args(["address", "add", &format!("{ip}/32"), "dev", "lo"]).status();
@@ -101,13 +101,13 @@ pub(crate) fn log_names_no_key() -> Res<()> {
 }
 
 /// Removes the volatile fields, recursively.
-fn lasting(mut json: Json) -> Json {
+fn without_volatile_fields(mut json: Json) -> Json {
     match &mut json {
         Json::Object(o) => {
-            o.retain(|name, _| !FLEETING.contains(&name.as_str()));
-            o.values_mut().for_each(|v| *v = lasting(v.take()));
+            o.retain(|name, _| !VOLATILE_FIELDS.contains(&name.as_str()));
+            o.values_mut().for_each(|v| *v = without_volatile_fields(v.take()));
         }
-        Json::Array(a) => a.iter_mut().for_each(|v| *v = lasting(v.take())),
+        Json::Array(a) => a.iter_mut().for_each(|v| *v = without_volatile_fields(v.take())),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {}
     }
     json
@@ -149,7 +149,8 @@ pub(crate) fn same_facts() -> Res<()> {
                 (vec!["locate", "key 7"], parsed(body)?),
             ] {
                 let args: Vec<&str> = args.into_iter().chain(["--endpoint", &endpoint]).collect();
-                let (shown, json) = (lasting(shown), lasting(cli::json(&args)?));
+                let (shown, json) =
+                    (without_volatile_fields(shown), without_volatile_fields(cli::json(&args)?));
                 ensure(shown == json, || format!("{args:?}:\n{json}\nthe dashboard:\n{shown}"))?;
                 same_in_text(&args, &json)?;
             }
@@ -246,8 +247,9 @@ pub(crate) fn tolerated_is_true() -> Res<()> {
         kill(&mut nodes, &of_key[..lost])?;
         for i in 0..KEYS {
             let key = format!("key {i}");
-            let value =
-                until("a read after the loss", MISSED_WITHIN, || cli::get(&nodes[0].endpoint(), &key))?;
+            let value = until("a read after the loss", FAILURE_DETECTED_WITHIN, || {
+                cli::get(&nodes[0].endpoint(), &key)
+            })?;
             ensure(value == i.to_string(), || format!("R = {factor}: {key} is {value:?}"))?;
         }
         // The ring has healed and tolerates another failure, using other nodes or the remaining three.
@@ -305,7 +307,7 @@ fn salvage(node: &Node) -> Res<()> {
     ensure(done.code == Some(0), || format!("a salvage: {done:?}"))?;
     for i in 0..KEYS {
         let key = format!("key {i}");
-        let value = until("a read after the salvage", MISSED_WITHIN, || cli::get(&endpoint, &key))?;
+        let value = until("a read after the salvage", FAILURE_DETECTED_WITHIN, || cli::get(&endpoint, &key))?;
         ensure(value == i.to_string(), || format!("after the salvage {key} is {value:?}"))?;
     }
     ensure(lineage()? == 1, || "the salvage is not counted".to_owned())?;

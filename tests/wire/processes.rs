@@ -167,7 +167,7 @@ pub(crate) fn kill_one() -> Res<()> {
         nodes.push(fourth);
         for node in &nodes {
             node.wait_members(3, READY_WITHIN)?;
-            node.wait_full_strength()?;
+            node.wait_fully_replicated()?;
         }
         let mut report = load.finish()?;
         let gap = report.longest_gap(killed_at, through);
@@ -180,7 +180,7 @@ pub(crate) fn kill_one() -> Res<()> {
 
 /// The first node's only seed is itself. After a crash it rejoins, and never serves from a ring that it
 /// bootstrapped in the meantime.
-pub(crate) fn first_comes_home() -> Res<()> {
+pub(crate) fn first_rejoins() -> Res<()> {
     let mut nodes = start_ring(3)?;
     cli::put(&nodes[1].endpoint(), "before", "crash")?;
     let ip = nodes[0].ip();
@@ -195,9 +195,9 @@ pub(crate) fn first_comes_home() -> Res<()> {
     })?;
     ensure(read.stdout == "crash", || format!("the first answered from an empty ring: {}", read.stderr))?;
     nodes.push(first);
-    nodes
-        .iter()
-        .try_for_each(|node| node.wait_members(3, READY_WITHIN).and_then(|()| node.wait_full_strength()))?;
+    nodes.iter().try_for_each(|node| {
+        node.wait_members(3, READY_WITHIN).and_then(|()| node.wait_fully_replicated())
+    })?;
     // The crashed process no longer counts as a lost member.
     nodes.iter().try_for_each(|node| {
         until("nothing is amiss", READY_WITHIN, || {

@@ -22,7 +22,7 @@ pub(crate) fn a_restarted_first_node() -> Res<()> {
     for (join, env) in [(peer.as_str(), &create[..]), ("", &create[..]), ("", &[][..])] {
         for n in others.iter().chain([&node]) {
             n.wait_members(3, WITHIN)?;
-            n.wait_full_strength()?;
+            n.wait_fully_replicated()?;
         }
         node.kill()?;
         node = Node::start_with(first, &["--listen", &ip, "--join", join], env)?;

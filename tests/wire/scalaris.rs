@@ -1,6 +1,6 @@
 //! Scalaris' JSON-RPC against rings of real processes, using only raw sockets.
 
-use crate::scalaris_clients::{self, Habits, Player};
+use crate::scalaris_clients::{self, ClientFlavor, EmulatedClient};
 use harness::grpc::Grpc;
 use harness::load::Client;
 use harness::poll::{ensure, until};
@@ -162,9 +162,9 @@ pub(crate) fn clients() -> Res<()> {
 
 /// Adds virtual nodes to a process, removes them in every supported way, and lists the other processes.
 fn nodes_of_a_process(addrs: &[SocketAddr]) -> Res<()> {
-    let mut vm = Player::new(Habits::Python, addrs);
+    let mut vm = EmulatedClient::new(ClientFlavor::Python, addrs);
     let before = listed(&vm.call("get_nodes", "[]")?, "value");
-    let counts = |vm: &mut Player<'_>, n: usize| {
+    let counts = |vm: &mut EmulatedClient<'_>, n: usize| {
         let expected = format!(r#"{{"status":"ok","value":{n}}}"#);
         let got = vm.call("number_of_nodes", "[]")?;
         ensure(got == expected, || format!("{got} nodes, not {n}"))

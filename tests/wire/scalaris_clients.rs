@@ -15,7 +15,7 @@ const TOO_LARGE: usize = 10 << 20;
 
 /// The client to emulate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Habits {
+pub(crate) enum ClientFlavor {
     /// Percent-encodes every special byte, and sends each call to its own `/api` path.
     Python,
     /// Percent-encodes what a URL may not contain, and uses the legacy path.
@@ -24,12 +24,12 @@ pub(crate) enum Habits {
     Cpp,
 }
 
-impl Habits {
-    const ALL: [(&'static str, Habits); 3] =
-        [("python", Habits::Python), ("ruby", Habits::Ruby), ("cpp", Habits::Cpp)];
+impl ClientFlavor {
+    const ALL: [(&'static str, ClientFlavor); 3] =
+        [("python", ClientFlavor::Python), ("ruby", ClientFlavor::Ruby), ("cpp", ClientFlavor::Cpp)];
 
     fn page(self, method: &str) -> &'static str {
-        if self != Habits::Python {
+        if self != ClientFlavor::Python {
             return "/jsonrpc.yaws";
         }
         match method {
@@ -44,7 +44,7 @@ impl Habits {
 
     fn request(self, method: &str, params: &str) -> Vec<u8> {
         let page = self.page(method);
-        let version = if self == Habits::Cpp { "" } else { r#""jsonrpc":"2.0","# };
+        let version = if self == ClientFlavor::Cpp { "" } else { r#""jsonrpc":"2.0","# };
         let text = format!(r#"{{{version}"method":"{method}","params":{params},"id":0}}"#);
         let encoded = |kept: &[u8]| -> String {
             let is_kept = |b: u8| b.is_ascii_alphanumeric() || kept.contains(&b);
@@ -52,18 +52,18 @@ impl Habits {
             text.bytes().map(byte).collect()
         };
         let (headers, body, after) = match self {
-            Habits::Python => (
+            ClientFlavor::Python => (
                 "Host: localhost:8000\r\nAccept-Encoding: identity\r\nContent-type: application/json; charset=utf-8",
                 encoded(b"_.-~/"),
                 "",
             ),
-            Habits::Ruby => (
+            ClientFlavor::Ruby => (
                 "Accept-Encoding: gzip;q=1.0,deflate;q=0.6,identity;q=0.3\r\nAccept: */*\r\nUser-Agent: Ruby\r\n\
                  Content-Type: application/json; charset=utf-8\r\nHost: localhost:8000",
                 encoded(b"-_.!~*'();/?:@&=+$,[]"),
                 "",
             ),
-            Habits::Cpp => (
+            ClientFlavor::Cpp => (
                 "Host: localhost\r\nContent-Type: application/json-rpc\r\nConnection: keep-alive",
                 text,
                 "\r\n\r\n",
@@ -76,8 +76,8 @@ impl Habits {
 }
 
 /// A client with its one connection.
-pub(crate) struct Player<'a> {
-    habits: Habits,
+pub(crate) struct EmulatedClient<'a> {
+    habits: ClientFlavor,
     /// The nodes that it connects to, round-robin.
     nodes: &'a [SocketAddr],
     connection: Option<TcpStream>,
@@ -85,9 +85,9 @@ pub(crate) struct Player<'a> {
     log: String,
 }
 
-impl Player<'_> {
-    pub(crate) fn new(habits: Habits, nodes: &[SocketAddr]) -> Player<'_> {
-        Player { habits, nodes, connection: None, opened: 0, log: String::new() }
+impl EmulatedClient<'_> {
+    pub(crate) fn new(habits: ClientFlavor, nodes: &[SocketAddr]) -> EmulatedClient<'_> {
+        EmulatedClient { habits, nodes, connection: None, opened: 0, log: String::new() }
     }
 
     fn connection(&mut self) -> Res<&mut TcpStream> {
@@ -109,13 +109,15 @@ impl Player<'_> {
         stream.write_all(&request).map_err(|e| format!("{method}{params}: {e}"))?;
         let head = read_until(stream, b"\r\n\r\n")?;
         let body = match length(&head) {
-            Some(n) if habits != Habits::Cpp => read_bytes(stream, n)?,
+            Some(n) if habits != ClientFlavor::Cpp => read_bytes(stream, n)?,
             _ => read_until(stream, b"\n")?,
         };
         let result = body
             .strip_prefix("{\"result\":")
             .and_then(|b| b.strip_suffix(",\"id\":0,\"jsonrpc\":\"2.0\"}\n"))
-            .filter(|r| head.starts_with("HTTP/1.1 200 ") && (habits != Habits::Cpp || r.starts_with('{')));
+            .filter(|r| {
+                head.starts_with("HTTP/1.1 200 ") && (habits != ClientFlavor::Cpp || r.starts_with('{'))
+            });
         result.map(str::to_owned).ok_or_else(|| format!("{method}{params} was answered {head}{body}"))
     }
 
@@ -184,7 +186,7 @@ pub(crate) fn play(nodes: &[SocketAddr]) -> Res<usize> {
     static RUNS: AtomicUsize = AtomicUsize::new(0);
     let run = RUNS.fetch_add(1, Ordering::Relaxed);
     let mut played = 0;
-    for (name, habits) in Habits::ALL {
+    for (name, habits) in ClientFlavor::ALL {
         let text = CASES.replace('~', &format!("{name}-{run}-"));
         for case in text.split("\n## ").skip(1) {
             let (title, steps) = case.split_once('\n').unwrap_or((case, ""));
@@ -192,7 +194,7 @@ pub(crate) fn play(nodes: &[SocketAddr]) -> Res<usize> {
             if !who.split(' ').any(|w| w == name) {
                 continue;
             }
-            let mut player = Player::new(habits, nodes);
+            let mut player = EmulatedClient::new(habits, nodes);
             let mut lines = steps.lines();
             while let Some(line) = lines.next() {
                 if !line.is_empty() {
@@ -201,8 +203,8 @@ pub(crate) fn play(nodes: &[SocketAddr]) -> Res<usize> {
             }
             played += 1;
         }
-        if habits != Habits::Cpp {
-            Player::new(habits, nodes).too_large().map_err(|e| format!("{name}: {e}"))?;
+        if habits != ClientFlavor::Cpp {
+            EmulatedClient::new(habits, nodes).too_large().map_err(|e| format!("{name}: {e}"))?;
         }
     }
     Ok(played)

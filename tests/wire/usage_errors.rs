@@ -11,12 +11,14 @@ use std::time::Duration;
 use tonic::Code;
 
 /// A node that cannot start reports it within this time.
-const SAYS_SO_WITHIN: Duration = Duration::from_secs(20);
+const REPORTS_WITHIN: Duration = Duration::from_secs(20);
 
 fn fails_with(mut node: Node, code: i32, words: &[&str]) -> Res<()> {
-    let (status, _) = node.wait_exit(SAYS_SO_WITHIN)?;
+    let (status, _) = node.wait_exit(REPORTS_WITHIN)?;
     let said = node.log();
-    ensure(status.code() == Some(code), || format!("it ended with {status}, not {code}; its output:\n{said}"))?;
+    ensure(status.code() == Some(code), || {
+        format!("it ended with {status}, not {code}; its output:\n{said}")
+    })?;
     mentions(&said, words)
 }
 
@@ -29,7 +31,7 @@ fn mentions(said: &str, words: &[&str]) -> Res<()> {
 
 /// The node may keep retrying or exit with 6 or 11, but it must log the cause and not become ready.
 fn cannot_join(mut node: Node, words: &[&str]) -> Res<()> {
-    until("it says why it cannot join", SAYS_SO_WITHIN, || mentions(&node.log(), words))?;
+    until("it says why it cannot join", REPORTS_WITHIN, || mentions(&node.log(), words))?;
     match node.ended() {
         None => {
             let answer = http::get(node.client_addr(), "/readyz");
@@ -83,11 +85,11 @@ pub(crate) fn other_replication_factor() -> Res<()> {
     let (ip, join) = (loopback(3).to_string(), loopback(2).to_string());
     let args = ["--listen", &ip, "--join", &join, "--replication-factor", "5"];
     let mut node = Node::start_with(loopback(3), &args, &[])?;
-    let (status, _) = node.wait_exit(SAYS_SO_WITHIN)?;
+    let (status, _) = node.wait_exit(REPORTS_WITHIN)?;
     let said = node.log();
     ensure(matches!(status.code(), Some(11 | 12)), || format!("it ended with {status}:\n{said}"))?;
     mentions(&said, &["3", "5", "replication"])?;
-    nodes[0].wait_members(1, SAYS_SO_WITHIN)
+    nodes[0].wait_members(1, REPORTS_WITHIN)
 }
 
 pub(crate) fn key_too_long() -> Res<()> {
@@ -118,7 +120,7 @@ pub(crate) fn value_too_long() -> Res<()> {
 /// Split brain: when two rings with data meet, both report it and both keep their data.
 pub(crate) fn two_rings_with_data() -> Res<()> {
     let put =
-        |node: &Node, value| until("a write", SAYS_SO_WITHIN, || cli::put(&node.endpoint(), "whose", value));
+        |node: &Node, value| until("a write", REPORTS_WITHIN, || cli::put(&node.endpoint(), "whose", value));
     let other = Node::start(loopback(4), loopback(4))?;
     put(&other, "other")?;
     let (ip, join) = (loopback(2).to_string(), format!("{},{}", loopback(2), loopback(4)));
@@ -129,11 +131,11 @@ pub(crate) fn two_rings_with_data() -> Res<()> {
     put(&one, "one")?;
     other.signal("CONT")?;
     for (node, value) in [(&other, "other"), (&one, "one")] {
-        until("it tells of the other ring", SAYS_SO_WITHIN, || {
+        until("it tells of the other ring", REPORTS_WITHIN, || {
             let status = grpc::status(&node.endpoint())?;
             ensure(!status.foreign_ring.is_empty(), || format!("{}: {status:?}", node.ip()))
         })?;
-        let read = until("a read", SAYS_SO_WITHIN, || cli::get(&node.endpoint(), "whose"))?;
+        let read = until("a read", REPORTS_WITHIN, || cli::get(&node.endpoint(), "whose"))?;
         ensure(read == value, || format!("{} gives {read:?}", node.ip()))?;
     }
     dissolves(&one, &other)
@@ -158,7 +160,7 @@ fn dissolves(lives: &Node, goes: &Node) -> Res<()> {
     mentions(&refused.stderr, &["KV-NODE-006", &ring, &lives_on])?;
     let done = cli::run(&["dissolve", &ring, "--endpoint", &goes.endpoint(), "--yes"])?;
     ensure(done.code == Some(0), || format!("dissolve ended with {:?}: {}", done.code, done.stderr))?;
-    until("its node is a member of the other ring", SAYS_SO_WITHIN, || {
+    until("its node is a member of the other ring", REPORTS_WITHIN, || {
         let read = cli::get(&goes.endpoint(), "whose")?;
         ensure(read == "one", || format!("it gives {read:?}"))
     })?;

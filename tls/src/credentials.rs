@@ -67,20 +67,20 @@ impl Credentials {
 
     /// Checks that peers will accept this process's certificate as a node's.
     pub fn check_node(&self) -> Result<(), Error> {
-        let Some((key, _)) = &self.own else { return self.shown().map(|_| ()) };
-        let (first, between) =
+        let Some((key, _)) = &self.own else { return self.cert_resolver().map(|_| ()) };
+        let (first, intermediates) =
             key.cert.split_first().ok_or_else(|| other("the certificate chain is empty"))?;
         let verifier = NodeVerifier::new(&self.roots, provider());
-        let checked = verifier.check(first, between, UnixTime::now());
-        checked.map_err(|e| diagnose(&e, first, between, &self.trusted, "the certificate of this node"))
+        let checked = verifier.check(first, intermediates, UnixTime::now());
+        checked.map_err(|e| diagnose(&e, first, intermediates, &self.trusted, "the certificate of this node"))
     }
 
-    fn shown(&self) -> Result<Arc<SingleCertAndKey>, Error> {
+    fn cert_resolver(&self) -> Result<Arc<SingleCertAndKey>, Error> {
         let own = self.own.as_ref().map(|(key, _)| Arc::new(SingleCertAndKey::from(Arc::clone(key))));
         own.ok_or(Error::Incomplete { given: "a CA certificate", missing: "a certificate and its key" })
     }
 
-    fn connecting(
+    fn client_config(
         &self,
         verifier: Arc<dyn ServerCertVerifier>,
         versions: Versions,
@@ -90,7 +90,7 @@ impl Credentials {
         let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(versions);
         let builder = builder.map_err(other)?.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &self.own {
-            Some(_) => builder.with_client_cert_resolver(self.shown()?),
+            Some(_) => builder.with_client_cert_resolver(self.cert_resolver()?),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
@@ -98,7 +98,7 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    fn accepting(
+    fn server_config(
         &self,
         verifier: Arc<dyn ClientCertVerifier>,
         versions: Versions,
@@ -107,7 +107,7 @@ impl Credentials {
         let verifier = Arc::new(Diagnosing { verifier, trusted: Arc::clone(&self.trusted) });
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
         let builder = builder.map_err(other)?.with_client_cert_verifier(verifier);
-        let mut config = builder.with_cert_resolver(self.shown()?);
+        let mut config = builder.with_cert_resolver(self.cert_resolver()?);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.alpn_protocols = protocols.iter().map(|p| p.as_bytes().to_vec()).collect();
@@ -116,25 +116,25 @@ impl Credentials {
 
     /// A client configuration that verifies the server's host name. `protocols` are offered through ALPN.
     pub fn to_server(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
-        let usual = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
-        let usual = usual.build().map_err(other)?;
-        self.connecting(usual, CLIENT_VERSIONS, protocols)
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
+        let verifier = verifier.build().map_err(other)?;
+        self.client_config(verifier, CLIENT_VERSIONS, protocols)
     }
 
     /// A client configuration that accepts any node's certificate, without verifying the host name.
     pub fn to_node(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
-        self.connecting(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, protocols)
+        self.client_config(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, protocols)
     }
 
     /// The server configuration for clients, whose certificates are optional or required.
     pub fn for_clients(&self, is_certificate_required: bool) -> Result<Arc<ServerConfig>, Error> {
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let verifier = if is_certificate_required { verifier } else { verifier.allow_unauthenticated() };
-        self.accepting(verifier.build().map_err(other)?, CLIENT_VERSIONS, &["h2", "http/1.1", "http/1.0"])
+        self.server_config(verifier.build().map_err(other)?, CLIENT_VERSIONS, &["h2", "http/1.1", "http/1.0"])
     }
 
     /// The server configuration for peers, which must present a node's certificate.
     pub fn for_nodes(&self) -> Result<Arc<ServerConfig>, Error> {
-        self.accepting(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, &[])
+        self.server_config(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, &[])
     }
 }

@@ -3,7 +3,7 @@
 //! rustls derives the alert for the other side from the verifier's error, and that error has no room for names. So the verifier
 //! returns its error unchanged, and leaves the diagnosis with the task that runs the handshake.
 
-use crate::error::of_rustls;
+use crate::error::from_rustls;
 use crate::{Certificate, Error};
 use core::cell::Cell;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -35,7 +35,7 @@ pub(crate) fn diagnose(
     owner: &str,
 ) -> Error {
     let (rustls::Error::InvalidCertificate(cause), Ok(leaf)) = (e, Certificate::read(end_entity)) else {
-        return of_rustls(e, || None, owner);
+        return from_rustls(e, || None, owner);
     };
     let whose = format!("{owner}, which is for {},", leaf.names_text());
     if let Some(defect) = leaf.defect(&whose) {
@@ -52,9 +52,9 @@ pub(crate) fn diagnose(
         return Error::UnknownAuthority { whose, issuer, trusted: trusted.join("\", \"") };
     }
     if *cause == CertificateError::BadSignature {
-        return Error::OtherAuthorityKey { whose, issuer };
+        return Error::AuthorityKeyMismatch { whose, issuer };
     }
-    let mut error = of_rustls(e, || None, &whose);
+    let mut error = from_rustls(e, || None, &whose);
     let intermediate = |is_it: &dyn Fn(&Certificate) -> bool| {
         let found = intermediates.iter().find(|c| !is_it(&leaf) && is_it(c));
         found.map(|c| format!("the intermediate CA \"{}\" of {whose}", c.subject))

@@ -45,7 +45,7 @@ pub enum Error {
         "the key in {} does not match the certificate in {}, which is for {names}",
         key.display(), certificate.display()
     )]
-    OtherKey {
+    KeyMismatch {
         /// The certificate's file.
         certificate: PathBuf,
         /// The key's file.
@@ -112,7 +112,7 @@ pub enum Error {
     },
     /// The server's certificate does not match the host name.
     #[error("host name mismatch: the endpoint is {expected}, but its certificate is for {presented}")]
-    OtherName {
+    NameMismatch {
         /// The name in the endpoint.
         expected: String,
         /// The names in the certificate.
@@ -132,7 +132,7 @@ pub enum Error {
     #[error(
         "{whose} was issued by a CA named \"{issuer}\", but the trusted CA of that name has a different key"
     )]
-    OtherAuthorityKey {
+    AuthorityKeyMismatch {
         /// Names the certificate.
         whose: String,
         /// The name that both CAs have.
@@ -149,7 +149,7 @@ pub enum Error {
     NoCertificate,
     /// A client certificate was used where a node's is required.
     #[error("{whose} lacks the extended key usage serverAuth: a client certificate cannot identify a node")]
-    OfClient {
+    NotForNodes {
         /// Names the certificate.
         whose: String,
     },
@@ -183,16 +183,16 @@ impl Error {
         match self {
             Error::Expired { .. } => "KV-TLS-001",
             Error::NotYetValid { .. } | Error::ClockSkew { .. } => "KV-TLS-002",
-            Error::OtherName { .. } => "KV-TLS-003",
-            Error::OtherKey { .. } => "KV-TLS-004",
-            Error::UnknownAuthority { .. } | Error::OtherAuthorityKey { .. } => "KV-TLS-005",
+            Error::NameMismatch { .. } => "KV-TLS-003",
+            Error::KeyMismatch { .. } => "KV-TLS-004",
+            Error::UnknownAuthority { .. } | Error::AuthorityKeyMismatch { .. } => "KV-TLS-005",
             Error::NoTls => "KV-TLS-006",
             Error::OnlyTls => "KV-TLS-007",
             Error::CertificateRequired
             | Error::NoCertificate
             | Error::NotForClients { .. }
             | Error::Refused { .. }
-            | Error::OfClient { .. } => "KV-TLS-008",
+            | Error::NotForNodes { .. } => "KV-TLS-008",
             Error::Unreadable { .. }
             | Error::Missing { .. }
             | Error::Incomplete { .. }
@@ -209,15 +209,17 @@ impl Error {
             Error::Expired { .. } => {
                 "renew it, for example with 'kvnode certs', or correct the clock; a node reloads its files automatically"
             }
-            Error::NotYetValid { .. } => "correct the clock, here or on the machine that issued the certificate",
-            Error::OtherName { .. } => {
+            Error::NotYetValid { .. } => {
+                "correct the clock, here or on the machine that issued the certificate"
+            }
+            Error::NameMismatch { .. } => {
                 "connect by one of the certificate's names, or issue one that includes this name: 'kvnode certs node NAME...'"
             }
-            Error::OtherKey { .. } => {
+            Error::KeyMismatch { .. } => {
                 "pass a matching certificate and key with --cert-file and --key-file"
             }
             Error::UnknownAuthority { .. } => TRUST_FIX,
-            Error::OtherAuthorityKey { .. } => SAME_NAME_FIX,
+            Error::AuthorityKeyMismatch { .. } => SAME_NAME_FIX,
             Error::ClockSkew { .. } => {
                 "correct the clock of one side; if both are right, renew the intermediate CA certificate"
             }
@@ -234,7 +236,7 @@ impl Error {
             Error::CertificateRequired => {
                 "pass one with --cert-file and --key-file; 'kvnode certs client NAME' issues one"
             }
-            Error::OfClient { .. } => "issue a node certificate: 'kvnode certs node NAME...'",
+            Error::NotForNodes { .. } => "issue a node certificate: 'kvnode certs node NAME...'",
             Error::Refused { fix, .. } | Error::Unsupported { fix, .. } => fix,
             Error::Unreadable { .. } | Error::Missing { .. } | Error::Malformed(_) => {
                 "pass a readable PEM file; 'kvnode certs' creates certificates and keys"
@@ -253,17 +255,21 @@ impl Error {
 /// `theirs` is how messages refer to the other side's certificate.
 pub fn explain(e: &io::Error, own: impl FnOnce() -> Option<Certificate>, theirs: &str) -> Option<Error> {
     let e = e.get_ref()?;
-    if let Some(told) = e.downcast_ref::<Error>() {
-        return Some(told.clone());
+    if let Some(error) = e.downcast_ref::<Error>() {
+        return Some(error.clone());
     }
-    Some(of_rustls(e.downcast_ref::<rustls::Error>()?, own, theirs))
+    Some(from_rustls(e.downcast_ref::<rustls::Error>()?, own, theirs))
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "an enum of another crate, which may grow")]
-pub(crate) fn of_rustls(e: &rustls::Error, own: impl FnOnce() -> Option<Certificate>, theirs: &str) -> Error {
+pub(crate) fn from_rustls(
+    e: &rustls::Error,
+    own: impl FnOnce() -> Option<Certificate>,
+    theirs: &str,
+) -> Error {
     match e {
-        rustls::Error::InvalidCertificate(e) => of_certificate(e, theirs),
-        rustls::Error::AlertReceived(alert) => of_alert(*alert, own().as_ref()),
+        rustls::Error::InvalidCertificate(e) => from_certificate_error(e, theirs),
+        rustls::Error::AlertReceived(alert) => from_alert(*alert, own().as_ref()),
         rustls::Error::InvalidMessage(_) => Error::NoTls,
         rustls::Error::NoCertificatesPresented => Error::NoCertificate,
         rustls::Error::PeerIncompatible(why) => {
@@ -277,7 +283,7 @@ pub(crate) fn of_rustls(e: &rustls::Error, own: impl FnOnce() -> Option<Certific
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "an enum of another crate, which may grow")]
-fn of_certificate(e: &CertificateError, theirs: &str) -> Error {
+fn from_certificate_error(e: &CertificateError, theirs: &str) -> Error {
     let seconds = |t: &rustls::pki_types::UnixTime| i64::try_from(t.as_secs()).unwrap_or(i64::MAX);
     let whose = theirs.to_owned();
     match e {
@@ -288,18 +294,18 @@ fn of_certificate(e: &CertificateError, theirs: &str) -> Error {
             Error::NotYetValid { whose, not_before: seconds(not_before), now: seconds(time) }
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            let names: Vec<String> = presented.iter().map(|n| bare(n)).collect();
+            let names: Vec<String> = presented.iter().map(|n| strip_name_type(n)).collect();
             let presented = match names.is_empty() {
                 true => "no host: it has no subjectAltName, and the common name does not count".to_owned(),
                 false => list(&names),
             };
-            Error::OtherName { expected: expected.to_str().into_owned(), presented }
+            Error::NameMismatch { expected: expected.to_str().into_owned(), presented }
         }
         CertificateError::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {
             Error::NotForClients { whose }
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            Error::OfClient { whose }
+            Error::NotForNodes { whose }
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Error::Unsupported {
@@ -312,13 +318,13 @@ fn of_certificate(e: &CertificateError, theirs: &str) -> Error {
 }
 
 /// Strips the type from a name that rustls formats as `DnsName("node1")`.
-fn bare(name: &str) -> String {
+fn strip_name_type(name: &str) -> String {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"').to_owned()
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "an enum of another crate, which may grow")]
-fn of_alert(alert: AlertDescription, own: Option<&Certificate>) -> Error {
+fn from_alert(alert: AlertDescription, own: Option<&Certificate>) -> Error {
     let is_of_certificate = [
         AlertDescription::BadCertificate,
         AlertDescription::UnsupportedCertificate,
@@ -352,7 +358,7 @@ fn of_alert(alert: AlertDescription, own: Option<&Certificate>) -> Error {
             return Error::ClockSkew { whose, not_before, not_after, now };
         }
         AlertDescription::UnsupportedCertificate if !own.is_client => return Error::NotForClients { whose },
-        AlertDescription::UnsupportedCertificate if !own.is_node => return Error::OfClient { whose },
+        AlertDescription::UnsupportedCertificate if !own.is_node => return Error::NotForNodes { whose },
         AlertDescription::UnknownCA => {
             (format!("it does not trust the issuer \"{}\"", own.issuer), TRUST_FIX)
         }

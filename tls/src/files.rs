@@ -82,7 +82,7 @@ impl Files {
                         return Error::UnsupportedKey { path: key.clone() };
                     }
                     let (certificate, key) = (certificate.clone(), key.clone());
-                    Error::OtherKey { certificate, key, names: facts.names_text() }
+                    Error::KeyMismatch { certificate, key, names: facts.names_text() }
                 })?;
                 Some((signer, facts))
             }

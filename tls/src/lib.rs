@@ -18,4 +18,4 @@ pub use credentials::Credentials;
 pub use error::{Error, explain};
 pub use files::{Contents, Files};
 pub use rustls::{ClientConfig, Connection, ServerConfig};
-pub use stream::{FIRST_BYTE, Stream, accept, connect, is_plain, speaks_tls};
+pub use stream::{FIRST_BYTE, MaybeTlsStream, accept, connect, is_plain, speaks_tls};

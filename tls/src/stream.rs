@@ -23,17 +23,17 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// A connection with or without TLS.
 #[derive(Debug)]
-pub enum Stream {
+pub enum MaybeTlsStream {
     /// Plain TCP.
     Plain(TcpStream),
     /// With TLS.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl Stream {
+impl MaybeTlsStream {
     /// The verified certificate of the other side, if it presented one.
-    pub fn peer(&self) -> Option<Certificate> {
-        let Stream::Tls(stream) = self else { return None };
+    pub fn peer_certificate(&self) -> Option<Certificate> {
+        let MaybeTlsStream::Tls(stream) = self else { return None };
         let first = stream.get_ref().1.peer_certificates()?.first()?;
         Certificate::read(first).ok()
     }
@@ -41,8 +41,8 @@ impl Stream {
     /// The underlying socket.
     pub fn socket(&self) -> &TcpStream {
         match self {
-            Stream::Plain(socket) => socket,
-            Stream::Tls(stream) => stream.get_ref().0,
+            MaybeTlsStream::Plain(socket) => socket,
+            MaybeTlsStream::Tls(stream) => stream.get_ref().0,
         }
     }
 
@@ -50,8 +50,8 @@ impl Stream {
     /// data.
     pub fn poll_eof(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let available = match self {
-            Stream::Plain(socket) => socket.poll_peek(context, &mut ReadBuf::new(&mut [0])),
-            Stream::Tls(stream) => Pin::new(&mut **stream).poll_fill_buf(context).map_ok(<[u8]>::len),
+            MaybeTlsStream::Plain(socket) => socket.poll_peek(context, &mut ReadBuf::new(&mut [0])),
+            MaybeTlsStream::Tls(stream) => Pin::new(&mut **stream).poll_fill_buf(context).map_ok(<[u8]>::len),
         };
         if matches!(available, Poll::Ready(Ok(0) | Err(_))) { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -59,8 +59,8 @@ impl Stream {
     /// Splits the stream into its socket and its TLS session state.
     pub fn into_parts(self) -> (TcpStream, Option<Connection>) {
         match self {
-            Stream::Plain(socket) => (socket, None),
-            Stream::Tls(stream) => match *stream {
+            MaybeTlsStream::Plain(socket) => (socket, None),
+            MaybeTlsStream::Tls(stream) => match *stream {
                 TlsStream::Client(stream) => {
                     let (socket, session) = stream.into_inner();
                     (socket, Some(session.into()))
@@ -81,18 +81,19 @@ pub async fn speaks_tls(socket: &TcpStream) -> io::Result<bool> {
 }
 
 /// Performs the client handshake, with `host` as the server name.
-pub async fn connect(config: Arc<ClientConfig>, host: &str, socket: TcpStream) -> io::Result<Stream> {
-    let name = ServerName::try_from(host.to_owned())
-        .map_err(|e| io::Error::other(Error::Other(format!("{host} is not a valid host name or IP address: {e}"))))?;
+pub async fn connect(config: Arc<ClientConfig>, host: &str, socket: TcpStream) -> io::Result<MaybeTlsStream> {
+    let name = ServerName::try_from(host.to_owned()).map_err(|e| {
+        io::Error::other(Error::Other(format!("{host} is not a valid host name or IP address: {e}")))
+    })?;
     let (connected, diagnosis) = diagnosed(TlsConnector::from(config).connect(name, socket)).await;
-    connected.map(|stream| Stream::Tls(Box::new(stream.into()))).map_err(|e| diagnosis.unwrap_or(e))
+    connected.map(|stream| MaybeTlsStream::Tls(Box::new(stream.into()))).map_err(|e| diagnosis.unwrap_or(e))
 }
 
 /// Performs the server handshake. On failure, it lets the client read the alert before closing.
-pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Stream> {
+pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<MaybeTlsStream> {
     let (accepted, diagnosis) = diagnosed(TlsAcceptor::from(config).accept(socket).into_fallible()).await;
     match accepted {
-        Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+        Ok(stream) => Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
         Err((e, mut socket)) => {
             // Closing a socket with unread data sends a reset, which would discard the alert.
             let _ = socket.shutdown().await;
@@ -113,28 +114,28 @@ pub fn is_plain(e: &io::Error) -> bool {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(s) => Pin::new(s).poll_read(context, buffer),
-            Stream::Tls(s) => Pin::new(s).poll_read(context, buffer),
+            MaybeTlsStream::Plain(s) => Pin::new(s).poll_read(context, buffer),
+            MaybeTlsStream::Tls(s) => Pin::new(s).poll_read(context, buffer),
         }
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match &mut *self {
-            Stream::Plain(s) => Pin::new(s).poll_write(context, bytes),
-            Stream::Tls(s) => Pin::new(s).poll_write(context, bytes),
+            MaybeTlsStream::Plain(s) => Pin::new(s).poll_write(context, bytes),
+            MaybeTlsStream::Tls(s) => Pin::new(s).poll_write(context, bytes),
         }
     }
 
@@ -144,29 +145,29 @@ impl AsyncWrite for Stream {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match &mut *self {
-            Stream::Plain(s) => Pin::new(s).poll_write_vectored(context, parts),
-            Stream::Tls(s) => Pin::new(s).poll_write_vectored(context, parts),
+            MaybeTlsStream::Plain(s) => Pin::new(s).poll_write_vectored(context, parts),
+            MaybeTlsStream::Tls(s) => Pin::new(s).poll_write_vectored(context, parts),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Stream::Plain(s) => s.is_write_vectored(),
-            Stream::Tls(s) => s.is_write_vectored(),
+            MaybeTlsStream::Plain(s) => s.is_write_vectored(),
+            MaybeTlsStream::Tls(s) => s.is_write_vectored(),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(s) => Pin::new(s).poll_flush(context),
-            Stream::Tls(s) => Pin::new(s).poll_flush(context),
+            MaybeTlsStream::Plain(s) => Pin::new(s).poll_flush(context),
+            MaybeTlsStream::Tls(s) => Pin::new(s).poll_flush(context),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(s) => Pin::new(s).poll_shutdown(context),
-            Stream::Tls(s) => Pin::new(s).poll_shutdown(context),
+            MaybeTlsStream::Plain(s) => Pin::new(s).poll_shutdown(context),
+            MaybeTlsStream::Tls(s) => Pin::new(s).poll_shutdown(context),
         }
     }
 }

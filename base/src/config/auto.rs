@@ -9,25 +9,25 @@ use core::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 /// Addresses reserved for documentation. They follow the default route, and nothing is ever sent to them.
-const OUTSIDE: [IpAddr; 2] =
+const ROUTE_PROBE_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// A local address that was selected automatically as the peer address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Picked {
+pub struct AutoAddress {
     /// The address.
     pub ip: IpAddr,
     /// Why it was selected.
-    pub why: Why,
+    pub reason: AddressReason,
 }
 
 /// Why an address was selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum AddressReason {
     /// It is the source address of the route to this join address.
     TowardsHost(SocketAddr),
     /// The hostname maps to it, and the default route uses another address that peers may be unable to reach.
-    OwnName {
+    Hostname {
         /// The source address of the default route.
         instead_of: IpAddr,
     },
@@ -37,52 +37,57 @@ pub enum Why {
     NoRoute,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for AddressReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::TowardsHost(host) => write!(f, "it routes to the join address {host}"),
-            Why::OwnName { instead_of } => {
+            AddressReason::TowardsHost(host) => write!(f, "it routes to the join address {host}"),
+            AddressReason::Hostname { instead_of } => {
                 write!(f, "/etc/hosts maps this machine's hostname to it; {instead_of} is only for egress")
             }
-            Why::DefaultRoute => write!(f, "it is the source address of the default route"),
-            Why::NoRoute => write!(f, "only loopback has a route"),
+            AddressReason::DefaultRoute => write!(f, "it is the source address of the default route"),
+            AddressReason::NoRoute => write!(f, "only loopback has a route"),
         }
     }
 }
 
-impl Picked {
+impl AutoAddress {
     /// Selects the address for a node that joins through `host`. Fails if there is no route to it.
-    pub fn towards(host: SocketAddr) -> std::io::Result<Picked> {
+    pub fn towards(host: SocketAddr) -> std::io::Result<AutoAddress> {
         let source = source_towards(host)?;
-        Ok(pick(source, Why::TowardsHost(host), default_source(), &named()))
+        Ok(pick(source, AddressReason::TowardsHost(host), default_source(), &hostname_addresses()))
     }
 
     /// Selects the address for a node without a usable join address.
-    pub fn alone() -> Picked {
+    pub fn without_seed() -> AutoAddress {
         match default_source() {
-            Some(source) => pick(source, Why::DefaultRoute, Some(source), &named()),
-            None => match named().first() {
-                Some(ip) => Picked { ip: *ip, why: Why::OwnName { instead_of: Ipv4Addr::LOCALHOST.into() } },
-                None => Picked { ip: Ipv4Addr::LOCALHOST.into(), why: Why::NoRoute },
+            Some(source) => pick(source, AddressReason::DefaultRoute, Some(source), &hostname_addresses()),
+            None => match hostname_addresses().first() {
+                Some(ip) => AutoAddress {
+                    ip: *ip,
+                    reason: AddressReason::Hostname { instead_of: Ipv4Addr::LOCALHOST.into() },
+                },
+                None => AutoAddress { ip: Ipv4Addr::LOCALHOST.into(), reason: AddressReason::NoRoute },
             },
         }
     }
 }
 
 /// Returns `source`, unless it belongs to the default route and the hostname maps to another network.
-fn pick(source: IpAddr, why: Why, default: Option<IpAddr>, named: &[IpAddr]) -> Picked {
+fn pick(source: IpAddr, why: AddressReason, default: Option<IpAddr>, named: &[IpAddr]) -> AutoAddress {
     let is_way_out = default == Some(source);
     // A join address behind the default route is evidence for that address. Having no join address is not.
-    let may_stay = named.contains(&source) && why != Why::DefaultRoute;
+    let may_stay = named.contains(&source) && why != AddressReason::DefaultRoute;
     let other = named.iter().find(|ip| **ip != source && ip.is_ipv4() == source.is_ipv4());
     match other {
-        Some(ip) if is_way_out && !may_stay => Picked { ip: *ip, why: Why::OwnName { instead_of: source } },
-        _ => Picked { ip: source, why },
+        Some(ip) if is_way_out && !may_stay => {
+            AutoAddress { ip: *ip, reason: AddressReason::Hostname { instead_of: source } }
+        }
+        _ => AutoAddress { ip: source, reason: why },
     }
 }
 
 /// The local addresses that `/etc/hosts` lists for this machine's hostname.
-fn named() -> Vec<IpAddr> {
+fn hostname_addresses() -> Vec<IpAddr> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let mut ips = addresses_of(read("/proc/sys/kernel/hostname").trim(), &read("/etc/hosts"));
     ips.retain(|ip| UdpSocket::bind((*ip, 0)).is_ok());
@@ -100,20 +105,21 @@ fn addresses_of(name: &str, hosts: &str) -> Vec<IpAddr> {
 }
 
 fn default_source() -> Option<IpAddr> {
-    OUTSIDE.into_iter().find_map(|ip| source_towards(SocketAddr::new(ip, 9)).ok())
+    ROUTE_PROBE_ADDRESSES.into_iter().find_map(|ip| source_towards(SocketAddr::new(ip, 9)).ok())
 }
 
 impl Settings {
     /// The peer address. For `auto`, it is the source address towards the first join address that resolves, or
     /// else [`AutoAddress::without_seed`]. Every call selects it again, and may block on name resolution.
-    pub fn overlay_addr(&self) -> SocketAddr {
+    pub fn peer_addr(&self) -> SocketAddr {
         let port = match self.listen {
             Listen::Addr(a) => return a,
             Listen::Auto { port } => port,
         };
         let mut known =
             self.join.iter().filter_map(|h| (h.host.as_str(), h.port).to_socket_addrs().ok()).flatten();
-        let picked = known.find_map(|h| Picked::towards(h).ok()).unwrap_or_else(Picked::alone);
+        let picked =
+            known.find_map(|h| AutoAddress::towards(h).ok()).unwrap_or_else(AutoAddress::without_seed);
         SocketAddr::new(picked.ip, port)
     }
 
@@ -123,8 +129,8 @@ impl Settings {
     }
 
     /// The address at which a local client reaches this node. May block on name resolution.
-    pub fn client_addr_here(&self) -> SocketAddr {
-        reachable(self.http_listen.unwrap_or_else(|| self.client_addr(self.overlay_addr())))
+    pub fn local_client_addr(&self) -> SocketAddr {
+        reachable(self.http_listen.unwrap_or_else(|| self.client_addr(self.peer_addr())))
     }
 }
 
@@ -154,12 +160,12 @@ mod tests {
     const WAY_OUT: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 18, 0, 3));
     const BRIDGE: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 19, 0, 2));
 
-    fn host(last: u8) -> Why {
-        Why::TowardsHost(SocketAddr::from(([10, 0, 1, last], 14195)))
+    fn host(last: u8) -> AddressReason {
+        AddressReason::TowardsHost(SocketAddr::from(([10, 0, 1, last], 14195)))
     }
 
     #[test]
-    fn a_node_is_reached_here_where_it_listens() {
+    fn wildcard_addresses_are_reached_through_loopback() {
         for (bound, here) in [
             ("0.0.0.0:8000", "127.0.0.1:8000"),
             ("[::]:8000", "127.0.0.1:8000"),
@@ -181,19 +187,22 @@ mod tests {
     #[test]
     fn a_container_is_reached_in_the_network_that_was_chosen() {
         // Attached to an overlay network, while the default route uses another network.
-        assert_eq!(pick(WAY_OUT, Why::DefaultRoute, Some(WAY_OUT), &[OVERLAY]).ip, OVERLAY);
+        assert_eq!(pick(WAY_OUT, AddressReason::DefaultRoute, Some(WAY_OUT), &[OVERLAY]).ip, OVERLAY);
         assert_eq!(pick(WAY_OUT, host(3), Some(WAY_OUT), &[OVERLAY]).ip, OVERLAY);
-        assert_eq!(pick(OVERLAY, host(3), Some(WAY_OUT), &[OVERLAY]), Picked { ip: OVERLAY, why: host(3) });
+        assert_eq!(
+            pick(OVERLAY, host(3), Some(WAY_OUT), &[OVERLAY]),
+            AutoAddress { ip: OVERLAY, reason: host(3) }
+        );
         // Also attached to a host bridge, which then has the default route.
-        assert_eq!(pick(BRIDGE, Why::DefaultRoute, Some(BRIDGE), &[BRIDGE, OVERLAY]).ip, OVERLAY);
+        assert_eq!(pick(BRIDGE, AddressReason::DefaultRoute, Some(BRIDGE), &[BRIDGE, OVERLAY]).ip, OVERLAY);
         assert_eq!(pick(BRIDGE, host(3), Some(BRIDGE), &[BRIDGE, OVERLAY]).ip, BRIDGE);
     }
 
     #[test]
     fn a_machine_without_a_name_in_its_networks_keeps_the_default_route() {
         for named in [&[][..], &[WAY_OUT]] {
-            let picked = pick(WAY_OUT, Why::DefaultRoute, Some(WAY_OUT), named);
-            assert_eq!(picked, Picked { ip: WAY_OUT, why: Why::DefaultRoute });
+            let picked = pick(WAY_OUT, AddressReason::DefaultRoute, Some(WAY_OUT), named);
+            assert_eq!(picked, AutoAddress { ip: WAY_OUT, reason: AddressReason::DefaultRoute });
         }
     }
 }

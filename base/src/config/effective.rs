@@ -4,7 +4,7 @@ use super::{Layers, SETTINGS, Setting};
 
 /// A setting's effective value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SettingShown {
+pub struct EffectiveSetting {
     /// The setting's name.
     pub name: &'static str,
     /// Its value, as text.
@@ -16,10 +16,10 @@ pub struct SettingShown {
 }
 
 /// Lists every setting, for the dashboard.
-pub fn shown(layers: &Layers) -> Vec<SettingShown> {
+pub fn effective_settings(layers: &Layers) -> Vec<EffectiveSetting> {
     let one = |s: &Setting| {
         let (value, origin) = layers.get(s.name);
-        SettingShown { name: s.name, value: value.to_owned(), origin: origin.to_string(), help: s.help }
+        EffectiveSetting { name: s.name, value: value.to_owned(), origin: origin.to_string(), help: s.help }
     };
     SETTINGS.iter().map(one).collect()
 }

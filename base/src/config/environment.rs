@@ -10,8 +10,8 @@
 //!
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".
 
-use super::{Origin, SETTINGS, SHARED};
-use crate::error::{Report, SETTING_INVALID, VARIABLE_UNKNOWN};
+use super::{Origin, SETTINGS, SHARED_SETTINGS};
+use crate::error::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
 use crate::text::trimmed;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -32,21 +32,23 @@ const IMAGE_VARIABLES: [(&str, &str); 2] =
 /// Prefixes of the `..._PORT` values that platforms inject. A user would write a number there.
 const PLATFORM_VALUES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 /// First or last words of the variables that compose files, packages and service units define for themselves.
-const WORDS_OF_OTHERS: &str = "IMAGE TAG VERSION REGISTRY REPO REPOSITORY DIGEST BUILD COMMIT REVISION RELEASE NAME NAMESPACE \
+const FOREIGN_WORDS: &str = "IMAGE TAG VERSION REGISTRY REPO REPOSITORY DIGEST BUILD COMMIT REVISION RELEASE NAME NAMESPACE \
     CONTAINER POD PROJECT STACK SERVICE NETWORK SUBNET VOLUME HOME DIR PATH BIN BINARY USER GROUP \
     UID GID OPTS OPTIONS ARGS FLAGS ENV ENVIRONMENT PID PIDFILE";
 
 /// Every documented variable.
-fn known() -> impl Iterator<Item = &'static str> {
+fn known_variables() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().flat_map(|s| s.env.iter().copied()).chain(OTHER_VARIABLES.iter().copied())
 }
 
 /// Reads the process environment. A kvnode variable that is not UTF-8 is an error.
-pub fn environment() -> Result<BTreeMap<String, String>, Report> {
+pub fn environment() -> Result<BTreeMap<String, String>, Diagnostic> {
     from_os(std::env::vars_os())
 }
 
-fn from_os(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Result<BTreeMap<String, String>, Report> {
+fn from_os(
+    vars: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<BTreeMap<String, String>, Diagnostic> {
     let mut all = BTreeMap::new();
     for (name, value) in vars {
         let Ok(name) = name.into_string() else { continue };
@@ -54,8 +56,8 @@ fn from_os(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Result<BTree
             Ok(value) => {
                 all.insert(name, value);
             }
-            Err(value) if known().any(|k| k == name) => {
-                return Err(Report::new(
+            Err(value) if known_variables().any(|k| k == name) => {
+                return Err(Diagnostic::new(
                     SETTING_INVALID,
                     format!("the value of {name} is not UTF-8"),
                     format!("its value {value:?} contains an invalid byte"),
@@ -69,18 +71,18 @@ fn from_os(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Result<BTree
 }
 
 /// The trimmed value of a variable, or `None` if it is unset or empty.
-pub fn said<'a>(env: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+pub fn env_value<'a>(env: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
     env.get(name).map(|v| trimmed(v)).filter(|v| !v.is_empty())
 }
 
 /// The container image's default for a setting.
-pub(super) fn of_image(setting: &str, env: &BTreeMap<String, String>) -> Option<(String, Origin)> {
+pub(super) fn image_default(setting: &str, env: &BTreeMap<String, String>) -> Option<(String, Origin)> {
     let (_, name) = IMAGE_VARIABLES.iter().find(|(s, _)| *s == setting)?;
-    said(env, name).map(|v| (v.to_owned(), Origin::Env(name)))
+    env_value(env, name).map(|v| (v.to_owned(), Origin::Env(name)))
 }
 
 /// Whether Kubernetes or Docker injected the variable for a service or linked container.
-fn is_of_platform(name: &str, value: &str) -> bool {
+fn is_platform_variable(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
     // ..._PORT_8000_TCP, ..._PORT_8000_TCP_ADDR and so on.
     let is_of_port = |w: &[&str]| match w {
@@ -101,21 +103,21 @@ fn is_of_platform(name: &str, value: &str) -> bool {
 
 /// Rejects misspelt settings. Returns a warning for each other unknown variable that may have been intended
 /// for kvnode.
-pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Report> {
-    let mut remarks = Vec::new();
+pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Diagnostic> {
+    let mut warnings = Vec::new();
     for (name, value) in env {
         let Some(rest) = name.strip_prefix(PREFIX) else {
-            remarks.extend(unprefixed(name));
+            warnings.extend(unprefixed_typo_warning(name));
             continue;
         };
         let is_of_image = IMAGE_VARIABLES.iter().any(|(_, v)| v == name);
-        if is_of_image || known().any(|k| k == name) || is_of_platform(name, value) {
+        if is_of_image || known_variables().any(|k| k == name) || is_platform_variable(name, value) {
             continue;
         }
         // KVNODE_USER belongs to other software, although it is close to KVNODE_USERS.
-        let is_of_others = WORDS_OF_OTHERS.split(' ').any(|word| word == rest);
-        if !is_of_others && let Some(near) = meant(rest) {
-            return Err(Report::new(
+        let is_of_others = FOREIGN_WORDS.split(' ').any(|word| word == rest);
+        if !is_of_others && let Some(near) = closest_variable(rest) {
+            return Err(Diagnostic::new(
                 VARIABLE_UNKNOWN,
                 format!("unknown environment variable {name}"),
                 "no setting uses this variable",
@@ -126,39 +128,40 @@ pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Re
         if ![words().next(), words().next_back()]
             .into_iter()
             .flatten()
-            .any(|w| WORDS_OF_OTHERS.split(' ').any(|o| o == w))
+            .any(|w| FOREIGN_WORDS.split(' ').any(|o| o == w))
         {
-            remarks.push(format!(
-                "{name} is not a setting and is ignored; 'kvnode --help' lists the variables"
-            ));
+            warnings
+                .push(format!("{name} is not a setting and is ignored; 'kvnode --help' lists the variables"));
         }
     }
-    Ok(remarks)
+    Ok(warnings)
 }
 
 /// Like [`check_variables`], for client commands: a misspelt server variable does not stop them.
-pub fn check_variables_of_commands(env: &BTreeMap<String, String>) -> Result<(), Report> {
-    let is_of_server = |near| SETTINGS.iter().any(|s| s.env.contains(&near) && !SHARED.contains(&s.name));
-    let is_ours =
-        |name: &str| name.strip_prefix(PREFIX).and_then(meant).is_some_and(|near| !is_of_server(near));
+pub fn check_client_variables(env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
+    let is_of_server =
+        |near| SETTINGS.iter().any(|s| s.env.contains(&near) && !SHARED_SETTINGS.contains(&s.name));
+    let is_ours = |name: &str| {
+        name.strip_prefix(PREFIX).and_then(closest_variable).is_some_and(|near| !is_of_server(near))
+    };
     let ours = env.iter().filter(|(name, _)| is_ours(name)).map(|(k, v)| (k.clone(), v.clone())).collect();
     check_variables(&ours).map(drop)
 }
 
 /// `LISTEN_ADDRESS` and `JOIN_IP` have no prefix, so a similar name may belong to another program and only
 /// gets a warning.
-fn unprefixed(name: &str) -> Option<String> {
-    let short = known().filter(|k| !k.starts_with(PREFIX) && *k != "RUST_LOG");
+fn unprefixed_typo_warning(name: &str) -> Option<String> {
+    let short = known_variables().filter(|k| !k.starts_with(PREFIX) && *k != "RUST_LOG");
     let upper = name.to_ascii_uppercase();
     let near = short.filter(|k| *k != name).find(|k| strsim::osa_distance(&upper, k) <= k.len() / 6)?;
     Some(format!("{name} is not a setting and is ignored; did you mean {near}?"))
 }
 
 /// The known variable closest to `rest`, a name without its `KVNODE_` prefix.
-fn meant(rest: &str) -> Option<&'static str> {
+fn closest_variable(rest: &str) -> Option<&'static str> {
     let words = |t: &str| t.split('_').filter(|w| !w.is_empty()).map(str::to_owned).collect::<Vec<_>>();
     let (rest, given) = (rest.to_ascii_uppercase(), words(&rest.to_ascii_uppercase()));
-    let ours = || known().filter_map(|k| Some((k, k.strip_prefix(PREFIX)?)));
+    let ours = || known_variables().filter_map(|k| Some((k, k.strip_prefix(PREFIX)?)));
     let joined = |t: &str| t.replace('_', "");
     let by_letters = ours()
         .map(|(k, own)| (strsim::osa_distance(&joined(&rest), &joined(own)), own.len(), k))
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_services_are_those_of_others_whatever_the_service_is_called() {
+    fn platform_service_variables_are_ignored_for_any_service_name() {
         for name in [
             "KVNODE",
             "KVNODE_CLIENT",
@@ -231,9 +234,9 @@ mod tests {
     }
 
     #[test]
-    fn no_platform_makes_a_variable_of_ours() {
-        for name in known() {
-            assert!(!is_of_platform(name, "tcp://10.96.0.7:8000"), "{name}");
+    fn no_known_variable_is_mistaken_for_a_platform_variable() {
+        for name in known_variables() {
+            assert!(!is_platform_variable(name, "tcp://10.96.0.7:8000"), "{name}");
         }
     }
 
@@ -262,17 +265,17 @@ mod tests {
     }
 
     #[test]
-    fn a_command_minds_its_own_variables_only() {
+    fn client_commands_check_only_client_variables() {
         for of_server in ["KVNODE_HTTP_PORT", "KVNODE_MEMORY", "KVNODE_LISTN"] {
-            assert_eq!(check_variables_of_commands(&one(of_server, "8000")), Ok(()), "{of_server}");
+            assert_eq!(check_client_variables(&one(of_server, "8000")), Ok(()), "{of_server}");
         }
         for own in ["KVNODE_ENDPOINTS", "KVNODE_TIMOUT", "KVNODE_CA_FIL"] {
-            assert!(check_variables_of_commands(&one(own, "8000")).is_err(), "{own}");
+            assert!(check_client_variables(&one(own, "8000")).is_err(), "{own}");
         }
     }
 
     #[test]
-    fn what_is_close_to_no_setting_keeps_nobody_from_starting() {
+    fn unrelated_variables_do_not_prevent_startup() {
         for of_others in
             ["IMAGE", "TAG", "IMAGE_TAG", "VERSION", "HOME", "OPTS", "USER", "RELEASE", "POD_NAME", "PORT"]
         {
@@ -282,19 +285,19 @@ mod tests {
                 "{of_others}"
             );
         }
-        let remarks = check_variables(&one("KVNODE_BACKUP_BUCKET", "s3://x")).expect("starts");
-        assert!(remarks.len() == 1 && remarks[0].contains("KVNODE_BACKUP_BUCKET"), "{remarks:?}");
+        let warnings = check_variables(&one("KVNODE_BACKUP_BUCKET", "s3://x")).expect("starts");
+        assert!(warnings.len() == 1 && warnings[0].contains("KVNODE_BACKUP_BUCKET"), "{warnings:?}");
         for (wrong, right) in
             [("LISTEN_ADRESS", "LISTEN_ADDRESS"), ("join_ip", "JOIN_IP"), ("JOIN_IPS", "JOIN_IP")]
         {
-            let remarks = check_variables(&one(wrong, "10.2.1.3")).expect("starts");
-            assert!(remarks.len() == 1 && remarks[0].ends_with(&format!("{right}?")), "{remarks:?}");
+            let warnings = check_variables(&one(wrong, "10.2.1.3")).expect("starts");
+            assert!(warnings.len() == 1 && warnings[0].ends_with(&format!("{right}?")), "{warnings:?}");
         }
         assert_eq!(check_variables(&one("PATH", "/bin")), Ok(Vec::new()));
     }
 
     #[test]
-    fn a_setting_that_is_not_utf_8_is_an_error_and_no_unset_one() {
+    fn a_non_utf_8_setting_is_an_error() {
         let os = |name: &str, value: &[u8]| [(OsString::from(name), OsString::from_vec(value.to_vec()))];
         let bad = from_os(os("JOIN_IP", b"10.2.1.3\xa0")).expect_err("refused");
         assert!(bad.message.contains("JOIN_IP") && bad.cause.contains("10.2.1.3\\xA0"), "{bad}");

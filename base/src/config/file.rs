@@ -1,8 +1,8 @@
 //! The TOML configuration file, in the encodings that common editors save.
 
 use super::{Origin, SETTINGS, Setting, suggestion};
-use crate::error::{FILE_KEY_UNKNOWN, FILE_UNREADABLE, Report};
-use crate::text::{decode, look_alike, trimmed};
+use crate::error::{Diagnostic, FILE_KEY_UNKNOWN, FILE_UNREADABLE};
+use crate::text::{decode, look_alike_hint, trimmed};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -10,27 +10,37 @@ use std::path::Path;
 pub(crate) type FileValues = BTreeMap<&'static str, (String, Origin)>;
 
 /// Reads and parses the file at `path`.
-pub(super) fn read(path: &Path) -> Result<FileValues, Report> {
-    let shown = path.display().to_string();
+pub(super) fn read(path: &Path) -> Result<FileValues, Diagnostic> {
+    let display_path = path.display().to_string();
     let unreadable = |cause: String, fix: String| {
-        Report::new(FILE_UNREADABLE, format!("cannot use the configuration file {shown}"), cause, fix)
+        Diagnostic::new(
+            FILE_UNREADABLE,
+            format!("cannot use the configuration file {display_path}"),
+            cause,
+            fix,
+        )
     };
     let bytes = std::fs::read(path).map_err(|e| {
         unreadable(e.to_string(), "pass a readable file with --config FILE (KVNODE_CONFIG)".into())
     })?;
-    parse(&bytes, &shown)
+    parse(&bytes, &display_path)
 }
 
 /// Parses a file's contents. The second argument is its path, for messages and origins.
-pub fn parse(bytes: &[u8], shown: &str) -> Result<FileValues, Report> {
+pub fn parse(bytes: &[u8], display_path: &str) -> Result<FileValues, Diagnostic> {
     let unreadable = |cause: String, fix: String| {
-        Report::new(FILE_UNREADABLE, format!("cannot use the configuration file {shown}"), cause, fix)
+        Diagnostic::new(
+            FILE_UNREADABLE,
+            format!("cannot use the configuration file {display_path}"),
+            cause,
+            fix,
+        )
     };
     let text = decode(bytes).map_err(|e| unreadable(e.to_string(), e.fix().to_owned()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| {
         let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
         let line = 1 + before.matches('\n').count();
-        let odd = e.span().map(|s| look_alike(&text, s.start)).unwrap_or_default();
+        let odd = e.span().map(|s| look_alike_hint(&text, s.start)).unwrap_or_default();
         unreadable(
             format!("line {line}: {}{odd}", e.message()),
             "use TOML syntax: listen = \"10.2.1.3\"".into(),
@@ -41,24 +51,27 @@ pub fn parse(bytes: &[u8], shown: &str) -> Result<FileValues, Report> {
         let name = key.replace('_', "-");
         let line = line_of(&text, key);
         let Some(s) = SETTINGS.iter().find(|s| s.name == name) else {
-            let fix = match meant(&name) {
+            let fix = match closest_key(&name) {
                 Some(near) => format!("did you mean \"{near}\"? 'kvnode config show' lists all keys"),
                 None => "remove it; 'kvnode config show' lists all keys".to_owned(),
             };
-            let message = format!("unknown key \"{key}\" in {shown}:{line}");
-            return Err(Report::new(FILE_KEY_UNKNOWN, message, "no setting has this name", fix));
+            let message = format!("unknown key \"{key}\" in {display_path}:{line}");
+            return Err(Diagnostic::new(FILE_KEY_UNKNOWN, message, "no setting has this name", fix));
         };
         let Some(text) = file_text(value) else {
             let cause = format!("line {line}: \"{key}\" is a {}", value.type_str());
             return Err(unreadable(cause, format!("write a string, number or list: {key} = \"...\"")));
         };
-        values.insert(s.name, (trimmed(&text).to_owned(), Origin::File { path: shown.to_owned(), line }));
+        values.insert(
+            s.name,
+            (trimmed(&text).to_owned(), Origin::File { path: display_path.to_owned(), line }),
+        );
     }
     Ok(values)
 }
 
 /// Suggests a key for an unknown one, which may be the name of the setting's environment variable.
-fn meant(name: &str) -> Option<&'static str> {
+fn closest_key(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     let of_variable = |s: &&Setting| s.env.iter().any(|v| v.to_ascii_lowercase().replace('_', "-") == name);
     let variable = SETTINGS.iter().find(of_variable).map(|s| s.name);

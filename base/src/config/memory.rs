@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use std::path::{Path, PathBuf};
 
 /// Used if no limit can be read.
-const OTHERWISE: u64 = 1 << 30;
+const FALLBACK_BYTES: u64 = 1 << 30;
 /// The cgroup v2 and v1 files that limit memory. A cgroup above `memory.high` is throttled.
 const LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 /// Conventional cgroup mount points, in case `mountinfo` does not list them.
@@ -18,7 +18,7 @@ const USUAL_MOUNTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/memory", "/sy
 /// The bytes that this process may use.
 pub(super) fn allowed_bytes() -> u64 {
     let of_process = [Resource::As, Resource::Data].into_iter().filter_map(|r| getrlimit(r).current);
-    of_process.chain(of_machine(Path::new("/"))).min().unwrap_or(OTHERWISE)
+    of_process.chain(system_limits(Path::new("/"))).min().unwrap_or(FALLBACK_BYTES)
 }
 
 /// A mounted cgroup hierarchy: its mount point, and the cgroup at the root of the mount.
@@ -28,7 +28,7 @@ struct Mount {
 }
 
 /// Physical memory and all cgroup limits, read from the file system at `root`.
-fn of_machine(root: &Path) -> Vec<u64> {
+fn system_limits(root: &Path) -> Vec<u64> {
     let text = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
     let total = |l: &str| l.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok();
     let mut limits: Vec<u64> =
@@ -82,13 +82,13 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        let limits = of_machine(&root);
+        let limits = system_limits(&root);
         std::fs::remove_dir_all(&root).unwrap();
         limits.into_iter().min().unwrap()
     }
 
     #[test]
-    fn the_least_limit_of_all_groups_above_counts() {
+    fn the_lowest_limit_of_all_ancestor_cgroups_applies() {
         let service = ("proc/self/cgroup", "0::/system.slice/kvnode.service\n");
         assert_eq!(least("none", &[service]), 8 << 30);
         let own = ("sys/fs/cgroup/system.slice/kvnode.service/memory.max", "268435456\n");
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_older_groups_count_too() {
+    fn cgroup_v1_limits_apply() {
         let own = ("proc/self/cgroup", "12:cpu:/a\n4:memory:/user/kv\n1:name=systemd:/x\n0::/\n");
         let max = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n");
         let limit = ("sys/fs/cgroup/memory/user/memory.limit_in_bytes", "536870912\n");

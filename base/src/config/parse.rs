@@ -56,7 +56,7 @@ pub fn socket_addr(text: &str, port: u16) -> Result<SocketAddr, String> {
     }
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
     IpAddr::from_str(bare).map(|ip| SocketAddr::new(ip.to_canonical(), port)).map_err(|_| {
-        if let Some(address) = of_service(text) {
+        if let Some(address) = strip_service_scheme(text) {
             return format!(
                 "\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"
             );
@@ -67,7 +67,7 @@ pub fn socket_addr(text: &str, port: u16) -> Result<SocketAddr, String> {
 }
 
 /// The address in `tcp://10.96.0.7:8000`.
-fn of_service(text: &str) -> Option<&str> {
+fn strip_service_scheme(text: &str) -> Option<&str> {
     text.split_once("://")
         .filter(|(scheme, _)| ["tcp", "udp", "sctp"].contains(scheme))
         .map(|(_, address)| address)
@@ -92,8 +92,8 @@ fn zoned(text: &str, address: &str, rest: &str, port: u16) -> Result<SocketAddr,
     }
     let number = || name_to_index(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?, zone).ok();
     let scope: Option<u32> = zone.parse().ok().or_else(number);
-    let scope =
-        scope.ok_or_else(|| format!("the interface \"{zone}\" in \"{text}\" does not exist on this machine"))?;
+    let scope = scope
+        .ok_or_else(|| format!("the interface \"{zone}\" in \"{text}\" does not exist on this machine"))?;
     Ok(SocketAddr::V6(SocketAddrV6::new(ip, port, 0, scope)))
 }
 
@@ -107,7 +107,7 @@ pub fn host(text: &str, port: u16) -> Result<Host, String> {
         };
         return Ok(Host { host, port: a.port() });
     }
-    if let Some(address) = of_service(text) {
+    if let Some(address) = strip_service_scheme(text) {
         return Err(format!(
             "\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"
         ));
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_read_to_the_millionth() {
+    fn a_ratio_is_parsed_to_six_decimals() {
         for (text, millionths) in
             [("1", 1_000_000), ("0", 0), ("0.25", 250_000), ("1.0", 1_000_000), ("0.000001", 1)]
         {

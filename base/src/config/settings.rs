@@ -1,11 +1,11 @@
 //! Parsed and validated server settings.
 
 use super::{
-    CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, OVERLAY_PORT, Origin, SETTINGS, memory, parse,
+    CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, Origin, PEER_PORT, SETTINGS, memory, parse,
 };
-use crate::error::{Report, SETTING_INVALID};
+use crate::error::{Diagnostic, SETTING_INVALID};
 use crate::log_filter::{LogSettings, filter};
-use crate::security::{Accepts, Security};
+use crate::security::{TlsMode, TlsSettings};
 use crate::text::trimmed;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use tls::Files;
 
 /// The upper bound of `--value-bytes-max`. A record that a transaction has locked holds both its current and
 /// its pending value, and must fit in one peer message.
-pub const VALUE_BYTES_TOP: usize = 30 << 20;
+pub const VALUE_BYTES_CEILING: usize = 30 << 20;
 
 /// The server's complete configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,19 +74,19 @@ pub struct Settings {
     /// Whether the dashboard may start benchmarks.
     pub allows_bench: bool,
     /// The TLS configuration. `None` disables TLS.
-    pub security: Option<Security>,
+    pub security: Option<TlsSettings>,
     /// The log filter, and warnings about these settings.
     pub log: LogSettings,
 }
 
 impl Settings {
     /// Parses and validates all settings.
-    pub fn from_layers(layers: &Layers) -> Result<Settings, Report> {
-        Settings::within(layers, memory::allowed_bytes())
+    pub fn from_layers(layers: &Layers) -> Result<Settings, Diagnostic> {
+        Settings::with_memory_limit(layers, memory::allowed_bytes())
     }
 
     /// Like [`Settings::from_layers`], with an explicit process memory limit.
-    pub fn within(layers: &Layers, allowed_bytes: u64) -> Result<Settings, Report> {
+    pub fn with_memory_limit(layers: &Layers, allowed_bytes: u64) -> Result<Settings, Diagnostic> {
         let time = |name: &str| checked(layers, name, parse::duration);
         let bytes = |name: &str| {
             let n = checked(layers, name, |t| parse::size(t, None))?;
@@ -109,7 +109,7 @@ impl Settings {
                 t.split(|c: char| c == ',' || c.is_whitespace()).map(trimmed).filter(|h| !h.is_empty());
             names.map(|h| parse::host(h, port)).collect::<Result<Vec<_>, _>>()
         };
-        let hosts = |t: &str| all(t, OVERLAY_PORT);
+        let hosts = |t: &str| all(t, PEER_PORT);
         let names = |t: &str| all(t, 0).map(|hosts| hosts.into_iter().map(|h| h.host).collect());
         let client = |port| {
             move |t: &str| match t {
@@ -122,11 +122,11 @@ impl Settings {
             t => Ok(t.to_owned()),
         };
         let log = |t: &str| filter(t, *layers.get("log").1 == Origin::Env("RUST_LOG"));
-        let told = |t: &str| match t {
+        let advertised = |t: &str| match t {
             "" => Ok(None),
             t => parse::socket_addr(t, 0).and_then(|a| match a.ip() {
                 ip if ip.is_unspecified() || ip.is_multicast() => Err(format!("{ip} is not reachable")),
-                IpAddr::V6(ip) if ip.is_unicast_link_local() => Err(of_one_link(ip)),
+                IpAddr::V6(ip) if ip.is_unicast_link_local() => Err(link_local_error(ip)),
                 IpAddr::V4(_) | IpAddr::V6(_) => Ok(Some(a)),
             }),
         };
@@ -138,21 +138,21 @@ impl Settings {
                 }
                 bytes => Ok(bytes),
             })?;
-        let mut remarks = layers.remarks().to_vec();
+        let mut warnings = layers.warnings().to_vec();
         if max_memory_bytes > allowed_bytes {
             let (given, origin) = layers.get("max-memory");
             let mib = allowed_bytes >> 20;
-            remarks.push(format!(
+            warnings.push(format!(
                 "max-memory is {given} (from {origin}), but this process may use only {mib}MiB: the OOM killer may end it \
                  before it rejects writes; lower the setting or unset it"
             ));
         }
         let s = Settings {
-            listen: checked(layers, "listen", |t| parse::listen(t, OVERLAY_PORT))?,
-            advertise: checked(layers, "advertise", told)?,
+            listen: checked(layers, "listen", |t| parse::listen(t, PEER_PORT))?,
+            advertise: checked(layers, "advertise", advertised)?,
             join: checked(layers, "join", hosts)?,
             http_listen: checked(layers, "http-listen", client(CLIENT_PORT))?,
-            http_advertise: checked(layers, "http-advertise", told)?,
+            http_advertise: checked(layers, "http-advertise", advertised)?,
             dns_listen: checked(layers, "dns-listen", client(DNS_PORT))?,
             http_names: checked(layers, "http-names", names)?,
             users: Some(layers.get("users").0).filter(|p| !p.is_empty()).map(PathBuf::from),
@@ -176,13 +176,13 @@ impl Settings {
             trace_per_million: checked(layers, "trace-ratio", parse::per_million)?,
             allows_bench: checked(layers, "allow-bench", parse::boolean)?,
             security: security(layers)?,
-            log: LogSettings { filter: checked(layers, "log", log)?, remarks },
+            log: LogSettings { filter: checked(layers, "log", log)?, warnings },
         };
         s.check(layers)?;
         Ok(s)
     }
 
-    fn check(&self, layers: &Layers) -> Result<(), Report> {
+    fn check(&self, layers: &Layers) -> Result<(), Diagnostic> {
         let ping = ("ping-interval", self.ping_interval);
         let (suspect, dead) = (("suspect-after", self.suspect_after), ("dead-after", self.dead_after));
         if let Some((name, _)) = [ping, suspect, dead].into_iter().find(|(_, time)| time.is_zero()) {
@@ -194,9 +194,10 @@ impl Settings {
                 return Err(invalid(layers, lesser, cause));
             }
         }
-        if self.value_bytes_max > VALUE_BYTES_TOP {
-            let cause =
-                format!("a record must fit in one peer message, so the maximum is {VALUE_BYTES_TOP} bytes");
+        if self.value_bytes_max > VALUE_BYTES_CEILING {
+            let cause = format!(
+                "a record must fit in one peer message, so the maximum is {VALUE_BYTES_CEILING} bytes"
+            );
             return Err(invalid(layers, "value-bytes-max", cause));
         }
         let is_loopback = |t: &str| t == "localhost" || t.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
@@ -216,7 +217,7 @@ impl Settings {
         if let Listen::Addr(SocketAddr::V6(at)) = self.listen
             && at.ip().is_unicast_link_local()
         {
-            return Err(invalid(layers, "listen", of_one_link(*at.ip())));
+            return Err(invalid(layers, "listen", link_local_error(*at.ip())));
         }
         if let Listen::Addr(at) = self.listen {
             let clients = self.client_addr(at);
@@ -236,7 +237,7 @@ impl Settings {
     }
 
     /// The replication factor that the ring must have, if it was set explicitly.
-    pub fn replication_factor_wanted(&self) -> Option<u8> {
+    pub fn required_replication_factor(&self) -> Option<u8> {
         self.replication_factor_is_given.then_some(self.replication_factor)
     }
 
@@ -255,7 +256,7 @@ impl Settings {
             ping_interval: self.ping_interval,
             suspect_after: self.suspect_after,
             dead_after: self.dead_after,
-            tells_transactions: true,
+            reports_transactions: true,
             ..core
         }
     }
@@ -268,8 +269,8 @@ pub fn files(named: impl Fn(&str) -> String) -> Files {
 }
 
 /// A node with any TLS setting needs all three files, because it is both a server and a client of its peers.
-fn security(layers: &Layers) -> Result<Option<Security>, Report> {
-    let accepts = checked(layers, "tls", Accepts::parse)?;
+fn security(layers: &Layers) -> Result<Option<TlsSettings>, Diagnostic> {
+    let accepts = checked(layers, "tls", TlsMode::parse)?;
     let files = files(|name| layers.get(name).0.to_owned());
     if files.is_empty() && layers.get("tls").0.is_empty() {
         return Ok(None);
@@ -277,30 +278,34 @@ fn security(layers: &Layers) -> Result<Option<Security>, Report> {
     for (name, file) in [("ca-file", &files.ca), ("cert-file", &files.certificate), ("key-file", &files.key)]
     {
         if file.is_none() {
-            let cause =
-                "TLS requires --ca-file, --cert-file and --key-file, and this one is missing";
+            let cause = "TLS requires --ca-file, --cert-file and --key-file, and this one is missing";
             return Err(invalid(layers, name, cause.to_owned()));
         }
     }
-    Ok(Some(Security { files, accepts }))
+    Ok(Some(TlsSettings { files, mode: accepts }))
 }
 
-fn of_one_link(ip: Ipv6Addr) -> String {
+fn link_local_error(ip: Ipv6Addr) -> String {
     format!(
         "{ip} is a link-local address, which other machines cannot reach without their own zone; use a global or \
          unique local address (fd00::/8)"
     )
 }
 
-fn checked<T>(layers: &Layers, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, Report> {
+fn checked<T>(
+    layers: &Layers,
+    name: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<T, Diagnostic> {
     parse(layers.get(name).0).map_err(|cause| invalid(layers, name, cause))
 }
 
-fn invalid(layers: &Layers, name: &str, cause: String) -> Report {
+fn invalid(layers: &Layers, name: &str, cause: String) -> Diagnostic {
     let (_, origin) = layers.get(name);
     let env = SETTINGS.iter().find(|s| s.name == name).and_then(|s| s.env.first()).unwrap_or(&"");
-    let fix = format!("set --{name} ({env}) to a valid value; 'kvnode config show --origin' lists all settings");
-    Report::new(SETTING_INVALID, format!("the setting {name} (from {origin}) is not valid"), cause, fix)
+    let fix =
+        format!("set --{name} ({env}) to a valid value; 'kvnode config show --origin' lists all settings");
+    Diagnostic::new(SETTING_INVALID, format!("the setting {name} (from {origin}) is not valid"), cause, fix)
 }
 
 #[cfg(test)]
@@ -308,7 +313,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    fn with(flags: &[(&'static str, &str)]) -> Result<Settings, Report> {
+    fn with(flags: &[(&'static str, &str)]) -> Result<Settings, Diagnostic> {
         let flags = flags.iter().map(|(k, v)| (*k, (*v).to_owned())).collect();
         Settings::from_layers(&Layers::resolve(&flags, &BTreeMap::new(), None).expect("known flags"))
     }
@@ -323,7 +328,7 @@ mod tests {
         assert_eq!(ours.ping_interval, core.ping_interval);
         assert_eq!((ours.key_bytes_max, ours.value_bytes_max), (core.key_bytes_max, core.value_bytes_max));
         assert_eq!(ours.operations_max, core.operations_max);
-        assert_eq!(s.replication_factor_wanted(), None);
+        assert_eq!(s.required_replication_factor(), None);
         assert!(s.max_memory_bytes > 0);
     }
 
@@ -360,8 +365,8 @@ mod tests {
     }
 
     #[test]
-    fn more_memory_than_the_process_may_use_is_remarked() {
-        let remarks = |size| with(&[("max-memory", size)]).expect("valid").log.remarks;
+    fn max_memory_above_the_process_limit_produces_a_warning() {
+        let remarks = |size| with(&[("max-memory", size)]).expect("valid").log.warnings;
         assert_eq!(remarks("1MiB"), Vec::<String>::new());
         let odd = remarks("1000TiB");
         assert!(odd.len() == 1 && odd[0].contains("1000TiB (from flag)"), "{odd:?}");

@@ -11,8 +11,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
-use benches::closed_loop::{Outcome, Servers, Shape, Work, fill, run};
-use benches::usage::{Clock, resident_bytes};
+use benches::closed_loop::{BenchWorkload, LoadResult, LoadShape, Servers, preload, run};
+use benches::usage::{CpuClock, resident_bytes};
 use benches::{KEY_BYTES, VALUE_BYTES};
 use benches::{echo, secure};
 use harness::binary::scratch;
@@ -33,39 +33,39 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const REPLICAS: u32 = 3;
 
 /// Each workload, its label, and its CPU budget as a multiple of the echo server's cost.
-const ROWS: [(Work, &str, f64); 7] = [
-    (Work::Write, "write", 1.3),
-    (Work::Read, "read", 1.2),
-    (Work::Cas, "compare-and-set", 1.4),
-    (Work::Batch, "write in a Batch of 100", 0.15),
-    (Work::BatchRead, "read in a Batch of 100", 0.08),
-    (Work::JsonWrite, "write over JSON-RPC", f64::INFINITY),
-    (Work::JsonRead, "read over JSON-RPC", f64::INFINITY),
+const ROWS: [(BenchWorkload, &str, f64); 7] = [
+    (BenchWorkload::Write, "write", 1.3),
+    (BenchWorkload::Read, "read", 1.2),
+    (BenchWorkload::Cas, "compare-and-set", 1.4),
+    (BenchWorkload::Batch, "write in a Batch of 100", 0.15),
+    (BenchWorkload::BatchRead, "read in a Batch of 100", 0.08),
+    (BenchWorkload::JsonWrite, "write over JSON-RPC", f64::INFINITY),
+    (BenchWorkload::JsonRead, "read over JSON-RPC", f64::INFINITY),
 ];
 /// The budget for a single client's write latency, as a multiple of the echo server's.
-const ALONE_MAX: f64 = 2.0;
+const SINGLE_CLIENT_LATENCY_RATIO_MAX: f64 = 2.0;
 /// The budget for an idle node, in percent of one CPU.
-const REST_MAX: f64 = 0.3;
+const IDLE_CPU_PERCENT_MAX: f64 = 0.3;
 
 struct Settings {
     /// Length of a round.
     seconds: u64,
     /// How long the servers idle after the last round, for measuring idle CPU time and memory.
-    rest_seconds: u64,
+    idle_seconds: u64,
     rounds: usize,
-    shape: Shape,
+    shape: LoadShape,
     is_secure: bool,
     /// If set, only these workloads run.
-    only: Option<Vec<Work>>,
+    only: Option<Vec<BenchWorkload>>,
     /// Another program, measured in the same run.
     beside: Option<PathBuf>,
 }
 
 fn settings() -> Res<Settings> {
-    let shape = Shape { clients: 64, connections: 64, keys: 10_000 };
+    let shape = LoadShape { clients: 64, connections: 64, keys: 10_000 };
     let mut all = Settings {
         seconds: 3,
-        rest_seconds: 10,
+        idle_seconds: 10,
         rounds: 5,
         shape,
         is_secure: false,
@@ -87,7 +87,7 @@ fn settings() -> Res<Settings> {
         let size = usize::try_from(number).map_err(|e| e.to_string())?.max(1);
         match flag.as_str() {
             "--seconds" => all.seconds = u64::from(number),
-            "--rest" => all.rest_seconds = u64::from(number),
+            "--rest" => all.idle_seconds = u64::from(number),
             "--rounds" => all.rounds = size,
             "--clients" => all.shape.clients = size,
             "--connections" => all.shape.connections = size,
@@ -133,37 +133,43 @@ impl Drop for Echo {
 }
 
 struct Row {
-    work: Work,
+    work: BenchWorkload,
     clients: usize,
     /// The servers' CPU time per operation.
     micros: f64,
-    outcome: Outcome,
+    outcome: LoadResult,
 }
 
 /// Servers under load, and their processes.
-struct Side {
+struct BenchTarget {
     servers: Servers,
     pids: Vec<u32>,
 }
 
-impl Side {
-    async fn of(nodes: &[Node], connections: usize, secure: Option<Arc<ClientConfig>>) -> Res<Side> {
+impl BenchTarget {
+    async fn of(nodes: &[Node], connections: usize, secure: Option<Arc<ClientConfig>>) -> Res<BenchTarget> {
         let servers =
             Servers::connect(nodes.iter().map(Node::client_addr).collect(), connections, secure).await?;
-        Ok(Side { servers, pids: nodes.iter().map(Node::pid).collect() })
+        Ok(BenchTarget { servers, pids: nodes.iter().map(Node::pid).collect() })
     }
 }
 
-async fn measure(work: Work, shape: Shape, seconds: u64, side: &Side, clock: Clock) -> Res<Row> {
+async fn measure(
+    work: BenchWorkload,
+    shape: LoadShape,
+    seconds: u64,
+    side: &BenchTarget,
+    clock: CpuClock,
+) -> Res<Row> {
     let (servers, pids) = (&side.servers, &side.pids);
-    if work == Work::Cas {
+    if work == BenchWorkload::Cas {
         // The JSON-RPC workloads leave strings, but compare-and-set expects bytes.
-        fill(shape.keys, shape, servers).await?;
+        preload(shape.keys, shape, servers).await?;
     }
     run(work, shape, servers, WARM_UP).await;
-    let before = clock.processor_time(pids)?;
+    let before = clock.cpu_time(pids)?;
     let outcome = run(work, shape, servers, Duration::from_secs(seconds)).await;
-    let used = clock.processor_time(pids)?.saturating_sub(before);
+    let used = clock.cpu_time(pids)?.saturating_sub(before);
     if outcome.done == 0 {
         return Err(format!("{work:?}: no call succeeded; {:?}", outcome.reason));
     }
@@ -177,27 +183,27 @@ fn median(mut all: Vec<f64>) -> f64 {
 }
 
 /// The median CPU time per operation, in microseconds.
-fn cost(rows: &[Row], work: Work) -> f64 {
+fn cost(rows: &[Row], work: BenchWorkload) -> f64 {
     median(rows.iter().filter(|r| r.work == work && r.clients > 1).map(|r| r.micros).collect())
 }
 
 /// The median latency with a single client, in microseconds.
-fn alone(rows: &[Row], work: Work) -> f64 {
+fn alone(rows: &[Row], work: BenchWorkload) -> f64 {
     let rows = rows.iter().filter(|r| r.work == work && r.clients == 1);
     median(rows.map(|r| r.outcome.latency(500).as_secs_f64() * 1e6).collect())
 }
 
-fn per_copy(before: u64, after: u64, settings: &Settings) -> f64 {
+fn bytes_per_replica(before: u64, after: u64, settings: &Settings) -> f64 {
     let grown_kib = u32::try_from(after.saturating_sub(before) >> 10).unwrap_or(u32::MAX);
     f64::from(grown_kib) * 1024.0 / f64::from(settings.shape.keys) / f64::from(REPLICAS)
 }
 
-fn name(work: Work) -> String {
+fn name(work: BenchWorkload) -> String {
     format!("{work:?}").to_lowercase()
 }
 
-fn work_named(text: &str) -> Res<Work> {
-    let mut works = ROWS.iter().map(|row| row.0).chain([Work::Echo]);
+fn work_named(text: &str) -> Res<BenchWorkload> {
+    let mut works = ROWS.iter().map(|row| row.0).chain([BenchWorkload::Echo]);
     let names: Vec<String> = works.clone().map(name).collect();
     works
         .find(|work| name(*work) == text)
@@ -228,21 +234,24 @@ fn verdict(value: f64, allowed: f64) -> String {
 
 /// Prints the tables for `docs/speed.md`.
 fn print_table(rows: &[Row], at_rest: f64) {
-    let echo = cost(rows, Work::Echo);
+    let echo = cost(rows, BenchWorkload::Echo);
     println!("\n| | server CPU time | relative to echo | budget |\n|---|---|---|---|");
     println!("| gRPC echo | {echo:.1} µs | 1 | |");
     for (work, name, allowed) in ROWS {
         let cost = cost(rows, work);
         println!("| {name} | {cost:.1} µs | {:.2} | {} |", cost / echo, verdict(cost / echo, allowed));
     }
-    let echo = alone(rows, Work::Echo);
+    let echo = alone(rows, BenchWorkload::Echo);
     println!("\n| single client | latency | relative to echo | budget |\n|---|---|---|---|");
     println!("| gRPC echo | {echo:.0} µs | 1 | |");
-    for (work, name, allowed) in [(Work::Write, "write", ALONE_MAX), (Work::Read, "read", f64::INFINITY)] {
+    for (work, name, allowed) in [
+        (BenchWorkload::Write, "write", SINGLE_CLIENT_LATENCY_RATIO_MAX),
+        (BenchWorkload::Read, "read", f64::INFINITY),
+    ] {
         let time = alone(rows, work);
         println!("| {name} | {time:.0} µs | {:.2} | {} |", time / echo, verdict(time / echo, allowed));
     }
-    println!("\nan idle node: {at_rest:.2} % of one CPU, budget {}", verdict(at_rest, REST_MAX));
+    println!("\nan idle node: {at_rest:.2} % of one CPU, budget {}", verdict(at_rest, IDLE_CPU_PERCENT_MAX));
 }
 
 /// Prints this build's cost relative to the other build's.
@@ -283,7 +292,7 @@ impl Processes {
         let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let (echo, nodes) = (Echo::start(folder.as_deref())?, start_ring_with(3, &env)?);
         for node in &nodes {
-            until("replication", Duration::from_secs(20), || grpc::sees_full_strength(&node.endpoint()))?;
+            until("replication", Duration::from_secs(20), || grpc::sees_fully_replicated(&node.endpoint()))?;
         }
         let others =
             settings.beside.as_ref().map(|program| start_ring_of(program, 5..8, &env)).transpose()?;
@@ -292,20 +301,20 @@ impl Processes {
 }
 
 async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
-    let clock = Clock::new()?;
+    let clock = CpuClock::new()?;
     let (shape, connections) = (settings.shape, settings.shape.connections);
-    let echo = Side {
+    let echo = BenchTarget {
         servers: Servers::connect(vec![processes.echo.at], connections, processes.secure.clone()).await?,
         pids: vec![processes.echo.child.id()],
     };
-    let ring = Side::of(&processes.nodes, connections, processes.secure.clone()).await?;
+    let ring = BenchTarget::of(&processes.nodes, connections, processes.secure.clone()).await?;
     let mut other = None;
     if let Some(nodes) = &processes.others {
-        let side = other.insert(Side::of(nodes, connections, processes.secure.clone()).await?);
-        fill(shape.keys, shape, &side.servers).await?;
+        let side = other.insert(BenchTarget::of(nodes, connections, processes.secure.clone()).await?);
+        preload(shape.keys, shape, &side.servers).await?;
     }
     let empty = resident_bytes(&ring.pids)?;
-    fill(shape.keys, shape, &ring.servers).await?;
+    preload(shape.keys, shape, &ring.servers).await?;
     let filled = resident_bytes(&ring.pids)?;
 
     println!(
@@ -317,18 +326,18 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
         settings.rounds,
         settings.seconds,
     );
-    let alone = Shape { clients: 1, ..shape };
+    let alone = LoadShape { clients: 1, ..shape };
     let (mut rows, mut others) = (Vec::new(), Vec::new());
     for _ in 0..settings.rounds {
-        let all = [Work::Echo].into_iter().chain(ROWS.map(|row| row.0)).map(|work| (work, shape));
+        let all = [BenchWorkload::Echo].into_iter().chain(ROWS.map(|row| row.0)).map(|work| (work, shape));
         let all = all.filter(|(work, _)| settings.only.as_ref().is_none_or(|only| only.contains(work)));
-        let one = [Work::Echo, Work::Write, Work::Read].map(|work| (work, alone));
+        let one = [BenchWorkload::Echo, BenchWorkload::Write, BenchWorkload::Read].map(|work| (work, alone));
         for (work, shape) in all.chain(one.into_iter().filter(|_| settings.only.is_none())) {
-            let side = if work == Work::Echo { &echo } else { &ring };
+            let side = if work == BenchWorkload::Echo { &echo } else { &ring };
             let row = measure(work, shape, settings.seconds, side, clock).await?;
             print_row("", &row);
             rows.push(row);
-            if let Some(other) = other.as_ref().filter(|_| work != Work::Echo && shape.clients > 1) {
+            if let Some(other) = other.as_ref().filter(|_| work != BenchWorkload::Echo && shape.clients > 1) {
                 let row = measure(work, shape, settings.seconds, other, clock).await?;
                 print_row("beside", &row);
                 others.push(row);
@@ -341,18 +350,18 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
     if settings.only.is_some() {
         return Ok(());
     }
-    let before = clock.processor_time(&ring.pids)?;
-    tokio::time::sleep(Duration::from_secs(settings.rest_seconds)).await;
-    let used = clock.processor_time(&ring.pids)?.saturating_sub(before).as_secs_f64();
-    let rested = Duration::from_secs(settings.rest_seconds).as_secs_f64() * f64::from(REPLICAS);
+    let before = clock.cpu_time(&ring.pids)?;
+    tokio::time::sleep(Duration::from_secs(settings.idle_seconds)).await;
+    let used = clock.cpu_time(&ring.pids)?.saturating_sub(before).as_secs_f64();
+    let rested = Duration::from_secs(settings.idle_seconds).as_secs_f64() * f64::from(REPLICAS);
     print_table(&rows, 100.0 * used / rested);
     let at_rest = resident_bytes(&ring.pids)?;
     println!("an empty node: {} MB", (empty / u64::from(REPLICAS)).div_ceil(1_000_000));
     println!(
         "memory per key and replica, with its {} bytes: {:.0} bytes after one write each, {:.0} at the end",
         KEY_BYTES + VALUE_BYTES,
-        per_copy(empty, filled, settings),
-        per_copy(empty, at_rest, settings),
+        bytes_per_replica(empty, filled, settings),
+        bytes_per_replica(empty, at_rest, settings),
     );
     Ok(())
 }

@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-const KEYS_OF_ONE: u64 = 10_000;
+const CLIENT_DEADLINE: Duration = Duration::from_secs(30);
+const LARGE_TRANSACTION_KEYS: u64 = 10_000;
 /// Operations per call.
-const CALL: u64 = 1000;
+const OPERATIONS_PER_CALL: u64 = 1000;
 const ACCOUNTS: u64 = 1000;
 const BALANCE: i64 = 100;
 const TELLERS: u64 = 29;
@@ -55,14 +55,14 @@ fn number(value: Option<&Value>) -> i64 {
 
 /// The counters of closed-loop clients.
 #[derive(Debug, Default)]
-struct Tally {
+struct ContentionStats {
     done: AtomicU64,
     tried: AtomicU64,
     failed: AtomicU64,
     slowest_us: AtomicU64,
 }
 
-impl Tally {
+impl ContentionStats {
     fn line(&self, what: &str, took: Duration) {
         let of = |n: &AtomicU64| n.load(Ordering::Relaxed);
         let (done, tried, failed) = (of(&self.done), of(&self.tried), of(&self.failed));
@@ -93,7 +93,7 @@ fn spread(endpoints: &[String], who: u64) -> Res<String> {
 }
 
 async fn connect(endpoint: String) -> Res<Client> {
-    let builder = Client::builder([endpoint]).deadline(PATIENCE).routes_to_home(false);
+    let builder = Client::builder([endpoint]).deadline(CLIENT_DEADLINE).routes_to_home(false);
     builder.connect().await.map_err(|e| e.to_string())
 }
 
@@ -113,7 +113,7 @@ async fn add_to_all(tx: Transaction, keys: u64) -> Result<(), Error> {
 }
 
 async fn hot_keys(settings: &Settings, endpoints: &[String], keys: u64, is_transaction: bool) -> Res<()> {
-    let (tally, began) = (Arc::new(Tally::default()), Instant::now());
+    let (tally, began) = (Arc::new(ContentionStats::default()), Instant::now());
     let first = connect(spread(endpoints, 0)?).await?;
     for i in 0..keys {
         first.put(&hot(i), Value::int(0)).await.map_err(|e| e.to_string())?;
@@ -159,8 +159,12 @@ async fn hot_keys(settings: &Settings, endpoints: &[String], keys: u64, is_trans
 async fn many_keys(endpoints: &[String]) -> Res<()> {
     let kv = connect(spread(endpoints, 0)?).await?;
     let calls = |of: fn(&str) -> Operation| {
-        let call = move |c: u64| (c * CALL..(c + 1) * CALL).map(|i| of(&format!("many-{i}"))).collect();
-        (0..KEYS_OF_ONE / CALL).map(call).collect::<Vec<Vec<Operation>>>()
+        let call = move |c: u64| {
+            (c * OPERATIONS_PER_CALL..(c + 1) * OPERATIONS_PER_CALL)
+                .map(|i| of(&format!("many-{i}")))
+                .collect()
+        };
+        (0..LARGE_TRANSACTION_KEYS / OPERATIONS_PER_CALL).map(call).collect::<Vec<Vec<Operation>>>()
     };
     let puts = calls(|k| Operation::put(k, &Value::int(1), Condition::Always));
     for (what, calls) in [("written", puts), ("read", calls(Operation::get))] {
@@ -174,8 +178,8 @@ async fn many_keys(endpoints: &[String]) -> Res<()> {
                 Ok(())
             }
         });
-        all.await.map_err(|e| format!("{KEYS_OF_ONE} keys in one transaction: {e}"))?;
-        println!("{KEYS_OF_ONE} keys {what} in one transaction: {:.3?}", began.elapsed());
+        all.await.map_err(|e| format!("{LARGE_TRANSACTION_KEYS} keys in one transaction: {e}"))?;
+        println!("{LARGE_TRANSACTION_KEYS} keys {what} in one transaction: {:.3?}", began.elapsed());
     }
     Ok(())
 }
@@ -203,7 +207,7 @@ async fn bank(settings: &Settings, endpoints: &[String], auditors: u64) -> Res<(
     let open: Vec<_> =
         (0..ACCOUNTS).map(|i| Operation::put(&account(i), &Value::int(BALANCE), Condition::Always)).collect();
     first.batch(&open).await.map_err(|e| e.to_string())?;
-    let (transfers, totals) = (Arc::new(Tally::default()), Arc::new(Tally::default()));
+    let (transfers, totals) = (Arc::new(ContentionStats::default()), Arc::new(ContentionStats::default()));
     let wrong = Arc::new(AtomicU64::new(0));
     let (began, mut clients) = (Instant::now(), JoinSet::new());
     for who in 0..TELLERS + auditors {
@@ -262,7 +266,7 @@ async fn measure(settings: &Settings, endpoints: &[String]) -> Res<()> {
 fn run() -> Res<()> {
     let settings = settings()?;
     let nodes = start_ring(settings.nodes)?;
-    nodes.iter().try_for_each(Node::wait_full_strength)?;
+    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
     let endpoints: Vec<String> = nodes.iter().map(Node::endpoint).collect();
     let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
     runtime.block_on(measure(&settings, &endpoints))

@@ -9,9 +9,9 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
 use benches::VALUE_BYTES;
-use benches::closed_loop::{Keys, Outcome, repeat};
+use benches::closed_loop::{Keys, LoadResult, repeat};
 use benches::key_text;
-use benches::usage::Clock;
+use benches::usage::CpuClock;
 use harness::Res;
 use harness::process::{Node, loopback, start_ring};
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -44,7 +44,7 @@ const STREAMS: [usize; 2] = [10, WATCHERS];
 
 /// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Work {
+enum EtcdWorkload {
     Put,
     RangeOne,
     RangeHundred,
@@ -52,12 +52,12 @@ enum Work {
     Renew,
 }
 
-const ROWS: [(Work, &str); 5] = [
-    (Work::Put, "put"),
-    (Work::RangeOne, "range of one key"),
-    (Work::RangeHundred, "range of a hundred keys"),
-    (Work::Txn, "transaction of a compare and a put"),
-    (Work::Renew, "renewal of a lease"),
+const ROWS: [(EtcdWorkload, &str); 5] = [
+    (EtcdWorkload::Put, "put"),
+    (EtcdWorkload::RangeOne, "range of one key"),
+    (EtcdWorkload::RangeHundred, "range of a hundred keys"),
+    (EtcdWorkload::Txn, "transaction of a compare and a put"),
+    (EtcdWorkload::Renew, "renewal of a lease"),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -150,19 +150,19 @@ fn text(e: impl Display) -> String {
 }
 
 /// Servers of one kind, under load.
-struct Side {
+struct EtcdTarget {
     name: &'static str,
     channels: Vec<Channel>,
     pids: Vec<u32>,
 }
 
-impl Side {
+impl EtcdTarget {
     async fn connect(
         name: &'static str,
         addrs: Vec<SocketAddr>,
         pids: Vec<u32>,
         connections: u32,
-    ) -> Res<Side> {
+    ) -> Res<EtcdTarget> {
         let mut channels = Vec::new();
         for (_, addr) in (0..connections).zip(addrs.iter().cycle()) {
             let at = Endpoint::from_shared(format!("http://{addr}")).map_err(text)?.tcp_nodelay(true);
@@ -176,11 +176,11 @@ impl Side {
             };
             channels.push(channel);
         }
-        Ok(Side { name, channels, pids })
+        Ok(EtcdTarget { name, channels, pids })
     }
 
     /// Writes every key once. The first writes may come before there is a leader.
-    async fn fill(&self, keys: u32) -> Res<()> {
+    async fn preload(&self, keys: u32) -> Res<()> {
         let mut clients = tokio::task::JoinSet::new();
         for (first, channel) in (0u32..).zip(&self.channels) {
             let (mut kv, step) = (KvClient::new(channel.clone()), self.channels.len());
@@ -203,14 +203,14 @@ impl Side {
         Ok(())
     }
 
-    async fn load(&self, work: Work, keys: u32, time: Duration) -> Outcome {
+    async fn load(&self, work: EtcdWorkload, keys: u32, time: Duration) -> LoadResult {
         let started = Instant::now();
         let mut clients = tokio::task::JoinSet::new();
         for (number, channel) in (1u64..).zip(&self.channels) {
             let client = Client { work, channel: channel.clone(), keys: Keys::new(number, keys) };
             clients.spawn(client.run(started + time));
         }
-        let mut sum = Outcome::default();
+        let mut sum = LoadResult::default();
         while let Some(one) = clients.join_next().await {
             sum.merge(one.unwrap_or_default());
         }
@@ -219,11 +219,11 @@ impl Side {
     }
 
     /// The CPU time of all servers per call, in microseconds.
-    async fn cost(&self, work: Work, settings: Settings, clock: Clock) -> Res<f64> {
+    async fn cost(&self, work: EtcdWorkload, settings: Settings, clock: CpuClock) -> Res<f64> {
         self.load(work, settings.keys, WARM_UP).await;
-        let before = clock.processor_time(&self.pids)?;
+        let before = clock.cpu_time(&self.pids)?;
         let outcome = self.load(work, settings.keys, Duration::from_secs(settings.seconds.into())).await;
-        let used = clock.processor_time(&self.pids)?.saturating_sub(before);
+        let used = clock.cpu_time(&self.pids)?.saturating_sub(before);
         if outcome.done == 0 {
             return Err(format!("{}, {work:?}: no call succeeded; {:?}", self.name, outcome.reason));
         }
@@ -243,7 +243,7 @@ impl Side {
 
     /// Repeatedly writes a key that all watchers watch. Returns the median latency until the last watcher has the
     /// event, and the servers' CPU time per write, both in microseconds.
-    async fn tell(&self, streams: usize, events: u32, clock: Clock) -> Res<(f64, f64)> {
+    async fn measure_watch_fanout(&self, streams: usize, events: u32, clock: CpuClock) -> Res<(f64, f64)> {
         let key = format!("watched-by-{streams}");
         let (hears, mut heard) = mpsc::unbounded_channel();
         let mut watching = tokio::task::JoinSet::new();
@@ -264,12 +264,12 @@ impl Side {
                 one.map_err(|_| format!("{}: a watcher received no event", self.name))?;
             }
             if round == 0 {
-                before = clock.processor_time(&self.pids)?;
+                before = clock.cpu_time(&self.pids)?;
             } else {
                 times.push(began.elapsed().as_secs_f64() * 1e6);
             }
         }
-        let used = clock.processor_time(&self.pids)?.saturating_sub(before).as_secs_f64();
+        let used = clock.cpu_time(&self.pids)?.saturating_sub(before).as_secs_f64();
         Ok((median(times), used * 1e6 / f64::from(events)))
     }
 }
@@ -295,14 +295,14 @@ async fn watch(channel: Channel, key: String, watchers: usize, hears: mpsc::Unbo
 
 /// A closed-loop client.
 struct Client {
-    work: Work,
+    work: EtcdWorkload,
     channel: Channel,
     keys: Keys,
 }
 
 impl Client {
-    async fn run(mut self, until: Instant) -> Outcome {
-        if self.work == Work::Renew {
+    async fn run(mut self, until: Instant) -> LoadResult {
+        if self.work == EtcdWorkload::Renew {
             return match renewals(&self.channel).await {
                 Ok(stream) => {
                     let stream = Arc::new(Mutex::new(stream));
@@ -312,7 +312,7 @@ impl Client {
                     })
                     .await
                 }
-                Err(reason) => Outcome::none(reason),
+                Err(reason) => LoadResult::failed_to_start(reason),
             };
         }
         repeat(until, move || {
@@ -320,15 +320,19 @@ impl Client {
             let work = self.work;
             async move {
                 match work {
-                    Work::Put | Work::Renew => kv.put(put(key)).await.map(|_| ()).map_err(text),
-                    Work::RangeOne => {
+                    EtcdWorkload::Put | EtcdWorkload::Renew => {
+                        kv.put(put(key)).await.map(|_| ()).map_err(text)
+                    }
+                    EtcdWorkload::RangeOne => {
                         found(kv, RangeRequest { key: key.into(), ..Default::default() }, 1).await
                     }
-                    Work::RangeHundred => found(kv, hundred(key), 100).await,
-                    Work::Txn => match kv.txn(swap(key)).await.map_err(text)?.into_inner().succeeded {
-                        true => Ok(()),
-                        false => Err("the key does not exist".to_owned()),
-                    },
+                    EtcdWorkload::RangeHundred => found(kv, hundred(key), 100).await,
+                    EtcdWorkload::Txn => {
+                        match kv.txn(swap(key)).await.map_err(text)?.into_inner().succeeded {
+                            true => Ok(()),
+                            false => Err("the key does not exist".to_owned()),
+                        }
+                    }
                 }
             }
         })
@@ -380,17 +384,17 @@ async fn renewals(channel: &Channel) -> Res<Renewals> {
     asks.send(LeaseKeepAliveRequest { id }).await.map_err(text)?;
     let answers = leases.lease_keep_alive(ReceiverStream::new(asked)).await.map_err(text)?.into_inner();
     let mut renewals = Renewals { id, asks, answers };
-    renewals.hear().await?;
+    renewals.receive().await?;
     Ok(renewals)
 }
 
 impl Renewals {
     async fn renew(&mut self) -> Res<()> {
         self.asks.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(text)?;
-        self.hear().await
+        self.receive().await
     }
 
-    async fn hear(&mut self) -> Res<()> {
+    async fn receive(&mut self) -> Res<()> {
         match self.answers.message().await.map_err(text)? {
             Some(answer) if answer.ttl > 0 => Ok(()),
             other => Err(format!("the lease was not renewed: {other:?}")),
@@ -409,16 +413,16 @@ fn print_row(name: &str, unit: &str, [etcd, ring]: [f64; 2]) {
 }
 
 async fn compare(settings: Settings, members: &Members, nodes: &[Node]) -> Res<()> {
-    let (clock, clients) = (Clock::new()?, settings.clients);
+    let (clock, clients) = (CpuClock::new()?, settings.clients);
     let etcd =
         (members.all.iter().map(|m| m.at).collect(), members.all.iter().map(|m| m.child.id()).collect());
     let ring = (nodes.iter().map(Node::client_addr).collect(), nodes.iter().map(Node::pid).collect());
     let sides = [
-        Side::connect("etcd", etcd.0, etcd.1, clients).await?,
-        Side::connect("kvnode", ring.0, ring.1, clients).await?,
+        EtcdTarget::connect("etcd", etcd.0, etcd.1, clients).await?,
+        EtcdTarget::connect("kvnode", ring.0, ring.1, clients).await?,
     ];
     for side in &sides {
-        side.fill(settings.keys).await?;
+        side.preload(settings.keys).await?;
     }
     let mut costs = Vec::new();
     for (work, name) in ROWS {
@@ -436,7 +440,7 @@ async fn compare(settings: Settings, members: &Members, nodes: &[Node]) -> Res<(
     for streams in STREAMS {
         let (mut times, mut costs) = ([f64::NAN; 2], [f64::NAN; 2]);
         for (i, side) in sides.iter().enumerate() {
-            (times[i], costs[i]) = side.tell(streams, settings.events, clock).await?;
+            (times[i], costs[i]) = side.measure_watch_fanout(streams, settings.events, clock).await?;
         }
         told.push((streams, times, costs));
     }

@@ -45,13 +45,13 @@ fn key(n: u32) -> String {
 }
 
 /// The background client and its latencies.
-struct Other {
+struct BackgroundClient {
     waits: Arc<Mutex<Vec<Duration>>>,
     pid: u32,
 }
 
-impl Other {
-    fn begin(kv: Client, pid: u32) -> Other {
+impl BackgroundClient {
+    fn begin(kv: Client, pid: u32) -> BackgroundClient {
         let waits = Arc::<Mutex<Vec<Duration>>>::default();
         let all = Arc::clone(&waits);
         tokio::spawn(async move {
@@ -64,7 +64,7 @@ impl Other {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
-        Other { waits, pid }
+        BackgroundClient { waits, pid }
     }
 
     /// Runs `act` and prints its cost.
@@ -89,7 +89,7 @@ async fn pause(seconds: u64) -> Res<()> {
     Ok(())
 }
 
-async fn fill(all: &Collection, keys: u32) -> Res<()> {
+async fn preload(all: &Collection, keys: u32) -> Res<()> {
     let mut writers = JoinSet::new();
     for first in 0..WRITERS {
         let all = all.clone();
@@ -158,7 +158,11 @@ async fn watch_all(channels: &[Channel], streams: u32, watchers: u32) -> Res<Vec
 }
 
 /// Repeatedly writes the watched key, each time after all watchers have received the previous event.
-async fn tell(all: &Collection, streams: &mut [Streaming<WatchResponse>], watchers: u32) -> Res<()> {
+async fn publish_and_receive(
+    all: &Collection,
+    streams: &mut [Streaming<WatchResponse>],
+    watchers: u32,
+) -> Res<()> {
     for _ in 0..EVENTS {
         all.put("watched", &Value::string("now")).await.map_err(text)?;
         for stream in &mut *streams {
@@ -172,7 +176,7 @@ async fn tell(all: &Collection, streams: &mut [Streaming<WatchResponse>], watche
     Ok(())
 }
 
-async fn tell_nobody(all: &Collection) -> Res<()> {
+async fn publish_unread(all: &Collection) -> Res<()> {
     for _ in 0..UNREAD_EVENTS {
         all.put("watched", &Value::bytes(&[b'v'; 1000])).await.map_err(text)?;
     }
@@ -188,13 +192,11 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
         channels.push(Endpoint::from_shared(at.clone()).map_err(text)?.connect().await.map_err(text)?);
     }
     let first = channels.first().ok_or("there is no connection")?.clone();
-    let other = Other::begin(Client::connect([at]).await.map_err(text)?, node.pid());
-    println!(
-        "| | time | node memory | background write latency, p99 | max |\n|---|---|---|---|---|"
-    );
+    let other = BackgroundClient::begin(Client::connect([at]).await.map_err(text)?, node.pid());
+    println!("| | time | node memory | background write latency, p99 | max |\n|---|---|---|---|---|");
     other.during("nothing", pause(3)).await?;
 
-    other.during(&format!("writing {keys} keys"), fill(&all, keys)).await?;
+    other.during(&format!("writing {keys} keys"), preload(&all, keys)).await?;
     let everything = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     let asked = async {
         let mut kv = KvClient::new(first).max_decoding_message_size(usize::MAX);
@@ -223,8 +225,12 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
     for (streams, each) in [(watchers / 100, 100), (watchers, 1)] {
         let name = format!("{watchers} watchers on {streams} streams");
         let mut open = other.during(&name, watch_all(&channels, streams, each)).await?;
-        other.during(&format!("{EVENTS} events for each of them"), tell(&all, &mut open, each)).await?;
-        other.during(&format!("{UNREAD_EVENTS} events that none of them reads"), tell_nobody(&all)).await?;
+        other
+            .during(&format!("{EVENTS} events for each of them"), publish_and_receive(&all, &mut open, each))
+            .await?;
+        other
+            .during(&format!("{UNREAD_EVENTS} events that none of them reads"), publish_unread(&all))
+            .await?;
     }
     Ok(())
 }

@@ -7,13 +7,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
 
-use benches::closed_loop::{Servers, Shape, Work, fill, run};
+use benches::closed_loop::{BenchWorkload, LoadShape, Servers, preload, run};
 use harness::poll::ensure;
 use harness::process::{Node, start_ring};
 use harness::{Res, http};
 use std::time::Duration;
 
-const FULL: Shape = Shape { clients: 64, connections: 64, keys: 10_000 };
+const FULL: LoadShape = LoadShape { clients: 64, connections: 64, keys: 10_000 };
 const ROUND: Duration = Duration::from_secs(4);
 
 /// The total number of times that any node has suspected another.
@@ -32,15 +32,21 @@ fn suspicions(nodes: &[Node]) -> Res<u64> {
 
 async fn overload(nodes: &[Node]) -> Res<()> {
     let servers = Servers::connect(vec![nodes[0].client_addr()], FULL.connections, None).await?;
-    fill(FULL.keys, FULL, &servers).await?;
+    preload(FULL.keys, FULL, &servers).await?;
     let at_first = suspicions(nodes)?;
     let mut so_far = at_first;
     println!(
         "| | clients | operations per second | p99 | failed calls | suspicions |\n|---|---|---|---|---|---|"
     );
-    for work in [Work::Write, Work::Read, Work::JsonWrite, Work::JsonRead, Work::Batch] {
+    for work in [
+        BenchWorkload::Write,
+        BenchWorkload::Read,
+        BenchWorkload::JsonWrite,
+        BenchWorkload::JsonRead,
+        BenchWorkload::Batch,
+    ] {
         for clients in [1, 10, 100].map(|times| times * FULL.clients) {
-            let outcome = run(work, Shape { clients, ..FULL }, &servers, ROUND).await;
+            let outcome = run(work, LoadShape { clients, ..FULL }, &servers, ROUND).await;
             let before = std::mem::replace(&mut so_far, suspicions(nodes)?);
             let (rate, p99) = (outcome.per_second() * f64::from(work.operations()), outcome.latency(990));
             println!(
@@ -58,7 +64,7 @@ async fn overload(nodes: &[Node]) -> Res<()> {
 
 fn main() -> Res<()> {
     let nodes = start_ring(3)?;
-    nodes.iter().try_for_each(Node::wait_full_strength)?;
+    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
     let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
     runtime.block_on(overload(&nodes))
 }

@@ -42,7 +42,7 @@ impl Deadline {
 
 /// From the supervisor to the guard. The first one is always `Deadline`.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Order {
+pub(super) enum GuardCommand {
     Deadline(Option<Deadline>),
     Signal { number: i32, to_group: bool },
     Stop,
@@ -50,7 +50,7 @@ pub(super) enum Order {
 
 /// From the guard to the supervisor.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Event {
+pub(super) enum GuardEvent {
     /// The command itself has exited with this code.
     Exited(u8),
     /// The deadline came while the command was running.

@@ -2,7 +2,7 @@
 //!
 //! It is a subcommand because `Command::pre_exec` is `unsafe`.
 
-use base::error::{self, Report};
+use base::error::{self, Diagnostic};
 use clap::Args;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ pub(crate) struct RunUnder {
 
 impl RunUnder {
     /// Replaces this process with the command, and returns only if that fails.
-    pub(crate) fn run(self) -> Report {
+    pub(crate) fn run(self) -> Diagnostic {
         let failed = |e: io::Error| cannot_run(&self.command, &e);
         let Some((program, arguments)) = self.command.split_first() else {
             return failed(io::ErrorKind::InvalidInput.into());
@@ -45,7 +45,7 @@ pub(super) fn this_program() -> Command {
     command
 }
 
-pub(super) fn cannot_run(command: &[OsString], e: &io::Error) -> Report {
+pub(super) fn cannot_run(command: &[OsString], e: &io::Error) -> Diagnostic {
     let message = format!("cannot run {}", command.first().cloned().unwrap_or_default().display());
-    Report::new(error::FILE_UNREADABLE, message, e.to_string(), "name an executable program after '--'")
+    Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), "name an executable program after '--'")
 }

@@ -1,10 +1,10 @@
 //! `guard`: the parent of a supervised command. It exits only when the command's whole process tree is gone.
 
-use super::control::{Channel, Deadline, Event, Order, uptime};
+use super::control::{Channel, Deadline, GuardCommand, GuardEvent, uptime};
 use super::exec::{cannot_run, this_program};
 use super::signals::{Signals, has_terminal};
 use super::tree::{self, KILL_INTERVAL, Tree};
-use base::error::{Exit, Report};
+use base::error::{Diagnostic, Exit};
 use clap::Args;
 use rustix::process::{Pid, Signal, WaitStatus, kill_process, setpgid};
 use rustix_libc_wrappers::process::SignalExt;
@@ -29,7 +29,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) async fn run(self) -> Result<Exit, Report> {
+    pub(crate) async fn run(self) -> Result<Exit, Diagnostic> {
         self.supervise().await.map(|()| Exit::Done).map_err(|e| cannot_run(&self.command, &e))
     }
 
@@ -41,9 +41,9 @@ impl Guard {
         let _ = std::fs::write("/proc/self/comm", "kv-guard");
         let tree = Tree::adopt()?;
         let (mut supervisor, stdin) = Channel::inherit()?;
-        let Some(Order::Deadline(deadline)) = supervisor.receive().await else { return Ok(()) };
+        let Some(GuardCommand::Deadline(deadline)) = supervisor.receive().await else { return Ok(()) };
         if deadline.is_some_and(|d| d.terminate <= uptime()) {
-            supervisor.send(&Event::Expired);
+            supervisor.send(&GuardEvent::Expired);
             return Ok(());
         }
 
@@ -64,16 +64,16 @@ impl Guard {
             let pause = state.enforce();
             tokio::select! {
                 order = state.supervisor.receive(), if !is_orphan => match order {
-                    Some(Order::Deadline(deadline)) => state.deadline = deadline,
-                    Some(Order::Signal { number, to_group }) => state.forward(number, to_group),
-                    Some(Order::Stop) => state.terminate(),
+                    Some(GuardCommand::Deadline(deadline)) => state.deadline = deadline,
+                    Some(GuardCommand::Signal { number, to_group }) => state.forward(number, to_group),
+                    Some(GuardCommand::Stop) => state.terminate(),
                     None => (is_orphan, state.kill_at) = (true, Some(Duration::ZERO)),
                 },
                 _ = child_exits.recv() => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
-        state.supervisor.send(&Event::Finished);
+        state.supervisor.send(&GuardEvent::Finished);
         Ok(())
     }
 }
@@ -96,7 +96,7 @@ impl State {
     fn reap(&mut self) -> bool {
         let is_any_left = tree::reap(|pid, status| {
             if self.command.take_if(|command| *command == pid).is_some() {
-                self.supervisor.send(&Event::Exited(exit_code(status)));
+                self.supervisor.send(&GuardEvent::Exited(exit_code(status)));
             }
         });
         if is_any_left && self.command.is_none() && self.kill_at.is_none() {
@@ -112,7 +112,7 @@ impl State {
         let kill_at = |state: &State| state.kill_at.into_iter().chain(state.deadline.map(|d| d.kill)).min();
         let is_kill_due = kill_at(self).is_some_and(|at| at <= now);
         if self.kill_at.is_none() && self.deadline.is_some_and(|d| d.terminate <= now) {
-            self.supervisor.send(&Event::Expired);
+            self.supervisor.send(&GuardEvent::Expired);
             if !is_kill_due {
                 self.terminate();
             }
@@ -171,7 +171,7 @@ impl State {
     }
 
     fn warn(&self, text: String) {
-        self.supervisor.send(&Event::Warning(text));
+        self.supervisor.send(&GuardEvent::Warning(text));
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Process {
 
 /// The fields of `/proc/PID/status` that are needed here.
 #[derive(Debug, PartialEq, Eq)]
-struct Status {
+struct ProcStatus {
     /// The ID in each nested PID namespace, starting with that of `/proc`. `unshare --pid` keeps the outer `/proc`.
     pids: Vec<i32>,
     groups: Vec<i32>,
@@ -32,18 +32,18 @@ struct Status {
     parent: i32,
 }
 
-impl Status {
-    fn read(directory: &Path) -> Option<Status> {
+impl ProcStatus {
+    fn read(directory: &Path) -> Option<ProcStatus> {
         // The process name in it need not be UTF-8.
-        Status::parse(&String::from_utf8_lossy(&fs::read(directory.join("status")).ok()?))
+        ProcStatus::parse(&String::from_utf8_lossy(&fs::read(directory.join("status")).ok()?))
     }
 
-    fn parse(text: &str) -> Option<Status> {
+    fn parse(text: &str) -> Option<ProcStatus> {
         let field = |name: &str| -> Option<Vec<i32>> {
             let line = text.lines().find_map(|line| line.strip_prefix(name))?;
             line.split_whitespace().map(|number| number.parse().ok()).collect()
         };
-        Some(Status {
+        Some(ProcStatus {
             pids: field("NSpid:").or_else(|| field("Pid:"))?,
             groups: field("NSpgid:").unwrap_or_default(),
             parent: *field("PPid:")?.first()?,
@@ -66,7 +66,7 @@ impl Tree {
     /// Makes this process the parent of every descendant that is orphaned from now on.
     pub(super) fn adopt() -> io::Result<Tree> {
         set_child_subreaper(Some(getpid()))?;
-        let own = Status::read(Path::new("/proc/self")).map(|status| status.pids).unwrap_or_default();
+        let own = ProcStatus::read(Path::new("/proc/self")).map(|status| status.pids).unwrap_or_default();
         let root = *own.first().ok_or_else(|| io::Error::other("/proc is not mounted"))?;
         let mut tree = Tree { root, depth: own.len() - 1, inherited: Vec::new() };
         if reap(|_, _| ()) {
@@ -77,10 +77,10 @@ impl Tree {
 
     /// All its processes, parents first: a script that is signalled after its child would go on to its next line.
     pub(super) fn processes(&self) -> Vec<Process> {
-        let mut children: BTreeMap<i32, Vec<Status>> = BTreeMap::new();
+        let mut children: BTreeMap<i32, Vec<ProcStatus>> = BTreeMap::new();
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let entries = entries.filter(|e| e.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
-        for status in entries.filter_map(|entry| Status::read(&entry.path())) {
+        for status in entries.filter_map(|entry| ProcStatus::read(&entry.path())) {
             children.entry(status.parent).or_default().push(status);
         }
         let local = |ids: &[i32]| ids.get(self.depth).copied().filter(|id| *id > 0).and_then(Pid::from_raw);
@@ -127,11 +127,11 @@ mod tests {
     #[test]
     fn status_is_read_with_and_without_namespace_fields() {
         let plain = "Name:\tPPid: 9\nPid:\t41\nPPid:\t40\nTracerPid:\t0\n";
-        assert_eq!(Status::parse(plain), Some(Status { pids: vec![41], groups: vec![], parent: 40 }));
+        assert_eq!(ProcStatus::parse(plain), Some(ProcStatus { pids: vec![41], groups: vec![], parent: 40 }));
         let nested = format!("{plain}NSpid:\t41\t2\nNSpgid:\t39\t0\n");
         assert_eq!(
-            Status::parse(&nested),
-            Some(Status { pids: vec![41, 2], groups: vec![39, 0], parent: 40 })
+            ProcStatus::parse(&nested),
+            Some(ProcStatus { pids: vec![41, 2], groups: vec![39, 0], parent: 40 })
         );
     }
 }

@@ -5,12 +5,12 @@
 //!
 //! Invariant: leased keys are created one by one in their original order, because locks and elections queue by create revision.
 
-use super::super::client_error::report;
+use super::super::client_error::diagnose;
 use super::leases::Leases;
 use super::reader::{Item, Reader};
 use super::writer::{Write, Writer};
 use super::{BATCH_KEYS_MAX, Counts};
-use base::error::{self, Report};
+use base::error::{self, Diagnostic};
 use client::{Client, Error, Summary};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ const LIST_PAUSE: Duration = Duration::from_millis(500);
 
 /// The copy state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum KeyState {
     /// Written by this run, at this revision of the destination.
     Copied(u64),
     /// The destination already had the same value, written at this revision.
@@ -33,19 +33,19 @@ enum State {
     Differs,
 }
 
-impl State {
+impl KeyState {
     fn revision(self) -> Option<u64> {
         match self {
-            State::Copied(revision) | State::Skipped(revision) => Some(revision),
-            State::Differs => None,
+            KeyState::Copied(revision) | KeyState::Skipped(revision) => Some(revision),
+            KeyState::Differs => None,
         }
     }
 }
 
 /// What this run knows of one collection.
 #[derive(Debug, Default)]
-struct Tally {
-    keys: BTreeMap<Vec<u8>, State>,
+struct CollectionLedger {
+    keys: BTreeMap<Vec<u8>, KeyState>,
     /// Keys that were written or deleted again, or appeared after the first pass.
     changed: BTreeSet<Vec<u8>>,
     removed: usize,
@@ -55,15 +55,20 @@ struct Tally {
     verified: Option<u64>,
 }
 
-impl Tally {
+impl CollectionLedger {
     /// Compares one key of both rings, and returns the write that is needed.
-    fn compare(&mut self, source: Option<Item>, there: Option<Item>, overwrites: bool) -> Option<Write> {
-        let key = &source.as_ref().or(there.as_ref())?.key;
+    fn compare(
+        &mut self,
+        source: Option<Item>,
+        destination: Option<Item>,
+        overwrites: bool,
+    ) -> Option<Write> {
+        let key = &source.as_ref().or(destination.as_ref())?.key;
         let state = self.keys.get(key).copied();
-        let ours = state.and_then(State::revision);
-        let expected = there.as_ref().map_or(0, |t| t.changed);
+        let ours = state.and_then(KeyState::revision);
+        let expected = destination.as_ref().map_or(0, |t| t.changed);
         let Some(item) = source else {
-            let item = there?;
+            let item = destination?;
             if ours == Some(expected) {
                 return Some(Write { item, is_delete: true, expected });
             }
@@ -71,12 +76,14 @@ impl Tally {
             return None;
         };
         let is_equal = |t: &Item| t.value.as_bytes() == item.value.as_bytes() && t.lease == item.lease;
-        let state = match there {
-            Some(t) if is_equal(&t) && matches!(state, Some(State::Copied(_))) => State::Copied(expected),
-            Some(t) if is_equal(&t) => State::Skipped(expected),
-            Some(_) if !overwrites && ours != Some(expected) => State::Differs,
+        let state = match destination {
+            Some(t) if is_equal(&t) && matches!(state, Some(KeyState::Copied(_))) => {
+                KeyState::Copied(expected)
+            }
+            Some(t) if is_equal(&t) => KeyState::Skipped(expected),
+            Some(_) if !overwrites && ours != Some(expected) => KeyState::Differs,
             // A leased key may have expired at the destination while its holder was still renewing it at the source.
-            None if !overwrites && state.is_some() && item.lease == 0 => State::Differs,
+            None if !overwrites && state.is_some() && item.lease == 0 => KeyState::Differs,
             Some(_) | None => return Some(Write { item, is_delete: false, expected }),
         };
         self.keys.insert(item.key, state);
@@ -84,7 +91,7 @@ impl Tally {
     }
 
     /// Writes a batch and records its result.
-    async fn flush(&mut self, writer: &mut Writer<'_>, batch: Vec<Write>) -> Result<(), Report> {
+    async fn flush(&mut self, writer: &mut Writer<'_>, batch: Vec<Write>) -> Result<(), Diagnostic> {
         if batch.is_empty() {
             return Ok(());
         }
@@ -98,7 +105,7 @@ impl Tally {
                 self.keys.remove(&item.key);
             } else {
                 self.bytes += item.value.as_bytes().len();
-                self.keys.insert(item.key, State::Copied(revision));
+                self.keys.insert(item.key, KeyState::Copied(revision));
             }
         }
         Ok(())
@@ -106,59 +113,67 @@ impl Tally {
 }
 
 /// Copies all collections of a ring.
-pub(super) struct Collections {
+pub(super) struct CollectionCopier {
     from: Client,
     to: Client,
     overwrites: bool,
     leases: Leases,
-    tallies: BTreeMap<String, Tally>,
+    ledgers: BTreeMap<String, CollectionLedger>,
     /// False for a source older than collections and TTLs.
     pub(super) are_supported: bool,
     /// Whether the source's last list of collections was complete.
     pub(super) are_all_listed: bool,
 }
 
-impl Collections {
-    pub(super) fn new(from: Client, to: Client, overwrites: bool) -> Collections {
+impl CollectionCopier {
+    pub(super) fn new(from: Client, to: Client, overwrites: bool) -> CollectionCopier {
         let (leases, tallies) = (Leases::new(from.clone(), to.clone()), BTreeMap::new());
-        Collections { from, to, overwrites, leases, tallies, are_supported: true, are_all_listed: true }
+        CollectionCopier {
+            from,
+            to,
+            overwrites,
+            leases,
+            ledgers: tallies,
+            are_supported: true,
+            are_all_listed: true,
+        }
     }
 
     /// Makes one pass over every collection that may have changed. Returns whether there was nothing to write.
-    pub(super) async fn sync(&mut self) -> Result<bool, Report> {
+    pub(super) async fn sync(&mut self) -> Result<bool, Diagnostic> {
         let listed: BTreeMap<String, Summary> =
             self.list().await?.into_iter().map(|s| (s.name.clone(), s)).collect();
         // A collection that was emptied is no longer listed, but its keys are still to be deleted.
-        let names: BTreeSet<String> = listed.keys().chain(self.tallies.keys()).cloned().collect();
+        let names: BTreeSet<String> = listed.keys().chain(self.ledgers.keys()).cloned().collect();
         let mut is_settled = true;
         for name in names {
             let (revision, leases) = listed.get(&name).map_or((0, 0), |s| (s.revision, s.leases));
-            let mut tally = self.tallies.remove(&name).unwrap_or_default();
+            let mut ledger = self.ledgers.remove(&name).unwrap_or_default();
             // Leases come and go without a new revision.
-            let is_verified = tally.verified == Some(revision) && leases == 0;
-            let passed = if is_verified { Ok(true) } else { self.pass(&name, &mut tally).await };
-            tally.verified = matches!(passed, Ok(true)).then_some(revision);
-            tally.passes += 1;
-            self.tallies.insert(name.clone(), tally);
+            let is_verified = ledger.verified == Some(revision) && leases == 0;
+            let passed = if is_verified { Ok(true) } else { self.pass(&name, &mut ledger).await };
+            ledger.verified = matches!(passed, Ok(true)).then_some(revision);
+            ledger.passes += 1;
+            self.ledgers.insert(name.clone(), ledger);
             is_settled &= passed.map_err(|r| r.with("collection", name))?;
         }
         Ok(is_settled)
     }
 
-    async fn list(&mut self) -> Result<Vec<Summary>, Report> {
+    async fn list(&mut self) -> Result<Vec<Summary>, Diagnostic> {
         let mut attempts = 0;
         loop {
-            let (all, is_whole) = match self.from.collections().await {
+            let (all, is_complete) = match self.from.collections().await {
                 Err(Error::Rejected(d)) if d.status == tonic::Code::Unimplemented => {
                     self.are_supported = false;
                     return Ok(Vec::new());
                 }
-                listed => listed.map_err(report)?,
+                listed => listed.map_err(diagnose)?,
             };
             attempts += 1;
             // A list that is too long stays so: there is no point in waiting for it in every pass.
-            if is_whole || !self.are_all_listed || attempts == LIST_ATTEMPTS {
-                self.are_all_listed = is_whole;
+            if is_complete || !self.are_all_listed || attempts == LIST_ATTEMPTS {
+                self.are_all_listed = is_complete;
                 return Ok(all);
             }
             tokio::time::sleep(LIST_PAUSE).await;
@@ -166,20 +181,20 @@ impl Collections {
     }
 
     /// Returns whether there was nothing to write.
-    async fn pass(&self, name: &str, tally: &mut Tally) -> Result<bool, Report> {
-        self.leases.sync(name).await.map_err(report)?;
-        let (mut source, mut there) = (Reader::new(&self.from, name), Reader::new(&self.to, name));
+    async fn pass(&self, name: &str, ledger: &mut CollectionLedger) -> Result<bool, Diagnostic> {
+        self.leases.sync(name).await.map_err(diagnose)?;
+        let (mut source, mut destination) = (Reader::new(&self.from, name), Reader::new(&self.to, name));
         let mut writer = Writer::new(&self.to, name);
         let (mut batch, mut bytes, mut leased, mut is_equal) = (Vec::<Write>::new(), 0, Vec::new(), true);
         loop {
-            let order = match (source.peek().await?, there.peek().await?) {
+            let order = match (source.peek().await?, destination.peek().await?) {
                 (None, None) => break,
                 (Some(a), Some(b)) => a.cmp(b),
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
             };
-            let pair = (order.is_le().then(|| source.take()), order.is_ge().then(|| there.take()));
-            let Some(write) = tally.compare(pair.0.flatten(), pair.1.flatten(), self.overwrites) else {
+            let pair = (order.is_le().then(|| source.take()), order.is_ge().then(|| destination.take()));
+            let Some(write) = ledger.compare(pair.0.flatten(), pair.1.flatten(), self.overwrites) else {
                 continue;
             };
             is_equal = false;
@@ -190,17 +205,17 @@ impl Collections {
             let is_text = |w: &Write| w.item.text_key().is_some();
             let is_full = batch.len() >= BATCH_KEYS_MAX || bytes + write.item.size_bytes() > BATCH_BYTES_MAX;
             if is_full || batch.last().is_some_and(|last| is_text(last) != is_text(&write)) {
-                tally.flush(&mut writer, std::mem::take(&mut batch)).await?;
+                ledger.flush(&mut writer, std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
             bytes += write.item.size_bytes();
             batch.push(write);
         }
-        tally.flush(&mut writer, batch).await?;
+        ledger.flush(&mut writer, batch).await?;
         leased.sort_by_key(|w| w.item.created);
         for write in leased {
-            if self.leases.ensure(name, write.item.lease).await.map_err(report)? {
-                tally.flush(&mut writer, vec![write]).await?;
+            if self.leases.ensure(name, write.item.lease).await.map_err(diagnose)? {
+                ledger.flush(&mut writer, vec![write]).await?;
             }
         }
         Ok(is_equal)
@@ -208,17 +223,17 @@ impl Collections {
 
     /// Adds the collections' key and lease totals to `counts`.
     pub(super) async fn count(&self, counts: &mut Counts) {
-        counts.collections = self.tallies.len();
+        counts.collections = self.ledgers.len();
         counts.leases = self.leases.count().await;
-        for (name, tally) in &self.tallies {
-            counts.changed += tally.changed.len();
-            counts.removed += tally.removed;
-            counts.bytes += u64::try_from(tally.bytes).unwrap_or(u64::MAX);
-            for (key, state) in &tally.keys {
+        for (name, ledger) in &self.ledgers {
+            counts.changed += ledger.changed.len();
+            counts.removed += ledger.removed;
+            counts.bytes += u64::try_from(ledger.bytes).unwrap_or(u64::MAX);
+            for (key, state) in &ledger.keys {
                 match state {
-                    State::Copied(_) => counts.copied += 1,
-                    State::Skipped(_) => counts.skipped += 1,
-                    State::Differs => {
+                    KeyState::Copied(_) => counts.copied += 1,
+                    KeyState::Skipped(_) => counts.skipped += 1,
+                    KeyState::Differs => {
                         counts.differing += 1;
                         counts.first_differing.get_or_insert_with(|| {
                             let key = error::key_text(&String::from_utf8_lossy(key));
@@ -242,19 +257,21 @@ mod tests {
 
     /// Whether the key is deleted or put, and the state that it is left in.
     fn compared(
-        state: Option<State>,
+        state: Option<KeyState>,
         source: Option<Item>,
-        there: Option<Item>,
-    ) -> (Option<bool>, Option<State>) {
-        let mut tally =
-            Tally { keys: state.map(|s| (b"k".to_vec(), s)).into_iter().collect(), ..Tally::default() };
-        let write = tally.compare(source, there, false);
-        (write.map(|w| w.is_delete), tally.keys.into_values().next())
+        destination: Option<Item>,
+    ) -> (Option<bool>, Option<KeyState>) {
+        let mut ledger = CollectionLedger {
+            keys: state.map(|s| (b"k".to_vec(), s)).into_iter().collect(),
+            ..CollectionLedger::default()
+        };
+        let write = ledger.compare(source, destination, false);
+        (write.map(|w| w.is_delete), ledger.keys.into_values().next())
     }
 
     #[test]
     fn changes_and_deletes_follow_unless_somebody_else_wrote_the_key() {
-        let (ours, differs) = (Some(State::Copied(7)), (None, Some(State::Differs)));
+        let (ours, differs) = (Some(KeyState::Copied(7)), (None, Some(KeyState::Differs)));
         assert_eq!(compared(ours, item("new", 0, 2), item("old", 0, 7)).0, Some(false));
         assert_eq!(compared(ours, None, item("old", 0, 7)).0, Some(true));
         assert_eq!(compared(ours, item("new", 0, 2), item("theirs", 0, 8)), differs);
@@ -265,8 +282,8 @@ mod tests {
 
     #[test]
     fn a_lease_is_part_of_what_is_verified() {
-        assert_eq!(compared(None, item("v", 5, 2), item("v", 5, 9)), (None, Some(State::Skipped(9))));
-        assert_eq!(compared(None, item("v", 5, 2), item("v", 0, 9)), (None, Some(State::Differs)));
-        assert_eq!(compared(Some(State::Copied(7)), item("v", 5, 2), None).0, Some(false));
+        assert_eq!(compared(None, item("v", 5, 2), item("v", 5, 9)), (None, Some(KeyState::Skipped(9))));
+        assert_eq!(compared(None, item("v", 5, 2), item("v", 0, 9)), (None, Some(KeyState::Differs)));
+        assert_eq!(compared(Some(KeyState::Copied(7)), item("v", 5, 2), None).0, Some(false));
     }
 }

@@ -1,8 +1,8 @@
 //! Copies a batch of plain keys from one ring to another.
 
-use super::super::client_error::report;
+use super::super::client_error::diagnose;
 use super::listing::Expiry;
-use base::error::{self, Report};
+use base::error::{self, Diagnostic};
 use client::{Client, Condition, Entry, Error, Operation, Value};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,28 +15,28 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// A key to copy or delete.
 #[derive(Clone, Debug)]
-pub(super) struct Work {
+pub(super) struct KeyTask {
     pub(super) key: String,
     /// The version that the scan of the source found; 0 if the key has been deleted.
-    pub(super) seen: u64,
+    pub(super) listed_version: u64,
     pub(super) bytes: u64,
     /// When that version expires.
     pub(super) expiry: Expiry,
     /// The source version that an earlier pass handled; 0 if there was none.
-    pub(super) known: u64,
+    pub(super) handled_version: u64,
     /// The destination version that an earlier pass wrote or verified.
-    pub(super) ours: Option<u64>,
+    pub(super) destination_version: Option<u64>,
 }
 
 /// The result of copying a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum KeyOutcome {
     /// The source has not changed since the last pass.
     Unchanged,
     /// Written to the destination.
-    Copied { source: u64, there: u64, bytes: u64 },
+    Copied { source: u64, destination: u64, bytes: u64 },
     /// The destination already had this value.
-    There { source: u64, there: u64 },
+    AlreadyPresent { source: u64, destination: u64 },
     /// The destination has a different value, written by another client.
     Differs { source: u64 },
     /// The key was deleted at the source, and no copy of it remains at the destination.
@@ -45,95 +45,110 @@ pub(super) enum Fate {
 
 /// Copies plain keys from one ring to another.
 #[derive(Clone, Debug)]
-pub(super) struct Mover {
+pub(super) struct KeyCopier {
     pub(super) from: Client,
     pub(super) to: Client,
     pub(super) overwrites: bool,
     /// The keys that had a TTL at the destination when the copy began.
-    pub(super) expiring_there: Arc<BTreeSet<String>>,
+    pub(super) expiring_at_destination: Arc<BTreeSet<String>>,
 }
 
-impl Mover {
-    pub(super) async fn take(&self, batch: Vec<Work>) -> Result<Vec<(Work, Fate)>, Report> {
+impl KeyCopier {
+    pub(super) async fn copy_batch(
+        &self,
+        batch: Vec<KeyTask>,
+    ) -> Result<Vec<(KeyTask, KeyOutcome)>, Diagnostic> {
         let gets: Vec<Operation> = batch.iter().map(|w| Operation::get(&w.key)).collect();
-        let answers = self.from.batch(&gets).await.map_err(report)?;
-        let (mut fates, mut writes) = (Vec::new(), Vec::new());
+        let answers = self.from.batch(&gets).await.map_err(diagnose)?;
+        let (mut outcomes, mut writes) = (Vec::new(), Vec::new());
         for (work, answer) in batch.into_iter().zip(answers) {
             let entry = match answer {
                 Ok(a) => a.value.map(|value| Entry { value, version: a.version }),
                 Err(Error::NotFound(_)) => None,
                 // The partition may have briefly lacked a quorum, or the response may have been too large.
-                Err(_) => self.from.get(&work.key).await.map_err(report)?,
+                Err(_) => self.from.get(&work.key).await.map_err(diagnose)?,
             };
             match entry {
-                Some(entry) if entry.version == work.known => fates.push((work, Fate::Unchanged)),
+                Some(entry) if entry.version == work.handled_version => {
+                    outcomes.push((work, KeyOutcome::Unchanged))
+                }
                 Some(mut entry) => {
                     // A newer version than the listed one may have another TTL, so the next pass has to copy it again.
                     if work.expiry != Expiry::Unknown {
-                        entry.version = entry.version.min(work.seen);
+                        entry.version = entry.version.min(work.listed_version);
                     }
                     if let Expiry::At(_) = work.expiry {
                         // A batch cannot carry a TTL.
-                        let fate = self.settle(&work, &entry, false).await?;
-                        fates.push((work, fate));
+                        let outcome = self.copy_one(&work, &entry, false).await?;
+                        outcomes.push((work, outcome));
                     } else {
                         writes.push((work, entry));
                     }
                 }
                 None => {
                     self.remove(&work).await?;
-                    fates.push((work, Fate::Gone));
+                    outcomes.push((work, KeyOutcome::Gone));
                 }
             }
         }
-        let condition = |w: &Work| w.ours.map_or(Condition::Absent, Condition::Version);
+        let condition = |w: &KeyTask| w.destination_version.map_or(Condition::Absent, Condition::Version);
         let puts: Vec<Operation> =
             writes.iter().map(|(w, e)| Operation::put(&w.key, &e.value, condition(w))).collect();
         // If the batch fails as a whole, each key is checked individually.
         let answers = if puts.is_empty() { Ok(Vec::new()) } else { self.to.batch(&puts).await };
         let mut answers = answers.unwrap_or_default().into_iter();
         for (work, entry) in writes {
-            let fate = match answers.next() {
+            let outcome = match answers.next() {
                 Some(Ok(a)) => copied(&entry, a.version),
-                Some(Err(Error::Rejected(d))) => return Err(report(Error::Rejected(d))),
-                Some(Err(Error::Conflict { .. })) => self.settle(&work, &entry, false).await?,
-                Some(Err(_)) | None => self.settle(&work, &entry, true).await?,
+                Some(Err(Error::Rejected(d))) => return Err(diagnose(Error::Rejected(d))),
+                Some(Err(Error::Conflict { .. })) => self.copy_one(&work, &entry, false).await?,
+                Some(Err(_)) | None => self.copy_one(&work, &entry, true).await?,
             };
-            fates.push((work, fate));
+            outcomes.push((work, outcome));
         }
-        Ok(fates)
+        Ok(outcomes)
     }
 
     /// Copies one key that has a TTL, or whose batched write failed or has an unknown outcome.
-    async fn settle(&self, work: &Work, entry: &Entry, may_be_done: bool) -> Result<Fate, Report> {
+    async fn copy_one(
+        &self,
+        work: &KeyTask,
+        entry: &Entry,
+        may_be_done: bool,
+    ) -> Result<KeyOutcome, Diagnostic> {
         let mut may_be_done = may_be_done;
         let source = entry.version;
         let mut last = None;
         let has_ttl = matches!(work.expiry, Expiry::At(_));
-        let sets_expiry = has_ttl || work.expiry == Expiry::Never && self.expiring_there.contains(&work.key);
+        let sets_expiry =
+            has_ttl || work.expiry == Expiry::Never && self.expiring_at_destination.contains(&work.key);
         for _ in 0..TRIES_MAX {
-            let present = self.to.get(&work.key).await.map_err(report)?;
+            let present = self.to.get(&work.key).await.map_err(diagnose)?;
             let condition = match &present {
                 Some(p) if is_same(&p.value, &entry.value) && sets_expiry => Condition::Version(p.version),
                 Some(p) if is_same(&p.value, &entry.value) && may_be_done => {
                     return Ok(copied(entry, p.version));
                 }
                 Some(p) if is_same(&p.value, &entry.value) => {
-                    return Ok(Fate::There { source, there: p.version });
+                    return Ok(KeyOutcome::AlreadyPresent { source, destination: p.version });
                 }
-                Some(p) if self.overwrites || work.ours == Some(p.version) => Condition::Version(p.version),
+                Some(p) if self.overwrites || work.destination_version == Some(p.version) => {
+                    Condition::Version(p.version)
+                }
                 // Another client deleted the copied key at the destination.
-                None if work.ours.is_some() && !self.overwrites && !has_ttl => {
-                    return Ok(Fate::Differs { source });
+                None if work.destination_version.is_some() && !self.overwrites && !has_ttl => {
+                    return Ok(KeyOutcome::Differs { source });
                 }
-                Some(_) => return Ok(Fate::Differs { source }),
+                Some(_) => return Ok(KeyOutcome::Differs { source }),
                 None => Condition::Absent,
             };
             let was_there = !may_be_done && present.is_some_and(|p| is_same(&p.value, &entry.value));
             match self.put(work, entry.value.clone(), condition).await {
-                Ok(there) if was_there => return Ok(Fate::There { source, there }),
+                Ok(there) if was_there => {
+                    return Ok(KeyOutcome::AlreadyPresent { source, destination: there });
+                }
                 Ok(there) => return Ok(copied(entry, there)),
-                Err(Error::Rejected(d)) => return Err(report(Error::Rejected(d))),
+                Err(Error::Rejected(d)) => return Err(diagnose(Error::Rejected(d))),
                 Err(e) => {
                     may_be_done |= matches!(e, Error::Unknown(_));
                     last = Some(e);
@@ -141,11 +156,11 @@ impl Mover {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(last.map_or_else(|| never(&work.key), report))
+        Err(last.map_or_else(|| contention_error(&work.key), diagnose))
     }
 
     /// Writes a key that expires when it does at the source.
-    async fn put(&self, work: &Work, value: Value, condition: Condition) -> Result<u64, Error> {
+    async fn put(&self, work: &KeyTask, value: Value, condition: Condition) -> Result<u64, Error> {
         let Expiry::At(at) = work.expiry else { return self.to.put_if(&work.key, value, condition).await };
         // The TTL is sent in whole milliseconds, and must not be rounded down.
         let ttl = at.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
@@ -153,31 +168,31 @@ impl Mover {
     }
 
     /// Deletes the copy of a key that was deleted at the source.
-    async fn remove(&self, work: &Work) -> Result<(), Report> {
-        let Some(ours) = work.ours else { return Ok(()) };
+    async fn remove(&self, work: &KeyTask) -> Result<(), Diagnostic> {
+        let Some(ours) = work.destination_version else { return Ok(()) };
         for _ in 0..TRIES_MAX {
             match self.to.delete_if(&work.key, Condition::Version(ours)).await {
                 Ok(_) | Err(Error::NotFound(_)) => return Ok(()),
                 Err(Error::Conflict { version, .. }) if version != ours => return Ok(()),
                 Err(Error::Conflict { .. } | Error::Unknown(_)) => tokio::time::sleep(PAUSE).await,
-                Err(e) => return Err(report(e)),
+                Err(e) => return Err(diagnose(e)),
             }
         }
-        Err(never(&work.key))
+        Err(contention_error(&work.key))
     }
 }
 
-fn copied(entry: &Entry, there: u64) -> Fate {
+fn copied(entry: &Entry, there: u64) -> KeyOutcome {
     let bytes = u64::try_from(entry.value.as_bytes().len()).unwrap_or(u64::MAX);
-    Fate::Copied { source: entry.version, there, bytes }
+    KeyOutcome::Copied { source: entry.version, destination: there, bytes }
 }
 
 fn is_same(a: &Value, b: &Value) -> bool {
     a.as_bytes() == b.as_bytes()
 }
 
-fn never(key: &str) -> Report {
-    Report::new(
+fn contention_error(key: &str) -> Diagnostic {
+    Diagnostic::new(
         error::KEY_LOCKED,
         format!("the key \"{}\" cannot be written at the destination", error::key_text(key)),
         format!("other clients modified or locked it during each of {TRIES_MAX} attempts"),

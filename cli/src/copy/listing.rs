@@ -3,8 +3,8 @@
 //! An acknowledged key is stored on a quorum of its replicas, so a scan of all live nodes finds it. A scan
 //! during rebalancing may miss keys, and is retried.
 
-use super::super::{Target, client_error::report};
-use base::error::{self, Report};
+use super::super::{ClientOptions, client_error::diagnose};
+use base::error::{self, Diagnostic};
 use client::v1::{HeldRequest, Member, member::State};
 use client::{Client, Error};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ pub(super) enum Expiry {
 
 /// A key's metadata, merged across its replicas.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
+pub(super) struct ListedKey {
     /// The highest version that a replica has.
     pub(super) version: u64,
     pub(super) bytes: u64,
@@ -39,11 +39,11 @@ pub(super) struct Held {
 /// The result of one scan.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    pub(super) keys: BTreeMap<String, Held>,
+    pub(super) keys: BTreeMap<String, ListedKey>,
 }
 
 impl Listing {
-    fn add(&mut self, key: String, held: Held) {
+    fn add(&mut self, key: String, held: ListedKey) {
         let known = self.keys.entry(key).or_insert(held);
         if held.version > known.version {
             *known = held;
@@ -56,28 +56,28 @@ impl Listing {
 
 /// Lists the keys of one ring.
 #[derive(Debug)]
-pub(super) struct Ring {
+pub(super) struct KeyScanner {
     client: Client,
     given: Vec<String>,
-    target: Target,
+    target: ClientOptions,
 }
 
-impl Ring {
-    pub(super) fn new(client: Client, given: &[String], target: Target) -> Ring {
-        Ring { client, given: given.to_vec(), target }
+impl KeyScanner {
+    pub(super) fn new(client: Client, given: &[String], target: ClientOptions) -> KeyScanner {
+        KeyScanner { client, given: given.to_vec(), target }
     }
 
     /// All keys, from a scan during which no replica moved.
-    pub(super) async fn list(&self) -> Result<Listing, Report> {
+    pub(super) async fn list(&self) -> Result<Listing, Diagnostic> {
         for _ in 0..TRIES_MAX {
-            let before = self.client.ring().await.map_err(report)?;
-            let listing = self.look().await;
-            if before == self.client.ring().await.map_err(report)? {
+            let before = self.client.ring().await.map_err(diagnose)?;
+            let listing = self.scan().await;
+            if before == self.client.ring().await.map_err(diagnose)? {
                 return listing;
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(Report::new(
+        Err(Diagnostic::new(
             error::NO_QUORUM,
             "the keys of the source cannot be listed",
             format!("its membership changed during each of {TRIES_MAX} scans"),
@@ -86,17 +86,17 @@ impl Ring {
     }
 
     /// All keys, though some may be missing while replicas move.
-    pub(super) async fn look(&self) -> Result<Listing, Report> {
+    pub(super) async fn scan(&self) -> Result<Listing, Diagnostic> {
         let mut reading = JoinSet::new();
         for node in self.nodes().await? {
-            reading.spawn(held_by(node));
+            reading.spawn(scan_node(node));
         }
         let mut listing = Listing::default();
         while let Some(page) = reading.join_next().await {
             let ended = |e: tokio::task::JoinError| {
-                Report::new(error::INTERNAL, "a scan task failed", e.to_string(), "run the command again")
+                Diagnostic::new(error::INTERNAL, "a scan task failed", e.to_string(), "run the command again")
             };
-            for (key, held) in page.map_err(ended)?.map_err(report)? {
+            for (key, held) in page.map_err(ended)?.map_err(diagnose)? {
                 listing.add(key, held);
             }
         }
@@ -104,8 +104,8 @@ impl Ring {
     }
 
     /// A client for each live node, at a given endpoint or else at the node's advertised client address.
-    async fn nodes(&self) -> Result<Vec<Client>, Report> {
-        let members = self.client.members().await.map_err(report)?;
+    async fn nodes(&self) -> Result<Vec<Client>, Diagnostic> {
+        let members = self.client.members().await.map_err(diagnose)?;
         let mut given = BTreeMap::new();
         for endpoint in &self.given {
             if let Ok(client) = self.connect(endpoint).await
@@ -124,7 +124,7 @@ impl Ring {
             let client = match given.remove(id) {
                 Some(client) => client,
                 None => self
-                    .connect(&self.like_given(&m.client_address))
+                    .connect(&self.with_given_scheme(&m.client_address))
                     .await
                     .map_err(|e| unreachable_node(m, e))?,
             };
@@ -134,7 +134,7 @@ impl Ring {
     }
 
     /// The address of a member, with the scheme of the endpoints that were given.
-    fn like_given(&self, address: &str) -> String {
+    fn with_given_scheme(&self, address: &str) -> String {
         let scheme = self.given.first().and_then(|g| g.split_once("://"));
         scheme.map_or_else(|| address.to_owned(), |(scheme, _)| format!("{scheme}://{address}"))
     }
@@ -144,10 +144,10 @@ impl Ring {
     }
 }
 
-fn unreachable_node(m: &Member, e: Error) -> Report {
+fn unreachable_node(m: &Member, e: Error) -> Diagnostic {
     let address = m.node.as_ref().map_or("", |n| n.overlay_address.as_str());
-    let why = report(e);
-    Report::new(
+    let why = diagnose(e);
+    Diagnostic::new(
         error::CANNOT_CONNECT,
         format!("cannot list the keys of the node at {address}"),
         format!("it advertises the client address \"{}\": {}", m.client_address, why.cause),
@@ -156,7 +156,7 @@ fn unreachable_node(m: &Member, e: Error) -> Report {
 }
 
 /// Lists one node's keys, page by page.
-async fn held_by(node: Client) -> Result<Vec<(String, Held)>, Error> {
+async fn scan_node(node: Client) -> Result<Vec<(String, ListedKey)>, Error> {
     let mut all = Vec::new();
     let mut first_position = format!("{:032x}", 0);
     while !first_position.is_empty() {
@@ -174,7 +174,7 @@ async fn held_by(node: Client) -> Result<Vec<(String, Held)>, Error> {
                 None if page.reports_ttls => Expiry::Never,
                 None => Expiry::Unknown,
             };
-            all.push((key.key, Held { version: key.version, bytes: key.value_bytes, expiry }));
+            all.push((key.key, ListedKey { version: key.version, bytes: key.value_bytes, expiry }));
         }
         first_position = page.next_position;
     }

@@ -9,7 +9,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The progress bar. It is drawn only if stderr is a terminal.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct ProgressBar {
     is_shown: bool,
     is_first: bool,
     total: usize,
@@ -18,15 +18,15 @@ pub(super) struct Progress {
     drawn: Option<Instant>,
 }
 
-impl Progress {
-    pub(super) fn new(is_wanted: bool) -> Progress {
+impl ProgressBar {
+    pub(super) fn new(is_wanted: bool) -> ProgressBar {
         let is_shown = is_wanted && std::io::stderr().is_terminal();
-        Progress { is_shown, is_first: true, total: 0, done: 0, began: Instant::now(), drawn: None }
+        ProgressBar { is_shown, is_first: true, total: 0, done: 0, began: Instant::now(), drawn: None }
     }
 
     /// Starts a pass over `total` keys.
     pub(super) fn begin(&mut self, total: usize, is_first: bool) {
-        *self = Progress { is_first, total, done: 0, began: Instant::now(), drawn: None, ..*self };
+        *self = ProgressBar { is_first, total, done: 0, began: Instant::now(), drawn: None, ..*self };
         self.draw();
     }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_tells_share_rate_and_rest() {
+    fn the_bar_shows_percentage_rate_and_remaining_time() {
         let half = line(50, 100, Duration::from_secs(10), true);
         let bar = format!("[{}{}]", "#".repeat(15), ".".repeat(15));
         assert_eq!(half, format!("{bar}  50 %  50 of 100 keys, 5 keys/s, 10 s left"));

@@ -3,8 +3,8 @@
 //! Invariant: keys are byte-exact. `kvnode.v1` replaces invalid UTF-8 with U+FFFD, so a collection with such keys is read through
 //! etcd's API, which is also the only way to write them.
 
-use super::super::client_error::report;
-use base::error::{self, Report};
+use super::super::client_error::diagnose;
+use base::error::{self, Diagnostic};
 use client::{Client, Error, Page, Range, Span, Value};
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::etcd::mvccpb::KeyValue;
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The key of the next item.
-    pub(super) async fn peek(&mut self) -> Result<Option<&[u8]>, Report> {
+    pub(super) async fn peek(&mut self) -> Result<Option<&[u8]>, Diagnostic> {
         while self.page.is_empty()
             && let Some(from) = self.next.clone()
         {
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
                 Err(e) if is_too_large(&e) && self.page_keys > 1 => {
                     self.page_keys = self.page_keys.div_ceil(4)
                 }
-                Err(e) => return Err(report(e)),
+                Err(e) => return Err(diagnose(e)),
             }
         }
         Ok(self.page.front().map(|item| item.key.as_slice()))
@@ -165,8 +165,8 @@ fn is_too_large(e: &Error) -> bool {
 }
 
 /// Binary keys in a collection that etcd's API does not reach.
-pub(super) fn not_served_to_etcd(name: &str) -> Report {
-    Report::new(
+pub(super) fn not_served_to_etcd(name: &str) -> Diagnostic {
+    Diagnostic::new(
         error::USAGE,
         format!("the collection \"{}\" has keys that are not UTF-8", error::key_text(name)),
         "only etcd's API carries such keys, and one of the rings serves another collection there",

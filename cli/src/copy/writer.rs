@@ -1,8 +1,8 @@
 //! Writes a batch of changes to a collection of the destination, atomically and conditionally.
 
-use super::super::client_error::report;
+use super::super::client_error::diagnose;
 use super::reader::{Item, not_served_to_etcd};
-use base::error::Report;
+use base::error::Diagnostic;
 use client::v1::RevokeRequest;
 use client::{Client, Compare, Data, Edit, Error, Span};
 use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -36,10 +36,10 @@ impl<'a> Writer<'a> {
 
     /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they met a concurrent
     /// change or their outcome is unknown: the next pass finds out what is still to be done.
-    pub(super) async fn apply(&mut self, writes: &[Write]) -> Result<Option<u64>, Report> {
+    pub(super) async fn apply(&mut self, writes: &[Write]) -> Result<Option<u64>, Diagnostic> {
         let applied = if writes.iter().all(|w| w.item.text_key().is_some()) {
             self.by_edit(writes).await
-        } else if self.is_served_to_etcd().await.map_err(report)? {
+        } else if self.is_served_to_etcd().await.map_err(diagnose)? {
             self.by_etcd_txn(writes).await
         } else {
             return Err(not_served_to_etcd(self.name));
@@ -47,7 +47,7 @@ impl<'a> Writer<'a> {
         match applied {
             // NotFound: the lease has expired.
             Err(Error::NotFound(_) | Error::Unknown(_)) => Ok(None),
-            applied => applied.map_err(report),
+            applied => applied.map_err(diagnose),
         }
     }
 

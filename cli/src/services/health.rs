@@ -1,11 +1,11 @@
 //! The HTTP health check of `register`.
 
-use crate::healthcheck::explained;
+use crate::healthcheck::explain_tls_error;
 use crate::http_client;
 use http::Uri;
 use std::io;
 use std::time::Duration;
-use tls::{Files, Stream};
+use tls::{Files, MaybeTlsStream};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
@@ -61,7 +61,7 @@ impl HealthCheck {
     pub(super) async fn run(&self, files: &Files, timeout: Duration) -> Result<(), String> {
         let deadline = Instant::now() + timeout;
         let request = async {
-            let stream = self.connect(files).await.map_err(explained)?;
+            let stream = self.connect(files).await.map_err(explain_tls_error)?;
             http_client::get(stream, &self.authority, &self.path).await
         };
         let response =
@@ -73,10 +73,10 @@ impl HealthCheck {
         if status.is_success() { Ok(()) } else { Err(format!("it answers {status}")) }
     }
 
-    async fn connect(&self, files: &Files) -> io::Result<Stream> {
+    async fn connect(&self, files: &Files) -> io::Result<MaybeTlsStream> {
         let socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
         if !self.is_secure {
-            return Ok(Stream::Plain(socket));
+            return Ok(MaybeTlsStream::Plain(socket));
         }
         let config = files.load().and_then(|c| c.to_server(&["http/1.1"])).map_err(io::Error::other)?;
         tls::connect(config, &self.host, socket).await

@@ -4,7 +4,7 @@
 //! 1. While the service is healthy, an entry that is deleted, altered or lost in an outage is restored.
 //! 2. While it is unhealthy, no lease is renewed, so the entry expires even if the ring cannot be reached.
 
-use crate::output::tell;
+use crate::output::print_stderr;
 use client::{Collection, Edit, Error, Item, Lease, Span, Value};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl Registration {
                 None => changed.await,
                 Some(Err(why)) => {
                     if self.lease.is_none() {
-                        tell(format!("{} is unhealthy: {why}", self.label));
+                        print_stderr(format!("{} is unhealthy: {why}", self.label));
                     }
                     self.deregister(&why).await;
                     changed.await;
@@ -68,11 +68,11 @@ impl Registration {
     pub(super) async fn deregister(&mut self, why: &str) {
         let Some(lease) = self.lease.take() else { return };
         let problem = match timeout(DEREGISTER_TIMEOUT, lease.revoke()).await {
-            Ok(Ok(())) => return tell(format!("deregistered {}: {why}", self.label)),
+            Ok(Ok(())) => return print_stderr(format!("deregistered {}: {why}", self.label)),
             Ok(Err(e)) => e.to_string(),
             Err(_) => "no node answers".to_owned(),
         };
-        tell(format!(
+        print_stderr(format!(
             "cannot deregister {} ({why}), so its entry will expire instead: {problem}",
             self.label
         ));
@@ -84,10 +84,10 @@ impl Registration {
             let next_write = Instant::now() + WRITE_INTERVAL;
             match self.register().await {
                 Ok(revision) => {
-                    tell(format!("registered {}", self.label));
+                    print_stderr(format!("registered {}", self.label));
                     (self.has_registered, last_problem) = (true, None);
                     let why = self.disturbed(revision).await;
-                    tell(format!("registering {} again: {why}", self.label));
+                    print_stderr(format!("registering {} again: {why}", self.label));
                 }
                 Err(e) if !self.has_registered && is_refusal(&e) => return Err(e),
                 Err(e) => {
@@ -95,7 +95,7 @@ impl Registration {
                     self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
                     let problem = Some(e.to_string());
                     if problem != last_problem {
-                        tell(format!("cannot register {}, retrying: {e}", self.label));
+                        print_stderr(format!("cannot register {}, retrying: {e}", self.label));
                     }
                     last_problem = problem;
                 }
@@ -134,7 +134,7 @@ impl Registration {
                 Ok(why) => why,
                 // A user who may write but not read can only follow the lease.
                 Err(e) if e.detail().is_some_and(|d| d.code == base::error::RIGHT_MISSING.code) => {
-                    tell(format!("cannot watch the entry of {}: {e}", self.label));
+                    print_stderr(format!("cannot watch the entry of {}: {e}", self.label));
                     lease.lost().await;
                     "its lease has ended".to_owned()
                 }

@@ -139,7 +139,7 @@ impl Edited {
             Some(Done::Delete(d)) => Ok(Outcome::Deleted(d.count)),
             Some(Done::Range(r)) => Ok(Outcome::Read(Page::of(r, endpoint)?)),
             Some(Done::Edit(e)) => Ok(Outcome::Edited(Edited::of(e, endpoint)?)),
-            None => Err(Error::nonsense(endpoint, "a result without a kind")),
+            None => Err(Error::malformed_response(endpoint, "a result without a kind")),
         };
         let results = answer.results.into_iter().map(result).collect::<Result<_, _>>()?;
         Ok(Edited { succeeded: answer.succeeded, revision: answer.revision, results })

@@ -55,7 +55,7 @@ impl Lease {
         let ((sent, granted), _) = collection.run(true, call).await?;
         let id = granted.into_inner().lease;
         let state = watch::Sender::new(State { expires_at: sent + ttl, is_lost: false });
-        let renewing = tokio::spawn(keep(collection.clone(), id, ttl, state.clone())).abort_handle();
+        let renewing = tokio::spawn(keep_alive(collection.clone(), id, ttl, state.clone())).abort_handle();
         Ok(Lease { collection, id, ttl, state, renewing, condition: OnceLock::new(), is_revoked: false })
     }
 
@@ -127,7 +127,7 @@ impl Drop for Lease {
 }
 
 /// Renews the lease until it is lost.
-async fn keep(collection: Collection, lease: i64, ttl: Duration, state: watch::Sender<State>) {
+async fn keep_alive(collection: Collection, lease: i64, ttl: Duration, state: watch::Sender<State>) {
     let renew = |channel| {
         let request = v1::RenewRequest { collection: collection.name.to_string(), lease };
         let sent = Instant::now();

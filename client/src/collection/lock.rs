@@ -25,13 +25,13 @@ const PLACE_LOST: &str = "KV-COL-003";
 
 /// A place in a queue.
 #[derive(Debug)]
-struct Place {
+struct QueueEntry {
     lease: Lease,
     key: String,
     revision: u64,
 }
 
-impl Place {
+impl QueueEntry {
     /// Waits until its lease is lost or its key is deleted. The key is watched from the first call on.
     async fn lost(&self) {
         let (collection, key, revision) = (self.lease.collection.clone(), self.key.clone(), self.revision);
@@ -50,7 +50,7 @@ impl Place {
 
 /// A held lock; see [`Collection::lock`]. Dropping it releases the lock.
 #[derive(Debug)]
-pub struct Lock(Place);
+pub struct Lock(QueueEntry);
 
 impl Lock {
     /// The fencing token, which is higher than that of every earlier holder. A guarded resource should reject
@@ -80,7 +80,7 @@ impl Lock {
 #[derive(Debug)]
 pub struct Leadership {
     collection: Collection,
-    place: Place,
+    place: QueueEntry,
 }
 
 impl Leadership {
@@ -101,7 +101,7 @@ impl Leadership {
 
     /// Updates the leader's value. Returns false if this is no longer the leader.
     pub async fn proclaim(&self, value: &Value) -> Result<bool, Error> {
-        let Place { lease, key, revision } = &self.place;
+        let QueueEntry { lease, key, revision } = &self.place;
         let edit = Edit::new().when(Compare::created(key, *revision)).put_with(key, value, lease.id());
         Ok(self.collection.edit(edit).await?.succeeded)
     }
@@ -117,13 +117,13 @@ impl Collection {
     /// second). Dropping the future leaves the queue.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
         let place = self.queue(name, &Value::string(""), ttl).await?;
-        Ok(Lock(first(name, place).await?))
+        Ok(Lock(wait_until_first(name, place).await?))
     }
 
     /// Waits to become the leader of an election, and publishes `value` as the leader's value.
     pub async fn campaign(&self, name: &str, value: &Value, ttl: Duration) -> Result<Leadership, Error> {
         let place = self.queue(name, value, ttl).await?;
-        Ok(Leadership { collection: self.clone(), place: first(name, place).await? })
+        Ok(Leadership { collection: self.clone(), place: wait_until_first(name, place).await? })
     }
 
     /// Returns the key and value of the election's current leader, if there is one.
@@ -132,7 +132,7 @@ impl Collection {
         Ok(all.items.into_iter().min_by_key(|i| i.created))
     }
 
-    async fn queue(&self, name: &str, value: &Value, ttl: Duration) -> Result<Place, Error> {
+    async fn queue(&self, name: &str, value: &Value, ttl: Duration) -> Result<QueueEntry, Error> {
         let lease = self.lease(ttl).await?;
         let key = format!("{name}/{:x}", lease.id());
         let join = Edit::new().when(Compare::absent(&key)).put_with(&key, value, lease.id());
@@ -140,7 +140,7 @@ impl Collection {
         // Idempotent: a retry after a lost response keeps the place in the queue.
         let joined = lease.collection.edit_as(join.otherwise(seen), true).await?;
         let revision = joined.items().next().map_or(joined.revision, |i| i.created);
-        Ok(Place { lease, key, revision })
+        Ok(QueueEntry { lease, key, revision })
     }
 
     /// Waits until `key` is deleted after `revision`, or until the watch can no longer tell. The caller reads it again.
@@ -158,7 +158,7 @@ impl Collection {
 }
 
 /// Waits until `place` is first in the queue. Outages are tolerated for as long as the lease lasts.
-async fn first(name: &str, place: Place) -> Result<Place, Error> {
+async fn wait_until_first(name: &str, place: QueueEntry) -> Result<QueueEntry, Error> {
     let collection = &place.lease.collection;
     let is_first = async || -> Result<bool, Error> {
         let queue = collection.range(Range::of(Span::prefix(&format!("{name}/"))).keys_only()).await?;

@@ -95,7 +95,7 @@ impl Item {
     pub(super) fn of(item: v1::Item, endpoint: &str) -> Result<Item, Error> {
         let v1::Item { key, value, created, changed, puts, lease } = item;
         let value = value.map(|v| value_from_wire(Some(v))).transpose();
-        let value = value.map_err(|e| Error::nonsense(endpoint, &e.to_string()))?;
+        let value = value.map_err(|e| Error::malformed_response(endpoint, &e.to_string()))?;
         Ok(Item { key, value, created, changed, puts, lease })
     }
 

@@ -175,7 +175,7 @@ impl Watch {
                     {
                         return Err(failed.error);
                     }
-                    node.rest();
+                    node.start_cooldown();
                     sleep(PAUSE).await;
                     continue;
                 }
@@ -184,7 +184,8 @@ impl Watch {
             let endpoint = &stream.node.address;
             let is_new = message.revision >= self.next;
             let event = |e: v1::Event| {
-                let item = e.item.ok_or_else(|| Error::nonsense(endpoint, "an event without a key"))?;
+                let item =
+                    e.item.ok_or_else(|| Error::malformed_response(endpoint, "an event without a key"))?;
                 let before = e.before.map(|b| Item::of(b, endpoint)).transpose()?;
                 Ok(Event { item: Item::of(item, endpoint)?, before })
             };

@@ -4,12 +4,12 @@
 //! be never. A response can hold megabytes of values that have since been deleted. After a large one the
 //! gateway therefore sends an empty commit.
 
-use super::{Ask, Asker, Gateway, LaneId};
+use super::{Gateway, GatewayOp, SessionKey, Waiter};
 use crate::context::Context;
 use core::time::Duration;
 use ring::{PartitionId, Time};
 use std::collections::BTreeMap;
-use store::{Action, Answer, Ticket};
+use store::{Action, CommandResult, SessionSeq};
 
 /// Smaller responses wait for the next write.
 const LARGE_BYTES: usize = 4 << 10;
@@ -20,15 +20,21 @@ const DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(super) struct Acks {
     /// The latest one of each partition.
-    pending: BTreeMap<PartitionId, Ticket>,
+    pending: BTreeMap<PartitionId, SessionSeq>,
     pub(super) due: Option<Time>,
 }
 
 impl Acks {
-    pub(super) fn on_answer(&mut self, now: Time, partition: PartitionId, ticket: Ticket, answer: &Answer) {
+    pub(super) fn on_answer(
+        &mut self,
+        now: Time,
+        partition: PartitionId,
+        seq: SessionSeq,
+        answer: &CommandResult,
+    ) {
         if answer.size_bytes() >= LARGE_BYTES {
-            let latest = self.pending.entry(partition).or_insert(ticket);
-            *latest = ticket.max(*latest);
+            let latest = self.pending.entry(partition).or_insert(seq);
+            *latest = seq.max(*latest);
             self.due.get_or_insert(now + DELAY);
         }
     }
@@ -39,13 +45,13 @@ impl Gateway {
         if self.acks.due.is_none_or(|at| at > ctx.now) {
             return;
         }
-        for (partition, ticket) in core::mem::take(&mut self.acks.pending) {
-            if self.lanes.get(LaneId { partition, decides: false }).is_open_before(ticket) {
+        for (partition, seq) in core::mem::take(&mut self.acks.pending) {
+            if self.sessions.get(SessionKey { partition, for_decisions: false }).has_in_flight_up_to(seq) {
                 // Acknowledgements are cumulative.
-                self.acks.pending.insert(partition, ticket);
+                self.acks.pending.insert(partition, seq);
             } else {
                 let empty = Action::Commit { keys: Vec::new(), op: None };
-                self.begin(ctx, Asker::Ack, partition, Ask::Do(empty));
+                self.begin(ctx, Waiter::Ack, partition, GatewayOp::Execute(empty));
             }
         }
         self.acks.due = (!self.acks.pending.is_empty()).then(|| ctx.now + DELAY);

@@ -3,74 +3,74 @@
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::VecDeque;
-use store::Ticket;
+use store::SessionSeq;
 
 /// Identifies a session of this gateway. Each partition has one for ordinary writes and one for transaction
 /// decisions, which are acknowledged much later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LaneId {
+pub(crate) struct SessionKey {
     pub(crate) partition: PartitionId,
-    pub(crate) decides: bool,
+    pub(crate) for_decisions: bool,
 }
 
 /// The gateway's side of one client session.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
-    table: Option<Index>,
+pub(super) struct GatewaySession {
+    index: Option<Index>,
     last: u64,
     /// Sequence numbers without a final result, in ascending order, each with the id of its operation.
-    open: VecDeque<(u64, u64)>,
+    in_flight: VecDeque<(u64, u64)>,
     is_opening: bool,
     /// Operations that wait for the session to open.
     waiting: Vec<u64>,
 }
 
-impl Lane {
+impl GatewaySession {
     /// Assigns the next sequence number, if the session is open.
-    pub(super) fn draw(&mut self, operation: u64) -> Option<Ticket> {
-        let table = self.table?;
+    pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
+        let index = self.index?;
         self.last += 1;
-        self.open.push_back((self.last, operation));
-        Some(Ticket { table, number: self.last, low: 0 })
+        self.in_flight.push_back((self.last, operation));
+        Some(SessionSeq { session: index, seq: self.last, acked_up_to: 0 })
     }
 
     /// The sequence number up to which all operations have ended.
-    pub(super) fn low(&self, table: Index) -> u64 {
-        if self.table != Some(table) {
+    pub(super) fn acked_up_to(&self, index: Index) -> u64 {
+        if self.index != Some(index) {
             return 0;
         }
-        self.open.front().map_or(self.last, |(n, _)| n - 1)
+        self.in_flight.front().map_or(self.last, |(n, _)| n - 1)
     }
 
     /// Marks a sequence number as ended.
-    pub(super) fn answered(&mut self, table: Index, number: u64) {
-        if self.table == Some(table)
-            && let Ok(at) = self.open.binary_search_by_key(&number, |(n, _)| *n)
+    pub(super) fn complete(&mut self, index: Index, number: u64) {
+        if self.index == Some(index)
+            && let Ok(at) = self.in_flight.binary_search_by_key(&number, |(n, _)| *n)
         {
-            self.open.remove(at);
+            self.in_flight.remove(at);
         }
     }
 
     /// The operation with this sequence number, if it is still in flight.
-    pub(super) fn operation(&self, ticket: Ticket) -> Option<u64> {
-        let at = self.open.binary_search_by_key(&ticket.number, |(n, _)| *n).ok()?;
-        self.open.get(at).filter(|_| self.table == Some(ticket.table)).map(|(_, operation)| *operation)
+    pub(super) fn operation(&self, seq: SessionSeq) -> Option<u64> {
+        let at = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n).ok()?;
+        self.in_flight.get(at).filter(|_| self.index == Some(seq.session)).map(|(_, operation)| *operation)
     }
 
     /// Whether an operation up to this sequence number is still in flight in the same session.
-    pub(super) fn is_open_before(&self, ticket: Ticket) -> bool {
-        self.table == Some(ticket.table) && self.low(ticket.table) < ticket.number
+    pub(super) fn has_in_flight_up_to(&self, seq: SessionSeq) -> bool {
+        self.index == Some(seq.session) && self.acked_up_to(seq.session) < seq.seq
     }
 
     /// The partition has closed the session, so the next write needs a new one.
-    pub(super) fn closed(&mut self, table: Index) {
-        if self.table == Some(table) {
-            (self.table, self.last) = (None, 0);
-            self.open.clear();
+    pub(super) fn on_closed(&mut self, index: Index) {
+        if self.index == Some(index) {
+            (self.index, self.last) = (None, 0);
+            self.in_flight.clear();
         }
     }
 
-    pub(super) fn wait(&mut self, operation: u64) {
+    pub(super) fn enqueue(&mut self, operation: u64) {
         if !self.waiting.contains(&operation) {
             self.waiting.push(operation);
         }
@@ -78,31 +78,31 @@ impl Lane {
 
     /// Marks the session as opening. Returns false if it is already open or opening.
     pub(super) fn begin_opening(&mut self) -> bool {
-        self.table.is_none() && !core::mem::replace(&mut self.is_opening, true)
+        self.index.is_none() && !core::mem::replace(&mut self.is_opening, true)
     }
 
     /// Records the opened session, or `None` on failure. Returns the operations that were waiting for it.
-    pub(super) fn opened(&mut self, table: Option<Index>) -> Vec<u64> {
+    pub(super) fn on_opened(&mut self, index: Option<Index>) -> Vec<u64> {
         self.is_opening = false;
-        self.table = table;
+        self.index = index;
         core::mem::take(&mut self.waiting)
     }
 }
 
 /// All sessions of this gateway, and its leader cache.
 #[derive(Debug, Default)]
-pub(super) struct Lanes {
-    lanes: Vec<Option<Box<Lane>>>,
+pub(super) struct GatewaySessions {
+    sessions: Vec<Option<Box<GatewaySession>>>,
     leaders: Vec<Option<NodeRef>>,
 }
 
-impl Lanes {
-    pub(super) fn get(&mut self, id: LaneId) -> &mut Lane {
-        let at = usize::try_from(id.partition.0).unwrap_or(0) * 2 + usize::from(id.decides);
-        if at >= self.lanes.len() {
-            self.lanes.resize_with(at + 1, || None);
+impl GatewaySessions {
+    pub(super) fn get(&mut self, id: SessionKey) -> &mut GatewaySession {
+        let at = usize::try_from(id.partition.0).unwrap_or(0) * 2 + usize::from(id.for_decisions);
+        if at >= self.sessions.len() {
+            self.sessions.resize_with(at + 1, || None);
         }
-        self.lanes.get_mut(at).expect("the vector was just resized").get_or_insert_default()
+        self.sessions.get_mut(at).expect("the vector was just resized").get_or_insert_default()
     }
 
     pub(super) fn leader(&self, partition: PartitionId) -> Option<NodeRef> {
@@ -120,7 +120,7 @@ impl Lanes {
     }
 
     /// Removes a node from the leader cache.
-    pub(super) fn lose(&mut self, node: NodeId) {
+    pub(super) fn forget_leader(&mut self, node: NodeId) {
         for leader in &mut self.leaders {
             leader.take_if(|l| l.id == node);
         }

@@ -2,26 +2,26 @@
 
 use super::DhtNode;
 use crate::api::{Event, Failure, Phase, Reply};
-use crate::death_proof::Shown;
-use crate::snapshot_transfer::Fillings;
-use crate::gateway::{Asker, End};
+use crate::death_proof::DeathVerdict;
+use crate::forced_recovery;
+use crate::gateway::{OperationResult, Waiter};
 use crate::inspection;
 use crate::leaving;
 use crate::listing;
-use crate::message::{Denial, Message, Outcome};
+use crate::message::{AttemptResult, Message, Rejection};
 use crate::partition::Caller;
-use crate::replicas::News;
-use crate::forced_recovery;
+use crate::replicas::PartitionNotice;
+use crate::snapshot_transfer::SnapshotTransfers;
 use core::time::Duration;
 use ring::members::{MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
-use store::Answer;
+use store::CommandResult;
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
 /// which would starve its other clients. The remainder waits for the next loop iteration.
-const LOCAL_PER_TURN: usize = 8192;
+const DRAIN_STEPS_MAX: usize = 8192;
 /// How often a node updates the load figures that it gossips.
-const LOAD_INTERVAL: Duration = Duration::from_secs(1);
+const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DhtNode {
     pub(super) fn dispatch(&mut self, from: NodeRef, message: Message) {
@@ -34,23 +34,23 @@ impl DhtNode {
         match message {
             Message::Join { info, replication_factor, has_ring } => {
                 if info.node == from && from.id != ctx.me.id {
-                    let lets_in = self.leaving.lets_in(ctx);
-                    self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, lets_in);
+                    let admits = self.leaving.admits_joins(ctx);
+                    self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
                 }
             }
-            Message::JoinAccepted(welcome) => {
-                if self.joining.on_join_accepted(ctx, &mut self.replicas, from.addr, welcome) {
+            Message::JoinAccepted(grant) => {
+                if self.joining.on_join_accepted(ctx, &mut self.replicas, from.addr, grant) {
                     self.forget_ring();
                 }
             }
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
-            Message::Knock { info, members } => {
-                self.joining.on_knock(ctx, &mut self.replicas, from, &info, members);
+            Message::RejoinProbe { info, members } => {
+                self.joining.on_rejoin_probe(ctx, &mut self.replicas, from, &info, members);
             }
-            Message::KnockDenied(info) => self.joining.on_knock_denied(ctx, &self.replicas, from, &info),
+            Message::RejoinDenied(info) => self.joining.on_rejoin_denied(ctx, &self.replicas, from, &info),
             Message::Dissolve { ring, other, at } => {
                 if ctx.ring == Some(ring) && ring != other {
-                    leaving::give_up(ctx, ring, other, at);
+                    leaving::dissolve_ring(ctx, ring, other, at);
                     self.end_ring();
                 }
             }
@@ -60,63 +60,69 @@ impl DhtNode {
                 }
             }
             Message::Chord(message) => self.routing.on_message(ctx, from, message),
-            Message::WhoIsThere { nonce } => ctx.send(from, Message::ThisIs { nonce }),
-            Message::ThisIs { nonce } => {
-                let shown = self.deaths.on_this_is(ctx, from, nonce);
-                self.on_shown(shown);
+            Message::IdentityProbe { nonce } => ctx.send(from, Message::IdentityReply { nonce }),
+            Message::IdentityReply { nonce } => {
+                let verdict = self.death_proofs.on_identity_reply(ctx, from, nonce);
+                self.on_death_verdict(verdict);
             }
             Message::Log { partition, message } => {
                 if ctx.phase != Phase::Left {
                     self.replicas.on_log(ctx, from, partition, message);
                 }
             }
-            Message::Confirm { question } => {
-                let number = ctx.process.number(from.id);
-                ctx.send(from, Message::Confirmed { question, number });
+            Message::LeadershipCheck { check_id } => {
+                let promise_count = ctx.process.promise_count(from.id);
+                ctx.send(from, Message::LeadershipCheckReply { check_id, promise_count });
             }
-            Message::Confirmed { question, number } => {
-                self.replicas.on_confirmed(ctx, from.id, question, number)
+            Message::LeadershipCheckReply { check_id, promise_count } => {
+                self.replicas.on_leadership_check_reply(ctx, from.id, check_id, promise_count)
             }
-            Message::Attempt { partition, operation, attempt, waits, number, work } => {
+            Message::Attempt { partition, operation, attempt, waits_for_locks, promise_count, op } => {
                 let is_traced = ctx.trace.is_some();
-                let caller = Caller { node: from, operation, attempt, waits, number, is_traced };
-                self.replicas.on_attempt(ctx, partition, caller, work);
+                let caller =
+                    Caller { node: from, operation, attempt, waits_for_locks, promise_count, is_traced };
+                self.replicas.on_attempt(ctx, partition, caller, op);
             }
-            Message::Answered { operation, attempt, outcome } => {
-                self.gateway.on_answered(ctx, from, operation, attempt, outcome);
+            Message::AttemptReply { operation, attempt, result } => {
+                self.gateway.on_attempt_reply(ctx, from, operation, attempt, result);
             }
-            Message::FillMe { partition } => {
-                self.fillings.give(ctx, &mut self.replicas, partition, from);
+            Message::SnapshotRequest { partition } => {
+                self.snapshots.start_sending(ctx, &mut self.replicas, partition, from);
             }
-            Message::Part { partition, filling, part, snapshot } => {
-                self.fillings.on_part(ctx, &mut self.replicas, from, (partition, filling), part, snapshot);
+            Message::SnapshotChunk { partition, transfer, chunk, snapshot } => {
+                let id = (partition, transfer);
+                self.snapshots.on_chunk(ctx, &mut self.replicas, from, id, chunk, snapshot);
             }
-            Message::Took { partition, filling, parts, whole_at } => {
-                let of = (partition, filling);
-                if self.fillings.on_took(ctx, &mut self.replicas, from, of, parts, whole_at) {
-                    self.replicas.close_tables(ctx, partition);
-                    self.moving.look_at(ctx, partition);
+            Message::SnapshotAck { partition, transfer, chunks, installed_at } => {
+                let id = (partition, transfer);
+                if self.snapshots.on_ack(ctx, &mut self.replicas, from, id, chunks, installed_at) {
+                    self.replicas.close_dead_sessions(ctx, partition);
+                    self.rebalancer.enqueue(ctx, partition);
                 }
             }
-            Message::Leads { partitions } => self.replicas.learn_leader(ctx, from, partitions),
+            Message::LeaderHint { partitions } => self.replicas.on_leader_hint(ctx, from, partitions),
             Message::Inspect { inspection, key } => {
-                let sight = inspection::sight(ctx, &self.replicas, &key);
-                ctx.send(from, Message::Inspected { inspection, sight });
+                let state = inspection::local_key_state(ctx, &self.replicas, &key);
+                ctx.send(from, Message::InspectReply { inspection, state });
             }
-            Message::Inspected { inspection, sight } => {
-                self.inspections.on_inspected(ctx, from, inspection, sight);
+            Message::InspectReply { inspection, state } => {
+                self.inspections.on_reply(ctx, from, inspection, state);
             }
-            Message::List { listing } => {
-                let listed = listing::own(ctx, &self.replicas);
-                ctx.send(from, Message::Listed { listing, listed });
+            Message::ListCollections { listing } => {
+                let collections = listing::local_listing(ctx, &self.replicas);
+                ctx.send(from, Message::ListCollectionsReply { listing, collections });
             }
-            Message::Listed { listing, listed } => self.listings.on_listed(ctx, from.id, listing, listed),
-            Message::Survey { survey } => forced_recovery::answer(ctx, &self.replicas, from, survey),
-            Message::Surveyed { survey, holdings, is_last } => {
-                self.salvages.on_surveyed(ctx, from, survey, holdings, is_last);
+            Message::ListCollectionsReply { listing, collections } => {
+                self.listings.on_reply(ctx, from.id, listing, collections)
             }
-            Message::Salvage { partition, lost, begin } => {
-                forced_recovery::go_on_alone(ctx, &mut self.replicas, partition, lost, begin);
+            Message::RecoverySurvey { survey } => {
+                forced_recovery::answer_survey(ctx, &self.replicas, from, survey)
+            }
+            Message::RecoverySurveyReply { survey, summaries, is_last } => {
+                self.recovery.on_survey_reply(ctx, from, survey, summaries, is_last);
+            }
+            Message::ForceRecovery { partition, lost_membership: lost, start_index: begin } => {
+                forced_recovery::recover_partition(ctx, &mut self.replicas, partition, lost, begin);
             }
         }
     }
@@ -124,91 +130,99 @@ impl DhtNode {
     /// Drops the state that belongs to this node's previous ring.
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
-        self.fillings = Fillings::default();
+        self.snapshots = SnapshotTransfers::default();
     }
 
     /// Replies to all pending requests after this node's ring was dissolved.
     pub(super) fn end_ring(&mut self) {
         self.replicas.clear(&mut self.ctx);
-        self.leaving.give_up(&mut self.ctx);
+        self.leaving.abort(&mut self.ctx);
         self.gateway.forget_ring(&mut self.ctx);
     }
 
     /// Passes queued items between components until the queues are empty or the budget is used up.
-    pub(super) fn settle(&mut self) {
-        for _ in 0..LOCAL_PER_TURN {
+    pub(super) fn drain_queues(&mut self) {
+        for _ in 0..DRAIN_STEPS_MAX {
             self.ctx.trace = None;
-            if let Some((message, trace)) = self.ctx.local.pop_front() {
+            if let Some((message, trace)) = self.ctx.loopback.pop_front() {
                 self.ctx.trace = trace;
                 let me = self.ctx.me;
                 self.dispatch(me, message);
-            } else if let Some((partition, ticket, answer)) = self.ctx.heard.pop_front() {
-                self.gateway.on_heard(&mut self.ctx, partition, ticket, answer);
-            } else if let Some((name, index)) = self.gateway.near.pop_front() {
-                self.gateway.read_here(&mut self.ctx, &self.replicas, name, index);
-            } else if let Some((asker, end)) = self.gateway.ended.pop_front() {
-                self.on_end(asker, end);
-            } else if let Some(news) = self.replicas.news.pop() {
-                self.on_news(news);
+            } else if let Some((partition, seq, answer)) = self.ctx.local_results.pop_front() {
+                self.gateway.on_local_result(&mut self.ctx, partition, seq, answer);
+            } else if let Some((name, index)) = self.gateway.follower_reads.pop_front() {
+                self.gateway.follower_read(&mut self.ctx, &self.replicas, name, index);
+            } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
+                self.on_operation_done(waiter, result);
+            } else if let Some(notice) = self.replicas.notices.pop() {
+                self.on_partition_notice(notice);
             } else if let Some(output) = self.ctx.members.poll_output() {
-                self.on_members(output);
+                self.drain_member_outputs(output);
             } else {
                 break;
             }
         }
-        self.routing.follow(&mut self.ctx);
-        self.moving.on_circle(&self.ctx);
+        self.routing.sync(&mut self.ctx);
+        self.rebalancer.on_placement_change(&self.ctx);
         self.ctx.trace = None;
     }
 
-    pub(super) fn on_end(&mut self, asker: Asker, end: End) {
+    pub(super) fn on_operation_done(&mut self, waiter: Waiter, result: OperationResult) {
         let ctx = &mut self.ctx;
-        match asker {
-            Asker::Client(id) => {
-                if is_acknowledged_write(&end) {
+        match waiter {
+            Waiter::Client(id) => {
+                if is_acknowledged_write(&result) {
                     ctx.members.set_has_data(true);
                 }
-                ctx.reply(id, reply(end));
+                ctx.reply(id, client_reply(result));
             }
-            Asker::Job(job, part) => self.tx.on_end(ctx, &mut self.gateway, job, part, end),
-            Asker::Watch(partition, tx) => {
-                self.watches.on_stands(ctx, &mut self.replicas, (partition, tx), &end);
+            Waiter::Coordinator(job, part) => self.tx.on_result(ctx, &mut self.gateway, job, part, result),
+            Waiter::TxnRecovery(partition, tx) => {
+                self.tx_recovery.on_txn_status(ctx, &mut self.replicas, (partition, tx), &result);
             }
-            Asker::Orphan(tx, part) => {
-                self.watches.on_orphan(ctx, &mut self.replicas, &mut self.gateway, (tx, part), &end);
+            Waiter::Orphan(tx, part) => {
+                self.tx_recovery.on_orphan_finished(
+                    ctx,
+                    &mut self.replicas,
+                    &mut self.gateway,
+                    (tx, part),
+                    &result,
+                );
             }
-            Asker::Compaction(partition) => self.reclaim.on_end(partition),
-            Asker::Lane(_) | Asker::Ack => {}
+            Waiter::Compaction(partition) => self.reclaim.on_compaction_done(partition),
+            Waiter::Session(_) | Waiter::Ack => {}
         }
     }
 
-    pub(super) fn on_news(&mut self, news: News) {
+    pub(super) fn on_partition_notice(&mut self, notice: PartitionNotice) {
         let ctx = &mut self.ctx;
-        match news {
-            News::Lacks(partition, from) => self.fillings.ask(ctx, partition, from),
-            News::Changed(partition) => {
-                self.moving.look_at(ctx, partition);
-                self.moving.expect_strays(ctx);
+        match notice {
+            PartitionNotice::NeedsSnapshot(partition, from) => {
+                self.snapshots.request_snapshot(ctx, partition, from)
             }
-            News::Transactions(partition) => self.watches.look_at(ctx, partition),
+            PartitionNotice::Changed(partition) => {
+                self.rebalancer.enqueue(ctx, partition);
+                self.rebalancer.schedule_stray_check(ctx);
+            }
+            PartitionNotice::Transactions(partition) => self.tx_recovery.enqueue(ctx, partition),
         }
     }
 
-    pub(super) fn on_shown(&mut self, shown: Shown) {
+    pub(super) fn on_death_verdict(&mut self, verdict: DeathVerdict) {
         let ctx = &mut self.ctx;
-        match shown {
-            Shown::Nothing => {}
-            Shown::Replaced(by) => {
+        match verdict {
+            DeathVerdict::Pending => {}
+            DeathVerdict::Replaced(by) => {
                 ctx.phase = Phase::Left;
                 ctx.announce(Event::Replaced { by });
                 self.replicas.clear(ctx);
             }
-            Shown::Dead(nodes) => {
+            DeathVerdict::Dead(nodes) => {
                 for node in nodes {
                     if ctx.process.prove_dead(node.id) {
                         ctx.announce(Event::ProvedDead(node));
-                        self.replicas.lose(ctx, node.id);
-                        self.replicas.recount(ctx, node.id);
+                        self.replicas.on_node_lost(ctx, node.id);
+                        self.replicas.on_proved_dead(ctx, node.id);
                     }
                 }
             }
@@ -217,24 +231,24 @@ impl DhtNode {
 
     /// Handles `first` and all further outputs of the member table. One message can report hundreds of nodes,
     /// so the placement is refreshed only once, at the end.
-    fn on_members(&mut self, first: MembersOutput) {
-        let (mut next, mut has_news) = (Some(first), false);
+    fn drain_member_outputs(&mut self, first: MembersOutput) {
+        let (mut next, mut has_events) = (Some(first), false);
         while let Some(output) = next {
-            has_news |= matches!(output, MembersOutput::Event(_));
+            has_events |= matches!(output, MembersOutput::Event(_));
             match output {
                 MembersOutput::Send(to, gossip) => self.ctx.send(to, Message::Gossip(gossip)),
-                MembersOutput::Event(event) => self.on_member(event),
+                MembersOutput::Event(event) => self.on_member_event(event),
             }
             next = self.ctx.members.poll_output();
         }
-        if has_news {
-            self.ctx.refresh_circle();
+        if has_events {
+            self.ctx.refresh_placement();
         }
     }
 
-    fn on_member(&mut self, event: MemberEvent) {
+    fn on_member_event(&mut self, event: MemberEvent) {
         type Tell = fn(NodeRef) -> Event;
-        let (id, tells): (NodeId, Option<Tell>) = match event {
+        let (id, make_event): (NodeId, Option<Tell>) = match event {
             MemberEvent::Up(id) => (id, Some(Event::MemberUp)),
             MemberEvent::Refuted(id) => (id, Some(Event::MemberUp)),
             MemberEvent::Updated(id) => (id, None),
@@ -244,8 +258,8 @@ impl DhtNode {
         };
         let ctx = &mut self.ctx;
         let node = ctx.members.get(id).map(|m| m.info.node);
-        if let (Some(node), Some(tell)) = (node, tells) {
-            ctx.announce(tell(node));
+        if let (Some(node), Some(announcement)) = (node, make_event) {
+            ctx.announce(announcement(node));
         }
         if let (MemberEvent::Up(_), Some(node)) = (event, node) {
             // Earlier members at the same address may be dead, and a probe can now prove it.
@@ -253,49 +267,49 @@ impl DhtNode {
             let before: Vec<NodeRef> =
                 at_address.filter(|n| n.id != id && !ctx.process.is_dead(n.id)).collect();
             for n in before {
-                self.deaths.miss(ctx, n);
+                self.death_proofs.start_probing(ctx, n);
                 // Do not rely on the earlier member until it responds again.
                 ctx.members.connection_lost(ctx.now, n.id);
             }
         }
         if matches!(event, MemberEvent::Suspected(_) | MemberEvent::Dead(_) | MemberEvent::Left(_)) {
-            self.replicas.lose(ctx, id);
-            self.gateway.lose(ctx, id);
-            self.fillings.lose(&mut self.replicas, id);
+            self.replicas.on_node_lost(ctx, id);
+            self.gateway.on_node_lost(ctx, id);
+            self.snapshots.on_node_lost(&mut self.replicas, id);
             if let Some(node) = node
                 && !matches!(event, MemberEvent::Left(_))
             {
-                self.deaths.miss(ctx, node);
+                self.death_proofs.start_probing(ctx, node);
             }
         }
         match event {
-            MemberEvent::Dead(_) | MemberEvent::Left(_) => self.routing.lose(ctx, id),
+            MemberEvent::Dead(_) | MemberEvent::Left(_) => self.routing.on_node_lost(ctx, id),
             MemberEvent::Refuted(_) => {
                 let info = ctx.members.get(id).map(|m| m.info.clone());
-                info.iter().for_each(|info| self.routing.meet(ctx, info));
+                info.iter().for_each(|info| self.routing.introduce(ctx, info));
             }
             MemberEvent::Up(_) | MemberEvent::Updated(_) | MemberEvent::Suspected(_) => {}
         }
         if matches!(event, MemberEvent::Left(_)) {
             // A member's own statement that it no longer votes is as good as a proof of death.
             if ctx.process.prove_dead(id) {
-                self.replicas.recount(ctx, id);
+                self.replicas.on_proved_dead(ctx, id);
             }
-            self.replicas.close_tables_everywhere(ctx);
+            self.replicas.close_all_dead_sessions(ctx);
         }
     }
 
     /// Gossips this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
-    pub(super) fn look_after_ring(&mut self) {
+    pub(super) fn periodic_maintenance(&mut self) {
         let ctx = &mut self.ctx;
-        if ctx.now < self.next_load || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
+        if ctx.now < self.next_load_report || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
             return;
         }
-        self.next_load = ctx.now + LOAD_INTERVAL;
-        self.deaths.miss_replaced(ctx);
+        self.next_load_report = ctx.now + LOAD_REPORT_INTERVAL;
+        self.death_proofs.probe_replaced(ctx);
         let gone = ctx.members.iter().filter(|m| ctx.is_gone(m.info.node.id)).count();
         if core::mem::replace(&mut self.gone, gone) < gone {
-            self.replicas.close_tables_everywhere(ctx);
+            self.replicas.close_all_dead_sessions(ctx);
         }
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let (keys, bytes) = (count(self.replicas.keys()), count(self.replicas.bytes()));
@@ -303,13 +317,14 @@ impl DhtNode {
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
-        let (late_ms, packet_bytes) = (self.pace.late_ms(ctx.now), self.pace.packet_bytes(ctx));
+        let (late_ms, packet_bytes) =
+            (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
         ctx.members.update_me(ctx.now, |m| {
             (m.keys, m.bytes, m.replicas, m.is_full) = (keys, bytes, replicas, is_full);
-            (m.late_ms, m.packet_bytes) = (late_ms, packet_bytes);
+            (m.scheduling_delay_ms, m.packet_bytes_max) = (late_ms, packet_bytes);
         });
-        ctx.refresh_circle();
-        if self.joining.mend_ring(ctx, &mut self.replicas) {
+        ctx.refresh_placement();
+        if self.joining.rebootstrap_if_lost(ctx, &mut self.replicas) {
             self.forget_ring();
         }
     }
@@ -317,30 +332,37 @@ impl DhtNode {
 
 /// Whether a client is told that its write was applied. A gateway without a replica learns only from this
 /// that its ring has data.
-fn is_acknowledged_write(end: &End) -> bool {
-    let End::Outcome(Outcome::Applied(answer)) = end else { return false };
-    matches!(answer, Answer::Done { .. }) || matches!(answer, Answer::Edited(edited) if edited.is_ok())
+fn is_acknowledged_write(result: &OperationResult) -> bool {
+    let OperationResult::Answered(AttemptResult::Applied(answer)) = result else { return false };
+    matches!(answer, CommandResult::Done { .. })
+        || matches!(answer, CommandResult::Edited(edited) if edited.is_ok())
 }
 
 /// Converts the result of an operation into the client's reply.
-fn reply(end: End) -> Reply {
-    match end {
-        End::Outcome(Outcome::Read { version, value }) => {
+fn client_reply(result: OperationResult) -> Reply {
+    match result {
+        OperationResult::Answered(AttemptResult::Read { version, value }) => {
             // A missing key has no version for clients.
             Reply::Value { version: if value.is_some() { version } else { 0 }, value }
         }
-        End::Outcome(Outcome::Applied(Answer::Done { version, value })) => Reply::Changed { version, value },
-        End::Outcome(Outcome::Applied(Answer::Refused { refusal, version, value })) => {
-            Reply::Refused { refusal, version, value }
+        OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, value })) => {
+            Reply::Changed { version, value }
         }
-        End::Outcome(Outcome::Applied(Answer::Edited(edited))) => Reply::Edited(edited),
-        End::Outcome(Outcome::Looked(looked)) => Reply::Looked(looked),
-        End::Denied(Denial::Locked) => {
-            Reply::Refused { refusal: store::Refusal::Locked, version: 0, value: None }
+        OperationResult::Answered(AttemptResult::Applied(CommandResult::Refused {
+            refusal,
+            version,
+            value,
+        })) => Reply::Refused { refusal, version, value },
+        OperationResult::Answered(AttemptResult::Applied(CommandResult::Edited(edited))) => {
+            Reply::Edited(edited)
         }
-        End::Denied(Denial::Full) => Reply::Failed(Failure::Full),
-        End::Denied(_) | End::Outcome(_) => Reply::Failed(Failure::Busy),
-        End::Unavailable(waited) => Reply::Failed(Failure::Unavailable { waited }),
-        End::Unknown(waited) => Reply::Failed(Failure::Unknown { waited }),
+        OperationResult::Answered(AttemptResult::Queried(queried)) => Reply::Queried(queried),
+        OperationResult::Rejected(Rejection::Locked) => {
+            Reply::Refused { refusal: store::ChangeRefusal::Locked, version: 0, value: None }
+        }
+        OperationResult::Rejected(Rejection::Full) => Reply::Failed(Failure::Full),
+        OperationResult::Rejected(_) | OperationResult::Answered(_) => Reply::Failed(Failure::Busy),
+        OperationResult::Unavailable(waited) => Reply::Failed(Failure::Unavailable { waited }),
+        OperationResult::Unknown(waited) => Reply::Failed(Failure::Unknown { waited }),
     }
 }

@@ -1,16 +1,16 @@
 //! Collection queries, parked watches and expiry in one partition.
 
-use super::{Caller, Partition, Taken, Wanted};
-use crate::collections::{LeaseView, Looked, Query, View};
+use super::{AttemptEffect, Caller, Partition, ReadTarget};
+use crate::collections::{LeaseView, Query, QueryData, QueryResult};
 use crate::context::Context;
-use crate::message::Outcome;
-use crate::status::{LINEAGE_SHIFT, lineage};
+use crate::message::AttemptResult;
+use crate::status::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use core::time::Duration;
 use paxos::Index;
 use ring::Time;
-use store::collection::{HistoryMax, Until};
-use store::expiry::{Mortal, Terms};
-use store::{Action, Change, Command, Edit, Fault, Key, LeaseId};
+use store::collection::{HistoryLimits, RangeEnd};
+use store::expiry::{Expiring, ExpiryTimers};
+use store::{Action, Change, Command, Edit, Key, LeaseId, StoreError};
 
 /// The approximate size limit of one batch of changes.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
@@ -21,103 +21,115 @@ const REVISION_BYTES_MAX: usize = 60 << 20;
 
 /// A watch query that waits for its collection to change.
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(super) struct ParkedWatch {
     pub(super) caller: Caller,
     collection: Key,
     after: Index,
-    shows_before: bool,
+    include_previous: bool,
     /// The last index sent when the query arrived. Followers may know it as decided, so the reply covers it.
     sent: Index,
-    until: Time,
+    deadline: Time,
 }
 
 impl Partition {
     /// Handles a query of a collection. A watch query without changes to report is parked.
-    pub(super) fn look(&mut self, ctx: &mut Context, caller: Caller, collection: Key, query: Query) -> Taken {
-        if let Query::Changes { after, shows_before } = query
+    pub(super) fn handle_query(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        collection: Key,
+        query: Query,
+    ) -> AttemptEffect {
+        if let Query::Changes { after, include_previous } = query
             && self.records.collections().get(&collection).revision() <= after
         {
-            let until = ctx.now + ctx.config.news_wait;
-            let sent = self.log.sent();
-            let follower = Follower { caller, collection, after, shows_before, sent, until };
-            self.desk.followers.push(follower);
-            return Taken::Nothing;
+            let until = ctx.now + ctx.config.watch_poll_timeout;
+            let sent = self.log.highest_sent();
+            let watch = ParkedWatch { caller, collection, after, include_previous, sent, deadline: until };
+            self.pending.watches.push(watch);
+            return AttemptEffect::Nothing;
         }
-        self.take_read(ctx, caller, Wanted::Look(collection, Box::new(query)))
+        self.handle_read(ctx, caller, ReadTarget::Query(collection, Box::new(query)))
     }
 
     /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry.
-    pub(super) fn answer_look(&mut self, ctx: &mut Context, caller: Caller, name: Key, query: Query) {
+    pub(super) fn answer_query(&mut self, ctx: &mut Context, caller: Caller, name: Key, query: Query) {
         let collection = self.records.collections().get(&name);
         let revision = collection.revision();
-        let term = |id: LeaseId| {
+        let lease_timer = |id: LeaseId| {
             let lease = collection.lease(id)?;
-            let mortal = Mortal::Lease(name.clone(), id, lease.granted);
-            let left = self.terms.as_ref().map_or(Some(Duration::ZERO), |t| t.left(ctx.lived, &mortal));
-            Some((lease, mortal, left))
+            let expiring = Expiring::Lease(name.clone(), id, lease.granted);
+            let left = self
+                .expiry
+                .as_ref()
+                .map_or(Some(Duration::ZERO), |t| t.remaining(ctx.running_time, &expiring));
+            Some((lease, expiring, left))
         };
-        let view = match &query {
-            Query::Page(range, budget) => collection.page(range, *budget).map(View::Page),
-            Query::Changes { after, shows_before } => {
-                changes(&collection, self.log.chosen(), *after, *shows_before)
+        let data = match &query {
+            Query::Page(range, budget) => collection.page(range, *budget).map(QueryData::Page),
+            Query::Changes { after, include_previous } => {
+                changes(&collection, self.log.chosen(), *after, *include_previous)
             }
-            Query::Leases => Ok(View::Leases(collection.leases().map(|(id, _)| id).collect())),
-            Query::Lease(id) => match term(*id) {
+            Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
+            Query::Lease(id) => match lease_timer(*id) {
                 Some((_, _, None)) => {
-                    self.read(caller, Wanted::Look(name, Box::new(query)));
+                    self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
                     return;
                 }
-                Some((lease, _, Some(left))) => Ok(View::Lease(Some(LeaseView {
+                Some((lease, _, Some(left))) => Ok(QueryData::Lease(Some(LeaseView {
                     ttl_s: lease.ttl_s,
-                    left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+                    remaining_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
                     keys: lease.keys.iter().cloned().collect(),
                 }))),
-                None => Ok(View::Lease(None)),
+                None => Ok(QueryData::Lease(None)),
             },
             Query::Renew(ids) => {
-                let terms: Vec<_> =
-                    ids.iter().map(|id| (*id, term(*id).map(|(l, m, left)| (l.ttl_s, m, left)))).collect();
-                if terms.iter().any(|(_, t)| matches!(t, Some((_, _, None)))) {
-                    self.read(caller, Wanted::Look(name, Box::new(query)));
+                let timers: Vec<_> = ids
+                    .iter()
+                    .map(|id| (*id, lease_timer(*id).map(|(l, m, left)| (l.ttl_s, m, left))))
+                    .collect();
+                if timers.iter().any(|(_, t)| matches!(t, Some((_, _, None)))) {
+                    self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
                     return;
                 }
-                let all = self.terms.get_or_insert_default();
-                let renew = |(id, term): (LeaseId, Option<(u64, Mortal, _)>)| {
-                    let ttl_s = term.map(|(ttl_s, mortal, _)| {
-                        all.expect(ctx.lived, mortal, Duration::from_secs(ttl_s));
+                let all = self.expiry.get_or_insert_default();
+                let renew = |(id, lease_timer): (LeaseId, Option<(u64, Expiring, _)>)| {
+                    let ttl_s = lease_timer.map(|(ttl_s, expiring, _)| {
+                        all.schedule(ctx.running_time, expiring, Duration::from_secs(ttl_s));
                         ttl_s
                     });
                     (id, ttl_s)
                 };
-                Ok(View::Renewed(terms.into_iter().map(renew).collect()))
+                Ok(QueryData::Renewed(timers.into_iter().map(renew).collect()))
             }
         };
-        caller.answer(ctx, Outcome::Looked(Box::new(view.map(|view| Looked { revision, view }))));
+        caller
+            .respond(ctx, AttemptResult::Queried(Box::new(data.map(|data| QueryResult { revision, data }))));
     }
 
     /// Whether to serve a query by a follower read, which saves transferring a range of keys from the leader.
     /// That requires a quorum of two at most, since only then does a follower learn decisions without delay.
-    pub(crate) fn is_near(&self, query: &Query) -> bool {
-        let is_long = matches!(query, Query::Page(range, _) if range.span.until != Until::Itself);
-        is_long && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
+    pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
+        let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
+        is_range && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
     }
 
     /// Reads a range of a collection from this replica's state.
-    pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<Looked, Fault>> {
+    pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<QueryResult, StoreError>> {
         let Query::Page(range, budget) = query else { return None };
         let collection = self.records.collections().get(name);
-        let page = collection.page(range, *budget).map(View::Page);
-        Some(page.map(|view| Looked { revision: collection.revision(), view }))
+        let page = collection.page(range, *budget).map(QueryData::Page);
+        Some(page.map(|data| QueryResult { revision: collection.revision(), data }))
     }
 
     /// Answers a query from this replica's state, which may be stale. Only ranges and the list of leases need
     /// no leader.
-    pub(crate) fn look_local(
+    pub(crate) fn query_local(
         &self,
         ctx: &Context,
         name: &Key,
         query: &Query,
-    ) -> Option<Result<Looked, Fault>> {
+    ) -> Option<Result<QueryResult, StoreError>> {
         if !self.log.is_member(&ctx.process) {
             return None;
         }
@@ -125,45 +137,46 @@ impl Partition {
             return self.page(name, query);
         }
         let collection = self.records.collections().get(name);
-        let view = View::Leases(collection.leases().map(|(id, _)| id).collect());
-        Some(Ok(Looked { revision: collection.revision(), view }))
+        let data = QueryData::Leases(collection.leases().map(|(id, _)| id).collect());
+        Some(Ok(QueryResult { revision: collection.revision(), data }))
     }
 
     /// Answers the parked watches whose collection has changed.
-    pub(super) fn tell_followers(&mut self, ctx: &mut Context) {
+    pub(super) fn notify_watches(&mut self, ctx: &mut Context) {
         let (collections, chosen) = (self.records.collections(), self.log.chosen());
-        let has_news =
-            |f: &mut Follower| f.sent <= chosen && collections.get(&f.collection).revision() > f.after;
-        let told: Vec<Follower> = self.desk.followers.extract_if(.., has_news).collect();
-        for f in told {
+        let has_changes =
+            |f: &mut ParkedWatch| f.sent <= chosen && collections.get(&f.collection).revision() > f.after;
+        let ready: Vec<ParkedWatch> = self.pending.watches.extract_if(.., has_changes).collect();
+        for f in ready {
             let collection = collections.get(&f.collection);
             let revision = collection.revision();
-            let view = changes(&collection, chosen, f.after, f.shows_before);
-            let looked = view.map(|view| Looked { revision, view });
-            f.caller.answer(ctx, Outcome::Looked(Box::new(looked)));
+            let data = changes(&collection, chosen, f.after, f.include_previous);
+            let result = data.map(|data| QueryResult { revision, data });
+            f.caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
         }
     }
 
     /// Starts the expiry timers of all keys and leases when this node becomes the leader.
-    pub(crate) fn begin_terms(&mut self, ctx: &Context) {
-        let terms = Terms::begin(ctx.lived, &self.records);
-        self.terms = (!terms.is_empty()).then(|| Box::new(terms));
+    pub(crate) fn start_expiry(&mut self, ctx: &Context) {
+        let timers = ExpiryTimers::start(ctx.running_time, &self.records);
+        self.expiry = (!timers.is_empty()).then(|| Box::new(timers));
     }
 
     /// Starts the timers that an applied command requires, and compacts a history that has grown too large.
-    pub(super) fn follow_terms(&mut self, ctx: &Context, index: Index, command: &Command) {
+    pub(super) fn track_expiry(&mut self, ctx: &Context, index: Index, command: &Command) {
         let collection = match command {
-            Command::Do {
-                action: Action::Change { key, change: Change::PutFor { ttl_ms, .. }, .. }, ..
+            Command::Execute {
+                action: Action::Change { key, change: Change::PutFor { ttl_ms, .. }, .. },
+                ..
             } => {
-                if self.records.mortal().get(key).is_some_and(|(v, _)| *v == index) {
-                    let mortal = Mortal::Key(key.clone(), index);
-                    let terms = self.terms.get_or_insert_default();
-                    terms.expect(ctx.lived, mortal, Duration::from_millis(*ttl_ms));
+                if self.records.expiring().get(key).is_some_and(|(v, _)| *v == index) {
+                    let expiring = Expiring::Key(key.clone(), index);
+                    let timers = self.expiry.get_or_insert_default();
+                    timers.schedule(ctx.running_time, expiring, Duration::from_millis(*ttl_ms));
                 }
                 return;
             }
-            Command::Do { action: Action::Edit { collection, edit }, .. } => {
+            Command::Execute { action: Action::Edit { collection, edit }, .. } => {
                 if let Edit::Grant { lease, ttl_s } = edit
                     && self
                         .records
@@ -172,63 +185,68 @@ impl Partition {
                         .lease(*lease)
                         .is_some_and(|l| l.granted == index)
                 {
-                    let mortal = Mortal::Lease(collection.clone(), *lease, index);
-                    let terms = self.terms.get_or_insert_default();
-                    terms.expect(ctx.lived, mortal, Duration::from_secs(*ttl_s));
+                    let expiring = Expiring::Lease(collection.clone(), *lease, index);
+                    let timers = self.expiry.get_or_insert_default();
+                    timers.schedule(ctx.running_time, expiring, Duration::from_secs(*ttl_s));
                 }
                 collection
             }
-            Command::Tidy { collection, .. } | Command::EndLease { collection, .. } => collection,
-            Command::Do { .. }
-            | Command::Open { .. }
-            | Command::Close { .. }
-            | Command::End { .. }
-            | Command::Settled { .. }
+            Command::Compact { collection, .. } | Command::ExpireLease { collection, .. } => collection,
+            Command::Execute { .. }
+            | Command::OpenSession { .. }
+            | Command::CloseSession { .. }
+            | Command::FinishTxn { .. }
+            | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::Expire { .. } => return,
         };
         let all = self.records.collections();
         let Some(now) = all.iter().find(|(name, _)| *name == collection).map(|(_, c)| c) else { return };
-        let history = ctx.config.history_time;
+        let history = ctx.config.history_retention;
         if now.revision() == index {
-            self.terms.get_or_insert_default().note_age(ctx.lived, collection, index, history);
+            self.expiry.get_or_insert_default().sample_revision(ctx.running_time, collection, index, history);
         }
-        let max =
-            HistoryMax { revisions: ctx.config.history_revisions_max, bytes: ctx.config.history_bytes_max };
-        if now.has_leftovers() {
+        let max = HistoryLimits {
+            revisions: ctx.config.history_revisions_max,
+            bytes: ctx.config.history_bytes_max,
+        };
+        if now.needs_purge() {
             // Compacted versions count as history until they have been freed.
             let first = now.compacted();
-            self.terms.get_or_insert_default().note_leftovers(ctx.lived, collection, first);
-        } else if let Some(first) = now.excess(max) {
-            self.propose_own(Command::Tidy { collection: collection.clone(), first });
+            self.expiry.get_or_insert_default().schedule_purge(ctx.running_time, collection, first);
+        } else if let Some(first) = now.retention_compaction_point(max) {
+            self.propose_internal(Command::Compact { collection: collection.clone(), first });
         }
     }
 
     /// The time of the next expiry or timeout of a parked watch.
-    pub(crate) fn next_end(&self, ctx: &Context) -> Option<Time> {
-        let follower = self.desk.followers.iter().map(|f| f.until).min();
-        let lived = self.terms.as_ref().and_then(|t| t.next(ctx.config.history_time));
-        lived.map(|at| ctx.now + at.since(ctx.lived)).into_iter().chain(follower).min()
+    pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
+        let watch = self.pending.watches.iter().map(|f| f.deadline).min();
+        let running_time = self.expiry.as_ref().and_then(|t| t.next_deadline(ctx.config.history_retention));
+        running_time.map(|at| ctx.now + at.since(ctx.running_time)).into_iter().chain(watch).min()
     }
 
     /// Proposes the expiries that are due, and answers parked watches that have timed out. A reply without
     /// changes needs a leadership check like any other read.
-    pub(crate) fn end_due(&mut self, ctx: &Context) {
-        if !self.log.serves() {
-            self.terms = None;
+    pub(crate) fn expire_due(&mut self, ctx: &Context) {
+        if !self.log.is_serving() {
+            self.expiry = None;
         }
         let now = ctx.now;
 
-        let late: Vec<Follower> = self.desk.followers.extract_if(.., |f| f.until <= now).collect();
+        let late: Vec<ParkedWatch> = self.pending.watches.extract_if(.., |f| f.deadline <= now).collect();
         for f in late {
-            let query = Query::Changes { after: f.after, shows_before: f.shows_before };
-            self.read(f.caller, Wanted::Look(f.collection, Box::new(query)));
+            let query = Query::Changes { after: f.after, include_previous: f.include_previous };
+            self.queue_read(f.caller, ReadTarget::Query(f.collection, Box::new(query)));
         }
-        let due = self.terms.as_mut().map(|t| t.due(ctx.lived, &self.records, ctx.config.history_time));
+        let due = self
+            .expiry
+            .as_mut()
+            .map(|t| t.due(ctx.running_time, &self.records, ctx.config.history_retention));
         for command in due.unwrap_or_default() {
-            self.propose_own(command);
+            self.propose_internal(command);
         }
-        self.terms.take_if(|t| t.is_empty());
+        self.expiry.take_if(|t| t.is_empty());
     }
 }
 
@@ -237,8 +255,8 @@ impl Partition {
 fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
     let has_seen_writes = after > 1;
     has_seen_writes
-        && lineage(after) < lineage(chosen)
-        && (after > revision || lineage(after) < lineage(revision))
+        && recovery_epoch(after) < recovery_epoch(chosen)
+        && (after > revision || recovery_epoch(after) < recovery_epoch(revision))
 }
 
 /// The first changes after revision `after`. `chosen` is the last entry of the partition's log.
@@ -246,23 +264,23 @@ fn changes(
     collection: &store::Collection,
     chosen: Index,
     after: Index,
-    shows_before: bool,
-) -> Result<View, Fault> {
+    include_previous: bool,
+) -> Result<QueryData, StoreError> {
     if crosses_recovery(chosen, collection.revision(), after) {
-        return Err(Fault::Compacted((lineage(chosen) << LINEAGE_SHIFT) + 1));
+        return Err(StoreError::Compacted((recovery_epoch(chosen) << RECOVERY_EPOCH_SHIFT) + 1));
     }
-    let mut revisions = collection.changes(after, shows_before, CHANGES_BYTES_MAX)?;
+    let mut revisions = collection.changes(after, include_previous, CHANGES_BYTES_MAX)?;
     // Only the last revision can be large, since it ends the batch.
     if let Some(last) = revisions.last_mut().filter(|r| r.size_bytes() > WITH_PREVIOUS_BYTES_MAX) {
-        last.events.iter_mut().for_each(|event| event.before = None);
+        last.events.iter_mut().for_each(|event| event.previous = None);
     }
     if let Some(oversized) = revisions.pop_if(|r| r.size_bytes() > REVISION_BYTES_MAX)
         && revisions.is_empty()
     {
         // It cannot be delivered. Watchers respond to a compaction by listing again.
-        return Err(Fault::Compacted(oversized.revision + 1));
+        return Err(StoreError::Compacted(oversized.revision + 1));
     }
     let is_all = revisions.last().is_none_or(|r| r.revision == collection.revision());
     let up_to = if is_all { collection.revision() } else { revisions.last().map_or(after, |r| r.revision) };
-    Ok(View::Changes { revisions, up_to: up_to.max(after) })
+    Ok(QueryData::Changes { revisions, up_to: up_to.max(after) })
 }

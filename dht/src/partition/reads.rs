@@ -3,140 +3,147 @@
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
 //! once the records include every entry that another member may have known as decided at that time.
 
-use super::blocked::{Behind, Blocked};
-use super::{Caller, Partition, Taken};
+use super::blocked::{BlockedOp, BlockedRequest};
+use super::{AttemptEffect, Caller, Partition};
 use crate::collections::Query;
 use crate::context::Context;
-use crate::message::Outcome;
+use crate::message::AttemptResult;
 use paxos::Index;
 use smallvec::SmallVec;
 use store::{Key, TxId};
 
 /// A read that waits for a leadership check, or for entries to be applied.
 #[derive(Debug)]
-pub(super) struct Read {
+pub(super) struct PendingRead {
     pub(super) caller: Caller,
-    pub(super) proof: Proof,
+    pub(super) proof: LeadershipProof,
     /// Followers may already know entries up to this index as decided, so the read waits for them.
     pub(super) after: Index,
-    pub(super) what: Wanted,
+    pub(super) target: ReadTarget,
 }
 
 /// How a read proves that this node was the leader when the read arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Proof {
+pub(super) enum LeadershipProof {
     /// By the leadership check that the next flush sends.
-    Due,
+    CheckDue,
     /// By the replies to the leadership check with this id.
-    Asked(u64),
+    CheckSent(u64),
     /// By the attempt itself: the caller follows this node, and the two are a quorum.
     Caller,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Wanted {
+pub(super) enum ReadTarget {
     Key(Key),
-    Standing(TxId),
-    Look(Key, Box<Query>),
-    Horizon,
+    TxnStatus(TxId),
+    Query(Key, Box<Query>),
+    ReadIndex,
 }
 
 impl Partition {
     /// Handles a new read, without a leadership check if the caller's own vote completes a quorum.
-    pub(super) fn take_read(&mut self, ctx: &mut Context, caller: Caller, what: Wanted) -> Taken {
-        if !self.log.is_confirmed_by(&ctx.process, caller.node.id, caller.number) {
-            return self.read(caller, what);
+    pub(super) fn handle_read(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        target: ReadTarget,
+    ) -> AttemptEffect {
+        if !self.log.is_confirmed_by(&ctx.process, caller.node.id, caller.promise_count) {
+            return self.queue_read(caller, target);
         }
-        let after = self.log.sent();
+        let after = self.log.highest_sent();
         if after <= self.log.chosen() {
-            self.answer_read(ctx, caller, what);
+            self.answer_read(ctx, caller, target);
         } else {
-            self.desk.reads.push(Read { caller, proof: Proof::Caller, after, what });
+            self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::Caller, after, target });
         }
-        Taken::Nothing
+        AttemptEffect::Nothing
     }
 
     /// Queues a read for the next leadership check.
-    pub(super) fn read(&mut self, caller: Caller, what: Wanted) -> Taken {
-        let after = self.log.sent();
-        self.desk.reads.push(Read { caller, proof: Proof::Due, after, what });
-        Taken::Reading
+    pub(super) fn queue_read(&mut self, caller: Caller, target: ReadTarget) -> AttemptEffect {
+        let after = self.log.highest_sent();
+        self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::CheckDue, after, target });
+        AttemptEffect::ReadQueued
     }
 
     /// Assigns a leadership check to the reads that have none yet.
-    pub(crate) fn ask(&mut self, question: u64) {
-        let due = self.desk.reads.iter_mut().filter(|r| r.proof == Proof::Due);
-        due.for_each(|r| r.proof = Proof::Asked(question));
+    pub(crate) fn assign_check(&mut self, check_id: u64) {
+        let due = self.pending.reads.iter_mut().filter(|r| r.proof == LeadershipProof::CheckDue);
+        due.for_each(|r| r.proof = LeadershipProof::CheckSent(check_id));
     }
 
     /// Whether any read has no leadership check assigned yet.
     pub(crate) fn has_new_reads(&self) -> bool {
-        self.desk.reads.iter().any(|r| r.proof == Proof::Due)
+        self.pending.reads.iter().any(|r| r.proof == LeadershipProof::CheckDue)
     }
 
     /// Whether any read waits for a leadership check.
-    pub(crate) fn is_reading(&self) -> bool {
-        self.desk.reads.iter().any(|r| r.proof != Proof::Caller)
+    pub(crate) fn has_unconfirmed_reads(&self) -> bool {
+        self.pending.reads.iter().any(|r| r.proof != LeadershipProof::Caller)
     }
 
     /// Answers the reads that are confirmed.
     pub(crate) fn answer_reads(&mut self, ctx: &mut Context) {
-        if self.desk.reads.is_empty() {
+        if self.pending.reads.is_empty() {
             return;
         }
         let (log, process) = (&self.log, &ctx.process);
         let mut confirmed: Option<u64> = None;
-        let is_done = |r: &mut Read| {
+        let is_done = |r: &mut PendingRead| {
             if r.after > log.chosen() {
                 return false;
             }
-            let question = match r.proof {
-                Proof::Due => return false,
+            let check_id = match r.proof {
+                LeadershipProof::CheckDue => return false,
                 // The awaited entries may have ended the membership, and the caller may not be in the next
                 // one.
-                Proof::Caller => return log.is_leader(),
-                Proof::Asked(question) => question,
+                LeadershipProof::Caller => return log.is_leader(),
+                LeadershipProof::CheckSent(check_id) => check_id,
             };
             // Reads are mostly in the order of their checks, and a later check also confirms earlier reads.
-            if confirmed.is_none_or(|c| question > c) && log.is_confirmed(process, question) {
-                confirmed = Some(question);
+            if confirmed.is_none_or(|c| check_id > c) && log.is_confirmed(process, check_id) {
+                confirmed = Some(check_id);
             }
-            confirmed.is_some_and(|c| question <= c)
+            confirmed.is_some_and(|c| check_id <= c)
         };
-        let done: SmallVec<[Read; 1]> = self.desk.reads.extract_if(.., is_done).collect();
+        let done: SmallVec<[PendingRead; 1]> = self.pending.reads.extract_if(.., is_done).collect();
         for read in done {
-            self.answer_read(ctx, read.caller, read.what);
+            self.answer_read(ctx, read.caller, read.target);
         }
     }
 
-    pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: Caller, what: Wanted) {
-        let key = match what {
-            Wanted::Standing(tx) => {
-                return caller.answer(ctx, Outcome::Stands(self.records.standing(&tx)));
+    pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: Caller, target: ReadTarget) {
+        let key = match target {
+            ReadTarget::TxnStatus(tx) => {
+                return caller.respond(ctx, AttemptResult::TxnStatus(self.records.txn_status(&tx)));
             }
-            Wanted::Look(collection, query) => return self.answer_look(ctx, caller, collection, *query),
-            Wanted::Horizon => return caller.answer(ctx, Outcome::Horizon(self.log.chosen())),
-            Wanted::Key(key) => key,
+            ReadTarget::Query(collection, query) => {
+                return self.answer_query(ctx, caller, collection, *query);
+            }
+            ReadTarget::ReadIndex => return caller.respond(ctx, AttemptResult::ReadIndex(self.log.chosen())),
+            ReadTarget::Key(key) => key,
         };
-        let look = self.records.look(&key);
-        if let Some(lock) = look.lock
+        let state = self.records.lookup(&key);
+        if let Some(lock) = state.lock
             && lock.intent != store::Intent::Keep
         {
             let tx = lock.tx;
             if tx.partition == self.id {
-                let standing = self.records.standing(&tx);
-                return caller.answer(ctx, self.behind_lock(&key, standing));
+                let status = self.records.txn_status(&tx);
+                return caller.respond(ctx, self.read_locked(&key, status));
             }
             let since = ctx.now;
-            return self.desk.blocked.push(Blocked { caller, tx, since, what: Behind::Read(key) });
+            return self.pending.blocked.push(BlockedRequest { caller, tx, since, op: BlockedOp::Read(key) });
         }
-        caller.answer(ctx, seen(look.record, look.removed));
+        caller.respond(ctx, read_result(state.record, state.removed));
     }
 }
 
-pub(super) fn seen(record: Option<&store::Record>, removed: Index) -> Outcome {
+pub(super) fn read_result(record: Option<&store::Record>, removed: Index) -> AttemptResult {
     match record {
-        Some(r) => Outcome::Read { version: r.version, value: r.value.clone() },
-        None => Outcome::Read { version: removed, value: None },
+        Some(r) => AttemptResult::Read { version: r.version, value: r.value.clone() },
+        None => AttemptResult::Read { version: removed, value: None },
     }
 }

@@ -6,36 +6,36 @@ use ring::PartitionId;
 
 impl Replicas {
     /// Updates the timer with a partition's next expiry, if it has one.
-    pub(super) fn expect_end(&mut self, ctx: &Context, id: PartitionId) {
-        let at = self.all.get(id).and_then(|p| p.next_end(ctx));
+    pub(super) fn schedule_expiry(&mut self, ctx: &Context, id: PartitionId) {
+        let at = self.all.get(id).and_then(|p| p.next_expiry(ctx));
         match at {
             Some(at) => {
-                self.ends.insert(id, at);
-                self.next_end = Some(self.next_end.map_or(at, |n| n.min(at)));
+                self.expiries.insert(id, at);
+                self.next_expiry = Some(self.next_expiry.map_or(at, |n| n.min(at)));
             }
-            None if self.ends.is_empty() => {}
+            None if self.expiries.is_empty() => {}
             None => {
-                self.ends.remove(&id);
+                self.expiries.remove(&id);
             }
         }
     }
 
     /// Processes the partitions in which an expiry is due.
-    pub(super) fn end_due(&mut self, ctx: &mut Context) {
-        if self.next_end.is_none_or(|t| t > ctx.now) {
+    pub(super) fn expire_due(&mut self, ctx: &mut Context) {
+        if self.next_expiry.is_none_or(|t| t > ctx.now) {
             return;
         }
         let due: Vec<PartitionId> =
-            self.ends.iter().filter(|(_, at)| **at <= ctx.now).map(|(id, _)| *id).collect();
+            self.expiries.iter().filter(|(_, at)| **at <= ctx.now).map(|(id, _)| *id).collect();
         for id in due {
             let Some(p) = self.all.get_mut(id) else {
-                self.ends.remove(&id);
+                self.expiries.remove(&id);
                 continue;
             };
-            p.end_due(ctx);
-            self.due.note(p);
-            self.expect_end(ctx, id);
+            p.expire_due(ctx);
+            self.flush_queue.enqueue(p);
+            self.schedule_expiry(ctx, id);
         }
-        self.next_end = self.ends.values().min().copied();
+        self.next_expiry = self.expiries.values().min().copied();
     }
 }

@@ -11,23 +11,23 @@ use smallvec::SmallVec;
 
 /// The work that the next flush has to do.
 #[derive(Debug, Default)]
-pub(super) struct Due {
+pub(super) struct FlushQueue {
     /// Partitions with unsent proposals.
     pub(super) proposed: Vec<PartitionId>,
     /// Partitions with pending reads.
     pub(super) reading: Vec<PartitionId>,
     /// Whether some of those reads need a new leadership check.
-    pub(super) is_asking: bool,
+    pub(super) needs_check: bool,
 }
 
-impl Due {
+impl FlushQueue {
     /// Queues a partition if it has unsent proposals or new reads.
-    pub(super) fn note(&mut self, p: &Partition) {
-        if p.is_busy {
+    pub(super) fn enqueue(&mut self, p: &Partition) {
+        if p.has_unsent {
             self.proposed.push(p.id);
         }
         if p.has_new_reads() {
-            self.is_asking = true;
+            self.needs_check = true;
             self.reading.push(p.id);
         }
     }
@@ -35,54 +35,60 @@ impl Due {
 
 impl Replicas {
     /// Handles the reply to a leadership check, which may confirm pending reads.
-    pub(crate) fn on_confirmed(&mut self, ctx: &mut Context, from: NodeId, question: u64, number: u64) {
-        ctx.process.answered(from, question, number);
+    pub(crate) fn on_leadership_check_reply(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeId,
+        check_id: u64,
+        promise_count: u64,
+    ) {
+        ctx.process.on_check_reply(from, check_id, promise_count);
         self.answer_reads(ctx);
     }
 
     /// Answers the confirmed reads, and dequeues the partitions that have no unconfirmed ones left.
     pub(super) fn answer_reads(&mut self, ctx: &mut Context) {
-        self.due.reading.retain(|id| {
+        self.flush_queue.reading.retain(|id| {
             let Some(p) = self.all.get_mut(*id) else { return false };
             p.answer_reads(ctx);
-            p.is_reading()
+            p.has_unconfirmed_reads()
         });
-        self.due.reading.dedup();
+        self.flush_queue.reading.dedup();
     }
 
     /// Replicates all proposals, and sends one leadership check for all new reads.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
-        while let Some(id) = self.due.proposed.pop() {
+        while let Some(id) = self.flush_queue.proposed.pop() {
             let Some(p) = self.all.get_mut(id) else { continue };
-            if !core::mem::take(&mut p.is_busy) {
+            if !core::mem::take(&mut p.has_unsent) {
                 continue;
             }
-            let is_tended = core::mem::replace(&mut p.was_busy, true);
-            ctx.rounds.began(RoundKind::Accept);
+            let is_ticking = core::mem::replace(&mut p.sent_since_tick, true);
+            ctx.rounds.record(RoundKind::Accept);
             let mut out = core::mem::take(&mut self.out);
             ctx.trace = p.trace.take();
             p.log.replicate(&ctx.process, &mut out);
-            self.carry_out(ctx, id, out);
+            self.process_outputs(ctx, id, out);
             ctx.trace = None;
-            if !is_tended {
-                self.tend_later(ctx, id);
+            if !is_ticking {
+                self.schedule_tick(ctx, id);
             }
         }
-        if core::mem::take(&mut self.due.is_asking) {
-            self.ask(ctx);
+        if core::mem::take(&mut self.flush_queue.needs_check) {
+            self.send_leadership_check(ctx);
         }
     }
 
-    fn ask(&mut self, ctx: &mut Context) {
-        let question = ctx.process.ask();
-        self.due.reading.sort_unstable();
-        self.due.reading.dedup();
+    fn send_leadership_check(&mut self, ctx: &mut Context) {
+        let check_id = ctx.process.start_leadership_check();
+        self.flush_queue.reading.sort_unstable();
+        self.flush_queue.reading.dedup();
         let mut peers: SmallVec<[NodeRef; 4]> = SmallVec::new();
         let mut stale: Vec<PartitionId> = Vec::new();
-        for id in &self.due.reading {
+        for id in &self.flush_queue.reading {
             let Some(p) = self.all.get_mut(*id) else { continue };
-            p.ask(question);
-            if p.log.needs_votes(&ctx.process) {
+            p.assign_check(check_id);
+            if p.log.needs_fresh_votes(&ctx.process) {
                 stale.push(*id);
             } else {
                 for node in p.log.members().nodes.iter().filter(|n| n.id != ctx.me.id) {
@@ -93,19 +99,19 @@ impl Replicas {
             }
         }
         if !peers.is_empty() {
-            ctx.rounds.began(RoundKind::Confirm);
+            ctx.rounds.record(RoundKind::LeadershipCheck);
         }
         for peer in peers {
-            ctx.send(peer, Message::Confirm { question });
+            ctx.send(peer, Message::LeadershipCheck { check_id });
         }
         for id in stale {
-            self.with(ctx, id, |p, ctx, out| p.log.ask_for_votes(&ctx.process, out));
+            self.drive(ctx, id, |p, ctx, out| p.log.send_empty_accepts(&ctx.process, out));
         }
         // Reads for which this node's own vote is a quorum can be answered now.
         self.answer_reads(ctx);
-        if !self.due.reading.is_empty() {
+        if !self.flush_queue.reading.is_empty() {
             // The check or its replies may be lost.
-            self.next_tend.get_or_insert(ctx.now + ctx.config.tend_interval);
+            self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
     }
 }

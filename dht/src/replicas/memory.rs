@@ -5,7 +5,7 @@
 
 use super::Replicas;
 use crate::context::Context;
-use crate::message::Denial;
+use crate::message::Rejection;
 use crate::partition::Partition;
 use core::cmp::Reverse;
 use ring::PartitionId;
@@ -16,7 +16,7 @@ const OVERHEAD_FACTOR: usize = 9;
 
 /// The keys and memory usage of one replica, or of all replicas on a node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Usage {
+pub(crate) struct ReplicaUsage {
     pub(crate) keys: usize,
     /// Records with their history, and writes that were proposed here and not applied yet.
     pub(crate) bytes: usize,
@@ -25,9 +25,9 @@ pub(crate) struct Usage {
     pub(crate) log_bytes: usize,
 }
 
-impl Usage {
+impl ReplicaUsage {
     /// Replaces a partition's contribution to a node's total.
-    pub(super) fn replace(&mut self, before: Usage, now: Usage) {
+    pub(super) fn replace(&mut self, before: ReplicaUsage, now: ReplicaUsage) {
         self.keys = self.keys + now.keys - before.keys;
         self.bytes = self.bytes + now.bytes - before.bytes;
         self.history_bytes = self.history_bytes + now.history_bytes - before.history_bytes;
@@ -48,40 +48,40 @@ impl Replicas {
     }
 
     /// The headroom: the memory limit minus live data, requests and responses.
-    fn room_bytes(&self, ctx: &Context) -> usize {
+    fn headroom_bytes(&self, ctx: &Context) -> usize {
         let live = self.usage.bytes.saturating_sub(self.usage.history_bytes);
         ctx.config
             .memory_bytes_max
-            .saturating_sub(live + ctx.bytes_waiting)
-            .saturating_sub(ctx.bytes_elsewhere)
+            .saturating_sub(live + ctx.in_flight_bytes)
+            .saturating_sub(ctx.external_bytes)
     }
 
     /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
     /// of the headroom. The rest absorbs the writes that arrive during a compaction.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
-        let room = self.room_bytes(ctx).saturating_sub(self.deferred_bytes);
-        (room / 2).max(room.saturating_sub(ctx.config.memory_bytes_max / 4))
+        let headroom = self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes);
+        (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4))
     }
 
     /// Whether nothing more would fit even without history and retained log.
     pub(crate) fn is_full(&self, ctx: &Context) -> bool {
-        self.room_bytes(ctx) == 0
+        self.headroom_bytes(ctx) == 0
     }
 
     /// Admission control at the leader: why a write is not proposed now. Gateways retry [`Rejection::Busy`].
-    pub(super) fn admit(&mut self, ctx: &Context, id: PartitionId, action: &Action) -> Option<Denial> {
+    pub(super) fn admit(&mut self, ctx: &Context, id: PartitionId, action: &Action) -> Option<Rejection> {
         let p = self.all.get(id).filter(|p| p.log.is_leader())?;
-        let (size, room) = (action.size_bytes(), self.room_bytes(ctx));
+        let (size, headroom) = (action.size_bytes(), self.headroom_bytes(ctx));
         let is_member_full =
             ctx.members.iter().any(|m| m.info.is_full && p.log.members().contains(m.info.node.id));
-        let fits = !is_member_full && size + self.reclaimable_bytes() < room;
-        if fits || action.shrinks() || unpins_tombstones(p, action) {
+        let fits = !is_member_full && size + self.reclaimable_bytes() < headroom;
+        if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
             None
-        } else if is_member_full || size >= room {
-            Some(Denial::Full)
+        } else if is_member_full || size >= headroom {
+            Some(Rejection::Full)
         } else {
             self.deferred_bytes = self.deferred_bytes.max(size);
-            Some(Denial::Busy)
+            Some(Rejection::Busy)
         }
     }
 
@@ -96,7 +96,7 @@ impl Replicas {
         logs.sort_unstable_by_key(|log| Reverse(*log));
         for (_, id) in logs {
             let Some(p) = self.all.get_mut(id).filter(|_| self.usage.log_bytes > bytes_max) else { break };
-            p.log.shorten(0);
+            p.log.truncate_log(0);
             self.usage.recount(p);
         }
     }
@@ -109,8 +109,8 @@ impl Replicas {
         let collection = p.records.collections().get(name);
         if collection.is_empty() && collection.lease_count() == 0 {
             // Only the leader can propose this. It drops the collection with its tombstones.
-            let tidy = Command::Tidy { collection: name.clone(), first: collection.revision() + 1 };
-            self.propose(id, tidy);
+            let compact = Command::Compact { collection: name.clone(), first: collection.revision() + 1 };
+            self.propose(id, compact);
         }
     }
 }

@@ -13,123 +13,123 @@
 
 mod locking;
 
-use crate::api::{Failure, Reply, Transact, Transacted, TxOutcome};
-use crate::gateway::{Ask, End};
-use crate::message::{Denial, Outcome};
+use crate::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
+use crate::gateway::{GatewayOp, OperationResult};
+use crate::message::{AttemptResult, Rejection};
 use crate::tx::log::TxLog;
 use crate::tx::report::TxPhase;
-use locking::Order;
+use locking::LockOrder;
 use ring::{PartitionId, Partitions};
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Action, Answer, Intent, Key, Seen, TxId};
+use store::{Action, CommandResult, Intent, Key, ObservedState, TxId};
 
 /// A read-only transaction locks its keys after this many validation rounds have failed.
-const LOOKS_MAX: u32 = 4;
+const VALIDATION_ROUNDS_MAX: u32 = 4;
 
 /// What a coordinator asks its driver to do next.
 #[derive(Debug)]
-pub(super) enum Act {
+pub(super) enum CoordinatorOutput {
     /// Submit these operations, and report each result with the given index.
-    Ask(Vec<(usize, PartitionId, Ask)>),
+    Submit(Vec<(usize, PartitionId, GatewayOp)>),
     /// Allocate a transaction id in this partition, which will hold the decision.
-    Name(PartitionId),
+    AllocateId(PartitionId),
     /// Reply to the client.
     Reply(Reply),
     /// There was a conflict on these keys: retry the transaction or report the conflict.
     Conflict(Vec<Key>),
     /// None of the transaction's locks can exist any more, so its id and decision can be released.
-    Forget(TxId),
+    ReleaseId(TxId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum CoordinatorStage {
     Reading,
     /// Reading the same keys again, to validate the previous reads.
-    Looking,
-    Naming,
+    Validating,
+    AllocatingId,
     Locking,
     /// Reading the keys while holding their locks.
-    Holding,
+    ReadingLocked,
     /// Adding the write intents to locks that were taken before reading.
-    Arming,
+    WritingIntents,
     Installing,
     Deciding,
     /// Finding out whether an earlier attempt of this commit succeeded.
     Resolving,
     /// Releasing the locks, which applies their write intents after a commit.
-    Ending,
-    Over,
+    Unlocking,
+    Done,
 }
 
 /// The transaction's keys in one partition.
 #[derive(Debug)]
-struct Part {
+struct Participant {
     id: PartitionId,
-    keys: Vec<(Key, Seen, Intent)>,
+    keys: Vec<(Key, ObservedState, Intent)>,
     /// The version that its writes get.
     version: u64,
     /// Whether the partition may hold locks of this transaction.
-    is_open: bool,
+    may_hold_lock: bool,
 }
 
 /// The state of one call of a client's transaction.
 #[derive(Debug)]
 pub(super) struct Coordinator {
     partitions: Partitions,
-    asked: Transact,
+    request: TxRequest,
     log: TxLog,
     results: Vec<Reply>,
-    stage: Stage,
+    stage: CoordinatorStage,
     /// The number of outstanding operations.
     waiting: usize,
     keys: Vec<Key>,
-    looks: u32,
+    validation_rounds: u32,
     /// The keys on which there was a conflict.
-    met: Vec<Key>,
+    conflict_keys: Vec<Key>,
     is_in_conflict: bool,
     failure: Option<Failure>,
-    parts: Vec<Part>,
+    participants: Vec<Participant>,
     tx: Option<TxId>,
-    order: Order,
+    order: LockOrder,
     /// The number of participants from which locks have been requested.
-    wished: usize,
+    locks_requested: usize,
     /// Whether the locks only serve to read a consistent snapshot.
-    holds: bool,
+    locks_only_to_read: bool,
     is_committed: bool,
     /// The outcome of a lock request or of the decision is unknown, so the id must not be released.
-    is_lost: bool,
+    is_outcome_unknown: bool,
     value_bytes_max: usize,
 }
 
 impl Coordinator {
-    pub(super) fn new(partitions: Partitions, asked: Transact, value_bytes_max: usize) -> Coordinator {
+    pub(super) fn new(partitions: Partitions, request: TxRequest, value_bytes_max: usize) -> Coordinator {
         Coordinator {
             partitions,
-            log: asked.log.clone(),
-            order: if asked.conflicts > 0 { Order::FirstAlone } else { Order::AtOnce },
-            wished: 0,
-            asked,
+            log: request.log.clone(),
+            order: if request.conflicts > 0 { LockOrder::FirstThenParallel } else { LockOrder::Parallel },
+            locks_requested: 0,
+            request,
             results: Vec::new(),
-            stage: Stage::Reading,
+            stage: CoordinatorStage::Reading,
             waiting: 0,
             keys: Vec::new(),
-            looks: 0,
-            met: Vec::new(),
+            validation_rounds: 0,
+            conflict_keys: Vec::new(),
             is_in_conflict: false,
             failure: None,
-            parts: Vec::new(),
+            participants: Vec::new(),
             tx: None,
-            holds: false,
+            locks_only_to_read: false,
             is_committed: false,
-            is_lost: false,
+            is_outcome_unknown: false,
             value_bytes_max,
         }
     }
 
     /// The request for a retry, if this call contains the whole transaction so that the server can retry it.
-    pub(super) fn anew(&self) -> Option<Transact> {
-        let is_whole = self.asked.log.entries.is_empty() && self.asked.op.is_none();
-        is_whole.then(|| Transact { conflicts: self.asked.conflicts + 1, ..self.asked.clone() })
+    pub(super) fn retry_request(&self) -> Option<TxRequest> {
+        let is_self_contained = self.request.log.entries.is_empty() && self.request.op.is_none();
+        is_self_contained.then(|| TxRequest { conflicts: self.request.conflicts + 1, ..self.request.clone() })
     }
 
     /// The transaction's current log.
@@ -138,20 +138,22 @@ impl Coordinator {
     }
 
     /// Whether nothing is left to do.
-    pub(super) fn is_over(&self) -> bool {
-        self.stage == Stage::Over
+    pub(super) fn is_done(&self) -> bool {
+        self.stage == CoordinatorStage::Done
     }
 
     /// The phase to report. `None` from the release of the locks on.
     pub(super) fn phase(&self) -> Option<TxPhase> {
         Some(match self.stage {
-            Stage::Reading => TxPhase::Read,
-            Stage::Looking | Stage::Holding => TxPhase::Validate,
-            Stage::Installing => TxPhase::Install,
-            Stage::Naming | Stage::Locking | Stage::Arming => TxPhase::Lock,
-            Stage::Resolving => TxPhase::LookUp,
-            Stage::Deciding => TxPhase::Decide,
-            Stage::Ending | Stage::Over => return None,
+            CoordinatorStage::Reading => TxPhase::Read,
+            CoordinatorStage::Validating | CoordinatorStage::ReadingLocked => TxPhase::Validate,
+            CoordinatorStage::Installing => TxPhase::Install,
+            CoordinatorStage::AllocatingId | CoordinatorStage::Locking | CoordinatorStage::WritingIntents => {
+                TxPhase::Lock
+            }
+            CoordinatorStage::Resolving => TxPhase::LookUp,
+            CoordinatorStage::Deciding => TxPhase::Decide,
+            CoordinatorStage::Unlocking | CoordinatorStage::Done => return None,
         })
     }
 
@@ -159,82 +161,90 @@ impl Coordinator {
         self.partitions.locate(key.as_bytes()).0
     }
 
-    fn ask(&mut self, stage: Stage, wanted: Vec<(usize, PartitionId, Ask)>) -> Vec<Act> {
+    fn submit(
+        &mut self,
+        stage: CoordinatorStage,
+        operations: Vec<(usize, PartitionId, GatewayOp)>,
+    ) -> Vec<CoordinatorOutput> {
         self.stage = stage;
-        self.waiting = wanted.len();
-        vec![Act::Ask(wanted)]
+        self.waiting = operations.len();
+        vec![CoordinatorOutput::Submit(operations)]
     }
 
-    fn read(&mut self, stage: Stage) -> Vec<Act> {
+    fn read(&mut self, stage: CoordinatorStage) -> Vec<CoordinatorOutput> {
         // After a conflict, wait for pending writers: a value that is about to change would conflict again.
-        let is_patient = stage == Stage::Reading && self.asked.conflicts > 0;
-        let ask = |k: &Key| if is_patient { Ask::Await(k.clone()) } else { Ask::Read(k.clone()) };
+        let waits_for_locks = stage == CoordinatorStage::Reading && self.request.conflicts > 0;
+        let ask = |k: &Key| {
+            if waits_for_locks { GatewayOp::ReadAfterLock(k.clone()) } else { GatewayOp::Read(k.clone()) }
+        };
         let read = |(i, k): (usize, &Key)| (i, self.partition(k), ask(k));
         let reads = self.keys.iter().enumerate().map(read).collect();
-        self.ask(stage, reads)
+        self.submit(stage, reads)
     }
 
     /// Starts the call.
-    pub(super) fn begin(&mut self) -> Vec<Act> {
-        self.keys = self.log.missing(&self.asked.steps);
+    pub(super) fn begin(&mut self) -> Vec<CoordinatorOutput> {
+        self.keys = self.log.keys_to_read(&self.request.steps);
         if self.locks_before_reading() {
-            self.order = Order::BeforeReading;
-            let all: BTreeSet<&Key> = self.asked.steps.iter().map(|s| &s.key).collect();
-            let keys = all.into_iter().map(|k| (k.clone(), Seen::Any, Intent::Keep)).collect();
+            self.order = LockOrder::BeforeReading;
+            let all: BTreeSet<&Key> = self.request.steps.iter().map(|s| &s.key).collect();
+            let keys = all.into_iter().map(|k| (k.clone(), ObservedState::Any, Intent::Keep)).collect();
             return self.begin_locking(keys);
         }
-        if self.keys.is_empty() { self.execute() } else { self.read(Stage::Reading) }
+        if self.keys.is_empty() { self.execute() } else { self.read(CoordinatorStage::Reading) }
     }
 
     /// Handles the result of the submitted operation with index `at`.
-    pub(super) fn on_end(&mut self, at: usize, end: End) -> Vec<Act> {
+    pub(super) fn on_result(&mut self, at: usize, outcome: OperationResult) -> Vec<CoordinatorOutput> {
         self.waiting = self.waiting.saturating_sub(1);
         match self.stage {
-            Stage::Reading | Stage::Looking | Stage::Holding => self.note_read(at, end),
-            Stage::Locking | Stage::Arming => self.note_lock(at, end),
-            Stage::Installing => return self.on_installed(end),
-            Stage::Deciding => return self.on_decided(end),
-            Stage::Resolving => return self.on_resolved(&end),
-            Stage::Ending => return self.on_ended(at, &end),
-            Stage::Naming | Stage::Over => return Vec::new(),
+            CoordinatorStage::Reading | CoordinatorStage::Validating | CoordinatorStage::ReadingLocked => {
+                self.on_read_result(at, outcome)
+            }
+            CoordinatorStage::Locking | CoordinatorStage::WritingIntents => self.on_lock_result(at, outcome),
+            CoordinatorStage::Installing => return self.on_installed(outcome),
+            CoordinatorStage::Deciding => return self.on_decided(outcome),
+            CoordinatorStage::Resolving => return self.on_resolved(&outcome),
+            CoordinatorStage::Unlocking => return self.on_unlock_result(at, &outcome),
+            CoordinatorStage::AllocatingId | CoordinatorStage::Done => return Vec::new(),
         }
         if self.waiting > 0 {
             return Vec::new();
         }
         match self.stage {
-            Stage::Reading => self.on_all_read(),
-            Stage::Looking => self.on_looked(),
-            Stage::Holding if self.holds => self.decide(),
-            Stage::Holding => self.arm(),
-            Stage::Naming
-            | Stage::Locking
-            | Stage::Arming
-            | Stage::Installing
-            | Stage::Deciding
-            | Stage::Resolving
-            | Stage::Ending
-            | Stage::Over => self.on_locked(),
+            CoordinatorStage::Reading => self.on_all_read(),
+            CoordinatorStage::Validating => self.on_validated(),
+            CoordinatorStage::ReadingLocked if self.locks_only_to_read => self.decide(),
+            CoordinatorStage::ReadingLocked => self.write_intents(),
+            CoordinatorStage::AllocatingId
+            | CoordinatorStage::Locking
+            | CoordinatorStage::WritingIntents
+            | CoordinatorStage::Installing
+            | CoordinatorStage::Deciding
+            | CoordinatorStage::Resolving
+            | CoordinatorStage::Unlocking
+            | CoordinatorStage::Done => self.on_locked(),
         }
     }
 
-    fn note_read(&mut self, at: usize, end: End) {
+    fn on_read_result(&mut self, at: usize, outcome: OperationResult) {
         let Some(key) = self.keys.get(at) else { return };
-        let End::Outcome(Outcome::Read { version, value }) = end else {
-            self.failure = self.failure.take().or(Some(failure(&end)));
+        let OperationResult::Answered(AttemptResult::Read { version, value }) = outcome else {
+            self.failure = self.failure.take().or(Some(failure(&outcome)));
             return;
         };
-        let holds = if self.stage == Stage::Reading {
-            self.log.note(key, version, value)
+        let is_unchanged = if self.stage == CoordinatorStage::Reading {
+            self.log.record_read(key, version, value)
         } else {
-            self.log.renew(key, version, value)
+            self.log.replace_read(key, version, value)
         };
-        if !holds && self.stage != Stage::Holding {
+        if !is_unchanged && self.stage != CoordinatorStage::ReadingLocked {
             self.is_in_conflict = true;
-            self.met.push(key.clone());
+            self.conflict_keys.push(key.clone());
         }
     }
 
-    fn on_all_read(&mut self) -> Vec<Act> {
+    fn on_all_read(&mut self) -> Vec<CoordinatorOutput> {
         if let Some(f) = self.failure.take() {
             return self.finish(Reply::Failed(f));
         }
@@ -242,48 +252,51 @@ impl Coordinator {
             return self.conflict();
         }
         // A new read-only transaction gets a consistent snapshot by reading until two rounds agree.
-        let is_reader = self.asked.only_reads || self.asked.steps.iter().all(|s| s.change.is_none());
-        if is_reader && self.asked.log.entries.is_empty() && (self.asked.commit || self.asked.only_reads) {
+        let is_reader = self.request.is_read_only || self.request.steps.iter().all(|s| s.change.is_none());
+        if is_reader
+            && self.request.log.entries.is_empty()
+            && (self.request.commit || self.request.is_read_only)
+        {
             if self.keys.len() > 1 {
-                return self.read(Stage::Looking);
+                return self.read(CoordinatorStage::Validating);
             }
-            self.log.is_of_one_moment = true;
+            self.log.is_consistent_snapshot = true;
         }
         self.execute()
     }
 
-    fn on_looked(&mut self) -> Vec<Act> {
+    fn on_validated(&mut self) -> Vec<CoordinatorOutput> {
         if let Some(f) = self.failure.take() {
             return self.finish(Reply::Failed(f));
         }
         // Reads that the client has seen must still be valid. Reads made only in this call can be repeated.
-        let is_fresh = self.asked.log.entries.is_empty() && self.results.is_empty();
+        let is_fresh = self.request.log.entries.is_empty() && self.results.is_empty();
         if !core::mem::take(&mut self.is_in_conflict) {
-            self.log.is_of_one_moment = true;
+            self.log.is_consistent_snapshot = true;
             return if is_fresh { self.execute() } else { self.committed(Vec::new()) };
         }
         if !is_fresh {
             return self.conflict();
         }
-        self.met.clear();
-        self.looks += 1;
-        if self.looks < LOOKS_MAX {
-            return self.read(Stage::Looking);
+        self.conflict_keys.clear();
+        self.validation_rounds += 1;
+        if self.validation_rounds < VALIDATION_ROUNDS_MAX {
+            return self.read(CoordinatorStage::Validating);
         }
         // The keys keep changing, so lock them briefly.
-        self.holds = true;
-        self.order = Order::BeforeReading;
-        let held = self.log.reads().map(|(k, _)| (k.clone(), Seen::Any, Intent::Keep)).collect();
+        self.locks_only_to_read = true;
+        self.order = LockOrder::BeforeReading;
+        let held = self.log.reads().map(|(k, _)| (k.clone(), ObservedState::Any, Intent::Keep)).collect();
         self.begin_locking(held)
     }
 
     /// Executes the steps, once all their keys have been read.
-    fn execute(&mut self) -> Vec<Act> {
-        match self.log.execute(&self.asked.steps, self.value_bytes_max) {
+    fn execute(&mut self) -> Vec<CoordinatorOutput> {
+        match self.log.execute(&self.request.steps, self.value_bytes_max) {
             Ok(results) => self.results = results,
             Err(f) => return self.finish(Reply::Failed(f)),
         }
-        if !self.asked.commit {
+        if !self.request.commit {
             return self.reply(TxOutcome::Open);
         }
         match self.log.failed.clone() {
@@ -292,132 +305,158 @@ impl Coordinator {
         }
     }
 
-    fn commit(&mut self) -> Vec<Act> {
+    fn commit(&mut self) -> Vec<CoordinatorOutput> {
         let writes = self.log.writes().map(|(k, s, i)| (k.clone(), s, i));
         let reads = self.log.reads().map(|(k, s)| (k.clone(), s, Intent::Keep));
-        let all: Vec<(Key, Seen, Intent)> = writes.chain(reads).collect();
+        let all: Vec<(Key, ObservedState, Intent)> = writes.chain(reads).collect();
         let is_reader = all.first().is_none_or(|(_, _, i)| *i == Intent::Keep);
         if is_reader {
-            if all.len() <= 1 || self.log.is_of_one_moment {
+            if all.len() <= 1 || self.log.is_consistent_snapshot {
                 return self.committed(Vec::new());
             }
             self.keys = all.into_iter().map(|(k, _, _)| k).collect();
-            return self.read(Stage::Looking);
+            return self.read(CoordinatorStage::Validating);
         }
-        let first = self.decider(&all);
+        let first = self.decision_partition(&all);
         if all.iter().all(|(k, _, _)| self.partition(k) == first) {
-            let action = Action::Commit { keys: all, op: self.asked.op };
-            return self.ask(Stage::Installing, vec![(0, first, Ask::Do(action))]);
+            let action = Action::Commit { keys: all, op: self.request.op };
+            return self.submit(CoordinatorStage::Installing, vec![(0, first, GatewayOp::Execute(action))]);
         }
         self.begin_locking(all)
     }
 
-    fn on_decided(&mut self, end: End) -> Vec<Act> {
-        let mut acts = match end {
-            End::Outcome(Outcome::Applied(Answer::Done { .. })) if self.holds => {
+    fn on_decided(&mut self, outcome: OperationResult) -> Vec<CoordinatorOutput> {
+        let mut outputs = match outcome {
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { .. }))
+                if self.locks_only_to_read =>
+            {
                 self.is_committed = true;
-                self.log.is_of_one_moment = true;
+                self.log.is_consistent_snapshot = true;
                 if self.failure.is_some() { self.failed() } else { Vec::new() }
             }
-            End::Outcome(Outcome::Applied(Answer::Done { .. })) => {
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { .. })) => {
                 self.is_committed = true;
-                let of = |p: &Part| {
+                let of = |p: &Participant| {
                     let written = p.keys.iter().filter(|(_, _, i)| *i != Intent::Keep);
                     written.map(|(k, _, _)| (k.clone(), p.version)).collect::<Vec<_>>()
                 };
-                let versions = self.parts.iter().flat_map(of).collect();
+                let versions = self.participants.iter().flat_map(of).collect();
                 self.committed(versions)
             }
             // An earlier attempt of this commit succeeded, under another transaction id.
-            End::Outcome(Outcome::Applied(Answer::Committed)) => self.committed(Vec::new()),
-            End::Outcome(Outcome::Applied(_)) => {
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
+                self.committed(Vec::new())
+            }
+            OperationResult::Answered(AttemptResult::Applied(_)) => {
                 // The transaction was aborted, because it held its locks for too long.
-                self.met.clear();
+                self.conflict_keys.clear();
                 self.conflict()
             }
-            End::Unavailable(_) | End::Denied(_) => {
-                self.failure = Some(failure(&end));
+            OperationResult::Unavailable(_) | OperationResult::Rejected(_) => {
+                self.failure = Some(failure(&outcome));
                 self.failed()
             }
-            End::Unknown(_) | End::Outcome(_) => {
+            OperationResult::Unknown(_) | OperationResult::Answered(_) => {
                 // Transaction recovery resolves the remaining locks.
-                self.is_lost = true;
-                return self.finish(Reply::Failed(failure(&end)));
+                self.is_outcome_unknown = true;
+                return self.finish(Reply::Failed(failure(&outcome)));
             }
         };
-        if self.stage != Stage::Resolving {
-            acts.extend(self.end_locks());
+        if self.stage != CoordinatorStage::Resolving {
+            outputs.extend(self.release_locks());
         }
-        acts
+        outputs
     }
 
-    fn failed(&mut self) -> Vec<Act> {
-        self.failure.take().map(|f| Act::Reply(Reply::Failed(f))).into_iter().collect()
+    fn failed(&mut self) -> Vec<CoordinatorOutput> {
+        self.failure.take().map(|f| CoordinatorOutput::Reply(Reply::Failed(f))).into_iter().collect()
     }
 
-    fn over(&mut self) -> Vec<Act> {
-        self.stage = Stage::Over;
-        let mut acts: Vec<Act> =
-            self.tx.take().filter(|_| !self.is_lost).map(Act::Forget).into_iter().collect();
-        if core::mem::take(&mut self.holds) && self.is_committed {
+    fn on_unlocked(&mut self) -> Vec<CoordinatorOutput> {
+        self.stage = CoordinatorStage::Done;
+        let mut outputs: Vec<CoordinatorOutput> = self
+            .tx
+            .take()
+            .filter(|_| !self.is_outcome_unknown)
+            .map(CoordinatorOutput::ReleaseId)
+            .into_iter()
+            .collect();
+        if core::mem::take(&mut self.locks_only_to_read) && self.is_committed {
             self.is_committed = false;
-            acts.extend(self.execute());
+            outputs.extend(self.execute());
         }
-        acts
+        outputs
     }
 
-    fn on_installed(&mut self, end: End) -> Vec<Act> {
-        match end {
-            End::Outcome(Outcome::Applied(Answer::Done { version, .. })) => {
+    fn on_installed(&mut self, outcome: OperationResult) -> Vec<CoordinatorOutput> {
+        match outcome {
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
                 let versions = self.log.writes().map(|(k, _, _)| (k.clone(), version)).collect();
                 self.committed(versions)
             }
-            End::Outcome(Outcome::Applied(Answer::Committed)) => self.committed(Vec::new()),
-            End::Outcome(Outcome::Applied(Answer::Conflict(keys))) => {
-                self.met = keys;
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
+                self.committed(Vec::new())
+            }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Conflict(keys))) => {
+                self.conflict_keys = keys;
                 self.conflict()
             }
-            End::Denied(Denial::Locked) | End::Outcome(Outcome::Applied(_)) => {
-                self.met = self.log.writes().map(|(k, _, _)| k.clone()).collect();
+            OperationResult::Rejected(Rejection::Locked)
+            | OperationResult::Answered(AttemptResult::Applied(_)) => {
+                self.conflict_keys = self.log.writes().map(|(k, _, _)| k.clone()).collect();
                 self.conflict()
             }
-            other @ (End::Outcome(_) | End::Unavailable(_) | End::Denied(_) | End::Unknown(_)) => {
-                self.finish(Reply::Failed(failure(&other)))
-            }
+            other @ (OperationResult::Answered(_)
+            | OperationResult::Unavailable(_)
+            | OperationResult::Rejected(_)
+            | OperationResult::Unknown(_)) => self.finish(Reply::Failed(failure(&other))),
         }
     }
 
     /// Handles a conflict. For a retried commit, the cause may be that the earlier attempt succeeded.
-    fn conflict(&mut self) -> Vec<Act> {
+    fn conflict(&mut self) -> Vec<CoordinatorOutput> {
         let written = self.log.writes().next().map(|(k, _, _)| self.partition(k));
-        if self.asked.is_repeated
-            && let (Some(op), Some(id)) = (self.asked.op, written)
+        if self.request.is_retry
+            && let (Some(op), Some(id)) = (self.request.op, written)
         {
-            return self.ask(Stage::Resolving, vec![(0, id, Ask::Do(Action::Resolve { op }))]);
+            return self.submit(
+                CoordinatorStage::Resolving,
+                vec![(0, id, GatewayOp::Execute(Action::Resolve { op }))],
+            );
         }
-        let met = core::mem::take(&mut self.met);
-        self.stage = Stage::Over;
-        vec![Act::Conflict(met)]
+        let conflict_keys = core::mem::take(&mut self.conflict_keys);
+        self.stage = CoordinatorStage::Done;
+        vec![CoordinatorOutput::Conflict(conflict_keys)]
     }
 
-    fn on_resolved(&mut self, end: &End) -> Vec<Act> {
-        let mut acts = match end {
-            End::Outcome(Outcome::Applied(Answer::Committed)) => self.committed(Vec::new()),
-            End::Outcome(Outcome::Applied(_)) => vec![Act::Conflict(core::mem::take(&mut self.met))],
-            other @ (End::Outcome(_) | End::Unavailable(_) | End::Denied(_) | End::Unknown(_)) => {
-                let waited =
-                    if let End::Unavailable(w) | End::Unknown(w) = other { *w } else { Default::default() };
-                vec![Act::Reply(Reply::Failed(Failure::Unknown { waited }))]
+    fn on_resolved(&mut self, outcome: &OperationResult) -> Vec<CoordinatorOutput> {
+        let mut outputs = match outcome {
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
+                self.committed(Vec::new())
+            }
+            OperationResult::Answered(AttemptResult::Applied(_)) => {
+                vec![CoordinatorOutput::Conflict(core::mem::take(&mut self.conflict_keys))]
+            }
+            other @ (OperationResult::Answered(_)
+            | OperationResult::Unavailable(_)
+            | OperationResult::Rejected(_)
+            | OperationResult::Unknown(_)) => {
+                let waited = if let OperationResult::Unavailable(w) | OperationResult::Unknown(w) = other {
+                    *w
+                } else {
+                    Default::default()
+                };
+                vec![CoordinatorOutput::Reply(Reply::Failed(Failure::Unknown { waited }))]
             }
         };
-        acts.extend(self.end_locks());
-        acts
+        outputs.extend(self.release_locks());
+        outputs
     }
 
     /// Fills in the version of each write, and replies that the transaction has committed.
-    fn committed(&mut self, versions: Vec<(Key, u64)>) -> Vec<Act> {
+    fn committed(&mut self, versions: Vec<(Key, u64)>) -> Vec<CoordinatorOutput> {
         let of: BTreeMap<&Key, u64> = versions.iter().map(|(k, v)| (k, *v)).collect();
-        for (step, result) in self.asked.steps.iter().zip(&mut self.results) {
+        for (step, result) in self.request.steps.iter().zip(&mut self.results) {
             if let Reply::Changed { version, .. } = result {
                 *version = of.get(&step.key).copied().unwrap_or(*version);
             }
@@ -425,23 +464,23 @@ impl Coordinator {
         self.reply(TxOutcome::Committed(versions))
     }
 
-    fn reply(&mut self, outcome: TxOutcome) -> Vec<Act> {
+    fn reply(&mut self, outcome: TxOutcome) -> Vec<CoordinatorOutput> {
         let log = if outcome == TxOutcome::Open { self.log.clone() } else { TxLog::default() };
         let results = core::mem::take(&mut self.results);
-        self.finish(Reply::Transacted(Box::new(Transacted { log, results, outcome })))
+        self.finish(Reply::Transacted(Box::new(TxResponse { log, results, outcome })))
     }
 
-    fn finish(&mut self, reply: Reply) -> Vec<Act> {
-        self.stage = Stage::Over;
-        vec![Act::Reply(reply)]
+    fn finish(&mut self, reply: Reply) -> Vec<CoordinatorOutput> {
+        self.stage = CoordinatorStage::Done;
+        vec![CoordinatorOutput::Reply(reply)]
     }
 }
 
-fn failure(end: &End) -> Failure {
-    match end {
-        End::Unavailable(waited) => Failure::Unavailable { waited: *waited },
-        End::Unknown(waited) => Failure::Unknown { waited: *waited },
-        End::Denied(Denial::Full) => Failure::Full,
-        End::Denied(_) | End::Outcome(_) => Failure::Busy,
+fn failure(outcome: &OperationResult) -> Failure {
+    match outcome {
+        OperationResult::Unavailable(waited) => Failure::Unavailable { waited: *waited },
+        OperationResult::Unknown(waited) => Failure::Unknown { waited: *waited },
+        OperationResult::Rejected(Rejection::Full) => Failure::Full,
+        OperationResult::Rejected(_) | OperationResult::Answered(_) => Failure::Busy,
     }
 }

@@ -8,52 +8,52 @@
 mod coordinator;
 pub(crate) mod recovery;
 
-pub use messages::tx::{LogEntry, Step, TxLog, log, report};
+pub use messages::tx::{Step, TxLog, TxLogEntry, log, report};
 
-use crate::api::{Failure, Reply, RequestId, Transact, Transacted, TxOutcome};
+use crate::api::{Failure, Reply, RequestId, TxOutcome, TxRequest, TxResponse};
 use crate::context::Context;
-use crate::gateway::{Asker, End, Gateway};
+use crate::gateway::{Gateway, OperationResult, Waiter};
 use crate::trace::Trace;
-use coordinator::{Act, Coordinator};
+use coordinator::{Coordinator, CoordinatorOutput};
 use core::time::Duration;
-use report::{Trail, TxReport};
+use report::{TxRecorder, TxReport};
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use store::Key;
 
 /// The backoff after the first conflict. It grows with the number of conflicts.
-const CONFLICT_PAUSE: Duration = Duration::from_millis(2);
+const CONFLICT_BACKOFF: Duration = Duration::from_millis(2);
 /// The most unread reports. Further ones are dropped.
 const REPORTS_MAX: usize = 1024;
 /// How often a transaction retries to allocate its id while the session is opening.
-const NAME_WAIT: Duration = Duration::from_millis(2);
+const ID_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
-struct Job {
+struct TxJob {
     coordinator: Coordinator,
     /// The request to reply to. `None` once it has been answered or passed on to a retry.
     request: Option<RequestId>,
     began: Time,
     conflicts: u32,
-    trail: Option<Box<Trail>>,
+    recorder: Option<Box<TxRecorder>>,
     /// The trace context of the job's operations.
     trace: Option<Trace>,
 }
 
 #[derive(Debug)]
-enum Wake {
+enum TxWakeup {
     /// Retries a transaction after a conflict.
-    Again(Box<Transact>, RequestId, Time, Option<Box<Trail>>),
+    Retry(Box<TxRequest>, RequestId, Time, Option<Box<TxRecorder>>),
     /// Retries to allocate a transaction id.
-    Name(u64, PartitionId),
+    AllocateId(u64, PartitionId),
 }
 
 /// The transactions of this node's clients.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    jobs: BTreeMap<u64, Job>,
+    jobs: BTreeMap<u64, TxJob>,
     last_job: u64,
-    wakes: BTreeMap<(Time, u64), Wake>,
+    wakes: BTreeMap<(Time, u64), TxWakeup>,
     last_wake: u64,
     reports: VecDeque<TxReport>,
 }
@@ -70,15 +70,21 @@ impl Transactions {
     }
 
     /// Starts one call of a client's transaction.
-    pub(crate) fn begin(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: RequestId, asked: Transact) {
-        if let Some(f) = check(ctx, &asked) {
+    pub(crate) fn begin(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        id: RequestId,
+        tx_request: TxRequest,
+    ) {
+        if let Some(f) = check(ctx, &tx_request) {
             return ctx.reply(id, Reply::Failed(f));
         }
         if self.jobs.len() >= ctx.config.transactions_max {
             return ctx.reply(id, Reply::Failed(Failure::Busy));
         }
-        let trail = ctx.config.tells_transactions.then(Box::default);
-        self.run(ctx, gateway, id, asked, ctx.now, trail);
+        let recorder = ctx.config.reports_transactions.then(Box::default);
+        self.run(ctx, gateway, id, tx_request, ctx.now, recorder);
     }
 
     fn run(
@@ -86,63 +92,71 @@ impl Transactions {
         ctx: &mut Context,
         gateway: &mut Gateway,
         id: RequestId,
-        asked: Transact,
+        tx_request: TxRequest,
         began: Time,
-        trail: Option<Box<Trail>>,
+        recorder: Option<Box<TxRecorder>>,
     ) {
         self.last_job += 1;
-        let conflicts = asked.conflicts;
-        let mut coordinator = Coordinator::new(ctx.partitions, asked, ctx.config.value_bytes_max);
-        let acts = coordinator.begin();
-        let job = Job { coordinator, request: Some(id), began, conflicts, trail, trace: ctx.trace };
+        let conflicts = tx_request.conflicts;
+        let mut coordinator = Coordinator::new(ctx.partitions, tx_request, ctx.config.value_bytes_max);
+        let outputs = coordinator.begin();
+        let job = TxJob { coordinator, request: Some(id), began, conflicts, recorder, trace: ctx.trace };
         self.jobs.insert(self.last_job, job);
-        self.carry_out(ctx, gateway, self.last_job, acts);
+        self.process_outputs(ctx, gateway, self.last_job, outputs);
     }
 
     /// Handles the result of an operation that a job submitted.
-    pub(crate) fn on_end(
+    pub(crate) fn on_result(
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
         job: u64,
         part: usize,
-        end: End,
+        result: OperationResult,
     ) {
         let Some(j) = self.jobs.get_mut(&job) else { return };
-        let acts = j.coordinator.on_end(part, end);
-        self.carry_out(ctx, gateway, job, acts);
+        let outputs = j.coordinator.on_result(part, result);
+        self.process_outputs(ctx, gateway, job, outputs);
     }
 
-    fn carry_out(&mut self, ctx: &mut Context, gateway: &mut Gateway, job: u64, acts: Vec<Act>) {
-        let mut acts = VecDeque::from(acts);
-        while let Some(act) = acts.pop_front() {
+    fn process_outputs(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        job: u64,
+        outputs: Vec<CoordinatorOutput>,
+    ) {
+        let mut outputs = VecDeque::from(outputs);
+        while let Some(output) = outputs.pop_front() {
             let Some(j) = self.jobs.get_mut(&job) else { return };
             ctx.trace = j.trace;
-            if let (Some(t), Some(phase)) = (&mut j.trail, j.coordinator.phase()) {
+            if let (Some(t), Some(phase)) = (&mut j.recorder, j.coordinator.phase()) {
                 t.enter(phase, ctx.now);
             }
-            match act {
-                Act::Ask(wanted) => {
-                    for (part, partition, ask) in wanted {
-                        gateway.begin(ctx, Asker::Job(job, part), partition, ask);
+            match output {
+                CoordinatorOutput::Submit(operations) => {
+                    for (part, partition, operation) in operations {
+                        gateway.begin(ctx, Waiter::Coordinator(job, part), partition, operation);
                     }
                 }
-                Act::Name(partition) => match gateway.draw_decision(ctx, partition) {
-                    Some(ticket) => acts.extend(j.coordinator.on_named(partition, Some(ticket))),
-                    None => self.wake(ctx.now + NAME_WAIT, Wake::Name(job, partition)),
-                },
-                Act::Reply(reply) => self.reply(ctx, job, reply),
-                Act::Conflict(keys) => self.on_conflict(ctx, job, keys),
-                Act::Forget(tx) => gateway.confirm_decision(&tx),
+                CoordinatorOutput::AllocateId(partition) => {
+                    match gateway.allocate_decision_seq(ctx, partition) {
+                        Some(seq) => outputs.extend(j.coordinator.on_id_allocated(partition, Some(seq))),
+                        None => self.wake(ctx.now + ID_RETRY_INTERVAL, TxWakeup::AllocateId(job, partition)),
+                    }
+                }
+                CoordinatorOutput::Reply(reply) => self.reply(ctx, job, reply),
+                CoordinatorOutput::Conflict(keys) => self.on_conflict(ctx, job, keys),
+                CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(&tx),
             }
         }
         ctx.trace = None;
-        if self.jobs.get(&job).is_some_and(|j| j.coordinator.is_over()) {
+        if self.jobs.get(&job).is_some_and(|j| j.coordinator.is_done()) {
             self.jobs.remove(&job);
         }
     }
 
-    fn wake(&mut self, at: Time, wake: Wake) {
+    fn wake(&mut self, at: Time, wake: TxWakeup) {
         self.last_wake += 1;
         self.wakes.insert((at, self.last_wake), wake);
     }
@@ -151,7 +165,7 @@ impl Transactions {
         let Some(j) = self.jobs.get_mut(&job) else { return };
         let Some(request) = j.request.take() else { return };
         let report = j
-            .trail
+            .recorder
             .take()
             .and_then(|mut t| t.report(j.began, ctx.now, j.conflicts, j.coordinator.log(), &reply));
         if self.reports.len() < REPORTS_MAX {
@@ -163,21 +177,21 @@ impl Transactions {
     /// Retries a self-contained transaction until the retry timeout. Otherwise reports the conflict.
     fn on_conflict(&mut self, ctx: &mut Context, job: u64, keys: Vec<Key>) {
         let Some(j) = self.jobs.get_mut(&job) else { return };
-        if let Some(t) = &mut j.trail {
-            t.meet(&keys);
+        if let Some(t) = &mut j.recorder {
+            t.record_conflict(&keys);
         }
-        let has_time = ctx.now.since(j.began) < ctx.config.transaction_patience;
-        match j.coordinator.anew().filter(|_| has_time) {
-            Some(asked) => {
+        let has_time = ctx.now.since(j.began) < ctx.config.transaction_retry_timeout;
+        match j.coordinator.retry_request().filter(|_| has_time) {
+            Some(tx_request) => {
                 let Some(request) = j.request.take() else { return };
-                let (began, trail) = (j.began, j.trail.take());
-                let pause = CONFLICT_PAUSE * asked.conflicts.min(16);
+                let (began, recorder) = (j.began, j.recorder.take());
+                let pause = CONFLICT_BACKOFF * tx_request.conflicts.min(16);
                 let at = ctx.now + ctx.random_wait(pause);
-                self.wake(at, Wake::Again(Box::new(asked), request, began, trail));
+                self.wake(at, TxWakeup::Retry(Box::new(tx_request), request, began, recorder));
             }
             None => {
                 let outcome = TxOutcome::Conflict(keys);
-                let transacted = Transacted { log: TxLog::default(), results: Vec::new(), outcome };
+                let transacted = TxResponse { log: TxLog::default(), results: Vec::new(), outcome };
                 self.reply(ctx, job, Reply::Transacted(Box::new(transacted)));
             }
         }
@@ -187,20 +201,22 @@ impl Transactions {
         while self.wakes.first_key_value().is_some_and(|((t, _), _)| *t <= ctx.now) {
             let Some((_, wake)) = self.wakes.pop_first() else { return };
             match wake {
-                Wake::Again(asked, id, began, trail) => self.run(ctx, gateway, id, *asked, began, trail),
-                Wake::Name(job, partition) => self.name(ctx, gateway, job, partition),
+                TxWakeup::Retry(tx_request, id, began, recorder) => {
+                    self.run(ctx, gateway, id, *tx_request, began, recorder)
+                }
+                TxWakeup::AllocateId(job, partition) => self.allocate_id(ctx, gateway, job, partition),
             }
         }
     }
 
-    fn name(&mut self, ctx: &mut Context, gateway: &mut Gateway, job: u64, partition: PartitionId) {
-        let Some(j) = self.jobs.get_mut(&job).filter(|j| j.coordinator.is_naming()) else { return };
-        let ticket = gateway.draw_decision(ctx, partition);
-        if ticket.is_none() && ctx.now.since(j.began) < ctx.config.operation_deadline {
-            return self.wake(ctx.now + NAME_WAIT, Wake::Name(job, partition));
+    fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, job: u64, partition: PartitionId) {
+        let Some(j) = self.jobs.get_mut(&job).filter(|j| j.coordinator.is_allocating_id()) else { return };
+        let seq = gateway.allocate_decision_seq(ctx, partition);
+        if seq.is_none() && ctx.now.since(j.began) < ctx.config.operation_deadline {
+            return self.wake(ctx.now + ID_RETRY_INTERVAL, TxWakeup::AllocateId(job, partition));
         }
-        let acts = j.coordinator.on_named(partition, ticket);
-        self.carry_out(ctx, gateway, job, acts);
+        let outputs = j.coordinator.on_id_allocated(partition, seq);
+        self.process_outputs(ctx, gateway, job, outputs);
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
@@ -215,15 +231,15 @@ impl Transactions {
     }
 }
 
-fn check(ctx: &Context, asked: &Transact) -> Option<Failure> {
+fn check(ctx: &Context, tx_request: &TxRequest) -> Option<Failure> {
     let c = &ctx.config;
-    for s in &asked.steps {
+    for s in &tx_request.steps {
         if let Some(f) = crate::limits::check(c, &s.key, s.change.as_ref()) {
             return Some(f);
         }
     }
     // The log comes from the client and cannot be trusted.
-    for (key, entry) in &asked.log.entries {
+    for (key, entry) in &tx_request.log.entries {
         if key.is_reserved() {
             return Some(Failure::KeyReserved);
         }
@@ -232,10 +248,11 @@ fn check(ctx: &Context, asked: &Transact) -> Option<Failure> {
             return Some(Failure::ValueTooLong { size_bytes, limit_bytes: c.value_bytes_max });
         }
     }
-    let new: BTreeSet<&Key> = asked.steps.iter().map(|s| &s.key).collect();
-    if asked.op.is_some() && new.iter().any(|k| !asked.log.entries.contains_key(*k)) {
+    let new: BTreeSet<&Key> = tx_request.steps.iter().map(|s| &s.key).collect();
+    if tx_request.op.is_some() && new.iter().any(|k| !tx_request.log.entries.contains_key(*k)) {
         return Some(Failure::KeyNotInLog);
     }
-    let keys = asked.log.entries.len() + new.iter().filter(|k| !asked.log.entries.contains_key(**k)).count();
+    let keys = tx_request.log.entries.len()
+        + new.iter().filter(|k| !tx_request.log.entries.contains_key(**k)).count();
     (keys > c.transaction_keys_max).then_some(Failure::TooManyKeys { keys, keys_max: c.transaction_keys_max })
 }

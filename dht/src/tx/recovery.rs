@@ -10,55 +10,55 @@
 //! Source: `docs/transactions.md`.
 
 use crate::context::Context;
-use crate::gateway::{Ask, Asker, End, Gateway};
-use crate::message::Outcome;
+use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
+use crate::message::AttemptResult;
 use crate::replicas::Replicas;
 use core::time::Duration;
 use paxos::Index;
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Action, Answer, Command, Decision, Standing, TxId};
+use store::{Action, Command, CommandResult, Decision, TxId, TxnStatus};
 
 /// The delay before the first status check. Most transactions finish within it.
-const ASK_AFTER: Duration = Duration::from_millis(3);
+const STATUS_CHECK_DELAY: Duration = Duration::from_millis(3);
 /// The longest time between two status checks of one transaction.
-const ASK_AGAIN_MAX: Duration = Duration::from_millis(100);
+const STATUS_CHECK_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-struct Met {
+struct TrackedTxn {
     since: Time,
     /// When the pending status check was sent, if there is one.
-    asked: Option<Time>,
-    pause: Duration,
+    checked_at: Option<Time>,
+    backoff: Duration,
     next: Time,
 }
 
 /// The transactions that hold state in the partitions that this node leads.
 #[derive(Debug, Default)]
-pub(crate) struct Watches {
-    open: BTreeSet<PartitionId>,
-    met: BTreeMap<(PartitionId, TxId), Met>,
+pub(crate) struct TxnRecovery {
+    pending: BTreeSet<PartitionId>,
+    tracked: BTreeMap<(PartitionId, TxId), TrackedTxn>,
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
     /// For each partition, the index up to which commit ids expire next, and when (in running time).
-    remembered: BTreeMap<PartitionId, (Index, Time)>,
-    next_look: Option<Time>,
+    commit_id_expiry: BTreeMap<PartitionId, (Index, Time)>,
+    next_check: Option<Time>,
 }
 
-impl Watches {
+impl TxnRecovery {
     /// Queues a check of a partition that holds transaction state.
-    pub(crate) fn look_at(&mut self, ctx: &Context, id: PartitionId) {
-        if self.open.insert(id) {
-            self.schedule(ctx.now + ASK_AFTER);
+    pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
+        if self.pending.insert(id) {
+            self.schedule(ctx.now + STATUS_CHECK_DELAY);
         }
     }
 
     fn schedule(&mut self, at: Time) {
-        self.next_look = Some(self.next_look.map_or(at, |n| n.min(at)));
+        self.next_check = Some(self.next_check.map_or(at, |n| n.min(at)));
     }
 
     /// Whether no lock is tracked and no orphan is being finished.
     pub(crate) fn is_idle(&self) -> bool {
-        self.met.is_empty() && self.orphans.is_empty()
+        self.tracked.is_empty() && self.orphans.is_empty()
     }
 
     pub(crate) fn handle_timeout(
@@ -67,32 +67,38 @@ impl Watches {
         replicas: &mut Replicas,
         gateway: &mut Gateway,
     ) {
-        if self.next_look.is_none_or(|t| t > ctx.now) {
+        if self.next_check.is_none_or(|t| t > ctx.now) {
             return;
         }
-        self.next_look = None;
-        for id in core::mem::take(&mut self.open) {
-            if self.look(ctx, replicas, gateway, id) {
-                self.open.insert(id);
+        self.next_check = None;
+        for id in core::mem::take(&mut self.pending) {
+            if self.check_partition(ctx, replicas, gateway, id) {
+                self.pending.insert(id);
             }
         }
-        let due: Vec<PartitionId> =
-            self.remembered.iter().filter(|(_, (_, t))| *t <= ctx.lived).map(|(id, _)| *id).collect();
+        let due: Vec<PartitionId> = self
+            .commit_id_expiry
+            .iter()
+            .filter(|(_, (_, t))| *t <= ctx.running_time)
+            .map(|(id, _)| *id)
+            .collect();
         for id in due {
-            if let Some((up_to, _)) = self.remembered.remove(&id) {
+            if let Some((up_to, _)) = self.commit_id_expiry.remove(&id) {
                 replicas.propose(id, Command::ForgetCommits { up_to });
             }
         }
-        let next = self.met.values().filter(|m| m.asked.is_none()).map(|m| m.next).min();
-        let next =
-            next.into_iter().chain(self.remembered.values().map(|r| ctx.now + r.1.since(ctx.lived))).min();
+        let next = self.tracked.values().filter(|m| m.checked_at.is_none()).map(|m| m.next).min();
+        let next = next
+            .into_iter()
+            .chain(self.commit_id_expiry.values().map(|r| ctx.now + r.1.since(ctx.running_time)))
+            .min();
         if let Some(at) = next {
-            self.schedule(at.max(ctx.now + ASK_AFTER));
+            self.schedule(at.max(ctx.now + STATUS_CHECK_DELAY));
         }
     }
 
     /// Checks a partition's transactions. Returns whether it needs another check.
-    fn look(
+    fn check_partition(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
@@ -100,37 +106,48 @@ impl Watches {
         id: PartitionId,
     ) -> bool {
         let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else {
-            self.met.retain(|(of, _), _| *of != id);
-            self.remembered.remove(&id);
+            self.tracked.retain(|(of, _), _| *of != id);
+            self.commit_id_expiry.remove(&id);
             return false;
         };
         if let Some(up_to) = p.records.commits_up_to() {
-            self.remembered.entry(id).or_insert((up_to, ctx.lived + ctx.config.commit_memory));
+            self.commit_id_expiry
+                .entry(id)
+                .or_insert((up_to, ctx.running_time + ctx.config.commit_id_retention));
         }
-        let patience = ctx.config.lock_patience;
-        p.refuse_blocked(
+        let timeout = ctx.config.lock_wait_timeout;
+        p.reject_blocked(
             ctx,
-            Time(ctx.now.0.saturating_sub(u64::try_from(patience.as_micros()).unwrap_or(0))),
+            Time(ctx.now.0.saturating_sub(u64::try_from(timeout.as_micros()).unwrap_or(0))),
         );
-        let obstacles = p.obstacles();
+        let blocking = p.blocking_txns();
         let locks: BTreeSet<TxId> = p.records.locks().map(|(_, l)| l.tx).collect();
-        self.met.retain(|(of, tx), _| *of != id || locks.contains(tx));
+        self.tracked.retain(|(of, tx), _| *of != id || locks.contains(tx));
         for tx in &locks {
             let now = ctx.now;
-            let fresh = || Met { since: now, asked: None, pause: ASK_AFTER, next: now + ASK_AFTER };
-            let m = self.met.entry((id, *tx)).or_insert_with(fresh);
+            let fresh = || TrackedTxn {
+                since: now,
+                checked_at: None,
+                backoff: STATUS_CHECK_DELAY,
+                next: now + STATUS_CHECK_DELAY,
+            };
+            let m = self.tracked.entry((id, *tx)).or_insert_with(fresh);
             // A large transaction takes time, and does no harm until it blocks a request.
-            let waited = obstacles.get(tx).map(|(first, _)| now.since(*first));
+            let waited = blocking.get(tx).map(|(first, _)| now.since(*first));
             let is_old = match waited {
                 Some(waited) => waited >= ctx.config.lock_age_max,
                 None => now.since(m.since) >= ctx.config.lock_age_max.max(ctx.config.operation_deadline),
             };
-            if m.asked.is_some() || m.next > now || !is_old && waited.is_none() {
+            if m.checked_at.is_some() || m.next > now || !is_old && waited.is_none() {
                 continue;
             }
-            m.asked = Some(now);
-            let ask = if is_old { Ask::Do(Action::Abort { tx: *tx }) } else { Ask::Stand(*tx) };
-            gateway.begin(ctx, Asker::Watch(id, *tx), tx.partition, ask);
+            m.checked_at = Some(now);
+            let operation = if is_old {
+                GatewayOp::Execute(Action::Abort { tx: *tx })
+            } else {
+                GatewayOp::TxnStatus(*tx)
+            };
+            gateway.begin(ctx, Waiter::TxnRecovery(id, *tx), tx.partition, operation);
         }
         self.adopt_orphans(ctx, replicas, gateway, id);
         !locks.is_empty()
@@ -146,66 +163,74 @@ impl Watches {
     ) {
         let Some(p) = replicas.get(id) else { return };
         let committed = |(table, number, d): (Index, u64, &Decision)| match d {
-            Decision::Committed(parts) => Some((TxId { partition: id, table, number }, parts.clone())),
+            Decision::Committed(parts) => {
+                Some((TxId { partition: id, session: table, seq: number }, parts.clone()))
+            }
             Decision::Aborted => None,
         };
-        let found: Vec<(TxId, Vec<PartitionId>)> = p.records.orphans().filter_map(committed).collect();
+        let found: Vec<(TxId, Vec<PartitionId>)> =
+            p.records.orphaned_decisions().filter_map(committed).collect();
         for (tx, parts) in found {
             if self.orphans.contains_key(&tx) {
                 continue;
             }
             self.orphans.insert(tx, parts.iter().copied().collect());
             for part in parts {
-                gateway.begin(ctx, Asker::Orphan(tx, part), part, Ask::End(tx, true));
+                gateway.begin(ctx, Waiter::Orphan(tx, part), part, GatewayOp::FinishTxn(tx, true));
             }
         }
     }
 
     /// Handles the result of a status check or of an abort.
-    pub(crate) fn on_stands(
+    pub(crate) fn on_txn_status(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         (id, tx): (PartitionId, TxId),
-        end: &End,
+        result: &OperationResult,
     ) {
-        let Some(m) = self.met.get_mut(&(id, tx)) else { return };
-        let Some(asked) = m.asked.take() else { return };
-        m.pause = (m.pause * 2).min(ASK_AGAIN_MAX);
-        m.next = ctx.now + m.pause;
+        let Some(m) = self.tracked.get_mut(&(id, tx)) else { return };
+        let Some(asked) = m.checked_at.take() else { return };
+        m.backoff = (m.backoff * 2).min(STATUS_CHECK_BACKOFF_MAX);
+        m.next = ctx.now + m.backoff;
         let at = m.next;
-        self.open.insert(id);
+        self.pending.insert(id);
         self.schedule(at);
-        let standing = match end {
-            End::Outcome(Outcome::Stands(standing)) => *standing,
-            End::Outcome(Outcome::Applied(Answer::Committed)) => Standing::Committed,
-            End::Outcome(Outcome::Applied(Answer::Aborted)) => Standing::Aborted,
-            End::Outcome(_) | End::Unavailable(_) | End::Denied(_) | End::Unknown(_) => return,
+        let status = match result {
+            OperationResult::Answered(AttemptResult::TxnStatus(status)) => *status,
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
+                TxnStatus::Committed
+            }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Aborted)) => TxnStatus::Aborted,
+            OperationResult::Answered(_)
+            | OperationResult::Unavailable(_)
+            | OperationResult::Rejected(_)
+            | OperationResult::Unknown(_) => return,
         };
-        replicas.learn_standing(ctx, id, tx, standing, asked);
+        replicas.on_txn_status(ctx, id, tx, status, asked);
     }
 
     /// Handles the result of finishing an orphan in one of its participants.
-    pub(crate) fn on_orphan(
+    pub(crate) fn on_orphan_finished(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         gateway: &mut Gateway,
         (tx, part): (TxId, PartitionId),
-        end: &End,
+        result: &OperationResult,
     ) {
         let Some(parts) = self.orphans.get_mut(&tx) else { return };
-        if !matches!(end, End::Outcome(Outcome::Applied(_))) {
-            return gateway.begin(ctx, Asker::Orphan(tx, part), part, Ask::End(tx, true));
+        if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
+            return gateway.begin(ctx, Waiter::Orphan(tx, part), part, GatewayOp::FinishTxn(tx, true));
         }
         parts.remove(&part);
         if parts.is_empty() {
             self.orphans.remove(&tx);
-            replicas.propose(tx.partition, Command::Settled { tx });
+            replicas.propose(tx.partition, Command::ForgetDecision { tx });
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.next_look
+        self.next_check
     }
 }

@@ -1,10 +1,10 @@
 //! Status reports about a node and its ring.
 
 use super::Phase;
-use crate::collections::Summary;
+use crate::collections::CollectionSummary;
 use crate::counters::{Rounds, Totals};
 use core::time::Duration;
-use ring::members::{MemberInfo, Weakness};
+use ring::members::{Degradation, MemberInfo};
 use ring::{Extent, NodeRef, PartitionId, Position, RingId, Slot};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -12,17 +12,17 @@ use store::{Key, Value};
 
 /// What a forced recovery did, or would do in a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SalvageReport {
+pub struct RecoveryReport {
     /// Nothing was done, because the node is not in a ring or is already running a forced recovery.
     pub is_refused: bool,
     /// Nodes in the member table that did not respond, including dead ones. Their replicas count as lost.
-    pub silent: usize,
+    pub unresponsive: usize,
     /// Partitions without a quorum.
     pub partitions: usize,
     /// The share of the key space that those partitions cover, in parts per million.
     pub share_ppm: u32,
     /// Partitions without a quorum of which no replica is left.
-    pub lost_whole: usize,
+    pub partitions_lost: usize,
     /// Surviving replicas that could not be read completely. The current core always reports 0.
     pub sources_lost: usize,
     /// Partitions that could not be recovered. The command has to be repeated for them.
@@ -30,7 +30,7 @@ pub struct SalvageReport {
     /// Keys in the recovered partitions.
     pub keys: usize,
     /// The highest recovery epoch of any partition, which counts the ring's forced recoveries.
-    pub lineage: u64,
+    pub recovery_epoch: u64,
 }
 
 /// What dissolving a ring discards. It was dissolved if the request named `ring` and `other` is set.
@@ -48,7 +48,7 @@ pub struct DissolveReport {
 
 /// A summary of the state of a node and its ring.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Status {
+pub struct NodeStatus {
     /// This node.
     pub node: NodeRef,
     /// Its phase.
@@ -64,7 +64,7 @@ pub struct Status {
     /// The part of `members_lost` that is only suspected.
     pub members_suspected: usize,
     /// Members that should not lead partitions, each with the reason.
-    pub weak: Vec<(NodeRef, Weakness)>,
+    pub degraded: Vec<(NodeRef, Degradation)>,
     /// How many more nodes may fail at once without any key losing its quorum, as far as this node sees.
     pub tolerated_failures: usize,
     /// Whether every partition has its full number of live members, as far as this node sees.
@@ -93,7 +93,7 @@ pub struct Status {
     /// Another ring with data that recently responded at an address that this ring knows (split brain).
     pub foreign_ring: Option<RingId>,
     /// The highest recovery epoch of this node's replicas. Above 0, acknowledged writes may have been lost.
-    pub lineage: u64,
+    pub recovery_epoch: u64,
 }
 
 /// Replicas in this node's memory by state.
@@ -102,14 +102,14 @@ pub struct ReplicaCounts {
     /// Voting replicas.
     pub members: usize,
     /// Replicas for which a snapshot is being received.
-    pub filling: usize,
+    pub receiving_snapshot: usize,
     /// Non-voting replicas, such as removed ones that are kept until the next membership decides an entry.
     pub former: usize,
 }
 
 /// A node's statistics. [`Rounds`] and [`Totals`] count from its start; all other fields are gauges.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Insight {
+pub struct NodeStats {
     /// Replicas by state.
     pub replicas: ReplicaCounts,
     /// Partitions of the ring.
@@ -117,7 +117,7 @@ pub struct Insight {
     /// Partitions that this node leads and that have fewer live members than they should.
     pub partitions_under_replicated: usize,
     /// Partitions that this node leads.
-    pub led: usize,
+    pub partitions_led: usize,
     /// Consensus rounds started by this node.
     pub rounds: Rounds,
     /// Other counters.
@@ -127,26 +127,26 @@ pub struct Insight {
     /// Operations pending in the partitions that this node leads.
     pub operations_waiting: usize,
     /// Entries retained in this node's logs.
-    pub entries: usize,
+    pub log_entries: usize,
     /// Effects not yet carried out.
     pub effects_waiting: usize,
     /// Snapshots being sent.
-    pub fillings_given: usize,
+    pub snapshots_outgoing: usize,
     /// Snapshots being received.
-    pub fillings_received: usize,
+    pub snapshots_incoming: usize,
     /// Partitions led by this node that have not reached their target placement.
     pub partitions_misplaced: usize,
 }
 
 /// The state of a key in one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplicaSight {
+pub enum ReplicaKeyState {
     /// The replica was not asked, or did not respond in time.
-    Silent,
+    NoResponse,
     /// The node has no voting replica of the key's partition.
-    Refused,
+    NotMember,
     /// The replica has no record for the key.
-    Nothing,
+    Absent,
     /// The replica has a record for the key.
     Record {
         /// The version.
@@ -158,11 +158,11 @@ pub enum ReplicaSight {
 
 /// The collections of a ring, as reported by their leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listed {
+pub struct CollectionListing {
     /// The collections, ordered by name.
-    pub collections: Vec<Summary>,
+    pub collections: Vec<CollectionSummary>,
     /// Whether the list is complete: every member was asked and reported all collections that it leads.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 /// A replica of a key.
@@ -173,7 +173,7 @@ pub struct InspectedReplica {
     /// The node that holds it, if known.
     pub owner: Option<NodeRef>,
     /// The state of the key in this replica.
-    pub sight: ReplicaSight,
+    pub state: ReplicaKeyState,
 }
 
 /// A member as this node sees it.
@@ -205,7 +205,7 @@ pub struct PartitionView {
 
 /// A key in one node's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct ScannedKey {
     /// The position of this replica.
     pub position: Position,
     /// The key.
@@ -220,11 +220,11 @@ pub struct Held {
 
 /// The placement of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Location {
+pub struct KeyLocation {
     /// The key's partition.
     pub partition: PartitionId,
     /// The slot of the partition's preferred leader.
-    pub home: Slot,
+    pub preferred_slot: Slot,
     /// The key's position in each slot, with the node that holds that replica as far as this node knows.
     pub replicas: Vec<(Position, Option<NodeRef>)>,
 }

@@ -13,16 +13,16 @@
 use crate::api::{Failure, Reply};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use store::{Change, Intent, Key, Outcome, Record, Refusal, Seen, Value};
+use store::{Change, ChangeOutcome, ChangeRefusal, Intent, Key, ObservedState, Record, Value};
 
 /// Bounds the list bytes that one call may edit, counted once per edit, because edits block the event loop.
 const EDITED_BYTES_MAX: usize = 64 << 20;
 
 /// The read and the buffered write of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogEntry {
+pub struct TxLogEntry {
     /// The state in which the key was read.
-    pub seen: Seen,
+    pub seen: ObservedState,
     /// The value read. `None` if the log omits it, `Some(None)` if the key did not exist.
     pub value: Option<Option<Value>>,
     /// The buffered write, if any. `Some(None)` is a deletion.
@@ -33,12 +33,12 @@ pub struct LogEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxLog {
     /// The entry of each key.
-    pub entries: BTreeMap<Key, LogEntry>,
+    pub entries: BTreeMap<Key, TxLogEntry>,
     /// The key of the first operation that failed. Once it is set, the transaction cannot commit.
     pub failed: Option<Key>,
     /// Whether all reads were valid at one instant during the transaction. A read-only transaction is
     /// serialized at that instant.
-    pub is_of_one_moment: bool,
+    pub is_consistent_snapshot: bool,
 }
 
 /// One operation of a transaction: a read or a write.
@@ -70,7 +70,7 @@ impl Step {
 
 impl TxLog {
     /// The keys that have to be read before `steps` can be executed.
-    pub fn missing(&self, steps: &[Step]) -> Vec<Key> {
+    pub fn keys_to_read(&self, steps: &[Step]) -> Vec<Key> {
         let is_missing = |s: &&Step| match self.entries.get(&s.key) {
             None => true,
             Some(e) => e.write.is_none() && e.value.is_none() && s.needs_value(),
@@ -82,8 +82,8 @@ impl TxLog {
     }
 
     /// Records a read. Returns false if the key was read in a different state before.
-    pub fn note(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
-        let seen = Seen::of(version, value.is_some());
+    pub fn record_read(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
+        let seen = ObservedState::of(version, value.is_some());
         match self.entries.get_mut(key) {
             Some(e) => {
                 if !e.seen.still_holds(seen) {
@@ -92,17 +92,17 @@ impl TxLog {
                 e.value = Some(value);
             }
             None => {
-                self.entries.insert(key.clone(), LogEntry { seen, value: Some(value), write: None });
-                self.is_of_one_moment = false;
+                self.entries.insert(key.clone(), TxLogEntry { seen, value: Some(value), write: None });
+                self.is_consistent_snapshot = false;
             }
         }
         true
     }
 
     /// Replaces the recorded read of a key. Returns whether the previous read was still valid.
-    pub fn renew(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
-        let seen = Seen::of(version, value.is_some());
-        let before = self.entries.insert(key.clone(), LogEntry { seen, value: Some(value), write: None });
+    pub fn replace_read(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
+        let seen = ObservedState::of(version, value.is_some());
+        let before = self.entries.insert(key.clone(), TxLogEntry { seen, value: Some(value), write: None });
         before.is_some_and(|e| e.seen.still_holds(seen))
     }
 
@@ -139,18 +139,18 @@ impl TxLog {
         let Some(change) = &step.change else { return Reply::Value { value, version } };
         let record = Record { version, value };
         match change.apply(&record, value_bytes_max) {
-            Outcome::Write(new) => {
-                let answered = new.clone().filter(|_| change.answers_value());
+            ChangeOutcome::Write(new) => {
+                let answered = new.clone().filter(|_| change.returns_value());
                 entry.write = Some(new);
                 Reply::Changed { version: 0, value: answered }
             }
-            Outcome::Nothing => {
-                let value = record.value.filter(|_| change.answers_value());
+            ChangeOutcome::Unchanged => {
+                let value = record.value.filter(|_| change.returns_value());
                 Reply::Changed { version, value }
             }
-            Outcome::Refused(refusal) => {
+            ChangeOutcome::Refused(refusal) => {
                 // An unconditional delete of a missing key does not fail the transaction.
-                let is_harmless = refusal == Refusal::NotFound
+                let is_harmless = refusal == ChangeRefusal::NotFound
                     && matches!(change, Change::Delete { condition } if *condition == store::Condition::Always);
                 if !is_harmless && self.failed.is_none() {
                     self.failed = Some(step.key.clone());
@@ -161,7 +161,7 @@ impl TxLog {
     }
 
     /// The write set: each key with the state in which it was read and its write intent.
-    pub fn writes(&self) -> impl Iterator<Item = (&Key, Seen, Intent)> {
+    pub fn writes(&self) -> impl Iterator<Item = (&Key, ObservedState, Intent)> {
         self.entries.iter().filter_map(|(k, e)| {
             let intent = match e.write.as_ref()? {
                 Some(v) => Intent::Put(v.clone()),
@@ -172,7 +172,7 @@ impl TxLog {
     }
 
     /// The keys that were read but not written.
-    pub fn reads(&self) -> impl Iterator<Item = (&Key, Seen)> {
+    pub fn reads(&self) -> impl Iterator<Item = (&Key, ObservedState)> {
         self.entries.iter().filter(|(_, e)| e.write.is_none()).map(|(k, e)| (k, e.seen))
     }
 }
@@ -197,20 +197,20 @@ mod tests {
     fn a_transaction_sees_its_own_writes() {
         let mut log = TxLog::default();
         let steps = [get("a"), put("a", 2), get("a")];
-        assert_eq!(log.missing(&steps), [key("a")]);
-        assert!(log.note(&key("a"), 7, Some(Value::int(1))));
+        assert_eq!(log.keys_to_read(&steps), [key("a")]);
+        assert!(log.record_read(&key("a"), 7, Some(Value::int(1))));
         let replies = log.execute(&steps, 100).expect("no list is edited");
         assert_eq!(replies[0], Reply::Value { value: Some(Value::int(1)), version: 7 });
         assert_eq!(replies[2], Reply::Value { value: Some(Value::int(2)), version: 0 });
         let writes: Vec<_> = log.writes().collect();
-        assert_eq!(writes, [(&key("a"), Seen::Version(7), Intent::Put(Value::int(2)))]);
+        assert_eq!(writes, [(&key("a"), ObservedState::Version(7), Intent::Put(Value::int(2)))]);
         assert_eq!(log.reads().count(), 0);
     }
 
     #[test]
-    fn a_failed_operation_dooms_the_transaction_and_a_missing_key_does_not() {
+    fn a_failed_operation_aborts_the_transaction_but_a_missing_key_does_not() {
         let mut log = TxLog::default();
-        log.note(&key("a"), 3, None);
+        log.record_read(&key("a"), 3, None);
         let delete = Step { key: key("a"), change: Some(Change::Delete { condition: Condition::Always }) };
         log.execute(&[get("a"), delete], 100).expect("no list is edited");
         assert_eq!(log.failed, None);
@@ -220,10 +220,10 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_is_not_edited_all_too_often_in_one_call() {
+    fn list_edits_per_call_are_bounded() {
         let list = |items: Vec<Data>| Value::encode(&Data::List(items));
         let mut log = TxLog::default();
-        log.note(&key("a"), 3, Some(list(vec![Data::Bytes(vec![0; 8 << 20])])));
+        log.record_read(&key("a"), 3, Some(list(vec![Data::Bytes(vec![0; 8 << 20])])));
         let change = Change::AddDelOnList { add: list(vec![Data::Null]), remove: list(Vec::new()) };
         let edits = |n| vec![Step { key: key("a"), change: Some(change.clone()) }; n];
         assert!(log.clone().execute(&edits(7), usize::MAX).is_ok());
@@ -232,15 +232,15 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_the_log_does_not_carry_is_read_again_and_must_be_as_it_was() {
+    fn an_omitted_value_is_read_again_and_must_be_unchanged() {
         let mut log = TxLog::default();
-        log.note(&key("a"), 7, Some(Value::int(1)));
+        log.record_read(&key("a"), 7, Some(Value::int(1)));
         if let Some(e) = log.entries.get_mut(&key("a")) {
             e.value = None;
         }
-        assert_eq!(log.missing(&[get("a")]), [key("a")]);
-        assert!(log.missing(&[put("a", 1)]).is_empty());
-        assert!(!log.note(&key("a"), 8, Some(Value::int(1))));
-        assert!(log.note(&key("a"), 7, Some(Value::int(1))));
+        assert_eq!(log.keys_to_read(&[get("a")]), [key("a")]);
+        assert!(log.keys_to_read(&[put("a", 1)]).is_empty());
+        assert!(!log.record_read(&key("a"), 8, Some(Value::int(1))));
+        assert!(log.record_read(&key("a"), 7, Some(Value::int(1))));
     }
 }

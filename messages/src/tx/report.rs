@@ -54,7 +54,7 @@ pub enum TxEnd {
     /// Other clients changed or locked its keys.
     Conflict,
     /// It failed for another reason, such as no quorum or no memory, or its outcome is unknown.
-    Unanswered(Failure),
+    Error(Failure),
 }
 
 /// The timeline and outcome of a transaction.
@@ -69,7 +69,7 @@ pub struct TxReport {
     /// How often it was retried after a conflict.
     pub conflicts: u32,
     /// The first few keys on which it had conflicts.
-    pub met: Vec<Key>,
+    pub conflict_keys: Vec<Key>,
     /// The first few of its keys, and whether each is written.
     pub keys: Vec<(Key, bool)>,
     /// The total number of its keys.
@@ -82,12 +82,12 @@ pub struct TxReport {
 
 /// Collects the data for a [`TxReport`] while the transaction runs.
 #[derive(Clone, Debug, Default)]
-pub struct Trail {
+pub struct TxRecorder {
     phases: Vec<(TxPhase, Time)>,
-    met: Vec<Key>,
+    conflict_keys: Vec<Key>,
 }
 
-impl Trail {
+impl TxRecorder {
     /// Records the start of a phase.
     pub fn enter(&mut self, phase: TxPhase, now: Time) {
         if self.phases.last().is_none_or(|p| p.0 != phase) && self.phases.len() < PHASES_MAX {
@@ -96,10 +96,10 @@ impl Trail {
     }
 
     /// Records a conflict on these keys.
-    pub fn meet(&mut self, keys: &[Key]) {
+    pub fn record_conflict(&mut self, keys: &[Key]) {
         for key in keys {
-            if self.met.len() < ENTRIES_MAX && !self.met.contains(key) {
-                self.met.push(key.clone());
+            if self.conflict_keys.len() < ENTRIES_MAX && !self.conflict_keys.contains(key) {
+                self.conflict_keys.push(key.clone());
             }
         }
     }
@@ -119,22 +119,22 @@ impl Trail {
                 TxOutcome::Committed(_) => TxEnd::Committed,
                 TxOutcome::Failed(key) => TxEnd::Failed(key.clone()),
                 TxOutcome::Conflict(keys) => {
-                    self.meet(keys);
+                    self.record_conflict(keys);
                     TxEnd::Conflict
                 }
             }
         } else if let Reply::Failed(f) = reply {
-            TxEnd::Unanswered(f.clone())
+            TxEnd::Error(f.clone())
         } else {
             return None;
         };
-        let is_written = |e: &crate::tx::LogEntry| e.write.is_some();
+        let is_written = |e: &crate::tx::TxLogEntry| e.write.is_some();
         Some(TxReport {
             began,
             ended: now,
             phases: core::mem::take(&mut self.phases),
             conflicts,
-            met: core::mem::take(&mut self.met),
+            conflict_keys: core::mem::take(&mut self.conflict_keys),
             keys: log.entries.iter().take(ENTRIES_MAX).map(|(k, e)| (k.clone(), is_written(e))).collect(),
             keys_count: log.entries.len(),
             writes_count: log.entries.values().filter(|e| is_written(e)).count(),

@@ -9,23 +9,25 @@ use http::{HeaderMap, HeaderValue};
 use std::borrow::Cow;
 
 /// The cookie that holds the token of a user who logged in to the dashboard.
-const NAME: &str = "kvnode_token";
+const COOKIE_NAME: &str = "kvnode_token";
 
 /// A token, and the user name if Basic authentication gave one.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Presented<'a> {
+pub(crate) struct PresentedCredentials<'a> {
     pub(super) name: Option<String>,
     pub(super) token: Cow<'a, str>,
 }
 
 /// Extracts the credentials from the headers. Returns `None` if there are none, and an error if malformed.
-pub(crate) fn presented(headers: &HeaderMap) -> Result<Option<Presented<'_>>, &'static str> {
-    let Some(said) = headers.get(AUTHORIZATION) else { return Ok(cookie(headers)) };
-    let said = said.to_str().map_err(|_| "the Authorization header is not ASCII text")?;
-    let (scheme, rest) = said.trim().split_once(' ').unwrap_or((said, ""));
+pub(crate) fn parse_credentials(
+    headers: &HeaderMap,
+) -> Result<Option<PresentedCredentials<'_>>, &'static str> {
+    let Some(header) = headers.get(AUTHORIZATION) else { return Ok(cookie(headers)) };
+    let header = header.to_str().map_err(|_| "the Authorization header is not ASCII text")?;
+    let (scheme, rest) = header.trim().split_once(' ').unwrap_or((header, ""));
     let rest = rest.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Ok(Some(Presented { name: None, token: rest.into() }));
+        return Ok(Some(PresentedCredentials { name: None, token: rest.into() }));
     }
     if !scheme.eq_ignore_ascii_case("basic") {
         return Err("the Authorization scheme is neither Bearer nor Basic");
@@ -33,13 +35,15 @@ pub(crate) fn presented(headers: &HeaderMap) -> Result<Option<Presented<'_>>, &'
     let text = STANDARD.decode(rest).ok().and_then(|b| String::from_utf8(b).ok());
     let text = text.ok_or("the Basic credentials are not base64 of NAME:TOKEN")?;
     let (name, token) = text.split_once(':').ok_or("the Basic credentials have no token after the name")?;
-    Ok(Some(Presented { name: Some(name.to_owned()), token: token.to_owned().into() }))
+    Ok(Some(PresentedCredentials { name: Some(name.to_owned()), token: token.to_owned().into() }))
 }
 
-fn cookie(headers: &HeaderMap) -> Option<Presented<'_>> {
+fn cookie(headers: &HeaderMap) -> Option<PresentedCredentials<'_>> {
     let all = headers.get_all(COOKIE).iter().filter_map(|c| c.to_str().ok()).flat_map(|c| c.split(';'));
-    let mut own = all.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == NAME);
-    own.next().filter(|(_, token)| !token.is_empty()).map(|(_, t)| Presented { name: None, token: t.into() })
+    let mut own = all.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == COOKIE_NAME);
+    own.next()
+        .filter(|(_, token)| !token.is_empty())
+        .map(|(_, t)| PresentedCredentials { name: None, token: t.into() })
 }
 
 /// The `Set-Cookie` value that stores a token, or clears it for `None`. Scripts cannot read the cookie, and
@@ -47,8 +51,10 @@ fn cookie(headers: &HeaderMap) -> Option<Presented<'_>> {
 pub(crate) fn set_cookie(token: Option<&str>, is_https: bool) -> Option<HeaderValue> {
     let end = if token.is_some() { "" } else { "; Max-Age=0" };
     let secure = if is_https { "; Secure" } else { "" };
-    let text =
-        format!("{NAME}={}; Path=/; HttpOnly; SameSite=Strict{secure}{end}", token.unwrap_or_default());
+    let text = format!(
+        "{COOKIE_NAME}={}; Path=/; HttpOnly; SameSite=Strict{secure}{end}",
+        token.unwrap_or_default()
+    );
     HeaderValue::from_str(&text).ok()
 }
 
@@ -62,7 +68,7 @@ mod tests {
         fn any_bytes_in_a_header_are_a_token_or_an_error(bytes: Vec<u8>, text in "(Basic |Bearer |kvnode_token=|=|;|[a-zA-Z0-9]{0,5}){0,5}") {
             for value in [HeaderValue::from_bytes(&bytes), HeaderValue::from_bytes(text.as_bytes())].into_iter().flatten() {
                 for name in [AUTHORIZATION, COOKIE] {
-                    let _ = presented(&HeaderMap::from_iter([(name, value.clone())]));
+                    let _ = parse_credentials(&HeaderMap::from_iter([(name, value.clone())]));
                 }
             }
         }
@@ -73,7 +79,7 @@ mod tests {
         let with = |name: &'static str, value: &str| {
             let headers =
                 HeaderMap::from_iter([(http::HeaderName::from_static(name), value.parse().unwrap())]);
-            presented(&headers).map(|p| p.map(|p| (p.name, p.token.into_owned())))
+            parse_credentials(&headers).map(|p| p.map(|p| (p.name, p.token.into_owned())))
         };
         let found = |name: Option<&str>| Ok(Some((name.map(str::to_owned), "t:1".to_owned())));
         assert_eq!(with("authorization", "Bearer t:1"), found(None));

@@ -12,8 +12,8 @@
 //!
 //! Source: Fetch, "`Origin` header"; W3C, "Fetch Metadata Request Headers"; RFC 7239, `Forwarded`.
 
-use super::Names;
-use crate::error::{self, Report};
+use super::TrustedHosts;
+use crate::error::{self, Diagnostic};
 use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, Uri};
 
@@ -26,56 +26,62 @@ fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&s
 }
 
 /// Whether this header marks a request as sent by a browser.
-pub(crate) fn may_be_of_page(header: &str) -> bool {
+pub(crate) fn is_browser_header(header: &str) -> bool {
     [ORIGIN, SITE].iter().any(|name| header.eq_ignore_ascii_case(name.as_str()))
 }
 
 /// Refuses a request that another site's page may have caused.
-pub(crate) fn check(names: &Names, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Report> {
+pub(crate) fn check(
+    names: &TrustedHosts,
+    method: &Method,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> Result<(), Diagnostic> {
     let (origin, site) = (text(headers, ORIGIN), text(headers, SITE));
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     let Some(origin) = origin else {
         return match site {
             None | Some("same-origin" | "none") => Ok(()),
             Some(_) if is_read && text(headers, MODE) == Some("navigate") => Ok(()),
-            Some(site) => Err(refused(format!("its Sec-Fetch-Site header is {site}"), OTHERWISE)),
+            Some(site) => Err(refused(format!("its Sec-Fetch-Site header is {site}"), FIX_CROSS_SITE)),
         };
     };
     // `Sec-Fetch-Site` stays valid even if a proxy has rewritten the host name.
-    let is_sure = match site {
+    let is_trusted = match site {
         None => false,
         // DNS rebinding does not work over HTTPS: the node has no certificate for the attacker's name.
         Some("same-origin" | "none") => {
-            let name = origin.split_once("://").map_or("", |(_, site)| parts(site).0);
-            origin.starts_with("https://") || names.has(name)
+            let name = origin.split_once("://").map_or("", |(_, site)| split_host_port(site).0);
+            origin.starts_with("https://") || names.contains(name)
         }
-        Some(other) => return Err(refused(format!("its Sec-Fetch-Site header is {other}"), OTHERWISE)),
+        Some(other) => return Err(refused(format!("its Sec-Fetch-Site header is {other}"), FIX_CROSS_SITE)),
     };
-    if is_sure {
+    if is_trusted {
         return Ok(());
     }
     let host = text(headers, HOST).or_else(|| uri.authority().map(http::uri::Authority::as_str));
     let host = host.unwrap_or_default();
-    if !is_of(origin, host) && !forwarded(headers).any(|h| is_of(origin, h)) {
-        return Err(refused(format!("its origin is {origin}, and its Host header says {host}"), PROXY));
+    if !origin_matches(origin, host) && !forwarded(headers).any(|h| origin_matches(origin, h)) {
+        return Err(refused(format!("its origin is {origin}, and its Host header says {host}"), FIX_PROXY));
     }
     // After DNS rebinding a page can forge any header that a proxy adds, so `Host` itself must be trusted.
-    if !names.has(parts(host).0) {
+    if !names.contains(split_host_port(host).0) {
         let cause = format!("{host} is not a trusted host name, so this could be DNS rebinding");
-        return Err(refused(cause, NAME));
+        return Err(refused(cause, FIX_UNTRUSTED_HOST));
     }
     Ok(())
 }
 
-const OTHERWISE: &str = "use the node's own dashboard; clients other than browsers must send neither Origin nor Sec-Fetch-Site";
-const PROXY: &str = "if there is a proxy, make it forward the Host header: 'proxy_set_header Host $http_host;' in \
+const FIX_CROSS_SITE: &str =
+    "use the node's own dashboard; clients other than browsers must send neither Origin nor Sec-Fetch-Site";
+const FIX_PROXY: &str = "if there is a proxy, make it forward the Host header: 'proxy_set_header Host $http_host;' in \
                      nginx, 'ProxyPreserveHost On' in Apache";
-const NAME: &str = "if the name is yours, start the node with --http-names NAME (KVNODE_HTTP_NAMES), or open the page by \
+const FIX_UNTRUSTED_HOST: &str = "if the name is yours, start the node with --http-names NAME (KVNODE_HTTP_NAMES), or open the page by \
                     IP address or over HTTPS";
 
-fn refused(cause: String, fix: &str) -> Report {
+fn refused(cause: String, fix: &str) -> Diagnostic {
     let message = "cross-site browser request refused; it was not applied";
-    Report::new(error::FOREIGN_PAGE, message, cause, fix)
+    Diagnostic::new(error::FOREIGN_PAGE, message, cause, fix)
 }
 
 /// The original hosts that proxies report in `X-Forwarded-Host` and `Forwarded`.
@@ -89,17 +95,17 @@ fn forwarded(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 }
 
 /// Whether `origin` names `host`. A proxy may omit the port from `host`.
-fn is_of(origin: &str, host: &str) -> bool {
+fn origin_matches(origin: &str, host: &str) -> bool {
     let Some((scheme, site)) = origin.split_once("://") else { return false };
-    let usual = if scheme == "https" { "443" } else { "80" };
-    let (site_name, site_port) = parts(site);
-    let (name, port) = parts(host);
+    let default_port = if scheme == "https" { "443" } else { "80" };
+    let (site_name, site_port) = split_host_port(site);
+    let (name, port) = split_host_port(host);
     let is_same = site_name.eq_ignore_ascii_case(name) && !name.is_empty();
-    is_same && port.is_none_or(|p| p == site_port.unwrap_or(usual))
+    is_same && port.is_none_or(|p| p == site_port.unwrap_or(default_port))
 }
 
 /// Splits `host[:port]`.
-fn parts(host: &str) -> (&str, Option<&str>) {
+fn split_host_port(host: &str) -> (&str, Option<&str>) {
     match host.rsplit_once(':') {
         Some((name, port)) if !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()) => {
             (name, Some(port))
@@ -113,16 +119,16 @@ mod tests {
     use super::*;
     use http::HeaderValue;
 
-    fn asked(method: &Method, pairs: &[(&'static str, &str)]) -> Result<(), Report> {
+    fn check_headers(method: &Method, pairs: &[(&'static str, &str)]) -> Result<(), Diagnostic> {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             headers.insert(*name, HeaderValue::from_str(value).unwrap());
         }
-        check(&Names::default(), method, &Uri::from_static("/ui/api/put"), &headers)
+        check(&TrustedHosts::default(), method, &Uri::from_static("/ui/api/put"), &headers)
     }
 
     #[test]
-    fn the_dashboard_is_known_behind_proxies() {
+    fn same_origin_requests_pass_behind_proxies() {
         for pairs in [
             &[("origin", "http://10.2.1.3:8000"), ("host", "10.2.1.3:8000")][..],
             &[("origin", "https://kv"), ("host", "kv")],
@@ -146,7 +152,7 @@ mod tests {
             &[("host", "10.2.1.3:8000")],
             &[("host", "kv.example")],
         ] {
-            assert!(asked(&Method::POST, pairs).is_ok(), "{pairs:?}");
+            assert!(check_headers(&Method::POST, pairs).is_ok(), "{pairs:?}");
         }
     }
 
@@ -158,7 +164,7 @@ mod tests {
             &[("origin", "null"), ("host", "10.2.1.3:8000")],
             &[("origin", "https://kv.example"), ("host", "10.2.1.3:8000")],
         ] {
-            let e = asked(&Method::POST, pairs).expect_err("refused");
+            let e = check_headers(&Method::POST, pairs).expect_err("refused");
             assert!(
                 e.cause.contains("Host header says 10.2.1.3:8000") && e.fix.contains("$http_host"),
                 "{e}"
@@ -166,24 +172,32 @@ mod tests {
         }
         for site in ["cross-site", "same-site"] {
             assert!(
-                asked(&Method::POST, &[("origin", "http://x"), ("host", "x"), ("sec-fetch-site", site)])
-                    .is_err()
+                check_headers(
+                    &Method::POST,
+                    &[("origin", "http://x"), ("host", "x"), ("sec-fetch-site", site)]
+                )
+                .is_err()
             );
-            assert!(asked(&Method::GET, &[("host", "x"), ("sec-fetch-site", site)]).is_err(), "an image");
+            assert!(
+                check_headers(&Method::GET, &[("host", "x"), ("sec-fetch-site", site)]).is_err(),
+                "an image"
+            );
             let link = [("host", "x"), ("sec-fetch-site", site), ("sec-fetch-mode", "navigate")];
-            assert!(asked(&Method::GET, &link).is_ok() && asked(&Method::POST, &link).is_err());
+            assert!(
+                check_headers(&Method::GET, &link).is_ok() && check_headers(&Method::POST, &link).is_err()
+            );
         }
     }
 
     #[test]
-    fn a_name_that_was_pointed_to_the_node_is_not_its_own() {
+    fn dns_rebinding_is_refused() {
         let (origin, host) = (("origin", "http://evil.example:8000"), ("host", "evil.example:8000"));
         for pairs in [
             &[origin, host][..],
             &[origin, host, ("sec-fetch-site", "same-origin")],
             &[origin, host, ("x-forwarded-host", "evil.example:8000")],
         ] {
-            let e = asked(&Method::POST, pairs).expect_err("refused");
+            let e = check_headers(&Method::POST, pairs).expect_err("refused");
             assert!(e.cause.contains("evil.example:8000") && e.fix.contains("--http-names"), "{e}");
         }
     }

@@ -1,18 +1,18 @@
 //! A one-sentence summary of who has access to the client port, for the log, `status` and the dashboard.
 
-use super::Access;
-use crate::config::Picked;
+use super::AccessControl;
+use crate::config::AutoAddress;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// From where an address is reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reach {
-    Machine,
-    Network,
-    World,
+enum AddressScope {
+    Loopback,
+    Private,
+    Public,
 }
 
-fn reach(ip: IpAddr) -> Reach {
+fn address_scope(ip: IpAddr) -> AddressScope {
     // Shared address space for carrier-grade NAT (RFC 6598).
     let is_shared = |ip: Ipv4Addr| ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
     let is_private = match ip.to_canonical() {
@@ -20,23 +20,23 @@ fn reach(ip: IpAddr) -> Reach {
         IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
     };
     match is_private {
-        _ if ip.to_canonical().is_loopback() => Reach::Machine,
-        true => Reach::Network,
-        false => Reach::World,
+        _ if ip.to_canonical().is_loopback() => AddressScope::Loopback,
+        true => AddressScope::Private,
+        false => AddressScope::Public,
     }
 }
 
 /// Who has access, and whether that deserves a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Openness {
+pub(crate) struct Exposure {
     pub(crate) sentence: String,
-    pub(crate) is_loud: bool,
+    pub(crate) is_warning: bool,
 }
 
-impl Access {
+impl AccessControl {
     /// Describes who has access to a client port that is bound to `at`.
-    pub(crate) fn openness(&self, at: SocketAddr) -> Openness {
-        let quiet = |sentence| Openness { sentence, is_loud: false };
+    pub(crate) fn exposure(&self, at: SocketAddr) -> Exposure {
+        let quiet = |sentence| Exposure { sentence, is_warning: false };
         if let Some(known) = &self.users {
             let users = known.users.read();
             let rest = match users.anonymous() {
@@ -46,20 +46,20 @@ impl Access {
             return quiet(format!("authentication is on ({} in the users file); {rest}", users.count()));
         }
         // A wildcard bind is as exposed as the address of the outgoing interface.
-        let ip = if at.ip().is_unspecified() { Picked::alone().ip } else { at.ip() };
-        match reach(ip) {
-            Reach::Machine => {
+        let ip = if at.ip().is_unspecified() { AutoAddress::without_seed().ip } else { at.ip() };
+        match address_scope(ip) {
+            AddressScope::Loopback => {
                 quiet("authentication is off: any local client has full access".to_owned())
             }
-            Reach::Network => quiet(format!(
+            AddressScope::Private => quiet(format!(
                 "authentication is off: anyone who can reach {at} has full access; --users FILE (KVNODE_USERS) turns it on"
             )),
-            Reach::World => Openness {
+            AddressScope::Public => Exposure {
                 sentence: format!(
                     "AUTHENTICATION IS OFF ON A PUBLIC ADDRESS: anyone who can reach {at} has full access; start with \
                      --users FILE (KVNODE_USERS), or bind a private address"
                 ),
-                is_loud: true,
+                is_warning: true,
             },
         }
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_open_port_at_a_public_address_is_loud() {
+    fn only_an_unauthenticated_public_address_is_a_warning() {
         for (ip, part, is_loud) in [
             ("127.0.0.2", "any local client", false),
             ("::1", "any local client", false),
@@ -81,8 +81,8 @@ mod tests {
             ("100.128.0.1", "PUBLIC ADDRESS", true),
             ("2001:db8::3", "PUBLIC ADDRESS", true),
         ] {
-            let open = Access::default().openness(SocketAddr::new(ip.parse().unwrap(), 8000));
-            assert!(open.sentence.contains(part) && open.is_loud == is_loud, "{ip}: {open:?}");
+            let open = AccessControl::default().exposure(SocketAddr::new(ip.parse().unwrap(), 8000));
+            assert!(open.sentence.contains(part) && open.is_warning == is_loud, "{ip}: {open:?}");
         }
     }
 }

@@ -10,42 +10,42 @@ use crate::text::trimmed;
 use std::path::Path;
 
 /// Suffixes that cannot be registered in public DNS.
-const PRIVATE: [&str; 4] = ["localhost", "local", "home.arpa", "internal"];
+const PRIVATE_SUFFIXES: [&str; 4] = ["localhost", "local", "home.arpa", "internal"];
 
 /// Host names that are trusted to belong to this node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct TrustedHosts {
     /// Names that must match exactly.
     exact: Vec<String>,
     /// Domains that are trusted with all their subdomains.
     domains: Vec<String>,
 }
 
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     trimmed(name).trim_end_matches('.').to_ascii_lowercase()
 }
 
 /// The search domains in the text of `/etc/resolv.conf`.
-fn searched(text: &str) -> Vec<String> {
+fn search_domains(text: &str) -> Vec<String> {
     let words = text.lines().filter_map(|l| {
         let (word, rest) = l.trim().split_once(char::is_whitespace)?;
         matches!(word, "search" | "domain").then_some(rest)
     });
-    words.flat_map(str::split_whitespace).map(plain).filter(|d| !d.is_empty()).collect()
+    words.flat_map(str::split_whitespace).map(normalize).filter(|d| !d.is_empty()).collect()
 }
 
-impl Names {
+impl TrustedHosts {
     /// Trusts the configured names, this machine's host name and its DNS search domains.
-    pub(crate) fn new(said: &[String]) -> Names {
+    pub(crate) fn new(configured: &[String]) -> TrustedHosts {
         let read = |path: &str| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
-        let own = plain(&read("/proc/sys/kernel/hostname"));
-        let exact = said.iter().map(|n| plain(n)).chain([own]).filter(|n| !n.is_empty()).collect();
-        Names { exact, domains: searched(&read("/etc/resolv.conf")) }
+        let own = normalize(&read("/proc/sys/kernel/hostname"));
+        let exact = configured.iter().map(|n| normalize(n)).chain([own]).filter(|n| !n.is_empty()).collect();
+        TrustedHosts { exact, domains: search_domains(&read("/etc/resolv.conf")) }
     }
 
     /// Whether a host, without its port, is an IP address or a trusted name.
-    pub(crate) fn has(&self, host: &str) -> bool {
-        let host = plain(host);
+    pub(crate) fn contains(&self, host: &str) -> bool {
+        let host = normalize(host);
         // Browsers normalize every IPv4 address to four numbers, and no public name ends in a number.
         let last = host.rsplit('.').next().unwrap_or_default();
         let is_v4 = !last.is_empty() && last.bytes().all(|b| b.is_ascii_digit());
@@ -56,7 +56,7 @@ impl Names {
         let is_single = !host.is_empty() && !host.contains('.');
         is_v4
             || is_single
-            || PRIVATE.into_iter().any(is_below)
+            || PRIVATE_SUFFIXES.into_iter().any(is_below)
             || self.exact.contains(&host)
             || self.domains.iter().any(|d| is_below(d))
     }
@@ -67,10 +67,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_anybody_can_own_are_not_the_nodes() {
-        let names = Names {
+    fn publicly_registrable_names_are_not_trusted() {
+        let names = TrustedHosts {
             exact: vec!["kv.example".to_owned()],
-            domains: searched("# x\nnameserver 10.0.0.2\nsearch default.svc.cluster.test  corp.test.\n"),
+            domains: search_domains(
+                "# x\nnameserver 10.0.0.2\nsearch default.svc.cluster.test  corp.test.\n",
+            ),
         };
         for own in [
             "127.0.0.1",
@@ -84,10 +86,10 @@ mod tests {
             "kvnode.default.svc.cluster.test",
             "corp.test",
         ] {
-            assert!(names.has(own), "{own}");
+            assert!(names.contains(own), "{own}");
         }
         for other in ["evil.example", "kv.example.evil.example", "evilcorp.test", "notlocal.example", ""] {
-            assert!(!names.has(other), "{other}");
+            assert!(!names.contains(other), "{other}");
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::identity::CertificateNames;
 use base::users::is_hash;
-pub(crate) use base::users::{ANONYMOUS, Entry, NODES, UsersFile, hash_of};
+pub(crate) use base::users::{ANONYMOUS, NODES, UserEntry, UsersFile, hash_of};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct User {
     pub(super) name: String,
-    entry: RwLock<Option<Arc<Entry>>>,
+    entry: RwLock<Option<Arc<UserEntry>>>,
 }
 
 impl User {
     /// Its current permissions; none once the credential is revoked.
-    pub(super) fn entry(&self) -> RwLockReadGuard<'_, Option<Arc<Entry>>> {
+    pub(super) fn entry(&self) -> RwLockReadGuard<'_, Option<Arc<UserEntry>>> {
         self.entry.read()
     }
 
     /// Updates `before` in place if it is the same user, so that its open streams go on.
-    fn updated(before: Option<&Arc<User>>, name: &str, entry: &Arc<Entry>) -> Arc<User> {
+    fn updated(before: Option<&Arc<User>>, name: &str, entry: &Arc<UserEntry>) -> Arc<User> {
         let new = || Arc::new(User { name: name.to_owned(), entry: RwLock::default() });
         let user = before.filter(|u| u.name == name).map_or_else(new, Arc::clone);
         *user.entry.write() = Some(Arc::clone(entry));
@@ -55,7 +55,7 @@ impl Users {
     /// The users of a file that replaces `before`. Updates or revokes those of `before`.
     pub(super) fn new(file: UsersFile, before: &Users) -> Users {
         let (mut by_credential, mut anonymous) = (BTreeMap::new(), None);
-        let mut add = |credential: &String, name: &str, entry: &Arc<Entry>| {
+        let mut add = |credential: &String, name: &str, entry: &Arc<UserEntry>| {
             let user = User::updated(before.by_credential.get(credential), name, entry);
             by_credential.insert(credential.clone(), user);
         };
@@ -67,7 +67,7 @@ impl Users {
             }
         }
         if !file.nodes.is_empty() {
-            add(&hash_of(&file.nodes), NODES, &Arc::new(Entry { watch: true, ..Entry::default() }));
+            add(&hash_of(&file.nodes), NODES, &Arc::new(UserEntry { watch: true, ..UserEntry::default() }));
         }
         for (credential, user) in &before.by_credential {
             user.revoke_unless(by_credential.get(credential));
@@ -75,17 +75,17 @@ impl Users {
         if let Some(user) = &before.anonymous {
             user.revoke_unless(anonymous.as_ref());
         }
-        let may_read = Arc::new(Entry { read: vec![String::new()], watch: true, ..Entry::default() });
+        let may_read = Arc::new(UserEntry { read: vec![String::new()], watch: true, ..UserEntry::default() });
         let nodes = Some(User::updated(before.nodes.as_ref(), NODES, &may_read));
         Users { file, by_credential, anonymous, nodes }
     }
 
     /// Looks up the token's hash, so that timing reveals nothing about valid tokens.
-    pub(super) fn of_token(&self, token: &str) -> Option<&Arc<User>> {
+    pub(super) fn by_token(&self, token: &str) -> Option<&Arc<User>> {
         self.by_credential.get(&hash_of(token))
     }
 
-    pub(super) fn of_certificate(&self, shown: &CertificateNames) -> Option<&Arc<User>> {
+    pub(super) fn by_certificate(&self, shown: &CertificateNames) -> Option<&Arc<User>> {
         // A certificate can carry any name, so one that looks like a token hash must not match.
         let named = shown.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n));
         named.or_else(|| self.nodes.as_ref().filter(|_| shown.is_node))
@@ -112,7 +112,7 @@ mod tests {
     fn users(all: &[(&str, &[&str], &str)], before: &Users) -> Users {
         let entry = |(name, tokens, read): &(&str, &[&str], &str)| {
             let tokens = tokens.iter().map(|t| hash_of(t)).collect();
-            ((*name).to_owned(), Entry { tokens, read: vec![(*read).to_owned()], ..Entry::default() })
+            ((*name).to_owned(), UserEntry { tokens, read: vec![(*read).to_owned()], ..UserEntry::default() })
         };
         Users::new(UsersFile { nodes: String::new(), users: all.iter().map(entry).collect() }, before)
     }
@@ -133,19 +133,19 @@ mod tests {
             ],
             &Users::default(),
         );
-        let open = ["a1", "a2", "b", "c", "d"].map(|t| Arc::clone(first.of_token(t).unwrap()));
+        let open = ["a1", "a2", "b", "c", "d"].map(|t| Arc::clone(first.by_token(t).unwrap()));
         let second = users(&[("a", &["a2", "a3"], ""), ("b", &["b"], "less/"), ("e", &["d"], "")], &first);
         let expected = [None, Some(String::new()), Some("less/".to_owned()), None, None];
         assert_eq!(open.map(|u| reads(&u)), expected);
         assert_eq!(reads(first.anonymous().unwrap()), None);
-        assert!(second.of_token("c").is_none() && second.anonymous().is_none());
+        assert!(second.by_token("c").is_none() && second.anonymous().is_none());
     }
 
     #[test]
     fn a_certificate_cannot_pose_as_a_token() {
         let all = users(&[("a", &["a"], "")], &Users::default());
         let shown = |name: String, is_node| CertificateNames { names: [name].into(), is_node };
-        assert!(all.of_certificate(&shown(hash_of("a"), false)).is_none());
-        assert_eq!(all.of_certificate(&shown("n1".into(), true)).map(|u| u.name.as_str()), Some(NODES));
+        assert!(all.by_certificate(&shown(hash_of("a"), false)).is_none());
+        assert_eq!(all.by_certificate(&shown("n1".into(), true)).map(|u| u.name.as_str()), Some(NODES));
     }
 }

@@ -3,16 +3,16 @@
 //! One revision must fit into one peer message. Deleting a large prefix can exceed that because of the previous values, so the
 //! leader omits them, and they are fetched here with paged reads at the revision before.
 
-use super::{Collections, News, Trouble};
+use super::{CollectionError, Collections, WatchBatch};
 use dht::Failure;
-use dht::collections::{Query, View};
+use dht::collections::{Query, QueryData};
 use std::collections::BTreeMap;
-use store::collection::{Event, Item, Range, Revision, Span, Until};
-use store::{Fault, Key};
+use store::collection::{CollectionItem, KeyEvent, KeyRange, RangeEnd, RangeQuery, RevisionEvents};
+use store::{Key, StoreError};
 
 /// Whether the key existed before this event, but the event does not carry its previous value.
-fn lacks_previous(event: &Event) -> bool {
-    event.before.is_none() && (event.now.value.is_none() || event.now.puts > 1)
+fn lacks_previous(event: &KeyEvent) -> bool {
+    event.previous.is_none() && (event.current.value.is_none() || event.current.version > 1)
 }
 
 impl Collections {
@@ -21,34 +21,40 @@ impl Collections {
         &self,
         collection: &Key,
         after: u64,
-        shows_before: bool,
-    ) -> Result<News, Trouble> {
-        let mut looked = self.look(collection, Query::Changes { after, shows_before }).await;
-        if shows_before && matches!(looked, Err(Trouble::Failure(Failure::Unavailable { .. }))) {
+        include_previous: bool,
+    ) -> Result<WatchBatch, CollectionError> {
+        let mut result = self.query(collection, Query::Changes { after, include_previous }).await;
+        if include_previous && matches!(result, Err(CollectionError::Failure(Failure::Unavailable { .. }))) {
             // A leader of an older version does not omit previous values, and drops a response that is too large.
-            looked = self.look(collection, Query::Changes { after, shows_before: false }).await;
+            result = self.query(collection, Query::Changes { after, include_previous: false }).await;
         }
-        let View::Changes { mut revisions, up_to } = looked?.view else { return Err(Trouble::Unexpected) };
+        let QueryData::Changes { mut revisions, up_to } = result?.data else {
+            return Err(CollectionError::UnexpectedReply);
+        };
         for revision in &mut revisions {
-            if shows_before && revision.events.iter().any(lacks_previous) {
+            if include_previous && revision.events.iter().any(lacks_previous) {
                 self.fetch_previous(collection, revision).await?;
             }
         }
-        Ok(News { revisions, up_to })
+        Ok(WatchBatch { revisions, up_to })
     }
 
     /// Adds the previous values to a revision's events, unless they are compacted or do not fit into memory.
-    async fn fetch_previous(&self, collection: &Key, revision: &mut Revision) -> Result<(), Trouble> {
+    async fn fetch_previous(
+        &self,
+        collection: &Key,
+        revision: &mut RevisionEvents,
+    ) -> Result<(), CollectionError> {
         let events = revision.events.iter_mut().filter(|e| lacks_previous(e));
-        let mut missing: BTreeMap<Key, &mut Option<Item>> =
-            events.map(|e| (e.now.key.clone(), &mut e.before)).collect();
+        let mut missing: BTreeMap<Key, &mut Option<CollectionItem>> =
+            events.map(|e| (e.current.key.clone(), &mut e.previous)).collect();
         let mut bytes_left = self.size_limits().unlimited_bytes;
         while let (Some(first), Some(last)) = (missing.keys().next(), missing.keys().next_back()) {
             let end = Key::new(&[last.as_bytes(), b"\0"].concat());
-            let span = Span { from: first.clone(), until: Until::Before(end) };
-            let range = Range { revision: revision.revision - 1, ..Range::of(span) };
+            let span = KeyRange { from: first.clone(), until: RangeEnd::Before(end) };
+            let range = RangeQuery { revision: revision.revision - 1, ..RangeQuery::of(span) };
             let page = match self.page(collection, &range).await {
-                Err(Trouble::Fault(Fault::Compacted(_))) => break,
+                Err(CollectionError::Store(StoreError::Compacted(_))) => break,
                 page => page?,
             };
             for item in page.items {
@@ -68,12 +74,14 @@ impl Collections {
         &self,
         collection: &Key,
         after: u64,
-        shows_before: bool,
-    ) -> Result<News, Trouble> {
-        match self.changes(collection, after, shows_before).await {
-            Err(Trouble::Failure(f)) if !matches!(f, Failure::KeyTooLong { .. } | Failure::KeyReserved) => {
-                Collections::pause().await;
-                Ok(News { revisions: Vec::new(), up_to: after })
+        include_previous: bool,
+    ) -> Result<WatchBatch, CollectionError> {
+        match self.changes(collection, after, include_previous).await {
+            Err(CollectionError::Failure(f))
+                if !matches!(f, Failure::KeyTooLong { .. } | Failure::KeyReserved) =>
+            {
+                Collections::back_off().await;
+                Ok(WatchBatch { revisions: Vec::new(), up_to: after })
             }
             read => read,
         }

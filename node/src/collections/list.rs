@@ -1,50 +1,51 @@
 //! Paged key listing for callers that do not need the total count.
 
-use super::range::{fitting, size_bytes};
-use super::{Collections, PAGE, RANGE_BYTES_MAX, TRIES_MAX, Trouble};
-use dht::collections::{Query, View};
-use store::collection::{Budget, Item, Range, Shows};
-use store::{Fault, Key};
+use super::range::{count_fitting, size_bytes};
+use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX};
+use dht::collections::{Query, QueryData};
+use store::collection::{CollectionItem, PageBudget, Projection, RangeQuery};
+use store::{Key, StoreError};
 
 /// A range that was read only up to its limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listed {
+pub struct KeyListing {
     /// The items, in key order.
-    pub items: Vec<Item>,
+    pub items: Vec<CollectionItem>,
     /// The number of keys read. This is the size of the whole range unless more keys follow.
     pub count: u64,
     /// Whether more keys follow. A page that would be too large ends before the limit.
-    pub is_more: bool,
+    pub has_more: bool,
     /// The revision at which the keys were read.
     pub revision: u64,
 }
 
 impl Collections {
     /// Reads a range in key order, up to its limit if it has one. Keys beyond the limit are not scanned.
-    pub async fn list(&self, collection: &Key, range: &Range) -> Result<Listed, Trouble> {
+    pub async fn list(&self, collection: &Key, range: &RangeQuery) -> Result<KeyListing, CollectionError> {
         let mut tries = 0;
         loop {
             let listed = self.list_once(collection, range.clone()).await;
             tries += 1;
-            let may_try = range.revision == 0 && tries < TRIES_MAX;
-            if !matches!(listed, Err(Trouble::Fault(Fault::Compacted(_)))) || !may_try {
+            let may_try = range.revision == 0 && tries < ATTEMPTS_MAX;
+            if !matches!(listed, Err(CollectionError::Store(StoreError::Compacted(_)))) || !may_try {
                 return listed;
             }
         }
     }
 
-    async fn list_once(&self, collection: &Key, mut next: Range) -> Result<Listed, Trouble> {
-        let limit = if next.limit == 0 || next.shows == Shows::Count { u64::MAX } else { next.limit };
+    async fn list_once(&self, collection: &Key, mut next: RangeQuery) -> Result<KeyListing, CollectionError> {
+        let limit =
+            if next.limit == 0 || next.projection == Projection::Count { u64::MAX } else { next.limit };
         let page_bytes_max = (next.limit > 0).then(|| self.size_limits().page_bytes);
         next.limit = 0;
-        let (mut listed, mut bytes) = (Listed::default(), 0);
+        let (mut listed, mut bytes) = (KeyListing::default(), 0);
         loop {
             // One extra key shows whether more follow. Tombstones also count towards the page's budget.
             let wanted = limit.saturating_add(1).saturating_sub(listed.count);
-            let budget = Budget { keys_max: wanted.clamp(100, PAGE.keys_max), ..PAGE };
-            let View::Page(page) = self.look(collection, Query::Page(next.clone(), budget)).await?.view
+            let budget = PageBudget { keys_max: wanted.clamp(100, PAGE_BUDGET.keys_max), ..PAGE_BUDGET };
+            let QueryData::Page(page) = self.query(collection, Query::Page(next.clone(), budget)).await?.data
             else {
-                return Err(Trouble::Unexpected);
+                return Err(CollectionError::UnexpectedReply);
             };
             if next.revision == 0 {
                 next.revision = page.revision;
@@ -54,16 +55,16 @@ impl Collections {
             bytes += size_bytes(&page.items);
             listed.items.extend(page.items);
             let limit = match page_bytes_max.filter(|max| bytes > *max) {
-                Some(max) => limit.min(u64::try_from(fitting(&listed.items, max)).unwrap_or(u64::MAX)),
+                Some(max) => limit.min(u64::try_from(count_fitting(&listed.items, max)).unwrap_or(u64::MAX)),
                 None => limit,
             };
             if listed.count > limit {
                 listed.items.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-                (listed.count, listed.is_more) = (limit, true);
+                (listed.count, listed.has_more) = (limit, true);
                 return Ok(listed);
             }
             if page_bytes_max.is_none() && bytes > RANGE_BYTES_MAX {
-                return Err(Trouble::TooMuch);
+                return Err(CollectionError::ResponseTooLarge);
             }
             let Some(from) = page.next else { return Ok(listed) };
             next.span.from = from;

@@ -6,10 +6,13 @@
 //!    with `has_more` set and the full count.
 //! 3. A range without a limit is complete or refused, because its client does not look at `has_more`.
 
-use super::{Collections, RANGE_BYTES_MAX, TRIES_MAX, Trouble, first_page};
-use dht::collections::View;
-use store::collection::{Done, Item, Op, Order, Page, Range, Ranged, Shows, Span, Txn, TxnDone};
-use store::{Edit, Edited, Fault, Key};
+use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page};
+use dht::collections::QueryData;
+use store::collection::{
+    CollectionItem, KeyRange, Op, Projection, RangeOrder, RangePage, RangeQuery, RangeResult, Txn,
+    TxnOpResult, TxnResult,
+};
+use store::{Edit, EditResult, Key, StoreError};
 
 /// A response larger than this waits for one of the node's permits before it grows further.
 const LARGE_BYTES: usize = 2 << 20;
@@ -27,14 +30,14 @@ pub(super) struct SizeLimits {
     pub(super) unlimited_bytes: usize,
 }
 
-pub(super) fn size_bytes(items: &[Item]) -> usize {
-    items.iter().map(Item::size_bytes).sum()
+pub(super) fn size_bytes(items: &[CollectionItem]) -> usize {
+    items.iter().map(CollectionItem::size_bytes).sum()
 }
 
 /// How many of the first items fit into `bytes_max`. The first one always does, so that a paging client makes progress.
-pub(super) fn fitting(items: &[Item], bytes_max: usize) -> usize {
+pub(super) fn count_fitting(items: &[CollectionItem], bytes_max: usize) -> usize {
     let mut bytes = 0;
-    let fits = |item: &&Item| {
+    let fits = |item: &&CollectionItem| {
         bytes += item.size_bytes();
         bytes <= bytes_max
     };
@@ -51,7 +54,7 @@ impl Collections {
     }
 
     /// Reads a range, page by page.
-    pub async fn range(&self, collection: &Key, range: &Range) -> Result<Ranged, Trouble> {
+    pub async fn range(&self, collection: &Key, range: &RangeQuery) -> Result<RangeResult, CollectionError> {
         self.range_after(collection, range, None).await
     }
 
@@ -59,62 +62,66 @@ impl Collections {
     pub(crate) async fn range_after(
         &self,
         collection: &Key,
-        range: &Range,
-        mut first: Option<Page>,
-    ) -> Result<Ranged, Trouble> {
+        range: &RangeQuery,
+        mut first: Option<RangePage>,
+    ) -> Result<RangeResult, CollectionError> {
         let mut tries = 0;
         loop {
             let found = self.pages(collection, range, first.take(), self.size_limits()).await;
             tries += 1;
-            let may_retry = range.revision == 0 && tries < TRIES_MAX;
-            if !matches!(found, Err(Trouble::Fault(Fault::Compacted(_)))) || !may_retry {
+            let may_retry = range.revision == 0 && tries < ATTEMPTS_MAX;
+            if !matches!(found, Err(CollectionError::Store(StoreError::Compacted(_)))) || !may_retry {
                 return found;
             }
         }
     }
 
     /// Reads one page.
-    pub(super) async fn page(&self, collection: &Key, range: &Range) -> Result<Page, Trouble> {
-        let looked = self.look(collection, first_page(range.clone())).await?;
-        if let View::Page(page) = looked.view { Ok(page) } else { Err(Trouble::Unexpected) }
+    pub(super) async fn page(
+        &self,
+        collection: &Key,
+        range: &RangeQuery,
+    ) -> Result<RangePage, CollectionError> {
+        let looked = self.query(collection, first_page(range.clone())).await?;
+        if let QueryData::Page(page) = looked.data { Ok(page) } else { Err(CollectionError::UnexpectedReply) }
     }
 
     async fn pages(
         &self,
         collection: &Key,
-        range: &Range,
-        first: Option<Page>,
+        range: &RangeQuery,
+        first: Option<RangePage>,
         limits: SizeLimits,
-    ) -> Result<Ranged, Trouble> {
+    ) -> Result<RangeResult, CollectionError> {
         let mut all = match first {
             Some(page) => page,
             None => self.page(collection, range).await?,
         };
         let revision = if range.revision == 0 { all.revision } else { range.revision };
-        let mut next = Range { revision, ..range.clone() };
+        let mut next = RangeQuery { revision, ..range.clone() };
         let mut limit = usize::try_from(range.limit).unwrap_or(usize::MAX);
         let (mut bytes, mut permit) = (size_bytes(&all.items), None);
         loop {
             if limit == 0 && bytes > limits.unlimited_bytes {
-                return Err(Trouble::TooMuch);
+                return Err(CollectionError::ResponseTooLarge);
             }
             if limit > 0 && (all.items.len() > limit || bytes > limits.page_bytes) {
                 range.sort(&mut all.items);
                 // The limit only shrinks. Otherwise a later key could take a place behind one that was dropped here.
-                limit = limit.min(fitting(&all.items, limits.page_bytes));
+                limit = limit.min(count_fitting(&all.items, limits.page_bytes));
                 all.items.truncate(limit);
                 bytes = size_bytes(&all.items);
             }
-            let Some(from) = all.next.take() else { return Ok(range.arrange(all)) };
+            let Some(from) = all.next.take() else { return Ok(range.sort_and_limit(all)) };
             if permit.is_none() && bytes > LARGE_BYTES {
                 // The semaphore is never closed.
                 permit = self.large_ranges.acquire().await.ok();
             }
             next.span.from = from;
-            if limit > 0 && range.order == Order::default() {
+            if limit > 0 && range.order == RangeOrder::default() {
                 // Keys beyond the limit are only counted.
                 match limit.saturating_sub(all.items.len()) {
-                    0 => next.shows = Shows::Count,
+                    0 => next.projection = Projection::Count,
                     missing => next.limit = u64::try_from(missing).unwrap_or(u64::MAX),
                 }
             }
@@ -126,14 +133,19 @@ impl Collections {
 
     /// Runs a read-only transaction that is too large for one log entry. The log evaluates only its compares, and the ranges
     /// of the chosen branches are then read at that revision.
-    pub(crate) async fn read_large_txn(&self, collection: &Key, txn: &Txn) -> Result<Edited, Trouble> {
+    pub(crate) async fn read_large_txn(
+        &self,
+        collection: &Key,
+        txn: &Txn,
+    ) -> Result<EditResult, CollectionError> {
         let mut tries = 0;
         loop {
             let mut edited = self.propose(collection, Edit::Txn(without_ranges(txn))).await?;
-            let done = edited.txn.as_mut().ok_or(Trouble::Unexpected)?;
+            let done = edited.txn.as_mut().ok_or(CollectionError::UnexpectedReply)?;
             let read = self.fill_ranges(collection, edited.revision, txn, done).await;
             tries += 1;
-            if !matches!(read, Err(Trouble::Fault(Fault::Compacted(_)))) || tries == TRIES_MAX {
+            if !matches!(read, Err(CollectionError::Store(StoreError::Compacted(_)))) || tries == ATTEMPTS_MAX
+            {
                 return read.map(|()| edited);
             }
         }
@@ -144,20 +156,20 @@ impl Collections {
         collection: &Key,
         revision: u64,
         txn: &Txn,
-        done: &mut TxnDone,
-    ) -> Result<(), Trouble> {
+        done: &mut TxnResult,
+    ) -> Result<(), CollectionError> {
         let mut limits = self.size_limits();
         for (range, result) in chosen_ranges(txn, done) {
             if range.revision > revision {
-                return Err(Fault::Future(revision).into());
+                return Err(StoreError::FutureRevision(revision).into());
             }
             let at = if range.revision == 0 { revision } else { range.revision };
             let ranged =
-                self.pages(collection, &Range { revision: at, ..range.clone() }, None, limits).await?;
+                self.pages(collection, &RangeQuery { revision: at, ..range.clone() }, None, limits).await?;
             let bytes = size_bytes(&ranged.items);
             limits.page_bytes = limits.page_bytes.saturating_sub(bytes);
             limits.unlimited_bytes = limits.unlimited_bytes.saturating_sub(bytes);
-            *result = Ranged { revision, ..ranged };
+            *result = RangeResult { revision, ..ranged };
         }
         Ok(())
     }
@@ -166,7 +178,10 @@ impl Collections {
 /// The same transaction with each range replaced by one that costs nothing.
 fn without_ranges(txn: &Txn) -> Txn {
     let strip = |op: &Op| match op {
-        Op::Range(_) => Op::Range(Range { shows: Shows::Count, ..Range::of(Span::one(Key::new(b"\0"))) }),
+        Op::Range(_) => Op::Range(RangeQuery {
+            projection: Projection::Count,
+            ..RangeQuery::of(KeyRange::one(Key::new(b"\0")))
+        }),
         Op::Txn(nested) => Op::Txn(Box::new(without_ranges(nested))),
         Op::Put(_) | Op::Delete { .. } => op.clone(),
     };
@@ -178,13 +193,13 @@ fn without_ranges(txn: &Txn) -> Txn {
 }
 
 /// The ranges in the branches that were taken, each with the slot for its result.
-fn chosen_ranges<'a>(txn: &'a Txn, done: &'a mut TxnDone) -> Vec<(&'a Range, &'a mut Ranged)> {
+fn chosen_ranges<'a>(txn: &'a Txn, done: &'a mut TxnResult) -> Vec<(&'a RangeQuery, &'a mut RangeResult)> {
     let ops = if done.succeeded { &txn.success } else { &txn.failure };
     let mut ranges = Vec::new();
     for pair in ops.iter().zip(&mut done.results) {
         match pair {
-            (Op::Range(range), Done::Range(result)) => ranges.push((range, result)),
-            (Op::Txn(nested), Done::Txn(done)) => ranges.extend(chosen_ranges(nested, done)),
+            (Op::Range(range), TxnOpResult::Range(result)) => ranges.push((range, result)),
+            (Op::Txn(nested), TxnOpResult::Txn(done)) => ranges.extend(chosen_ranges(nested, done)),
             _ => {}
         }
     }

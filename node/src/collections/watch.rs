@@ -3,34 +3,34 @@
 //! Invariant: every revision that changes the range is delivered completely, exactly once and in order,
 //! across leader changes and however slow the watcher is. Otherwise the watch ends with a compaction error.
 
-use super::hub::{Hub, Listener};
-use super::{Collections, Trouble};
+use super::hub::{WatchHub, WatchListener};
+use super::{CollectionError, Collections};
 use core::time::Duration;
 use http::Extensions;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use store::collection::{Event, Revision, Span};
+use store::collection::{KeyEvent, KeyRange, RevisionEvents};
 use tokio::sync::Notify;
 
 /// A watcher with this many buffered revisions falls behind.
-const WAITING_MAX: usize = 1000;
+const BUFFERED_REVISIONS_MAX: usize = 1000;
 /// The approximate limit on their size. A single revision may exceed it.
-const WAITING_BYTES_MAX: usize = 4 << 20;
+const BUFFERED_BYTES_MAX: usize = 4 << 20;
 
 /// A batch of changes that a watch delivers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct News {
+pub struct WatchBatch {
     /// Revisions in order, each with its events in the watched range.
-    pub revisions: Vec<Revision>,
+    pub revisions: Vec<RevisionEvents>,
     /// The range has no other changes up to this revision.
     pub up_to: u64,
 }
 
 /// The revisions buffered for a watch.
 #[derive(Debug, Default)]
-struct Waiting {
-    revisions: VecDeque<Arc<Revision>>,
+struct WatchBuffer {
+    revisions: VecDeque<Arc<RevisionEvents>>,
     bytes: usize,
     /// Set when the watch has fallen behind: everything up to this revision was consumed or is irrelevant.
     behind: Option<u64>,
@@ -39,28 +39,28 @@ struct Waiting {
 /// The listener through which the hub delivers to a watch.
 #[derive(Debug, Default)]
 struct Mailbox {
-    waiting: Mutex<Waiting>,
+    buffer: Mutex<WatchBuffer>,
     wake: Notify,
 }
 
-impl Listener for Mailbox {
-    fn hear(&self, revision: &Arc<Revision>, _: &mut Extensions) -> bool {
-        let waiting = &mut *self.waiting.lock();
+impl WatchListener for Mailbox {
+    fn on_revision(&self, revision: &Arc<RevisionEvents>, _: &mut Extensions) -> bool {
+        let buffer = &mut *self.buffer.lock();
         let bytes = revision.size_bytes();
-        let is_full = waiting.revisions.len() >= WAITING_MAX
-            || !waiting.revisions.is_empty() && waiting.bytes + bytes > WAITING_BYTES_MAX;
+        let is_full = buffer.revisions.len() >= BUFFERED_REVISIONS_MAX
+            || !buffer.revisions.is_empty() && buffer.bytes + bytes > BUFFERED_BYTES_MAX;
         if !is_full {
-            waiting.revisions.push_back(Arc::clone(revision));
-            waiting.bytes += bytes;
+            buffer.revisions.push_back(Arc::clone(revision));
+            buffer.bytes += bytes;
         }
         !is_full
     }
 
     fn fall_behind(&self, up_to: u64) {
-        let waiting = &mut *self.waiting.lock();
+        let buffer = &mut *self.buffer.lock();
         // The buffer is dropped. Its revisions and the one that did not fit are read again from history.
-        let up_to = waiting.revisions.front().map_or(up_to, |first| first.revision - 1);
-        *waiting = Waiting { behind: Some(up_to), ..Waiting::default() };
+        let up_to = buffer.revisions.front().map_or(up_to, |first| first.revision - 1);
+        *buffer = WatchBuffer { behind: Some(up_to), ..WatchBuffer::default() };
         self.wake.notify_one();
     }
 
@@ -73,14 +73,14 @@ impl Listener for Mailbox {
 #[derive(Debug)]
 pub struct Watch {
     collections: Collections,
-    hub: Arc<Hub>,
-    span: Span,
-    shows_before: bool,
+    hub: Arc<WatchHub>,
+    span: KeyRange,
+    include_previous: bool,
     /// Changes up to this revision are skipped. It may be a future revision.
     skips_to: u64,
     after: u64,
     /// The ID of the hub subscription, while the watch keeps up.
-    live: Option<u64>,
+    subscription: Option<u64>,
     mailbox: Arc<Mailbox>,
     name: store::Key,
 }
@@ -88,21 +88,21 @@ pub struct Watch {
 impl Watch {
     pub(super) fn begin(
         collections: Collections,
-        (name, hub): (store::Key, Arc<Hub>),
-        span: Span,
+        (name, hub): (store::Key, Arc<WatchHub>),
+        span: KeyRange,
         (now, after): (u64, u64),
-        shows_before: bool,
+        include_previous: bool,
     ) -> Watch {
         let (skips_to, after, mailbox) = (after, after.min(now), Arc::default());
-        Watch { collections, hub, span, shows_before, skips_to, after, live: None, mailbox, name }
+        Watch { collections, hub, span, include_previous, skips_to, after, subscription: None, mailbox, name }
     }
 
     /// The revision up to which every change in the range has been delivered.
-    pub fn told_up_to(&self) -> u64 {
-        let now = self.live.and_then(|_| {
-            self.hub.at_rest(|up_to| {
-                let waiting = self.mailbox.waiting.lock();
-                (waiting.revisions.is_empty() && waiting.behind.is_none()).then_some(up_to)
+    pub fn delivered_up_to(&self) -> u64 {
+        let now = self.subscription.and_then(|_| {
+            self.hub.with_delivery_paused(|up_to| {
+                let buffer = self.mailbox.buffer.lock();
+                (buffer.revisions.is_empty() && buffer.behind.is_none()).then_some(up_to)
             })
         });
         now.map_or(self.after, |up_to| up_to.max(self.after))
@@ -118,64 +118,74 @@ impl Watch {
     /// # Errors
     ///
     /// Undelivered revisions were compacted, or this node is stopping. Either ends the watch.
-    pub async fn next(&mut self) -> Result<News, Trouble> {
+    pub async fn next(&mut self) -> Result<WatchBatch, CollectionError> {
         loop {
-            let news = match self.take() {
-                Some(News { revisions, up_to }) if revisions.is_empty() => {
+            let batch = match self.drain_buffer() {
+                Some(WatchBatch { revisions, up_to }) if revisions.is_empty() => {
                     self.after = self.after.max(up_to);
                     self.mailbox.wake.notified().await;
                     continue;
                 }
-                Some(news) => news,
+                Some(batch) => batch,
                 None => self.read_history().await?,
             };
-            self.after = self.after.max(news.up_to);
-            if !news.revisions.is_empty() {
-                self.collections.check(&self.name)?;
-                return Ok(news);
+            self.after = self.after.max(batch.up_to);
+            if !batch.revisions.is_empty() {
+                self.collections.check_read_permission(&self.name)?;
+                return Ok(batch);
             }
         }
     }
 
     /// Drains the buffer, subscribing to the hub if necessary. Returns `None` if the watch is behind the hub.
-    fn take(&mut self) -> Option<News> {
-        let (Waiting { revisions, behind, .. }, up_to) = match self.live {
-            Some(_) => self.hub.at_rest(|up_to| (core::mem::take(&mut *self.mailbox.waiting.lock()), up_to)),
+    fn drain_buffer(&mut self) -> Option<WatchBatch> {
+        let (WatchBuffer { revisions, behind, .. }, up_to) = match self.subscription {
+            Some(_) => self
+                .hub
+                .with_delivery_paused(|up_to| (core::mem::take(&mut *self.mailbox.buffer.lock()), up_to)),
             None => {
-                self.live = self.hub.join(&self.span, self.after, self.mailbox.clone());
-                self.live?;
-                return Some(News { revisions: Vec::new(), up_to: self.after });
+                self.subscription = self.hub.subscribe(&self.span, self.after, self.mailbox.clone());
+                self.subscription?;
+                return Some(WatchBatch { revisions: Vec::new(), up_to: self.after });
             }
         };
         if let Some(up_to) = behind {
-            (self.live, self.after) = (None, self.after.max(up_to));
+            (self.subscription, self.after) = (None, self.after.max(up_to));
             return None;
         }
-        Some(News { revisions: revisions.iter().filter_map(|r| self.cut(r)).collect(), up_to })
+        Some(WatchBatch {
+            revisions: revisions.iter().filter_map(|r| self.filter_revision(r)).collect(),
+            up_to,
+        })
     }
 
-    async fn read_history(&self) -> Result<News, Trouble> {
-        let read = self.collections.history(&self.name, self.after, self.shows_before).await?;
-        Ok(News { revisions: read.revisions.iter().filter_map(|r| self.cut(r)).collect(), ..read })
+    async fn read_history(&self) -> Result<WatchBatch, CollectionError> {
+        let read = self.collections.history(&self.name, self.after, self.include_previous).await?;
+        Ok(WatchBatch {
+            revisions: read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect(),
+            ..read
+        })
     }
 
     /// The part of a revision that this watch delivers.
-    fn cut(&self, revision: &Revision) -> Option<Revision> {
+    fn filter_revision(&self, revision: &RevisionEvents) -> Option<RevisionEvents> {
         if revision.revision <= self.after.max(self.skips_to) {
             return None;
         }
-        let event =
-            |e: &Event| Event { now: e.now.clone(), before: e.before.clone().filter(|_| self.shows_before) };
-        let events: Vec<Event> =
-            revision.events.iter().filter(|e| self.span.contains(&e.now.key)).map(event).collect();
-        (!events.is_empty()).then_some(Revision { revision: revision.revision, events })
+        let event = |e: &KeyEvent| KeyEvent {
+            current: e.current.clone(),
+            previous: e.previous.clone().filter(|_| self.include_previous),
+        };
+        let events: Vec<KeyEvent> =
+            revision.events.iter().filter(|e| self.span.contains(&e.current.key)).map(event).collect();
+        (!events.is_empty()).then_some(RevisionEvents { revision: revision.revision, events })
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if let Some(live) = self.live {
-            self.hub.leave(live);
+        if let Some(live) = self.subscription {
+            self.hub.unsubscribe(live);
         }
     }
 }

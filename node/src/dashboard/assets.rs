@@ -4,14 +4,14 @@
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asset {
     pub(super) path: &'static str,
-    pub(super) kind: &'static str,
+    pub(super) content_type: &'static str,
     pub(super) text: &'static str,
 }
 
 macro_rules! assets {
     ($($path:literal $file:literal $kind:ident;)*) => {
         pub(super) const ASSETS: &[Asset] = &[$(Asset {
-            path: $path, kind: $kind, text: include_str!(concat!("../../assets/", $file)),
+            path: $path, content_type: $kind, text: include_str!(concat!("../../assets/", $file)),
         }),*];
     };
 }
@@ -54,7 +54,7 @@ pub(super) fn find(path: &str) -> Option<&'static Asset> {
 }
 
 /// The redirect target for a page of Scalaris' dashboard.
-pub(super) fn moved(path: &str) -> Option<&'static str> {
+pub(super) fn legacy_redirect(path: &str) -> Option<&'static str> {
     Some(match path {
         "/index.yaws" | "/index.html" | "/gossip.yaws" | "/dc.yaws" | "/documentation.yaws" => "/#overview",
         "/ring.yaws" | "/indexed-ring.yaws" | "/vivaldi.yaws" => "/#ring",
@@ -79,15 +79,15 @@ mod tests {
             let text = a.text.replace("http://www.w3.org/", "");
             assert!(!text.contains("http://") && !text.contains("https://"), "{}", a.path);
             assert!(!text.contains("innerHTML") && !text.contains("eval("), "{}", a.path);
-            let is_inline = a.kind == HTML && (text.contains(" style=") || text.contains(" onclick"));
+            let is_inline = a.content_type == HTML && (text.contains(" style=") || text.contains(" onclick"));
             assert!(!is_inline, "{}", a.path);
         }
     }
 
     #[test]
-    fn every_module_is_asked_for_by_the_page_itself() {
+    fn the_index_page_preloads_every_module() {
         let page = find("/").expect("there is a page").text;
-        for a in ASSETS.iter().filter(|a| a.kind == JS) {
+        for a in ASSETS.iter().filter(|a| a.content_type == JS) {
             assert!(
                 // No leading slash: a proxy may serve the dashboard under a path prefix.
                 page.contains(&format!("\"{}\"", a.path.trim_start_matches('/'))),

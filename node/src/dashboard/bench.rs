@@ -4,10 +4,10 @@
 //! 1. A benchmark needs `--allow-bench`. A node runs one at a time, and all its parameters are bounded.
 //! 2. Its keys have a unique prefix and are deleted when it ends, even if it was stopped.
 
-use super::keys::{Answer, report_json, wrong};
-use crate::error::{self, Report};
+use super::keys::{JsonResponse, bad_request, error_json};
+use crate::error::{self, Diagnostic};
 use crate::grpc::Api;
-use crate::load::{Load, Tallies, Tally};
+use crate::load::{BenchLoad, LoadStats, OperationStats};
 use crate::moment::Moment;
 use crate::task;
 use client::Client;
@@ -27,29 +27,29 @@ const DATA_BYTES_MAX: u64 = 64 << 20;
 /// Limit on the nodes that receive requests, including this one.
 const NODES_MAX: usize = 8;
 /// The time that one chart point covers.
-const SPAN: Duration = Duration::from_secs(1);
+const POINT_INTERVAL: Duration = Duration::from_secs(1);
 const OPERATION_DEADLINE: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The running or most recent benchmark. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Bench(Arc<Mutex<Option<Run>>>);
+pub(super) struct Bench(Arc<Mutex<Option<BenchRun>>>);
 
 #[derive(Clone, Debug)]
-struct Run {
-    asked: Asked,
+struct BenchRun {
+    params: BenchParams,
     phase: &'static str,
     stop: CancellationToken,
     nodes: usize,
     points: Vec<Json>,
-    ran: Duration,
-    tallies: Tallies,
-    trouble: Option<String>,
+    elapsed: Duration,
+    tallies: LoadStats,
+    error: Option<String>,
 }
 
 /// The benchmark parameters that the page sends.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Asked {
+struct BenchParams {
     seconds: u64,
     clients: u64,
     keys: u64,
@@ -57,34 +57,34 @@ struct Asked {
     reads_percent: u64,
 }
 
-impl Asked {
-    fn parse(body: &Json) -> Result<Asked, Answer> {
+impl BenchParams {
+    fn parse(body: &Json) -> Result<BenchParams, JsonResponse> {
         let number = |name: &str, min: u64, max: u64| {
             let n = body.get(name).and_then(Json::as_u64).filter(|n| (min..=max).contains(n));
-            n.ok_or_else(|| wrong(format!("\"{name}\" is not a number from {min} to {max}")))
+            n.ok_or_else(|| bad_request(format!("\"{name}\" is not a number from {min} to {max}")))
         };
-        let asked = Asked {
+        let params = BenchParams {
             seconds: number("seconds", 1, SECONDS_MAX)?,
             clients: number("clients", 1, CLIENTS_MAX)?,
             keys: number("keys", 1, KEYS_MAX)?,
             value_bytes: number("value_bytes", 0, VALUE_BYTES_MAX)?,
             reads_percent: number("reads_percent", 0, 100)?,
         };
-        let all = asked.keys * asked.value_bytes;
+        let all = params.keys * params.value_bytes;
         if all > DATA_BYTES_MAX {
             let cause = format!(
                 "{} keys with values of {} bytes exceed the limit of {DATA_BYTES_MAX} bytes",
-                asked.keys, asked.value_bytes
+                params.keys, params.value_bytes
             );
-            return Err(wrong(cause));
+            return Err(bad_request(cause));
         }
-        Ok(asked)
+        Ok(params)
     }
 
-    fn load(self) -> Result<Load, Answer> {
-        let salt = getrandom::u64().map_err(|e| wrong(format!("cannot get random numbers: {e}")))?;
+    fn load(self) -> Result<BenchLoad, JsonResponse> {
+        let salt = getrandom::u64().map_err(|e| bad_request(format!("cannot get random numbers: {e}")))?;
         let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
-        Ok(Load {
+        Ok(BenchLoad {
             prefix: format!("kvnode-bench-{salt:016x}-"),
             keys: self.keys,
             value_bytes: usize::try_from(self.value_bytes).unwrap_or(0),
@@ -101,11 +101,11 @@ impl Asked {
     }
 }
 
-fn refused(code: &'static error::Code, cause: &str, fix: &str) -> Answer {
-    report_json(&Report::new(code, "the benchmark was not started", cause, fix))
+fn refused(code: &'static error::Code, cause: &str, fix: &str) -> JsonResponse {
+    error_json(&Diagnostic::new(code, "the benchmark was not started", cause, fix))
 }
 
-fn tally_json(t: &Tally, took: Duration) -> Json {
+fn tally_json(t: &OperationStats, took: Duration) -> Json {
     let mut json = json!({
         "done": t.done, "failed": t.not_done + t.unknown, "per_second": t.per_second(took), "first_error": t.first_error,
     });
@@ -117,34 +117,35 @@ fn tally_json(t: &Tally, took: Duration) -> Json {
 
 impl Bench {
     /// Reports whether benchmarks are allowed, and the running or most recent one.
-    pub(super) fn json(&self, is_allowed: bool) -> Answer {
+    pub(super) fn json(&self, is_allowed: bool) -> JsonResponse {
         let run = self.0.lock().clone();
         let run = match run.map(|r| r.json()).transpose() {
             Ok(run) => run,
-            Err(report) => return report_json(&report),
+            Err(report) => return error_json(&report),
         };
         (200, json!({ "allowed": is_allowed, "run": run }))
     }
 
     /// Starts a benchmark with the parameters in `body`.
-    pub(super) fn start(&self, api: &Api, shutdown: &CancellationToken, body: &Json) -> Answer {
+    pub(super) fn start(&self, api: &Api, shutdown: &CancellationToken, body: &Json) -> JsonResponse {
         match self.try_start(api, shutdown, body) {
             Ok(answer) | Err(answer) => answer,
         }
     }
 
-    fn try_start(&self, api: &Api, shutdown: &CancellationToken, body: &Json) -> Result<Answer, Answer> {
+    fn try_start(
+        &self,
+        api: &Api,
+        shutdown: &CancellationToken,
+        body: &Json,
+    ) -> Result<JsonResponse, JsonResponse> {
         if !api.info().allows_bench {
             let fix = "start the node with --allow-bench (KVNODE_ALLOW_BENCH=true)";
-            return Err(refused(
-                error::BENCH_OFF,
-                "dashboard benchmarks are disabled on this node",
-                fix,
-            ));
+            return Err(refused(error::BENCH_OFF, "dashboard benchmarks are disabled on this node", fix));
         }
-        let asked = Asked::parse(body)?;
-        let load = asked.load()?;
-        let tallies = Tallies::new().map_err(|r| report_json(&r))?;
+        let params = BenchParams::parse(body)?;
+        let load = params.load()?;
+        let tallies = LoadStats::new().map_err(|r| error_json(&r))?;
         let stop = shutdown.child_token();
         let mut run = self.0.lock();
         if run.as_ref().is_some_and(|r| r.phase != "ended") {
@@ -154,27 +155,27 @@ impl Bench {
                 "wait for it to finish, or stop it",
             ));
         }
-        *run = Some(Run {
-            asked,
+        *run = Some(BenchRun {
+            params,
             phase: "prepares",
             stop: stop.clone(),
             nodes: 0,
             points: Vec::new(),
-            ran: Duration::ZERO,
+            elapsed: Duration::ZERO,
             tallies: tallies.clone(),
-            trouble: None,
+            error: None,
         });
-        let work = Work { bench: self.clone(), load, tallies, stop };
-        let (api, duration) = (api.clone(), Duration::from_secs(asked.seconds));
+        let work = BenchTask { bench: self.clone(), load, tallies, stop };
+        let (api, duration) = (api.clone(), Duration::from_secs(params.seconds));
         task::spawn(async move {
-            let trouble = work.go(&api, duration).await.err();
-            work.note(|r| (r.phase, r.trouble) = ("ended", trouble));
+            let failure = work.run(&api, duration).await.err();
+            work.update(|r| (r.phase, r.error) = ("ended", failure));
         });
         Ok((200, json!({ "started": true })))
     }
 
     /// Stops the running benchmark, which then deletes its keys.
-    pub(super) fn stop(&self) -> Answer {
+    pub(super) fn stop(&self) -> JsonResponse {
         let run = self.0.lock();
         let is_running = run.as_ref().is_some_and(|r| r.phase != "ended");
         run.iter().for_each(|r| r.stop.cancel());
@@ -182,48 +183,48 @@ impl Bench {
     }
 }
 
-impl Run {
-    fn json(&self) -> Result<Json, Report> {
+impl BenchRun {
+    fn json(&self) -> Result<Json, Diagnostic> {
         let [reads, writes] = self.tallies.total()?;
         Ok(json!({
-            "asked": self.asked.json(), "phase": self.phase, "is_stopped": self.stop.is_cancelled(), "nodes": self.nodes,
-            "points": self.points, "seconds": self.ran.as_secs_f64(), "trouble": self.trouble,
-            "reads": tally_json(&reads, self.ran), "writes": tally_json(&writes, self.ran),
+            "asked": self.params.json(), "phase": self.phase, "is_stopped": self.stop.is_cancelled(), "nodes": self.nodes,
+            "points": self.points, "seconds": self.elapsed.as_secs_f64(), "trouble": self.error,
+            "reads": tally_json(&reads, self.elapsed), "writes": tally_json(&writes, self.elapsed),
         }))
     }
 }
 
 /// The background task of a running benchmark.
-struct Work {
+struct BenchTask {
     bench: Bench,
-    load: Load,
-    tallies: Tallies,
+    load: BenchLoad,
+    tallies: LoadStats,
     stop: CancellationToken,
 }
 
-impl Work {
-    fn note(&self, change: impl FnOnce(&mut Run)) {
+impl BenchTask {
+    fn update(&self, change: impl FnOnce(&mut BenchRun)) {
         if let Some(run) = self.bench.0.lock().as_mut() {
             change(run);
         }
     }
 
-    async fn go(&self, api: &Api, duration: Duration) -> Result<(), String> {
+    async fn run(&self, api: &Api, duration: Duration) -> Result<(), String> {
         let clients = connect(api).await;
         let Some(first) = clients.first() else { return Err("cannot connect to any node".to_owned()) };
-        self.note(|r| r.nodes = clients.len());
+        self.update(|r| r.nodes = clients.len());
         let mut done = self.load.prepare(first).await.map_err(|e| e.to_string());
         if done.is_ok() && !self.stop.is_cancelled() {
-            self.note(|r| r.phase = "runs");
+            self.update(|r| r.phase = "runs");
             done = self.measure(&clients, duration).await.map_err(|e| e.to_string());
         }
-        self.note(|r| r.phase = "clears");
+        self.update(|r| r.phase = "clears");
         let cleared = self.load.clear(first).await;
         let left = |e| format!("keys with the prefix {} were not deleted: {e}", self.load.prefix);
         done.and(cleared.map_err(left))
     }
 
-    async fn measure(&self, clients: &[Client], duration: Duration) -> Result<(), Report> {
+    async fn measure(&self, clients: &[Client], duration: Duration) -> Result<(), Diagnostic> {
         let began = Instant::now();
         let loops = self.load.run(clients, duration, &self.tallies, &self.stop);
         tokio::pin!(loops);
@@ -231,13 +232,13 @@ impl Work {
         loop {
             let is_over = tokio::select! {
                 () = &mut loops => true,
-                () = tokio::time::sleep_until(last_at + SPAN) => false,
+                () = tokio::time::sleep_until(last_at + POINT_INTERVAL) => false,
             };
             let (now, total) = (Instant::now(), self.tallies.total()?);
             // A short final interval would give a noisy point.
-            let point = (now - last_at >= SPAN / 2).then(|| point(&last, &total, now - last_at));
-            self.note(|r| {
-                r.ran = now - began;
+            let point = (now - last_at >= POINT_INTERVAL / 2).then(|| point(&last, &total, now - last_at));
+            self.update(|r| {
+                r.elapsed = now - began;
                 r.points.extend(point);
             });
             (last, last_at) = (total, now);
@@ -249,13 +250,13 @@ impl Work {
 }
 
 /// A chart point: throughput and latency between two readings of the counters.
-fn point(before: &[Tally; 2], now: &[Tally; 2], took: Duration) -> Json {
+fn point(before: &[OperationStats; 2], now: &[OperationStats; 2], took: Duration) -> Json {
     let [reads, writes] = [0, 1].map(|i| now[i].since(&before[i]));
     let (gets, changes) = (reads.per_second(took), writes.per_second(took));
-    let both = reads.with(&writes);
+    let both = reads.merged(&writes);
     let latency = |i: usize| (both.done > 0).then(|| both.quantiles()[i].1);
     json!({
-        "at": Moment::now().stamp(), "gets": gets, "changes": changes,
+        "at": Moment::now().stable_unix_ms(), "gets": gets, "changes": changes,
         "p50": latency(0), "p99": latency(2),
     })
 }
@@ -290,10 +291,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_asked_for_is_bounded() {
-        let asked =
+    fn parameters_are_bounded() {
+        let params =
             json!({ "seconds": 10, "clients": 16, "keys": 1000, "value_bytes": 128, "reads_percent": 50 });
-        assert_eq!(Asked::parse(&asked).expect("valid").json(), asked);
+        assert_eq!(BenchParams::parse(&params).expect("valid").json(), params);
         for (name, value, reason) in [
             ("seconds", json!(61), "from 1 to 60"),
             ("clients", json!(0), "from 1 to 128"),
@@ -301,10 +302,10 @@ mod tests {
             ("reads_percent", json!(101), "from 0 to 100"),
             ("value_bytes", json!(65536), "from 0 to 65536"),
         ] {
-            let mut asked = asked.clone();
-            asked[name] = value;
-            asked["keys"] = if name == "value_bytes" { json!(1025) } else { asked["keys"].clone() };
-            let cause = Asked::parse(&asked).expect_err(name).1["error"]["cause"].to_string();
+            let mut params = params.clone();
+            params[name] = value;
+            params["keys"] = if name == "value_bytes" { json!(1025) } else { params["keys"].clone() };
+            let cause = BenchParams::parse(&params).expect_err(name).1["error"]["cause"].to_string();
             let is_whole = name == "value_bytes" && cause.contains("67108864 bytes");
             assert!(cause.contains(reason) || is_whole, "{cause}");
         }

@@ -7,9 +7,9 @@
 //! 1. A response is bounded in size and time. It reports its progress and where to continue.
 //! 2. Ranges for which no owner responded are counted, never skipped silently.
 
-use super::keys::{Answer, problem, wrong};
+use super::keys::{JsonResponse, api_error_json, bad_request};
 use crate::grpc::{Api, closed, unexpected};
-use crate::slot_ranges::{self, Piece};
+use crate::slot_ranges::{self, SlotRange};
 use client::Client;
 use dht::api::MemberView;
 use dht::{Reply, Request};
@@ -33,33 +33,33 @@ const CATCH_UP: Duration = Duration::from_millis(500);
 const CALL_TIME_MAX: Duration = Duration::from_millis(700);
 
 /// The ranges of the ring and the client addresses of their owners.
-struct View {
+struct RingView {
     space: Space,
-    pieces: Vec<Piece>,
+    pieces: Vec<SlotRange>,
     clients: BTreeMap<NodeRef, SocketAddr>,
     own: SocketAddr,
 }
 
-impl View {
-    async fn of(api: &Api) -> Result<View, Answer> {
-        let ask = async |r| api.handle().request(r).await.map_err(|e| problem(&closed(e)));
+impl RingView {
+    async fn fetch(api: &Api) -> Result<RingView, JsonResponse> {
+        let ask = async |r| api.handle().request(r).await.map_err(|e| api_error_json(&closed(e)));
         let status = ask(Request::Status).await?;
-        let Reply::Status(status) = status else { return Err(problem(&unexpected(&status))) };
+        let Reply::Status(status) = status else { return Err(api_error_json(&unexpected(&status))) };
         let ring = ask(Request::Ring).await?;
-        let Reply::Ring(partitions) = ring else { return Err(problem(&unexpected(&ring))) };
-        let pieces = slot_ranges::of(&partitions);
+        let Reply::Ring(partitions) = ring else { return Err(api_error_json(&unexpected(&ring))) };
+        let pieces = slot_ranges::merge(&partitions);
         let members = ask(Request::Members).await?;
-        let Reply::Members(members) = members else { return Err(problem(&unexpected(&members))) };
+        let Reply::Members(members) = members else { return Err(api_error_json(&unexpected(&members))) };
         let Some(space) = Space::new(status.replication_factor) else {
-            return Err(wrong(format!("invalid replication factor {}", status.replication_factor)));
+            return Err(bad_request(format!("invalid replication factor {}", status.replication_factor)));
         };
         let client = |m: &MemberView| m.info.client_addr.map(|a| (m.info.node, a));
         let clients = members.iter().filter_map(client).collect();
-        Ok(View { space, pieces, clients, own: api.info().client_addr })
+        Ok(RingView { space, pieces, clients, own: api.info().client_addr })
     }
 
     /// The live owners of `offset` with their ranges: this node first, then the others by slot.
-    fn owners(&self, offset: Offset) -> Vec<(SocketAddr, &Piece)> {
+    fn owners(&self, offset: Offset) -> Vec<(SocketAddr, &SlotRange)> {
         let here = self.pieces.iter().filter(|p| p.is_live && p.extent.contains(offset));
         let mut owners: Vec<_> = here.filter_map(|p| Some((*self.clients.get(&p.owner?)?, p))).collect();
         owners.sort_by_key(|(at, p)| (*at != self.own, p.slot));
@@ -67,7 +67,7 @@ impl View {
     }
 
     /// The last offset that is certain to have the same owners as `offset`.
-    fn end_of_part(&self, offset: Offset) -> Offset {
+    fn end_of_range(&self, offset: Offset) -> Offset {
         let ends = self.pieces.iter().filter(|p| p.extent.contains(offset)).map(|p| p.extent.hi);
         let begins = self.pieces.iter().filter(|p| p.extent.lo > offset).map(|p| p.extent.lo - 1);
         ends.chain(begins).min().unwrap_or(self.space.whole().hi)
@@ -75,29 +75,29 @@ impl View {
 }
 
 /// Connections to the queried nodes, reused for the duration of one request.
-struct Nodes<'a> {
+struct NodeClients<'a> {
     api: &'a Api,
     clients: BTreeMap<SocketAddr, Client>,
     /// Nodes that did not respond. They are not retried.
-    silent: BTreeSet<SocketAddr>,
+    unreachable: BTreeSet<SocketAddr>,
 }
 
-impl Nodes<'_> {
-    async fn ask(&mut self, at: SocketAddr, request: HeldRequest) -> Option<HeldResponse> {
+impl NodeClients<'_> {
+    async fn fetch_keys(&mut self, at: SocketAddr, request: HeldRequest) -> Option<HeldResponse> {
         if at == self.api.info().client_addr {
             return Some(Cluster::held(self.api, tonic::Request::new(request)).await.ok()?.into_inner());
         }
-        if self.silent.contains(&at) {
+        if self.unreachable.contains(&at) {
             return None;
         }
-        let answer = self.ask_other(at, request).await;
+        let answer = self.fetch_remote_keys(at, request).await;
         if answer.is_none() {
-            self.silent.insert(at);
+            self.unreachable.insert(at);
         }
         answer
     }
 
-    async fn ask_other(&mut self, at: SocketAddr, request: HeldRequest) -> Option<HeldResponse> {
+    async fn fetch_remote_keys(&mut self, at: SocketAddr, request: HeldRequest) -> Option<HeldResponse> {
         let client = match self.clients.get(&at) {
             Some(client) => client,
             None => {
@@ -116,17 +116,17 @@ impl Nodes<'_> {
 }
 
 /// Lists the keys that start with `prefix`, beginning at the offset `from`.
-pub(super) async fn answer(api: &Api, body: &Json) -> Answer {
+pub(super) async fn handle(api: &Api, body: &Json) -> JsonResponse {
     let text = |name: &str| body.get(name).and_then(Json::as_str).unwrap_or_default();
     let from = match text("from") {
         "" => Ok(0),
         offset => Offset::from_str_radix(offset, 16),
     };
-    let Ok(from) = from else { return wrong(format!("\"{}\" is not an offset", text("from"))) };
+    let Ok(from) = from else { return bad_request(format!("\"{}\" is not an offset", text("from"))) };
     if from == 0 {
         tokio::time::sleep(CATCH_UP).await;
     }
-    match View::of(api).await {
+    match RingView::fetch(api).await {
         Ok(view) => {
             let keys_max = body.get("keys_max").and_then(Json::as_u64).and_then(|n| usize::try_from(n).ok());
             walk(api, &view, text("prefix"), from, keys_max.unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX)).await
@@ -135,10 +135,10 @@ pub(super) async fn answer(api: &Api, body: &Json) -> Answer {
     }
 }
 
-async fn walk(api: &Api, view: &View, prefix: &str, from: Offset, keys_max: usize) -> Answer {
+async fn walk(api: &Api, view: &RingView, prefix: &str, from: Offset, keys_max: usize) -> JsonResponse {
     let until = Instant::now() + TIME_MAX;
     let whole = view.space.whole();
-    let mut nodes = Nodes { api, clients: BTreeMap::new(), silent: BTreeSet::new() };
+    let mut nodes = NodeClients { api, clients: BTreeMap::new(), unreachable: BTreeSet::new() };
     let (mut keys, mut unseen, mut at) = (Vec::<HeldKey>::new(), 0, Some(from.min(whole.hi)));
     while let Some(offset) = at.filter(|_| keys.len() < keys_max && Instant::now() < until) {
         let mut next = None;
@@ -150,7 +150,7 @@ async fn walk(api: &Api, view: &View, prefix: &str, from: Offset, keys_max: usiz
                 last_position: position(piece.extent.hi),
                 keys_max: u32::try_from(keys_max - keys.len()).unwrap_or(1),
             };
-            if let Some(answer) = nodes.ask(client, request).await {
+            if let Some(answer) = nodes.fetch_keys(client, request).await {
                 keys.extend(answer.keys);
                 let left_at = Position::from_str_radix(&answer.next_position, 16).ok();
                 next = Some(left_at.map_or(piece.extent.hi.saturating_add(1), |p| view.space.split(p).1));
@@ -159,7 +159,7 @@ async fn walk(api: &Api, view: &View, prefix: &str, from: Offset, keys_max: usiz
         }
         let next = next.unwrap_or_else(|| {
             unseen += 1;
-            view.end_of_part(offset).saturating_add(1)
+            view.end_of_range(offset).saturating_add(1)
         });
         at = Some(next).filter(|n| *n <= whole.hi && *n > offset);
     }

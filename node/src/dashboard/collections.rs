@@ -4,16 +4,16 @@
 //!
 //! Revisions are sent as strings, because JavaScript would round them.
 
-use super::keys::{Answer, problem, value_json, wrong};
-use crate::collections::Trouble;
-use crate::grpc::{Api, closed, trouble, unexpected};
+use super::keys::{JsonResponse, api_error_json, bad_request, value_json};
+use crate::collections::CollectionError;
+use crate::grpc::{Api, closed, collection_error, unexpected};
 use crate::services::{self, instance_of};
 use core::time::Duration;
-use dht::collections::Summary;
+use dht::collections::CollectionSummary;
 use dht::{Reply, Request};
 use serde_json::{Value as Json, json};
-use store::collection::{Item, Range, Shows, Span};
-use store::{Fault, Key, LeaseId};
+use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
+use store::{Key, LeaseId, StoreError};
 use tokio::time::timeout;
 
 /// Limit on collections per response.
@@ -25,14 +25,14 @@ const LEASES_MAX: usize = 50;
 /// Limit on the keys listed for each lease.
 const LEASE_KEYS_MAX: usize = 20;
 /// How long a request for changes waits for one.
-const NEWS_TIME_MAX: Duration = Duration::from_secs(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn text(key: &Key) -> String {
     String::from_utf8_lossy(key.as_bytes()).into_owned()
 }
 
-fn item(i: &Item) -> Json {
-    json!({ "key": text(&i.key), "version": i.changed.to_string(), "lease": lease_text(i.lease) })
+fn item(i: &CollectionItem) -> Json {
+    json!({ "key": text(&i.key), "version": i.mod_revision.to_string(), "lease": lease_text(i.lease) })
 }
 
 fn lease_text(lease: LeaseId) -> Option<String> {
@@ -40,7 +40,7 @@ fn lease_text(lease: LeaseId) -> Option<String> {
 }
 
 /// Handles `verb`, or returns `None` if it is not about collections.
-pub(super) async fn answer(api: &Api, verb: &str, body: &Json) -> Option<Answer> {
+pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> Option<JsonResponse> {
     let field = |name: &str| body.get(name).and_then(Json::as_str).unwrap_or_default();
     let name = Key::new(field("collection").as_bytes());
     let answer = match verb {
@@ -49,7 +49,7 @@ pub(super) async fn answer(api: &Api, verb: &str, body: &Json) -> Option<Answer>
         "collections/value" => value(api, &name, field("key")).await,
         "collections/changes" => match field("after").parse() {
             Ok(after) => changes(api, &name, after).await,
-            Err(_) => return Some(wrong(format!("\"{}\" is not a revision", field("after")))),
+            Err(_) => return Some(bad_request(format!("\"{}\" is not a revision", field("after")))),
         },
         "collections/leases" => leases(api, &name).await,
         "collections/services" => instances(api).await,
@@ -57,38 +57,37 @@ pub(super) async fn answer(api: &Api, verb: &str, body: &Json) -> Option<Answer>
     };
     Some(match answer {
         Ok(json) => (200, json),
-        Err(t) => problem(&trouble(&name, t)),
+        Err(t) => api_error_json(&collection_error(&name, t)),
     })
 }
 
-async fn all(api: &Api) -> Answer {
-    let listed = match api.handle().request(Request::List).await {
-        Ok(Reply::Listed(listed)) => listed,
-        Ok(other) => return problem(&unexpected(&other)),
-        Err(e) => return problem(&closed(e)),
+async fn all(api: &Api) -> JsonResponse {
+    let listed = match api.handle().request(Request::ListCollections).await {
+        Ok(Reply::Collections(listed)) => listed,
+        Ok(other) => return api_error_json(&unexpected(&other)),
+        Err(e) => return api_error_json(&closed(e)),
     };
-    let one =
-        |c: &Summary| json!({ "name": text(&c.name), "keys": c.keys, "leases": c.leases, "bytes": c.bytes });
+    let one = |c: &CollectionSummary| json!({ "name": text(&c.name), "keys": c.keys, "leases": c.leases, "bytes": c.bytes });
     let collections: Vec<Json> = listed.collections.iter().take(COLLECTIONS_MAX).map(one).collect();
-    let is_whole = listed.is_whole && collections.len() == listed.collections.len();
+    let is_whole = listed.is_complete && collections.len() == listed.collections.len();
     (200, json!({ "collections": collections, "whole": is_whole }))
 }
 
-async fn keys(api: &Api, name: &Key, after: &str) -> Result<Json, Trouble> {
-    let mut span = Span::all();
+async fn keys(api: &Api, name: &Key, after: &str) -> Result<Json, CollectionError> {
+    let mut span = KeyRange::all();
     if !after.is_empty() {
         span.from = Key::new(&[after.as_bytes(), b"\0"].concat());
     }
-    let range = Range { shows: Shows::Keys, limit: KEYS_MAX, ..Range::of(span) };
+    let range = RangeQuery { projection: Projection::Keys, limit: KEYS_MAX, ..RangeQuery::of(span) };
     let listed = api.collections().list(name, &range).await?;
     Ok(json!({
-        "keys": listed.items.iter().map(item).collect::<Vec<_>>(), "more": listed.is_more,
+        "keys": listed.items.iter().map(item).collect::<Vec<_>>(), "more": listed.has_more,
         "revision": listed.revision.to_string(),
     }))
 }
 
-async fn value(api: &Api, name: &Key, key: &str) -> Result<Json, Trouble> {
-    let range = Range::of(Span::one(Key::new(key.as_bytes())));
+async fn value(api: &Api, name: &Key, key: &str) -> Result<Json, CollectionError> {
+    let range = RangeQuery::of(KeyRange::one(Key::new(key.as_bytes())));
     let listed = api.collections().list(name, &range).await?;
     let found = listed.items.first();
     Ok(json!({ "value": found.and_then(|i| i.value.as_ref()).map(value_json) }))
@@ -96,62 +95,66 @@ async fn value(api: &Api, name: &Key, key: &str) -> Result<Json, Trouble> {
 
 /// Long-polls for changes after a revision, and returns none on timeout. `lost` tells the page to reload the
 /// keys, because the changes are compacted or too many.
-async fn changes(api: &Api, name: &Key, after: u64) -> Result<Json, Trouble> {
-    let mut watch = match api.collections().watch(name, Span::all(), Some(after + 1), false).await {
-        Ok(watch) if watch.told_up_to() >= after => watch,
+async fn changes(api: &Api, name: &Key, after: u64) -> Result<Json, CollectionError> {
+    let mut watch = match api.collections().watch(name, KeyRange::all(), Some(after + 1), false).await {
+        Ok(watch) if watch.delivered_up_to() >= after => watch,
         // The page has stayed open while the ring was recreated, so its revision is of the old ring.
-        Ok(_) | Err(Trouble::Fault(Fault::Future(_))) => return Ok(json!({ "lost": true })),
+        Ok(_) | Err(CollectionError::Store(StoreError::FutureRevision(_))) => {
+            return Ok(json!({ "lost": true }));
+        }
         Err(e) => return Err(e),
     };
-    let news = match timeout(NEWS_TIME_MAX, watch.next()).await {
-        Ok(Ok(news)) => news,
-        Ok(Err(Trouble::Fault(Fault::Compacted(_)))) => return Ok(json!({ "lost": true })),
+    let batch = match timeout(LONG_POLL_TIMEOUT, watch.next()).await {
+        Ok(Ok(batch)) => batch,
+        Ok(Err(CollectionError::Store(StoreError::Compacted(_)))) => return Ok(json!({ "lost": true })),
         Ok(Err(e)) => return Err(e),
         Err(_) => {
-            return Ok(json!({ "changed": [], "deleted": [], "revision": watch.told_up_to().to_string() }));
+            return Ok(
+                json!({ "changed": [], "deleted": [], "revision": watch.delivered_up_to().to_string() }),
+            );
         }
     };
-    let events = news.revisions.iter().flat_map(|r| &r.events).map(|e| &e.now);
-    let (there, gone): (Vec<&Item>, Vec<&Item>) = events.partition(|i| i.value.is_some());
+    let events = batch.revisions.iter().flat_map(|r| &r.events).map(|e| &e.current);
+    let (there, gone): (Vec<&CollectionItem>, Vec<&CollectionItem>) = events.partition(|i| i.value.is_some());
     if there.len() + gone.len() > usize::try_from(KEYS_MAX).unwrap_or(usize::MAX) {
         return Ok(json!({ "lost": true }));
     }
     // The last state of each key counts.
-    let is_last = |i: &&&Item| {
+    let is_last = |i: &&&CollectionItem| {
         let later = there.iter().chain(&gone).filter(|o| o.key == i.key);
-        later.map(|o| o.changed).max() == Some(i.changed)
+        later.map(|o| o.mod_revision).max() == Some(i.mod_revision)
     };
     Ok(json!({
         "changed": there.iter().filter(is_last).map(|i| item(i)).collect::<Vec<_>>(),
         "deleted": gone.iter().filter(is_last).map(|i| text(&i.key)).collect::<Vec<_>>(),
-        "revision": news.up_to.to_string(),
+        "revision": batch.up_to.to_string(),
     }))
 }
 
-async fn leases(api: &Api, name: &Key) -> Result<Json, Trouble> {
+async fn leases(api: &Api, name: &Key) -> Result<Json, CollectionError> {
     let (_, all) = api.collections().leases(name).await?;
-    let mut told = Vec::new();
+    let mut entries = Vec::new();
     for id in all.iter().take(LEASES_MAX) {
         let Some(lease) = api.collections().lease(name, *id).await?.1 else { continue };
-        told.push(json!({
-            "lease": lease_text(*id), "ttl_seconds": lease.ttl_s, "left_milliseconds": lease.left_ms,
+        entries.push(json!({
+            "lease": lease_text(*id), "ttl_seconds": lease.ttl_s, "left_milliseconds": lease.remaining_ms,
             "keys": lease.keys.iter().take(LEASE_KEYS_MAX).map(text).collect::<Vec<_>>(),
             "keys_count": lease.keys.len(),
         }));
     }
-    Ok(json!({ "leases": told, "count": all.len() }))
+    Ok(json!({ "leases": entries, "count": all.len() }))
 }
 
-async fn instances(api: &Api) -> Result<Json, Trouble> {
-    let range = Range { limit: KEYS_MAX, ..Range::of(Span::all()) };
+async fn instances(api: &Api) -> Result<Json, CollectionError> {
+    let range = RangeQuery { limit: KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
     let listed = api.collections().list(&Key::new(services::COLLECTION.as_bytes()), &range).await?;
-    let instance = |i: &Item| {
+    let instance = |i: &CollectionItem| {
         let key = text(&i.key);
         let (name, address) = instance_of(&key)?;
         let check = i.value.as_ref().map(services::check_of).unwrap_or_default();
         Some(json!({ "name": name, "address": address.to_string(), "check": check }))
     };
     Ok(
-        json!({ "services": listed.items.iter().filter_map(instance).collect::<Vec<_>>(), "more": listed.is_more }),
+        json!({ "services": listed.items.iter().filter_map(instance).collect::<Vec<_>>(), "more": listed.has_more }),
     )
 }

@@ -9,9 +9,9 @@
 //! Source: Scalaris, `docroot/index.yaws` and `src/webhelpers.erl`.
 
 use super::keys;
-use crate::request_budget;
-use crate::error::{self, Report};
+use crate::error::{self, Diagnostic};
 use crate::grpc::Api;
+use crate::request_budget;
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
@@ -20,20 +20,21 @@ use std::time::Duration;
 
 /// A parsed form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum ScalarisForm {
     /// `type=addkey`: writes a string unconditionally.
     Add { key: String, value: String },
     /// `type=querykey`.
-    Look { key: String },
+    Query { key: String },
     /// `type=deletekey`. The field `timeout` is ignored.
     Delete { key: String },
 }
 
 /// Refuses a form that a browser sent, or that has the wrong content type.
-pub(super) fn check_sender(headers: &HeaderMap) -> Result<(), Report> {
+pub(super) fn check_sender(headers: &HeaderMap) -> Result<(), Diagnostic> {
     let refused = |cause: &str| {
-        let fix = "in a browser, open /; scripts may post this form without Origin and Sec-Fetch-Site headers";
-        Err(Report::new(error::VALUE_MALFORMED, "the form was refused", cause, fix))
+        let fix =
+            "in a browser, open /; scripts may post this form without Origin and Sec-Fetch-Site headers";
+        Err(Diagnostic::new(error::VALUE_MALFORMED, "the form was refused", cause, fix))
     };
     if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
         return refused("a browser sent it, so it could be a cross-site request");
@@ -52,7 +53,7 @@ fn decoded(text: &str) -> Option<String> {
 }
 
 /// Parses a URL-encoded request body.
-pub(super) fn parse(body: &str) -> Result<Form, Report> {
+pub(super) fn parse(body: &str) -> Result<ScalarisForm, Diagnostic> {
     request_budget::reserve_text(body.len())?;
     let field = |name: &str| {
         let found = body.split('&').find_map(|pair| {
@@ -69,44 +70,44 @@ pub(super) fn parse(body: &str) -> Result<Form, Report> {
     let key =
         || field("key").and_then(|k| if k.is_empty() { Err(malformed("\"key\" is empty")) } else { Ok(k) });
     match field("type")?.as_str() {
-        "addkey" => Ok(Form::Add { key: key()?, value: field("value")? }),
-        "querykey" => Ok(Form::Look { key: key()? }),
-        "deletekey" => Ok(Form::Delete { key: key()? }),
+        "addkey" => Ok(ScalarisForm::Add { key: key()?, value: field("value")? }),
+        "querykey" => Ok(ScalarisForm::Query { key: key()? }),
+        "deletekey" => Ok(ScalarisForm::Delete { key: key()? }),
         other => Err(malformed(format!("the type \"{other}\" is neither addkey, querykey nor deletekey"))),
     }
 }
 
-pub(super) fn malformed(cause: impl Into<String>) -> Report {
+pub(super) fn malformed(cause: impl Into<String>) -> Diagnostic {
     let fix = "post type=addkey&key=K&value=V, type=querykey&key=K or type=deletekey&key=K";
-    Report::new(error::VALUE_MALFORMED, "the request is not a valid Scalaris form", cause, fix)
+    Diagnostic::new(error::VALUE_MALFORMED, "the request is not a valid Scalaris form", cause, fix)
 }
 
 /// Executes a form.
-pub(super) async fn answer(api: &Api, form: &Form) -> keys::Answer {
+pub(super) async fn execute(api: &Api, form: &ScalarisForm) -> keys::JsonResponse {
     match form {
-        Form::Add { key, value } => {
-            keys::answer(api, "put", &json!({ "key": key, "value": { "type": "string", "text": value } }))
+        ScalarisForm::Add { key, value } => {
+            keys::handle(api, "put", &json!({ "key": key, "value": { "type": "string", "text": value } }))
                 .await
         }
-        Form::Look { key } => keys::answer(api, "get", &json!({ "key": key })).await,
-        Form::Delete { key } => keys::answer(api, "delete", &json!({ "key": key })).await,
+        ScalarisForm::Query { key } => keys::handle(api, "get", &json!({ "key": key })).await,
+        ScalarisForm::Delete { key } => keys::handle(api, "delete", &json!({ "key": key })).await,
     }
 }
 
 /// Formats a result as the Erlang term that Scalaris would print.
-pub(super) fn term(form: &Form, (code, answer): &keys::Answer, replicas: u64) -> String {
+pub(super) fn erlang_term(form: &ScalarisForm, (code, answer): &keys::JsonResponse, replicas: u64) -> String {
     if *code == 200 {
         return match form {
-            Form::Add { .. } => "{ok}".to_owned(),
-            Form::Look { .. } if answer["value"].is_null() => "{fail,not_found}".to_owned(),
+            ScalarisForm::Add { .. } => "{ok}".to_owned(),
+            ScalarisForm::Query { .. } if answer["value"].is_null() => "{fail,not_found}".to_owned(),
             // The value is so large that the dashboard's API truncated it.
-            Form::Look { .. } if answer["value"]["whole"] == false => "{fail,too_long}".to_owned(),
+            ScalarisForm::Query { .. } if answer["value"]["whole"] == false => "{fail,too_long}".to_owned(),
             // Printable strings have the same quoted syntax in Erlang and JSON.
-            Form::Look { .. } => match answer["value"]["type"].as_str() {
+            ScalarisForm::Query { .. } => match answer["value"]["type"].as_str() {
                 Some("string") => format!("{{ok,{}}}", answer["value"]["text"]),
                 _ => format!("{{ok,{}}}", answer["value"]["text"].as_str().unwrap_or_default()),
             },
-            Form::Delete { .. } => {
+            ScalarisForm::Delete { .. } => {
                 let each = (0..replicas).map(|_| "ok").collect::<Vec<_>>().join(",");
                 format!("{{ok,{replicas},[{each}]}}")
             }
@@ -114,7 +115,7 @@ pub(super) fn term(form: &Form, (code, answer): &keys::Answer, replicas: u64) ->
     }
     match (form, *code) {
         // The key was already deleted, or never existed.
-        (Form::Delete { .. }, _)
+        (ScalarisForm::Delete { .. }, _)
             if answer["present"]["value"] == Json::Null && answer.get("present").is_some() =>
         {
             let each = (0..replicas).map(|_| "undef").collect::<Vec<_>>().join(",");
@@ -149,17 +150,17 @@ mod tests {
 
     #[test]
     fn forms_are_read_as_browsers_and_curl_write_them() {
-        let add = Form::Add { key: "a b&c".to_owned(), value: "ä = 100%".to_owned() };
+        let add = ScalarisForm::Add { key: "a b&c".to_owned(), value: "ä = 100%".to_owned() };
         for body in [
             "key=a+b%26c&value=%C3%A4+%3D+100%25&type=addkey",
             "type=addkey&key=a%20b%26c&value=ä%20=%20100%",
         ] {
             assert_eq!(parse(body).expect(body), add);
         }
-        assert_eq!(parse("key=k&type=querykey").expect("valid"), Form::Look { key: "k".to_owned() });
+        assert_eq!(parse("key=k&type=querykey").expect("valid"), ScalarisForm::Query { key: "k".to_owned() });
         assert_eq!(
             parse("key=k&timeout=2000&type=deletekey").expect("valid"),
-            Form::Delete { key: "k".to_owned() }
+            ScalarisForm::Delete { key: "k".to_owned() }
         );
         for (body, reason) in [
             ("", "\"type\" is missing"),
@@ -174,13 +175,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_a_value_becomes_a_part_of_the_page() {
+    fn values_are_html_escaped() {
         let page = page(Duration::from_micros(1500), "{ok,\"</pre><script>&\"}");
         assert!(page.contains("<pre>1.500 ms: {ok,\"&lt;/pre&gt;&lt;script&gt;&amp;\"}</pre>"), "{page}");
     }
 
     #[test]
-    fn what_a_browser_sends_is_refused() {
+    fn browser_requests_are_refused() {
         let form = || {
             HeaderMap::from_iter([(
                 header::CONTENT_TYPE,

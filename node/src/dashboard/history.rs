@@ -8,7 +8,7 @@
 use crate::grpc::{Api, ServerInfo};
 use crate::metrics::Traffic;
 use crate::moment::Moment;
-use dht::api::Status;
+use dht::api::NodeStatus;
 use dht::{Reply, Request};
 use parking_lot::Mutex;
 use proto::v1::{Member, Node, Sample};
@@ -20,16 +20,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The time that one sample covers.
-const SPAN: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Samples kept per node: one hour.
 const SAMPLES_MAX: usize = 720;
 /// Limit on other nodes whose samples are kept.
 const NODES_MAX: usize = 200;
 /// Limit on other nodes polled per interval.
-const CALLS_PER_SPAN_MAX: usize = 25;
+const CALLS_PER_INTERVAL_MAX: usize = 25;
 /// This many nodes are polled back to back, and the rest with pauses. Otherwise nodes that share CPUs would all
 /// be delayed at the same moment.
-const CALLS_AT_ONCE_MAX: usize = 8;
+const CALL_BURST_MAX: usize = 8;
 const CALL_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for polling one node.
 const CALL_DEADLINE: Duration = Duration::from_millis(900);
@@ -39,13 +39,13 @@ const FRESH_MILLISECONDS: u64 = 20_000;
 
 /// A node's samples.
 #[derive(Debug, Default)]
-struct OfNode {
+struct NodeSamples {
     address: String,
     /// Oldest first, each with the local time at which it was taken.
     samples: VecDeque<(Moment, Sample)>,
 }
 
-impl OfNode {
+impl NodeSamples {
     fn add(&mut self, taken: Moment, sample: Sample) {
         if self.samples.len() >= SAMPLES_MAX {
             self.samples.pop_front();
@@ -61,7 +61,7 @@ impl OfNode {
 
 /// Assigns local times to samples just received from another node. If that node reports no ages, its latest
 /// sample counts as taken now.
-fn placed(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
+fn with_local_times(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
     let (now, latest) = (Moment::now(), samples.iter().map(|s| s.at_milliseconds).max().unwrap_or(0));
     let age = |s: &Sample| s.age_milliseconds.unwrap_or(latest - s.at_milliseconds);
     samples.into_iter().map(|s| (now.before(age(&s)), s)).collect()
@@ -69,11 +69,11 @@ fn placed(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
 
 /// The samples of the last hour, by node id. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct History(Arc<Mutex<BTreeMap<String, OfNode>>>);
+pub struct MetricsHistory(Arc<Mutex<BTreeMap<String, NodeSamples>>>);
 
 /// The data that a node stored at its latest sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Load {
+pub(crate) struct NodeLoad {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
 }
@@ -98,13 +98,13 @@ impl Rates {
     }
 }
 
-fn real(n: u64) -> f64 {
+fn to_f64(n: u64) -> f64 {
     f64::from(u32::try_from(n).unwrap_or(u32::MAX))
 }
 
-impl History {
+impl MetricsHistory {
     /// A node's samples after a timestamp of its own clock, with their ages filled in.
-    pub fn of_node(&self, node: &str, after_milliseconds: u64) -> Vec<Sample> {
+    pub fn samples_after(&self, node: &str, after_milliseconds: u64) -> Vec<Sample> {
         let all = self.0.lock();
         let Some(n) = all.get(node) else { return Vec::new() };
         let later = n.samples.iter().filter(|(_, s)| s.at_milliseconds > after_milliseconds);
@@ -131,16 +131,16 @@ impl History {
     }
 
     /// The timestamp of a node's latest sample, by that node's clock.
-    fn last_of(&self, node: &str) -> u64 {
+    fn last_timestamp_ms(&self, node: &str) -> u64 {
         self.0.lock().get(node).and_then(|n| n.samples.back()).map_or(0, |(_, s)| s.at_milliseconds)
     }
 
     /// Keys and bytes held by the nodes that still send samples.
-    pub(crate) fn loads(&self) -> BTreeMap<String, Load> {
+    pub(crate) fn loads(&self) -> BTreeMap<String, NodeLoad> {
         let since = Moment::now().before(FRESH_MILLISECONDS);
         let all = self.0.lock();
         let latest = all.iter().filter_map(|(id, n)| n.latest_since(since).map(|s| (id, s)));
-        latest.map(|(id, s)| (id.clone(), Load { keys: s.keys, bytes: s.bytes })).collect()
+        latest.map(|(id, s)| (id.clone(), NodeLoad { keys: s.keys, bytes: s.bytes })).collect()
     }
 
     /// Aggregates the latest samples of all nodes that still send some.
@@ -151,10 +151,10 @@ impl History {
         let mut rates = Rates::default();
         for s in latest {
             let seconds = (f64::from(s.span_milliseconds) / 1000.0).max(0.001);
-            rates.gets += real(s.gets) / seconds;
-            rates.changes += real(s.changes) / seconds;
-            rates.refused += real(s.refused) / seconds;
-            rates.failed += real(s.failed) / seconds;
+            rates.gets += to_f64(s.gets) / seconds;
+            rates.changes += to_f64(s.changes) / seconds;
+            rates.refused += to_f64(s.refused) / seconds;
+            rates.failed += to_f64(s.failed) / seconds;
             rates.p50 = rates.p50.max(s.latency_p50_microseconds);
             rates.p99 = rates.p99.max(s.latency_p99_microseconds);
         }
@@ -164,19 +164,22 @@ impl History {
     /// The time series of one node, or the sum of all nodes, in buckets of one sample interval.
     pub(super) fn json(&self, node: Option<&str>) -> Json {
         let all = self.0.lock();
-        let span = u64::try_from(SPAN.as_millis()).unwrap_or(5000);
+        let span = u64::try_from(SAMPLE_INTERVAL.as_millis()).unwrap_or(5000);
         let chosen = || all.iter().filter(|(id, _)| node.is_none_or(|n| n == id.as_str())).map(|(_, n)| n);
         // Other nodes' samples arrive late. A bucket that lacks a node that is still reporting would look like a
         // drop, so the series ends before it.
         let now = Moment::now();
-        let talks = now.before(4 * span);
+        let reporting_since = now.before(4 * span);
         let latest = chosen().filter_map(|n| n.samples.back()).map(|(taken, _)| *taken);
-        let last_step = latest.filter(|taken| *taken > talks).min().map_or(u64::MAX, |at| at.count() / span);
-        let mut steps: BTreeMap<u64, Step> = BTreeMap::new();
+        let last_step = latest
+            .filter(|taken| *taken > reporting_since)
+            .min()
+            .map_or(u64::MAX, |at| at.monotonic_ms() / span);
+        let mut steps: BTreeMap<u64, TimeBucket> = BTreeMap::new();
         for n in chosen() {
             let mut last: Option<(u64, &Sample)> = None;
             for (taken, s) in &n.samples {
-                let step = taken.count() / span;
+                let step = taken.monotonic_ms() / span;
                 if step > last_step {
                     continue;
                 }
@@ -193,8 +196,8 @@ impl History {
                 }
             }
         }
-        let time = now.time();
-        let points = steps.iter().map(|(at, s)| s.json((time + at).saturating_sub(now.count())));
+        let time = now.unix_ms();
+        let points = steps.iter().map(|(at, s)| s.json((time + at).saturating_sub(now.monotonic_ms())));
         let points: Vec<Json> = points.collect();
         json!({ "span": span, "points": points })
     }
@@ -202,7 +205,7 @@ impl History {
 
 /// The aggregate of the samples in one time bucket.
 #[derive(Debug, Default)]
-struct Step {
+struct TimeBucket {
     gets: f64,
     changes: f64,
     refused: f64,
@@ -215,14 +218,14 @@ struct Step {
     tolerated: Option<u32>,
 }
 
-impl Step {
+impl TimeBucket {
     fn add(&mut self, s: &Sample) {
         let seconds = (f64::from(s.span_milliseconds) / 1000.0).max(0.001);
-        self.gets += real(s.gets) / seconds;
-        self.changes += real(s.changes) / seconds;
-        self.refused += real(s.refused) / seconds;
-        self.failed += real(s.failed) / seconds;
-        self.sent += real(s.sent_bytes) / seconds;
+        self.gets += to_f64(s.gets) / seconds;
+        self.changes += to_f64(s.changes) / seconds;
+        self.refused += to_f64(s.refused) / seconds;
+        self.failed += to_f64(s.failed) / seconds;
+        self.sent += to_f64(s.sent_bytes) / seconds;
         self.p50 = self.p50.max(s.latency_p50_microseconds);
         self.p99 = self.p99.max(s.latency_p99_microseconds);
         self.keys += s.keys;
@@ -241,7 +244,7 @@ impl Step {
 
 /// Takes this node's samples and polls the other members for theirs, until `shutdown`. One task does both,
 /// because waking an idle process costs more than the work itself.
-pub(super) async fn keep(
+pub(super) async fn sample_periodically(
     info: Arc<ServerInfo>,
     api: Api,
     traffic: Arc<Traffic>,
@@ -250,15 +253,15 @@ pub(super) async fn keep(
     let keeping = async {
         let mut last = Moment::now();
         // Each node starts after its own address, so that they do not all poll the same node at once.
-        let mut gathering = Gathering { clients: BTreeMap::new(), last: info.client_addr.to_string() };
+        let mut poller = SamplePoller { clients: BTreeMap::new(), last: info.client_addr.to_string() };
         // Take the first sample early, so that a new node has something to show.
         let mut pause = Duration::from_secs(1);
         loop {
             tokio::time::sleep(pause).await;
-            let until = Instant::now() + SPAN;
+            let until = Instant::now() + SAMPLE_INTERVAL;
             let Ok(Reply::Status(s)) = api.handle().request(Request::Status).await else { return };
-            last = note_own(&info.history, &traffic, last, &s);
-            gathering.go_on(&info, &api, until - CALL_DEADLINE).await;
+            last = record_local_sample(&info.history, &traffic, last, &s);
+            poller.poll_members(&info, &api, until - CALL_DEADLINE).await;
             pause = until.saturating_duration_since(Instant::now());
         }
     };
@@ -266,12 +269,12 @@ pub(super) async fn keep(
 }
 
 /// Records this node's activity since `last`, and returns the time of the new sample.
-fn note_own(history: &History, traffic: &Traffic, last: Moment, s: &Status) -> Moment {
+fn record_local_sample(history: &MetricsHistory, traffic: &Traffic, last: Moment, s: &NodeStatus) -> Moment {
     let taken = traffic.take_interval();
-    traffic.recent.hot.fade();
+    traffic.recent.hot.decay();
     let now = Moment::now();
     let sample = Sample {
-        at_milliseconds: now.stamp(),
+        at_milliseconds: now.stable_unix_ms(),
         span_milliseconds: u32::try_from(last.until(now)).unwrap_or(u32::MAX),
         gets: taken.gets,
         changes: taken.changes,
@@ -292,15 +295,15 @@ fn note_own(history: &History, traffic: &Traffic, last: Moment, s: &Status) -> M
 }
 
 /// Polls the other members round-robin.
-struct Gathering {
+struct SamplePoller {
     clients: BTreeMap<String, client::Client>,
     /// The address that was polled last.
     last: String,
 }
 
-impl Gathering {
+impl SamplePoller {
     /// Polls the next members, up to the limit for one interval or the deadline `until`.
-    async fn go_on(&mut self, info: &ServerInfo, api: &Api, until: Instant) {
+    async fn poll_members(&mut self, info: &ServerInfo, api: &Api, until: Instant) {
         let members = super::members(api).await.unwrap_or_default();
         let mut others: Vec<Member> = members
             .into_iter()
@@ -310,9 +313,9 @@ impl Gathering {
         others.sort_by(|a, b| a.client_address.cmp(&b.client_address));
         self.clients.retain(|address, _| others.iter().any(|m| &m.client_address == address));
         let next = others.partition_point(|m| m.client_address <= self.last);
-        let in_turn = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_SPAN_MAX));
+        let in_turn = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_INTERVAL_MAX));
         for (asked, m) in in_turn.enumerate() {
-            if asked >= CALLS_AT_ONCE_MAX {
+            if asked >= CALL_BURST_MAX {
                 tokio::time::sleep(CALL_PAUSE).await;
             }
             if Instant::now() >= until {
@@ -320,11 +323,13 @@ impl Gathering {
             }
             self.last.clone_from(&m.client_address);
             let Some(node) = &m.node else { continue };
-            let after = info.history.last_of(&node.id);
-            match ask(&mut self.clients, info, &m.client_address, after, info.access.nodes_token()).await {
+            let after = info.history.last_timestamp_ms(&node.id);
+            match fetch_history(&mut self.clients, info, &m.client_address, after, info.access.nodes_token())
+                .await
+            {
                 Some(answer) if answer.node.as_ref() == Some(node) => {
                     info.traffic.recent.add(node, answer.transactions, answer.hot_keys);
-                    info.history.add(node, placed(answer.samples));
+                    info.history.add(node, with_local_times(answer.samples));
                 }
                 _ => {
                     self.clients.remove(&m.client_address);
@@ -339,7 +344,7 @@ pub(super) fn is_alive(m: &Member) -> bool {
     matches!(m.state(), State::Alive | State::Leaving)
 }
 
-async fn ask(
+async fn fetch_history(
     clients: &mut BTreeMap<String, client::Client>,
     info: &ServerInfo,
     address: &str,
@@ -371,7 +376,7 @@ mod tests {
 
     fn sample(taken: Moment, gets: u64, p99: Option<u64>) -> (Moment, Sample) {
         let sample = Sample {
-            at_milliseconds: taken.stamp(),
+            at_milliseconds: taken.stable_unix_ms(),
             span_milliseconds: 5000,
             gets,
             latency_p99_microseconds: p99,
@@ -382,7 +387,7 @@ mod tests {
 
     #[test]
     fn rates_add_up_over_nodes_and_the_slowest_counts() {
-        let h = History::default();
+        let h = MetricsHistory::default();
         let now = Moment::now();
         h.add(&node("a"), [sample(now, 50, Some(100))]);
         h.add(&node("b"), [sample(now.before(60_000), 9000, None), sample(now, 100, Some(900))]);
@@ -395,21 +400,21 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_holds_is_in_its_latest_sample_while_that_is_fresh() {
-        let h = History::default();
+    fn load_comes_from_the_latest_fresh_sample() {
+        let h = MetricsHistory::default();
         let now = Moment::now();
         let holds =
             |taken: Moment, keys| (taken, Sample { keys, bytes: 2 * keys, ..sample(taken, 0, None).1 });
         h.add(&node("a"), [holds(now.before(5000), 7), holds(now, 8)]);
         h.add(&node("gone"), [holds(now.before(FRESH_MILLISECONDS + 1000), 9)]);
-        assert_eq!(h.loads(), BTreeMap::from([("a".to_owned(), Load { keys: 8, bytes: 16 })]));
+        assert_eq!(h.loads(), BTreeMap::from([("a".to_owned(), NodeLoad { keys: 8, bytes: 16 })]));
     }
 
     #[test]
-    fn steps_are_even_though_samples_drift_and_others_are_heard_later() {
-        let h = History::default();
+    fn buckets_are_even_despite_drift_and_late_samples() {
+        let h = MetricsHistory::default();
         let now = Moment::now();
-        let begin = now.before(now.count() % 5000 + 50_000);
+        let begin = now.before(now.monotonic_ms() % 5000 + 50_000);
         let at = |i: u64, drift: u64| now.before(begin.until(now) - 5000 * i - drift);
         h.add(&node("a"), (0..10).map(|i| sample(at(i, 10), 50, None)));
         // This node drifts across a bucket boundary, and its last two samples have not arrived yet.
@@ -423,18 +428,18 @@ mod tests {
 
     #[test]
     fn an_hour_is_kept_and_no_more() {
-        let h = History::default();
+        let h = MetricsHistory::default();
         let now = Moment::now();
         h.add(&node("old"), [sample(now.before(HOUR_MILLISECONDS + 1), 1, None)]);
         assert!(h.nodes().is_empty());
         let many = u64::try_from(SAMPLES_MAX).unwrap() + 5;
         h.add(&node("a"), (0..many).map(|i| sample(now.before(many - i), i, None)));
-        assert_eq!(h.of_node("a", 0).len(), SAMPLES_MAX);
+        assert_eq!(h.samples_after("a", 0).len(), SAMPLES_MAX);
     }
 
     #[test]
-    fn samples_of_a_node_whose_clock_is_wrong_or_was_set_are_of_when_they_were_taken() {
-        let (h, now) = (History::default(), Moment::now());
+    fn samples_are_placed_correctly_despite_clock_skew() {
+        let (h, now) = (MetricsHistory::default(), Moment::now());
         let hour = HOUR_MILLISECONDS;
         let sent = |at: u64, age, keys| Sample {
             at_milliseconds: at,
@@ -446,16 +451,23 @@ mod tests {
         // One clock is an hour ahead. The other is two hours behind, and its node reports no ages.
         h.add(
             &node("ahead"),
-            placed(vec![sent(now.stamp() + hour, Some(6000), 1), sent(now.stamp() + hour, Some(0), 2)]),
+            with_local_times(vec![
+                sent(now.stable_unix_ms() + hour, Some(6000), 1),
+                sent(now.stable_unix_ms() + hour, Some(0), 2),
+            ]),
         );
-        let behind = now.stamp() - 2 * hour;
-        h.add(&node("older"), placed(vec![sent(behind, None, 3), sent(behind + 5000, None, 4)]));
+        let behind = now.stable_unix_ms() - 2 * hour;
+        h.add(&node("older"), with_local_times(vec![sent(behind, None, 3), sent(behind + 5000, None, 4)]));
         let keys: Vec<u64> = h.loads().values().map(|l| l.keys).collect();
         assert_eq!(keys, [2, 4]);
         let points = h.json(Some("ahead"));
         let at = points["points"][0]["at"].as_u64().unwrap();
-        assert!(at.abs_diff(now.time()) < 20_000, "{points}");
-        assert_eq!(h.last_of("ahead"), now.stamp() + hour, "polling uses the node's own clock");
-        assert!(h.of_node("ahead", 0).iter().all(|s| s.age_milliseconds.is_some()));
+        assert!(at.abs_diff(now.unix_ms()) < 20_000, "{points}");
+        assert_eq!(
+            h.last_timestamp_ms("ahead"),
+            now.stable_unix_ms() + hour,
+            "polling uses the node's own clock"
+        );
+        assert!(h.samples_after("ahead", 0).iter().all(|s| s.age_milliseconds.is_some()));
     }
 }

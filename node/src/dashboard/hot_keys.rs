@@ -17,19 +17,19 @@ use store::Key;
 /// Limit on tracked keys.
 const KEYS_MAX: usize = 128;
 /// Limit on reported keys.
-const KEYS_TOLD: usize = 20;
+const KEYS_REPORTED: usize = 20;
 /// The first this many operations of an interval are all counted.
-const COUNTED_ALL: u64 = 256;
+const UNSAMPLED_OPERATIONS: u64 = 256;
 /// After those, one operation in this many is counted, with this weight. It is prime, so that sampling does not
 /// alias with a periodic access pattern.
-const COUNTED_ONE_OF: u32 = 17;
+const SAMPLE_ONE_IN: u32 = 17;
 /// After this many operations in an interval, sampling becomes sparser.
-const MANY: u64 = 2048;
-const COUNTED_ONE_OF_MANY: u32 = 101;
+const BUSY_OPERATIONS: u64 = 2048;
+const BUSY_SAMPLE_ONE_IN: u32 = 101;
 /// The factor by which counts shrink in each interval.
-const FADE: f64 = 0.9;
+const DECAY: f64 = 0.9;
 /// The number of intervals that a count represents: the sum of the powers of [`DECAY`].
-const SPANS: f64 = 10.0;
+const WINDOW_INTERVALS: f64 = 10.0;
 /// A key with a lower count is dropped.
 const COUNT_MIN: f64 = 0.05;
 
@@ -41,7 +41,7 @@ struct Count {
 
 /// The reported estimates for one key.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Hot {
+pub(super) struct KeyActivity {
     pub(super) key: Key,
     /// Operations per interval.
     pub(super) operations: f64,
@@ -53,17 +53,17 @@ pub(super) struct Hot {
 #[derive(Debug, Default)]
 pub(crate) struct HotKeys {
     counts: Mutex<BTreeMap<Key, Count>>,
-    in_span: AtomicU64,
+    interval_operations: AtomicU64,
 }
 
 impl HotKeys {
     /// Records that a client accessed a key.
-    pub(crate) fn used(&self, key: &Key) {
-        let n = self.in_span.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_access(&self, key: &Key) {
+        let n = self.interval_operations.fetch_add(1, Ordering::Relaxed);
         let one_of = match n {
-            ..COUNTED_ALL => 1,
-            COUNTED_ALL..MANY => COUNTED_ONE_OF,
-            MANY.. => COUNTED_ONE_OF_MANY,
+            ..UNSAMPLED_OPERATIONS => 1,
+            UNSAMPLED_OPERATIONS..BUSY_OPERATIONS => SAMPLE_ONE_IN,
+            BUSY_OPERATIONS.. => BUSY_SAMPLE_ONE_IN,
         };
         if n.is_multiple_of(u64::from(one_of)) {
             self.add(key, Count { operations: f64::from(one_of), conflicts: 0.0 });
@@ -71,7 +71,7 @@ impl HotKeys {
     }
 
     /// Records a transaction conflict on a key.
-    pub(crate) fn met(&self, key: &Key) {
+    pub(crate) fn record_conflict(&self, key: &Key) {
         self.add(key, Count { operations: 0.0, conflicts: 1.0 });
     }
 
@@ -93,28 +93,28 @@ impl HotKeys {
     }
 
     /// Ends an interval and decays all counts.
-    pub(crate) fn fade(&self) {
-        self.in_span.store(0, Ordering::Relaxed);
+    pub(crate) fn decay(&self) {
+        self.interval_operations.store(0, Ordering::Relaxed);
         self.counts.lock().retain(|_, c| {
-            (c.operations, c.conflicts) = (c.operations * FADE, c.conflicts * FADE);
+            (c.operations, c.conflicts) = (c.operations * DECAY, c.conflicts * DECAY);
             c.operations + c.conflicts > COUNT_MIN
         });
     }
 
     /// The hottest keys, ordered by the sum of operations and conflicts.
-    pub(super) fn top(&self) -> Vec<Hot> {
+    pub(super) fn top(&self) -> Vec<KeyActivity> {
         let all = self.counts.lock();
-        let hot = |(key, c): (&Key, &Count)| Hot {
+        let hot = |(key, c): (&Key, &Count)| KeyActivity {
             key: key.clone(),
-            operations: c.operations / SPANS,
+            operations: c.operations / WINDOW_INTERVALS,
             conflicts: c.conflicts,
         };
-        let mut all: Vec<Hot> = all.iter().map(hot).collect();
+        let mut all: Vec<KeyActivity> = all.iter().map(hot).collect();
         all.sort_by(|a, b| {
-            let weight = |h: &Hot| h.operations + h.conflicts;
+            let weight = |h: &KeyActivity| h.operations + h.conflicts;
             weight(b).total_cmp(&weight(a)).then_with(|| a.key.cmp(&b.key))
         });
-        all.truncate(KEYS_TOLD);
+        all.truncate(KEYS_REPORTED);
         all
     }
 }
@@ -128,27 +128,27 @@ mod tests {
         let hot = HotKeys::default();
         let key = |i: u32| Key::new(format!("cold {i}").as_bytes());
         for i in 0..40_000u32 {
-            hot.used(&key(i));
+            hot.record_access(&key(i));
             // Every fourth operation, in a strictly periodic pattern.
             if i % 3 == 0 {
-                hot.used(&Key::new(b"hot"));
+                hot.record_access(&Key::new(b"hot"));
             }
         }
         let top = hot.top();
         assert_eq!(top.first().map(|h| h.key.clone()), Some(Key::new(b"hot")));
-        assert!(top.len() == KEYS_TOLD && hot.counts.lock().len() == KEYS_MAX);
+        assert!(top.len() == KEYS_REPORTED && hot.counts.lock().len() == KEYS_MAX);
         // The true count is 13 334. The estimate may be off by the smallest tracked count.
-        let in_span = top[0].operations * SPANS;
+        let in_span = top[0].operations * WINDOW_INTERVALS;
         assert!((9_000.0..18_000.0).contains(&in_span), "{in_span}");
     }
 
     #[test]
-    fn what_is_not_used_any_more_is_forgotten() {
+    fn unused_keys_decay_away() {
         let hot = HotKeys::default();
-        hot.used(&Key::new(b"a"));
-        hot.met(&Key::new(b"b"));
+        hot.record_access(&Key::new(b"a"));
+        hot.record_conflict(&Key::new(b"b"));
         assert_eq!(hot.top().len(), 2);
-        (0..60).for_each(|_| hot.fade());
+        (0..60).for_each(|_| hot.decay());
         assert_eq!(hot.top(), Vec::new());
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::moment::Moment;
 use dht::Event;
-use dht::api::Weakness;
+use dht::api::Degradation;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ const ENTRIES_MAX: usize = 200;
 
 /// An event as the feed shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct JournalEntry {
     /// Sequence number, starting at 1.
     pub number: u64,
     /// When the event was recorded.
@@ -25,9 +25,9 @@ pub struct Entry {
     pub text: String,
 }
 
-impl Entry {
+impl JournalEntry {
     pub(super) fn json(&self) -> Json {
-        json!({ "number": self.number, "at": self.at.time(), "tone": self.tone, "text": self.text })
+        json!({ "number": self.number, "at": self.at.unix_ms(), "tone": self.tone, "text": self.text })
     }
 }
 
@@ -37,33 +37,35 @@ pub struct Journal(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    entries: Mutex<VecDeque<Entry>>,
+    entries: Mutex<VecDeque<JournalEntry>>,
     last: watch::Sender<u64>,
 }
 
 impl Journal {
     /// Records an event of the core.
-    pub fn note(&self, event: &Event) {
+    pub fn record(&self, event: &Event) {
         let (tone, text) = match event {
-            Event::Joined { ring, is_creator: true } => ("good", format!("created ring {ring}")),
-            Event::Joined { ring, is_creator: false } => ("good", format!("joined ring {ring}")),
-            Event::FoundedAnew { ring, nodes } => (
+            Event::Joined { ring, is_founder: true } => ("good", format!("created ring {ring}")),
+            Event::Joined { ring, is_founder: false } => ("good", format!("joined ring {ring}")),
+            Event::Rebootstrapped { ring, nodes } => (
                 "good",
                 format!("bootstrapped the empty ring again as {ring}, together with {} others", nodes.len()),
             ),
-            Event::BeginsAnew { at } => ("note", format!("rejoining the ring of {at} as a new node")),
-            Event::Dissolved { ring } => ("note", format!("abandoned the empty ring {ring} to join another")),
+            Event::RestartRequired { at } => ("note", format!("rejoining the ring of {at} as a new node")),
+            Event::EmptyRingAbandoned { ring } => {
+                ("note", format!("abandoned the empty ring {ring} to join another"))
+            }
             Event::ForeignRing { by, ring } => {
                 ("bad", format!("{} belongs to another ring, {ring}", by.addr))
             }
-            Event::RingGivenUp { ring, other, at } => {
+            Event::RingDissolved { ring, other, at } => {
                 ("bad", format!("dissolved ring {ring} and discarded its data to join ring {other} at {at}"))
             }
             Event::MemberUp(n) => ("good", format!("{} is up", n.addr)),
-            Event::MemberWeak(n, Weakness::Slow) => {
+            Event::MemberDegraded(n, Degradation::Slow) => {
                 ("bad", format!("{} is much slower than the others", n.addr))
             }
-            Event::MemberWeak(n, Weakness::SmallPackets(size)) => {
+            Event::MemberDegraded(n, Degradation::SmallPackets(size)) => {
                 ("bad", format!("only packets of up to {size} bytes reach {}", n.addr))
             }
             Event::MemberSuspected(n) => ("bad", format!("{} is not responding", n.addr)),
@@ -73,11 +75,9 @@ impl Journal {
             Event::Replaced { by } => {
                 ("bad", format!("another process, {}, has taken this node's address", by.id))
             }
-            Event::Salvaged { partition, keys, .. } => (
+            Event::PartitionRecovered { partition, keys, .. } => (
                 "bad",
-                format!(
-                    "forced recovery of partition {partition} without a quorum; {keys} keys survived"
-                ),
+                format!("forced recovery of partition {partition} without a quorum; {keys} keys survived"),
             ),
             Event::JoinDenied { by, .. } => ("note", format!("{} has not admitted this node yet", by.addr)),
         };
@@ -90,13 +90,13 @@ impl Journal {
         if entries.len() >= ENTRIES_MAX {
             entries.pop_front();
         }
-        entries.push_back(Entry { number, at: Moment::now(), tone, text });
+        entries.push_back(JournalEntry { number, at: Moment::now(), tone, text });
         drop(entries);
         self.0.last.send_replace(number);
     }
 
     /// The entries with a sequence number above `number`.
-    pub fn after(&self, number: u64) -> Vec<Entry> {
+    pub fn after(&self, number: u64) -> Vec<JournalEntry> {
         self.0.entries.lock().iter().filter(|e| e.number > number).cloned().collect()
     }
 
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_entries_go_and_numbers_go_on() {
+    fn the_oldest_entries_are_evicted_and_numbering_continues() {
         let j = Journal::default();
         for i in 0..=ENTRIES_MAX {
             j.add("note", i.to_string());

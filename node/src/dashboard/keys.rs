@@ -3,13 +3,13 @@
 //! A value is sent as a type name and a string, so that JavaScript never rounds a large integer.
 
 use super::transact;
+use crate::error::{self, Diagnostic};
+use crate::grpc::{Api, ApiError, closed, failure, refusal, unexpected};
 use crate::request_budget;
-use crate::error::{self, Report};
-use crate::grpc::{Api, Problem, closed, failure, refusal, unexpected};
 use base::json as typed;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dht::api::{InspectedReplica, ReplicaSight};
+use dht::api::{InspectedReplica, ReplicaKeyState};
 use dht::{Reply, Request};
 use serde_json::{Value as Json, json};
 use store::value::View;
@@ -19,34 +19,36 @@ use store::{Change, Condition, Data, Key, Value};
 const SHOWN_BYTES_MAX: usize = 256 << 10;
 
 /// An HTTP status code and a JSON body.
-pub(super) type Answer = (u16, Json);
+pub(super) type JsonResponse = (u16, Json);
 
-pub(super) fn report_json(r: &Report) -> Answer {
+pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
     let json = json!({
         "error": {
             "code": r.code.code, "reason": r.code.reason, "message": r.message, "cause": r.cause, "fix": r.fix,
-            "outcome": r.code.outcome.word(),
+            "outcome": r.code.outcome.as_str(),
         }
     });
     (r.code.http, json)
 }
 
-pub(super) fn wrong(cause: impl Into<String>) -> Answer {
+pub(super) fn bad_request(cause: impl Into<String>) -> JsonResponse {
     let fix = "send a JSON object as docs/operations.md describes";
-    report_json(&Report::new(error::VALUE_MALFORMED, "malformed request", cause, fix))
+    error_json(&Diagnostic::new(error::VALUE_MALFORMED, "malformed request", cause, fix))
 }
 
-pub(super) fn problem(p: &Problem) -> Answer {
-    report_json(p.report())
+pub(super) fn api_error_json(p: &ApiError) -> JsonResponse {
+    error_json(p.diagnostic())
 }
 
 /// Checks the counts in a request's JSON and reserves the memory for parsing it.
-pub(super) fn admit(verb: &str, body: &[u8]) -> Result<(), Answer> {
+pub(super) fn admit(verb: &str, body: &[u8]) -> Result<(), JsonResponse> {
     let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
         verb == "transact" && array.depth == 1 && array.name == b"operations"
     });
     transact::check_operations(operations)?;
-    request_budget::reserve_text(body.len()).and_then(|()| request_budget::reserve(tree_bytes)).map_err(|r| report_json(&r))
+    request_budget::reserve_text(body.len())
+        .and_then(|()| request_budget::reserve(tree_bytes))
+        .map_err(|r| error_json(&r))
 }
 
 /// Encodes a value as its type name and a string, truncated if large.
@@ -72,63 +74,67 @@ pub(super) fn value_json(value: &Value) -> Json {
     json!({ "type": kind, "text": text, "bytes": size, "whole": is_whole })
 }
 
-pub(super) fn value_of(json: &Json) -> Result<Value, Answer> {
+pub(super) fn value_of(json: &Json) -> Result<Value, JsonResponse> {
     let field = |name: &str| json.get(name).and_then(Json::as_str);
     let (Some(kind), Some(text)) = (field("type"), field("text")) else {
-        return Err(wrong("a value needs a \"type\" and a \"text\""));
+        return Err(bad_request("a value needs a \"type\" and a \"text\""));
     };
     let data = match kind {
         "string" => return Ok(Value::string(text)),
-        "bytes" => Data::Bytes(STANDARD.decode(text.trim()).map_err(|e| wrong(format!("base64: {e}")))?),
-        "integer" | "double" => match (kind, typed::number(text.trim()).map_err(wrong)?) {
-            ("integer", Data::Double(_)) => return Err(wrong(format!("\"{text}\" is not an integer"))),
+        "bytes" => {
+            Data::Bytes(STANDARD.decode(text.trim()).map_err(|e| bad_request(format!("base64: {e}")))?)
+        }
+        "integer" | "double" => match (kind, typed::number(text.trim()).map_err(bad_request)?) {
+            ("integer", Data::Double(_)) => return Err(bad_request(format!("\"{text}\" is not an integer"))),
             // "2" as a double is 2.0.
-            ("double", Data::Int(i)) => {
-                Data::Double(i.to_string().parse().map_err(|_| wrong(format!("\"{text}\" is not a double")))?)
-            }
+            ("double", Data::Int(i)) => Data::Double(
+                i.to_string().parse().map_err(|_| bad_request(format!("\"{text}\" is not a double")))?,
+            ),
             (_, data) => data,
         },
         "bool" => match text.trim() {
             "true" => Data::Bool(true),
             "false" => Data::Bool(false),
-            other => return Err(wrong(format!("\"{other}\" is neither true nor false"))),
+            other => return Err(bad_request(format!("\"{other}\" is neither true nor false"))),
         },
         "null" => Data::Null,
         "json" => {
             let (tree_bytes, _) = request_budget::scan_json(text.as_bytes(), |_| false);
-            request_budget::reserve(tree_bytes).map_err(|report| report_json(&report))?;
-            return typed::parse(text).map_err(|e| wrong(format!("JSON: {e}")));
+            request_budget::reserve(tree_bytes).map_err(|report| error_json(&report))?;
+            return typed::parse(text).map_err(|e| bad_request(format!("JSON: {e}")));
         }
-        other => return Err(wrong(format!("unknown type \"{other}\""))),
+        other => return Err(bad_request(format!("unknown type \"{other}\""))),
     };
     Ok(Value::encode(&data))
 }
 
-fn key_of(body: &Json) -> Result<(String, Key), Answer> {
-    let Some(key) = body.get("key").and_then(Json::as_str) else { return Err(wrong("\"key\" is missing")) };
+fn key_of(body: &Json) -> Result<(String, Key), JsonResponse> {
+    let Some(key) = body.get("key").and_then(Json::as_str) else {
+        return Err(bad_request("\"key\" is missing"));
+    };
     Ok((key.to_owned(), Key::new(key.as_bytes())))
 }
 
-fn condition_of(body: &Json) -> Result<Condition, Answer> {
+fn condition_of(body: &Json) -> Result<Condition, JsonResponse> {
     match body.get("if") {
         None | Some(Json::Null) => Ok(Condition::Always),
         Some(Json::String(s)) if s == "absent" => Ok(Condition::Absent),
         // Versions are 64-bit numbers, which JavaScript would round, so they are sent as strings.
         Some(Json::String(s)) => {
-            s.parse().map(Condition::Version).map_err(|_| wrong(format!("\"{s}\" is not a version")))
+            s.parse().map(Condition::Version).map_err(|_| bad_request(format!("\"{s}\" is not a version")))
         }
-        Some(other) => Err(wrong(format!("\"if\" must be a string, not {other}"))),
+        Some(other) => Err(bad_request(format!("\"if\" must be a string, not {other}"))),
     }
 }
 
 /// Runs the operation `verb` on the key in `body`.
-pub(super) async fn answer(api: &Api, verb: &str, body: &Json) -> Answer {
-    match go(api, verb, body).await {
+pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> JsonResponse {
+    match try_handle(api, verb, body).await {
         Ok(answer) | Err(answer) => answer,
     }
 }
 
-async fn go(api: &Api, verb: &str, body: &Json) -> Result<Answer, Answer> {
+async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, JsonResponse> {
     let (name, key) = key_of(body)?;
     let mut wanted = None;
     let request = match verb {
@@ -140,9 +146,9 @@ async fn go(api: &Api, verb: &str, body: &Json) -> Result<Answer, Answer> {
             Request::Change { key, change: Change::Put { value, condition: condition_of(body)? } }
         }
         "delete" => Request::Change { key, change: Change::Delete { condition: condition_of(body)? } },
-        other => return Err(wrong(format!("unknown operation \"{other}\""))),
+        other => return Err(bad_request(format!("unknown operation \"{other}\""))),
     };
-    let reply = api.handle().request(request).await.map_err(|e| problem(&closed(e)))?;
+    let reply = api.handle().request(request).await.map_err(|e| api_error_json(&closed(e)))?;
     let (code, mut json) = reply_json(&name, reply);
     // Format the rejected value like the stored one (field order, numbers), so that the page can diff them.
     if let (Some(wanted), Some(o)) = (wanted, json.as_object_mut().filter(|o| o.contains_key("present"))) {
@@ -151,7 +157,7 @@ async fn go(api: &Api, verb: &str, body: &Json) -> Result<Answer, Answer> {
     Ok((code, json))
 }
 
-pub(super) fn reply_json(key: &str, reply: Reply) -> Answer {
+pub(super) fn reply_json(key: &str, reply: Reply) -> JsonResponse {
     match reply {
         Reply::Value { value, version } => {
             let value = value.as_ref().map(value_json);
@@ -163,7 +169,7 @@ pub(super) fn reply_json(key: &str, reply: Reply) -> Answer {
             (200, json!({ "key": key, "replicas": replicas }))
         }
         Reply::Refused { refusal: r, version, value } => {
-            let (code, mut json) = problem(&refusal(&r, key, version, value.as_ref()));
+            let (code, mut json) = api_error_json(&refusal(&r, key, version, value.as_ref()));
             if let Some(o) = json.as_object_mut() {
                 let present =
                     json!({ "version": version.to_string(), "value": value.as_ref().map(value_json) });
@@ -171,21 +177,21 @@ pub(super) fn reply_json(key: &str, reply: Reply) -> Answer {
             }
             (code, json)
         }
-        Reply::Failed(f) => problem(&failure(&f, key)),
+        Reply::Failed(f) => api_error_json(&failure(&f, key)),
         other @ (Reply::Ok
         | Reply::Edited(_)
-        | Reply::Looked(_)
-        | Reply::Listed(_)
+        | Reply::Queried(_)
+        | Reply::Collections(_)
         | Reply::Status(_)
-        | Reply::Insight(_)
+        | Reply::Stats(_)
         | Reply::Members(_)
         | Reply::Ring(_)
         | Reply::Located(_)
         | Reply::Transacted(_)
         | Reply::Scanned { .. }
-        | Reply::Salvaged(_)
+        | Reply::Recovered(_)
         | Reply::Dissolved(_)
-        | Reply::Left { .. }) => problem(&unexpected(&other)),
+        | Reply::Left { .. }) => api_error_json(&unexpected(&other)),
     }
 }
 
@@ -193,11 +199,11 @@ fn replica_json(r: &InspectedReplica) -> Json {
     let owner = r.owner.map(|n| n.id.to_string());
     let address = r.owner.map(|n| n.addr.to_string());
     let mut json = json!({ "slot": r.slot, "node": owner, "overlay_address": address });
-    let more = match r.sight {
-        ReplicaSight::Silent => json!({ "sight": "silent" }),
-        ReplicaSight::Refused => json!({ "sight": "refused" }),
-        ReplicaSight::Nothing => json!({ "sight": "nothing" }),
-        ReplicaSight::Record { version, applied } => json!({
+    let more = match r.state {
+        ReplicaKeyState::NoResponse => json!({ "sight": "silent" }),
+        ReplicaKeyState::NotMember => json!({ "sight": "refused" }),
+        ReplicaKeyState::Absent => json!({ "sight": "nothing" }),
+        ReplicaKeyState::Record { version, applied } => json!({
             "sight": "value", "version": version.to_string(), "n": applied.to_string(), "settled": true,
         }),
     };
@@ -229,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_value_is_refused_with_its_reason() {
+    fn invalid_values_are_refused_with_a_reason() {
         for (kind, text, reason) in [
             ("integer", "1.5", "not an integer"),
             ("double", "x", "not a number"),

@@ -17,23 +17,23 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 /// How often the state is sent.
 const INTERVAL: Duration = Duration::from_millis(900);
 /// Delay after a journal entry, so that a burst of entries is sent together.
-const SETTLE: Duration = Duration::from_millis(60);
+const DEBOUNCE: Duration = Duration::from_millis(60);
 /// A member list up to this length is sent with every state.
 const MEMBERS_ALWAYS_MAX: usize = 100;
 /// A longer list is sent when a member or its state changes, and once per this many states to refresh the
 /// timings.
 const STATES_PER_MEMBERS: u32 = 6;
 /// Backpressure: with this many events queued for a slow reader, no further state is computed.
-const WAITING_MAX: usize = 8;
+const QUEUED_EVENTS_MAX: usize = 8;
 
 /// The response body of an event stream. It ends when its writer or its reader is dropped.
 #[derive(Debug)]
-pub(super) struct Stream {
-    pieces: mpsc::Receiver<Bytes>,
-    _place: OwnedSemaphorePermit,
+pub(super) struct SseBody {
+    events: mpsc::Receiver<Bytes>,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Body for Stream {
+impl Body for SseBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -41,7 +41,7 @@ impl Body for Stream {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.pieces.poll_recv(cx).map(|piece| piece.map(|p| Ok(Frame::data(p))))
+        self.events.poll_recv(cx).map(|piece| piece.map(|p| Ok(Frame::data(p))))
     }
 }
 
@@ -51,8 +51,8 @@ fn event(name: &str, data: &Json) -> Bytes {
 }
 
 /// Starts the event stream for one viewer.
-pub(super) fn begin(dashboard: Arc<Dashboard>, place: OwnedSemaphorePermit) -> Stream {
-    let (out, pieces) = mpsc::channel(WAITING_MAX);
+pub(super) fn start_stream(dashboard: Arc<Dashboard>, permit: OwnedSemaphorePermit) -> SseBody {
+    let (out, pieces) = mpsc::channel(QUEUED_EVENTS_MAX);
     task::spawn(async move {
         let shutdown = dashboard.shutdown.clone();
         tokio::select! {
@@ -60,18 +60,18 @@ pub(super) fn begin(dashboard: Arc<Dashboard>, place: OwnedSemaphorePermit) -> S
             () = feed(&dashboard, &out) => {}
         }
     });
-    Stream { pieces, _place: place }
+    SseBody { events: pieces, _permit: permit }
 }
 
 /// Omits the member list of a large ring from a state, unless it is due or a member has changed its state.
 #[derive(Debug, Default)]
-struct Thinning {
+struct MemberThrottle {
     states: u32,
-    told: Vec<[Json; 2]>,
+    last_sent: Vec<[Json; 2]>,
 }
 
-impl Thinning {
-    fn thin(&mut self, state: &mut Json) {
+impl MemberThrottle {
+    fn apply(&mut self, state: &mut Json) {
         let Some(members) = state.get("members").and_then(Json::as_array) else { return };
         if members.len() <= MEMBERS_ALWAYS_MAX {
             return;
@@ -79,25 +79,25 @@ impl Thinning {
         let lasting = ["node", "state"];
         let now: Vec<[Json; 2]> = members.iter().map(|m| lasting.map(|name| m[name].clone())).collect();
         self.states = (self.states + 1) % STATES_PER_MEMBERS;
-        if now == self.told && self.states != 0 {
+        if now == self.last_sent && self.states != 0 {
             if let Some(o) = state.as_object_mut() {
                 o.remove("members");
             }
         } else {
-            (self.told, self.states) = (now, 0);
+            (self.last_sent, self.states) = (now, 0);
         }
     }
 }
 
 async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
     let journal = &dashboard.api.info().journal;
-    let mut news = journal.watch();
-    let mut told = 0;
+    let mut updates = journal.watch();
+    let mut last_sent = 0;
     let mut ring = Json::Null;
-    let mut thinning = Thinning::default();
+    let mut throttle = MemberThrottle::default();
     loop {
         let Some(mut state) = dashboard.state().await else { return };
-        thinning.thin(&mut state);
+        throttle.apply(&mut state);
         if out.send(event("state", &state)).await.is_err() {
             return;
         }
@@ -109,10 +109,10 @@ async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
                 return;
             }
         }
-        let entries = journal.after(told);
+        let entries = journal.after(last_sent);
         if let Some(last) = entries.last() {
-            told = last.number;
-            let entries: Vec<Json> = entries.iter().map(super::journal::Entry::json).collect();
+            last_sent = last.number;
+            let entries: Vec<Json> = entries.iter().map(super::journal::JournalEntry::json).collect();
             if out.send(event("feed", &Json::Array(entries))).await.is_err() {
                 return;
             }
@@ -120,11 +120,11 @@ async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
         tokio::select! {
             () = out.closed() => return,
             () = tokio::time::sleep(INTERVAL) => {}
-            changed = news.changed() => {
+            changed = updates.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                tokio::time::sleep(SETTLE).await;
+                tokio::time::sleep(DEBOUNCE).await;
             }
         }
     }
@@ -141,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn the_members_of_a_large_ring_are_told_when_one_has_changed_and_now_and_then() {
+    fn large_member_lists_are_sent_on_change_and_periodically() {
         let told = |n: usize, steps: &[(usize, u64)]| -> Vec<bool> {
-            let mut thinning = Thinning::default();
+            let mut throttle = MemberThrottle::default();
             let one = |(dead, keys): &(usize, u64)| {
                 let mut s = state(n, *dead, *keys);
-                thinning.thin(&mut s);
+                throttle.apply(&mut s);
                 assert_eq!(s["status"], 1);
                 s.get("members").is_some()
             };

@@ -20,21 +20,21 @@ mod live;
 mod recent;
 mod transact;
 
-pub use history::History;
-pub use journal::{Entry, Journal};
-pub use recent::Recent;
+pub use history::MetricsHistory;
+pub use journal::{Journal, JournalEntry};
+pub use recent::RecentActivity;
 
-use crate::access::{Caller, Right, set_cookie};
-use crate::offload;
-use crate::error::{self, Report};
-use crate::status;
+use crate::access::{Caller, Permission, set_cookie};
+use crate::error::{self, Diagnostic};
 use crate::grpc::Api;
 use crate::http::{BODY_TIME_MAX, Readiness};
-use crate::metrics::{self, Said};
+use crate::metrics::{self, CoreState};
+use crate::offload;
+use crate::status;
 use crate::task;
 use bench::Bench;
 use bytes::Bytes;
-use dht::api::{Insight, ReplicaCounts};
+use dht::api::{NodeStats, ReplicaCounts};
 use dht::{Reply, Request as Ask};
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -51,11 +51,11 @@ use tonic::body::Body;
 /// Limit on concurrent event streams per node.
 const VIEWERS_MAX: usize = 64;
 /// The path to which Scalaris' index page posts its forms.
-const FORMS: &str = "/index.yaws";
+const FORMS_PATH: &str = "/index.yaws";
 /// The path that clears the login cookie.
-const LOGOUT: &str = "/ui/api/logout";
+const LOGOUT_PATH: &str = "/ui/api/logout";
 const HTML: &str = "text/html; charset=utf-8";
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The dashboard's request handler and shared state.
@@ -78,7 +78,7 @@ impl Dashboard {
     pub fn start(api: Api, readiness: Readiness, shutdown: CancellationToken) -> Arc<Dashboard> {
         let info = api.info_shared();
         let traffic = Arc::clone(&info.traffic);
-        task::spawn(history::keep(info, api.clone(), traffic, shutdown.clone()));
+        task::spawn(history::sample_periodically(info, api.clone(), traffic, shutdown.clone()));
         let viewers = Arc::new(Semaphore::new(VIEWERS_MAX));
         Arc::new(Dashboard { api, readiness, shutdown, viewers, bench: Bench::default() })
     }
@@ -95,9 +95,9 @@ impl Dashboard {
     }
 
     /// Whether this path needs authentication. Static files, `/metrics` and logout do not.
-    pub(crate) fn needs_name(path: &str) -> bool {
-        let is_page = path == FORMS;
-        path == "/events" || is_page || path.starts_with("/ui/api/") && path != LOGOUT
+    pub(crate) fn needs_auth(path: &str) -> bool {
+        let is_page = path == FORMS_PATH;
+        path == "/events" || is_page || path.starts_with("/ui/api/") && path != LOGOUT_PATH
     }
 
     /// Whether this path belongs to the dashboard.
@@ -106,20 +106,20 @@ impl Dashboard {
             || path == "/events"
             || path == "/metrics"
             || path.starts_with("/ui/")
-            || assets::moved(path).is_some()
+            || assets::legacy_redirect(path).is_some()
     }
 
     /// The error response for a path for which [`Dashboard::serves`] holds.
-    pub(crate) fn refusal(path: &str, report: &Report) -> Response<Body> {
+    pub(crate) fn error_response(path: &str, report: &Diagnostic) -> Response<Body> {
         if path.starts_with("/ui/api/") {
-            let (code, json) = keys::report_json(report);
+            let (code, json) = keys::error_json(report);
             return respond(code, "application/json", json.to_string());
         }
         respond(report.code.http, "text/plain; charset=utf-8", format!("{report}\n"))
     }
 
     /// Handles a request for a path for which [`Dashboard::serves`] holds.
-    pub async fn answer<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
+    pub async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes> + Send,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -128,39 +128,39 @@ impl Dashboard {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if let Some(verb @ ("login" | "logout")) = path.strip_prefix("/ui/api/") {
             return if is_read {
-                Dashboard::refusal(&path, &wrong_method(request.method(), &path))
+                Dashboard::error_response(&path, &wrong_method(request.method(), &path))
             } else {
                 self.log_in(verb, &request)
             };
         }
         if let Some(verb) = path.strip_prefix("/ui/api/") {
             let (code, json) = if is_read {
-                self.read(verb, request.uri().query()).await
+                self.handle_get(verb, request.uri().query()).await
             } else {
-                self.act(verb, request).await
+                self.handle_post(verb, request).await
             };
             return respond(code, "application/json", json.to_string());
         }
-        if request.method() == Method::POST && path == FORMS {
+        if request.method() == Method::POST && path == FORMS_PATH {
             return self.form(request).await;
         }
         if !is_read {
             let report = wrong_method(request.method(), &path);
             return respond(405, "text/plain; charset=utf-8", format!("{report}\n"));
         }
-        if let Some(to) = assets::moved(&path) {
+        if let Some(to) = assets::legacy_redirect(&path) {
             let mut response = respond(308, "text/plain; charset=utf-8", format!("moved to {to}\n"));
             response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(to));
             return response;
         }
         match path.as_str() {
-            "/events" => match self.api.handle().caller().may(Right::Watch) {
+            "/events" => match self.api.handle().caller().authorize(Permission::Watch) {
                 Ok(()) => self.events(),
-                Err(report) => Dashboard::refusal("/events", &report),
+                Err(report) => Dashboard::error_response("/events", &report),
             },
             "/metrics" => respond(200, "text/plain; version=0.0.4; charset=utf-8", self.metrics().await),
             path => match assets::find(path) {
-                Some(a) => respond(200, a.kind, a.text),
+                Some(a) => respond(200, a.content_type, a.text),
                 None => respond(404, "text/plain; charset=utf-8", "no such dashboard file\n"),
             },
         }
@@ -181,19 +181,19 @@ impl Dashboard {
     }
 
     fn events(self: Arc<Self>) -> Response<Body> {
-        let Ok(place) = Arc::clone(&self.viewers).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.viewers).try_acquire_owned() else {
             return respond(503, "text/plain; charset=utf-8", "too many dashboards are open on this node\n");
         };
-        let mut response = Response::new(Body::new(live::begin(self, place)));
-        dress(&mut response, "text/event-stream");
+        let mut response = Response::new(Body::new(live::start_stream(self, permit)));
+        set_headers(&mut response, "text/event-stream");
         // Otherwise nginx buffers events until it has several kilobytes.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         response
     }
 
-    async fn insight(&self) -> Option<Insight> {
-        match self.api.handle().request(Ask::Insight).await {
-            Ok(Reply::Insight(i)) => Some(*i),
+    async fn stats(&self) -> Option<NodeStats> {
+        match self.api.handle().request(Ask::Stats).await {
+            Ok(Reply::Stats(i)) => Some(*i),
             _ => None,
         }
     }
@@ -201,18 +201,18 @@ impl Dashboard {
     async fn metrics(&self) -> String {
         let info = self.api.info();
         let is_ready = self.readiness.checks().await.iter().all(|c| c.is_ok);
-        let said = async {
+        let core_state = async {
             let status = self.readiness.status().await?;
-            let insight = self.insight().await?;
+            let stats = self.stats().await?;
             let Ok(Reply::Members(members)) = self.api.handle().request(Ask::Members).await else {
                 return None;
             };
-            Some(Said { status, insight, members })
+            Some(CoreState { status, stats, members })
         };
-        let said = said.await;
-        let waiting = info.messages_waiting();
+        let core_state = core_state.await;
+        let waiting = info.queued_messages();
         let uptime = info.started.elapsed();
-        metrics::scrape(info.version, uptime, is_ready, waiting, said.as_ref(), &info.traffic).render()
+        metrics::scrape(info.version, uptime, is_ready, waiting, core_state.as_ref(), &info.traffic).render()
     }
 
     /// The frequently changing state: status, members, internals, readiness and rates.
@@ -220,7 +220,7 @@ impl Dashboard {
         let status =
             Cluster::status(&self.api, tonic::Request::new(StatusRequest {})).await.ok()?.into_inner();
         let members = members(&self.api).await?;
-        let insight = self.insight().await?;
+        let stats = self.stats().await?;
         let checks = self.readiness.checks().await;
         let checks: Vec<Json> =
             checks.iter().map(|c| json!({ "name": c.name, "ok": c.is_ok, "reason": c.reason })).collect();
@@ -228,7 +228,7 @@ impl Dashboard {
         Some(json!({
             "status": status::status(&status),
             "members": status::members(&members)["members"],
-            "inside": inside(&insight, info.messages_waiting()),
+            "inside": internals_json(&stats, info.queued_messages()),
             "ready": checks,
             "rates": info.history.rates().json(),
         }))
@@ -239,9 +239,9 @@ impl Dashboard {
         Some(status::ring(&answer.into_inner()))
     }
 
-    async fn read(&self, verb: &str, query: Option<&str>) -> keys::Answer {
-        if let Err(report) = self.api.handle().caller().may(Right::Watch) {
-            return keys::report_json(&report);
+    async fn handle_get(&self, verb: &str, query: Option<&str>) -> keys::JsonResponse {
+        if let Err(report) = self.api.handle().caller().authorize(Permission::Watch) {
+            return keys::error_json(&report);
         }
         match verb {
             "user" => (
@@ -264,7 +264,7 @@ impl Dashboard {
             }
             "transactions" => {
                 let Ok(Reply::Status(s)) = self.api.handle().request(Ask::Status).await else {
-                    return keys::report_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
+                    return keys::error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
                 };
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
                 (200, self.api.info().traffic.recent.json(&me))
@@ -281,11 +281,11 @@ impl Dashboard {
                     .collect();
                 (200, json!({ "settings": all }))
             }
-            other => keys::report_json(&wrong_method(&Method::GET, &format!("/ui/api/{other}"))),
+            other => keys::error_json(&wrong_method(&Method::GET, &format!("/ui/api/{other}"))),
         }
     }
 
-    async fn act<B>(&self, verb: &str, request: Request<B>) -> keys::Answer
+    async fn handle_post<B>(&self, verb: &str, request: Request<B>) -> keys::JsonResponse
     where
         B: hyper::body::Body<Data = Bytes> + Send,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -294,33 +294,36 @@ impl Dashboard {
         let kind = kind.and_then(|t| t.split(';').next()).unwrap_or_default().trim();
         if !kind.eq_ignore_ascii_case("application/json") {
             let cause = format!("its content type is {kind:?}");
-            return keys::report_json(&no_request(cause, "send JSON, as application/json; or use gRPC"));
+            return keys::error_json(&malformed_request(
+                cause,
+                "send JSON, as application/json; or use gRPC",
+            ));
         }
         let limit = 2 * self.api.info().message_bytes_max();
-        let body = match collected(request.into_body(), limit).await {
+        let body = match read_body(request.into_body(), limit).await {
             Ok(body) => body,
-            Err(report) => return keys::report_json(&report),
+            Err(report) => return keys::error_json(&report),
         };
-        offload::convert(body.len()).await;
+        offload::charge(body.len()).await;
         if let Err(refusal) = keys::admit(verb, &body) {
             return refusal;
         }
         let body: Json = match serde_json::from_slice(&body) {
             Ok(json) => json,
-            Err(e) => return keys::report_json(&no_request(e.to_string(), "send a JSON object")),
+            Err(e) => return keys::error_json(&malformed_request(e.to_string(), "send a JSON object")),
         };
-        let may_bench = || self.api.handle().caller().may(Right::Administer("benchmark"));
+        let may_bench = || self.api.handle().caller().authorize(Permission::Administer("benchmark"));
         match verb {
-            "bench/start" | "bench/stop" if let Err(report) = may_bench() => keys::report_json(&report),
+            "bench/start" | "bench/stop" if let Err(report) = may_bench() => keys::error_json(&report),
             "locate" => self.locate(&body).await,
             "leave" => self.leave().await,
-            "transact" => transact::answer(&self.api, &body).await,
-            "browse" => browse::answer(&self.api, &body).await,
+            "transact" => transact::handle(&self.api, &body).await,
+            "browse" => browse::handle(&self.api, &body).await,
             "bench/start" => self.bench.start(&self.api, &self.shutdown, &body),
             "bench/stop" => self.bench.stop(),
-            verb => match collections::answer(&self.api, verb, &body).await {
+            verb => match collections::handle(&self.api, verb, &body).await {
                 Some(answer) => answer,
-                None => keys::answer(&self.api, verb, &body).await,
+                None => keys::handle(&self.api, verb, &body).await,
             },
         }
     }
@@ -332,17 +335,17 @@ impl Dashboard {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let began = Instant::now();
-        let refused = |r: &Report| respond(r.code.http, "text/plain; charset=utf-8", format!("{r}\n"));
+        let refused = |r: &Diagnostic| respond(r.code.http, "text/plain; charset=utf-8", format!("{r}\n"));
         if let Err(report) = forms::check_sender(request.headers()) {
             return refused(&report);
         }
         // Percent-encoding can triple the size.
         let limit = 3 * self.api.info().message_bytes_max();
-        let body = match collected(request.into_body(), limit).await {
+        let body = match read_body(request.into_body(), limit).await {
             Ok(body) => body,
             Err(report) => return refused(&report),
         };
-        offload::convert(body.len()).await;
+        offload::charge(body.len()).await;
         let form = match core::str::from_utf8(&body)
             .map_err(|e| forms::malformed(e.to_string()))
             .and_then(forms::parse)
@@ -350,12 +353,12 @@ impl Dashboard {
             Ok(form) => form,
             Err(report) => return refused(&report),
         };
-        let answer = forms::answer(&self.api, &form).await;
+        let answer = forms::execute(&self.api, &form).await;
         let replicas = self.readiness.status().await.map_or(0, |s| u64::from(s.replication_factor));
-        respond(200, HTML, forms::page(began.elapsed(), &forms::term(&form, &answer, replicas)))
+        respond(200, HTML, forms::page(began.elapsed(), &forms::erlang_term(&form, &answer, replicas)))
     }
 
-    async fn locate(&self, body: &Json) -> keys::Answer {
+    async fn locate(&self, body: &Json) -> keys::JsonResponse {
         let key = body.get("key").and_then(Json::as_str).unwrap_or_default().to_owned();
         let request = LocateRequest { key: key.clone() };
         match Cluster::locate(&self.api, tonic::Request::new(request)).await {
@@ -364,45 +367,47 @@ impl Dashboard {
         }
     }
 
-    async fn leave(&self) -> keys::Answer {
+    async fn leave(&self) -> keys::JsonResponse {
         match self.api.leave_ring().await {
             Ok(is_clean) => (200, json!({ "left": true, "clean": is_clean })),
-            Err(p) => keys::problem(&p),
+            Err(p) => keys::api_error_json(&p),
         }
     }
 }
 
 /// Reads a request body within the size and time limits.
-async fn collected<B>(body: B, limit: usize) -> Result<Bytes, Report>
+async fn read_body<B>(body: B, limit: usize) -> Result<Bytes, Diagnostic>
 where
     B: hyper::body::Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     match tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, limit).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Report::new(
+        Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Diagnostic::new(
             error::VALUE_TOO_LONG,
             "the request is too large; it was not applied",
             format!("the limit on this path is {limit} bytes"),
             "raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
         )),
-        Ok(Err(e)) => Err(no_request(e.to_string(), "retry the request")),
-        Err(_) => Err(no_request(format!("the body did not arrive within {BODY_TIME_MAX:?}"), "retry the request")),
+        Ok(Err(e)) => Err(malformed_request(e.to_string(), "retry the request")),
+        Err(_) => Err(malformed_request(
+            format!("the body did not arrive within {BODY_TIME_MAX:?}"),
+            "retry the request",
+        )),
     }
 }
 
-fn no_request(cause: String, fix: &str) -> Report {
-    Report::new(error::VALUE_MALFORMED, "malformed request", cause, fix)
+fn malformed_request(cause: String, fix: &str) -> Diagnostic {
+    Diagnostic::new(error::VALUE_MALFORMED, "malformed request", cause, fix)
 }
 
-fn status_json(s: &tonic::Status) -> keys::Answer {
-    let report =
-        Report::new(error::INTERNAL, "the request failed", s.message(), "check the node's log");
-    keys::report_json(&report)
+fn status_json(s: &tonic::Status) -> keys::JsonResponse {
+    let report = Diagnostic::new(error::INTERNAL, "the request failed", s.message(), "check the node's log");
+    keys::error_json(&report)
 }
 
-fn wrong_method(method: &Method, path: &str) -> Report {
-    Report::new(
+fn wrong_method(method: &Method, path: &str) -> Diagnostic {
+    Diagnostic::new(
         error::PATH_UNKNOWN,
         format!("{path} does not support {method}"),
         "the dashboard has no such route",
@@ -410,17 +415,17 @@ fn wrong_method(method: &Method, path: &str) -> Report {
     )
 }
 
-fn inside(i: &Insight, messages_waiting: usize) -> Json {
-    let ReplicaCounts { members, filling, former } = i.replicas;
+fn internals_json(i: &NodeStats, messages_waiting: usize) -> Json {
+    let ReplicaCounts { members, receiving_snapshot: filling, former } = i.replicas;
     let rounds: serde_json::Map<String, Json> =
         i.rounds.iter().map(|(kind, n)| (kind.name().to_owned(), json!(n))).collect();
     json!({
         "pieces": { "active": members, "incomplete": filling, "frozen": 0, "stopped": former },
         "intervals": i.partitions, "intervals_under_replicated": i.partitions_under_replicated,
-        "reigns": i.led, "rounds": rounds, "operations_open": i.operations_open,
-        "operations_waiting": i.operations_waiting, "records_in_flight": i.entries,
-        "messages_waiting": messages_waiting, "handovers_running": i.fillings_given,
-        "replacements_running": i.fillings_received, "view_disagreements": i.partitions_misplaced,
+        "reigns": i.partitions_led, "rounds": rounds, "operations_open": i.operations_open,
+        "operations_waiting": i.operations_waiting, "records_in_flight": i.log_entries,
+        "messages_waiting": messages_waiting, "handovers_running": i.snapshots_outgoing,
+        "replacements_running": i.snapshots_incoming, "view_disagreements": i.partitions_misplaced,
         "resident_bytes": metrics::resident_bytes(),
     })
 }
@@ -428,17 +433,17 @@ fn inside(i: &Insight, messages_waiting: usize) -> Json {
 fn respond(code: u16, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(text.into())));
     *response.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    dress(&mut response, kind);
+    set_headers(&mut response, kind);
     response
 }
 
-fn dress(response: &mut Response<Body>, kind: &'static str) {
+fn set_headers(response: &mut Response<Body>, kind: &'static str) {
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_TYPE, kind),
         (header::CACHE_CONTROL, "no-store"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CSP),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_FRAME_OPTIONS, "DENY"),
     ] {

@@ -18,21 +18,21 @@ use store::Key;
 /// Limit on retained local transactions, and separately on those of all other nodes together.
 const TRANSACTIONS_MAX: usize = 200;
 /// Limit on the transactions sent to another node in one response.
-const TOLD_MAX: usize = 50;
+const SHARED_TRANSACTIONS_MAX: usize = 50;
 /// Limit on other nodes whose hot keys are kept.
 const NODES_MAX: usize = 200;
 /// Longer keys are truncated for display.
 const KEY_SHOWN_BYTES_MAX: usize = 96;
 /// How long another node's hot keys stay valid.
-const HOT_MILLISECONDS: u64 = 60_000;
+const HOT_KEYS_TTL_MS: u64 = 60_000;
 /// The length of a sample interval, to convert counts to rates.
-const SPAN_SECONDS: f64 = 5.0;
+const SAMPLE_INTERVAL_SECONDS: f64 = 5.0;
 
 /// The hot keys that another node reported.
 #[derive(Debug)]
-struct OfOther {
+struct RemoteHotKeys {
     address: String,
-    heard: Moment,
+    received_at: Moment,
     keys: Vec<HotKey>,
 }
 
@@ -42,17 +42,17 @@ struct Inner {
     last: u64,
     /// Remote transactions by node id and number, each with its end time and the node's address.
     others: BTreeMap<(String, u64), (Moment, String, RecentTransaction)>,
-    hot: BTreeMap<String, OfOther>,
+    hot: BTreeMap<String, RemoteHotKeys>,
 }
 
 /// Recent transactions and hot keys. The event loop records them, and the dashboard and the API read them.
 #[derive(Debug, Default)]
-pub struct Recent {
+pub struct RecentActivity {
     inner: Mutex<Inner>,
     pub(crate) hot: HotKeys,
 }
 
-fn shown(key: &Key) -> String {
+fn display_key(key: &Key) -> String {
     let text = String::from_utf8_lossy(key.as_bytes());
     if text.len() <= KEY_SHOWN_BYTES_MAX {
         return text.into_owned();
@@ -64,7 +64,7 @@ fn shown(key: &Key) -> String {
     format!("{}…", text.get(..end).unwrap_or_default())
 }
 
-fn small(n: usize) -> u32 {
+fn saturating_u32(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
@@ -72,16 +72,18 @@ fn microseconds(d: Duration) -> u64 {
     u64::try_from(d.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn end_of(r: &TxReport) -> (TransactionEnd, String) {
+fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
     let not_done = |reason: &str| (TransactionEnd::NotDone, reason.to_owned());
     match &r.end {
         TxEnd::Committed => (TransactionEnd::Committed, String::new()),
-        TxEnd::Failed(key) => (TransactionEnd::Failed, format!("the operation on {} failed", shown(key))),
-        TxEnd::Conflict if r.met.is_empty() => {
+        TxEnd::Failed(key) => {
+            (TransactionEnd::Failed, format!("the operation on {} failed", display_key(key)))
+        }
+        TxEnd::Conflict if r.conflict_keys.is_empty() => {
             (TransactionEnd::Conflict, "other nodes considered this node dead and aborted it".to_owned())
         }
         TxEnd::Conflict => (TransactionEnd::Conflict, "its keys were changed or locked by others".to_owned()),
-        TxEnd::Unanswered(f) => match f {
+        TxEnd::Error(f) => match f {
             Failure::NotReady { .. } => not_done("the node is not ready"),
             Failure::Unavailable { .. } => not_done("no quorum responded"),
             Failure::Busy => not_done("a queue is full"),
@@ -93,18 +95,20 @@ fn end_of(r: &TxReport) -> (TransactionEnd, String) {
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }
             | Failure::TooManyRemoved { .. } => not_done("too large"),
-            Failure::Unknown { .. } => (TransactionEnd::Unknown, "no node could confirm the outcome".to_owned()),
+            Failure::Unknown { .. } => {
+                (TransactionEnd::Unknown, "no node could confirm the outcome".to_owned())
+            }
         },
     }
 }
 
-fn of_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransaction {
-    let (end, reason) = end_of(r);
+fn from_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransaction {
+    let (end, reason) = outcome_of(r);
     let phase = |(phase, at): &(dht::tx::report::TxPhase, Time)| TransactionPhase {
         name: phase.name().to_owned(),
         after_microseconds: microseconds(at.since(r.began)),
     };
-    let key = |(key, written): &(Key, bool)| TransactionKey { key: shown(key), written: *written };
+    let key = |(key, written): &(Key, bool)| TransactionKey { key: display_key(key), written: *written };
     RecentTransaction {
         number,
         at_milliseconds,
@@ -113,32 +117,32 @@ fn of_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransacti
         reason,
         phases: r.phases.iter().map(phase).collect(),
         conflicts: r.conflicts,
-        conflict_keys: r.met.iter().map(shown).collect(),
+        conflict_keys: r.conflict_keys.iter().map(display_key).collect(),
         keys: r.keys.iter().map(key).collect(),
-        keys_count: small(r.keys_count),
-        writes_count: small(r.writes_count),
+        keys_count: saturating_u32(r.keys_count),
+        writes_count: saturating_u32(r.writes_count),
         age_milliseconds: None,
     }
 }
 
-impl Recent {
+impl RecentActivity {
     /// Records a client's finished transaction.
-    pub fn note(&self, report: &TxReport) {
-        report.met.iter().for_each(|k| self.hot.met(k));
+    pub fn record(&self, report: &TxReport) {
+        report.conflict_keys.iter().for_each(|k| self.hot.record_conflict(k));
         let mut inner = self.inner.lock();
         inner.last += 1;
         if inner.own.len() >= TRANSACTIONS_MAX {
             inner.own.pop_front();
         }
         let now = Moment::now();
-        let transaction = of_report(inner.last, now.stamp(), report);
+        let transaction = from_report(inner.last, now.stable_unix_ms(), report);
         inner.own.push_back((now, transaction));
     }
 
     /// This node's latest transactions after a timestamp of its clock, with their ages filled in.
     pub fn after(&self, milliseconds: u64) -> Vec<RecentTransaction> {
         let inner = self.inner.lock();
-        let skipped = inner.own.len().saturating_sub(TOLD_MAX);
+        let skipped = inner.own.len().saturating_sub(SHARED_TRANSACTIONS_MAX);
         let latest = inner.own.iter().skip(skipped).filter(|(_, t)| t.at_milliseconds > milliseconds);
         latest
             .map(|(ended, t)| RecentTransaction { age_milliseconds: Some(ended.age()), ..t.clone() })
@@ -147,9 +151,9 @@ impl Recent {
 
     /// The hot keys of this node.
     pub fn hot_keys(&self) -> Vec<HotKey> {
-        let told = |h: super::hot_keys::Hot| HotKey {
-            key: shown(&h.key),
-            operations_per_second: h.operations / SPAN_SECONDS,
+        let told = |h: super::hot_keys::KeyActivity| HotKey {
+            key: display_key(&h.key),
+            operations_per_second: h.operations / SAMPLE_INTERVAL_SECONDS,
             conflicts: h.conflicts,
         };
         self.hot.top().into_iter().map(told).collect()
@@ -160,7 +164,7 @@ impl Recent {
         let mut inner = self.inner.lock();
         let now = Moment::now();
         let latest = transactions.iter().map(|t| t.at_milliseconds).max().unwrap_or(0);
-        for t in transactions.into_iter().take(TOLD_MAX) {
+        for t in transactions.into_iter().take(SHARED_TRANSACTIONS_MAX) {
             // If the node reports no ages, its latest transaction counts as just finished.
             let ended = now.before(t.age_milliseconds.unwrap_or(latest - t.at_milliseconds));
             let one = (ended, node.overlay_address.clone(), t);
@@ -171,10 +175,10 @@ impl Recent {
                 inner.others.iter().min_by_key(|(_, (ended, _, _))| *ended).map(|(at, _)| at.clone());
             oldest.and_then(|at| inner.others.remove(&at));
         }
-        inner.hot.retain(|_, o| o.heard.until(now) < HOT_MILLISECONDS);
+        inner.hot.retain(|_, o| o.received_at.until(now) < HOT_KEYS_TTL_MS);
         if inner.hot.len() < NODES_MAX || inner.hot.contains_key(&node.id) {
             let address = node.overlay_address.clone();
-            inner.hot.insert(node.id.clone(), OfOther { address, heard: now, keys });
+            inner.hot.insert(node.id.clone(), RemoteHotKeys { address, received_at: now, keys });
         }
     }
 
@@ -201,7 +205,7 @@ fn transaction((ended, id, address, t): (Moment, &str, &str, &RecentTransaction)
     let keys: Vec<Json> = t.keys.iter().map(|k| json!({ "key": k.key, "written": k.written })).collect();
     let end = t.end().as_str_name().trim_start_matches("TRANSACTION_END_").to_ascii_lowercase();
     json!({
-        "node": id, "overlay_address": address, "number": t.number, "at": ended.time(),
+        "node": id, "overlay_address": address, "number": t.number, "at": ended.unix_ms(),
         "took": t.took_microseconds, "end": end, "reason": t.reason, "phases": phases,
         "conflicts": t.conflicts, "conflict_keys": t.conflict_keys, "keys": keys,
         "keys_count": t.keys_count, "writes_count": t.writes_count,
@@ -209,9 +213,9 @@ fn transaction((ended, id, address, t): (Moment, &str, &str, &RecentTransaction)
 }
 
 /// Sums the nodes' reports per key, and returns the hottest keys.
-fn hottest<'a>(told: impl Iterator<Item = (&'a str, &'a HotKey)>) -> Vec<Json> {
+fn hottest<'a>(reports: impl Iterator<Item = (&'a str, &'a HotKey)>) -> Vec<Json> {
     let mut by_key: BTreeMap<&str, (f64, f64, Vec<&str>)> = BTreeMap::new();
-    for (address, k) in told {
+    for (address, k) in reports {
         let all = by_key.entry(k.key.as_str()).or_default();
         all.0 += k.operations_per_second;
         all.1 += k.conflicts;
@@ -235,7 +239,7 @@ mod tests {
             ended: Time(4000),
             phases: vec![(TxPhase::Read, Time(1000)), (TxPhase::Lock, Time(2500))],
             conflicts: 1,
-            met: vec![Key::new(b"k")],
+            conflict_keys: vec![Key::new(b"k")],
             keys: vec![(Key::new("ü".repeat(100).as_bytes()), true)],
             keys_count: 3,
             writes_count: 1,
@@ -248,11 +252,11 @@ mod tests {
     }
 
     #[test]
-    fn own_transactions_and_those_of_others_are_shown_together_and_once() {
-        let recent = Recent::default();
-        recent.note(&report(TxEnd::Conflict));
-        let other = Recent::default();
-        other.note(&report(TxEnd::Committed));
+    fn local_and_remote_transactions_are_merged_without_duplicates() {
+        let recent = RecentActivity::default();
+        recent.record(&report(TxEnd::Conflict));
+        let other = RecentActivity::default();
+        other.record(&report(TxEnd::Committed));
         for _ in 0..2 {
             recent.add(&node("b"), other.after(0), other.hot_keys());
         }
@@ -274,10 +278,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
-        let recent = Recent::default();
+    fn retention_is_bounded() {
+        let recent = RecentActivity::default();
         for i in 0..1000 {
-            recent.note(&report(TxEnd::Committed));
+            recent.record(&report(TxEnd::Committed));
             let one = RecentTransaction { number: i, at_milliseconds: i, ..RecentTransaction::default() };
             recent.add(&node(&format!("n{i}")), vec![one], Vec::new());
         }

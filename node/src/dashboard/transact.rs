@@ -3,27 +3,27 @@
 //! The page first reads and receives the transaction log, then commits with that log. The commit succeeds only
 //! if nothing that it read has changed. The log is opaque to the page, as to every client.
 
-use super::keys::{Answer, problem, reply_json, value_of, wrong};
+use super::keys::{JsonResponse, api_error_json, bad_request, reply_json, value_of};
 use crate::grpc::{Api, check_log_keys, closed, failure, unexpected};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dht::api::{Transact, Transacted, TxOutcome};
+use dht::api::{TxOutcome, TxRequest, TxResponse};
 use dht::tx::{Step, TxLog};
 use dht::{Failure, Reply, Request};
 use proto::transaction_log;
 use serde_json::{Value as Json, json};
-use store::{Change, Condition, Key, OpId, SessionId};
+use store::{Change, CommitId, CommitSessionId, Condition, Key};
 use tokio::time::Instant;
 
 /// Limit on operations per call.
 const OPERATIONS_MAX: usize = 100;
 /// Limit on attempts of a commit whose outcome is unknown.
-const TRIES_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// Refuses a call with too many operations.
-pub(super) fn check_operations(operations: usize) -> Result<(), Answer> {
+pub(super) fn check_operations(operations: usize) -> Result<(), JsonResponse> {
     if operations > OPERATIONS_MAX {
-        return Err(wrong(format!("it has {operations} operations, the limit is {OPERATIONS_MAX}")));
+        return Err(bad_request(format!("it has {operations} operations, the limit is {OPERATIONS_MAX}")));
     }
     Ok(())
 }
@@ -32,9 +32,9 @@ fn text<'a>(json: &'a Json, name: &str) -> Option<&'a str> {
     json.get(name).and_then(Json::as_str)
 }
 
-fn step(json: &Json) -> Result<(String, Step), Answer> {
+fn step(json: &Json) -> Result<(String, Step), JsonResponse> {
     let (Some(verb), Some(name)) = (text(json, "do"), text(json, "key")) else {
-        return Err(wrong("an operation needs a \"do\" and a \"key\""));
+        return Err(bad_request("an operation needs a \"do\" and a \"key\""));
     };
     let value = || value_of(json.get("value").unwrap_or(&Json::Null));
     let change = match verb {
@@ -42,83 +42,84 @@ fn step(json: &Json) -> Result<(String, Step), Answer> {
         "put" => Some(Change::Put { value: value()?, condition: Condition::Always }),
         "add" => Some(Change::AddOnNumber { by: value()? }),
         "delete" => Some(Change::Delete { condition: Condition::Always }),
-        other => return Err(wrong(format!("unknown operation \"{other}\""))),
+        other => return Err(bad_request(format!("unknown operation \"{other}\""))),
     };
     Ok((name.to_owned(), Step { key: Key::new(name.as_bytes()), change }))
 }
 
-fn log_of(body: &Json) -> Result<TxLog, Answer> {
-    let bytes =
-        STANDARD.decode(text(body, "log").unwrap_or_default()).map_err(|e| wrong(format!("log: {e}")))?;
-    check_log_keys(&bytes).map_err(|f| problem(&failure(&f, "")))?;
-    transaction_log::decode(&bytes).map_err(|e| wrong(format!("log: {e}")))
+fn log_of(body: &Json) -> Result<TxLog, JsonResponse> {
+    let bytes = STANDARD
+        .decode(text(body, "log").unwrap_or_default())
+        .map_err(|e| bad_request(format!("log: {e}")))?;
+    check_log_keys(&bytes).map_err(|f| api_error_json(&failure(&f, "")))?;
+    transaction_log::decode(&bytes).map_err(|e| bad_request(format!("log: {e}")))
 }
 
 /// A random operation id, which makes retries of a commit idempotent.
-fn draw_op() -> Result<OpId, Answer> {
+fn random_op_id() -> Result<CommitId, JsonResponse> {
     let mut bytes = [0u8; 8];
-    getrandom::fill(&mut bytes).map_err(|e| wrong(format!("cannot get random bytes: {e}")))?;
-    Ok(OpId { session: SessionId(u64::from_be_bytes(bytes)), seq: 1 })
+    getrandom::fill(&mut bytes).map_err(|e| bad_request(format!("cannot get random bytes: {e}")))?;
+    Ok(CommitId { session: CommitSessionId(u64::from_be_bytes(bytes)), seq: 1 })
 }
 
 /// Executes the operations in `body`, and commits if it says so.
-pub(super) async fn answer(api: &Api, body: &Json) -> Answer {
-    match go(api, body).await {
+pub(super) async fn handle(api: &Api, body: &Json) -> JsonResponse {
+    match try_handle(api, body).await {
         Ok(answer) | Err(answer) => answer,
     }
 }
 
-async fn go(api: &Api, body: &Json) -> Result<Answer, Answer> {
+async fn try_handle(api: &Api, body: &Json) -> Result<JsonResponse, JsonResponse> {
     let log = log_of(body)?;
     let Some(operations) = body.get("operations").and_then(Json::as_array) else {
-        return Err(wrong("\"operations\" is missing"));
+        return Err(bad_request("\"operations\" is missing"));
     };
     check_operations(operations.len())?;
     let (names, steps): (Vec<String>, Vec<Step>) =
         operations.iter().map(step).collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
     let commit = body.get("commit").and_then(Json::as_bool).unwrap_or(false);
     let conflicts = body.get("conflicts").and_then(Json::as_u64).unwrap_or(0);
-    let is_named =
+    let is_idempotent =
         commit && !log.entries.is_empty() && steps.iter().all(|s| log.entries.contains_key(&s.key));
-    let mut asked = Transact {
+    let mut txn = TxRequest {
         log,
         steps,
         commit,
-        op: if is_named { Some(draw_op()?) } else { None },
-        is_repeated: false,
+        op: if is_idempotent { Some(random_op_id()?) } else { None },
+        is_retry: false,
         conflicts: u32::try_from(conflicts).unwrap_or(u32::MAX),
-        only_reads: false,
+        is_read_only: false,
     };
     let (mut tries, began) = (0, Instant::now());
     loop {
         tries += 1;
-        let request = Request::Transact(Box::new(asked.clone()));
+        let request = Request::Transact(Box::new(txn.clone()));
         let reply = match api.handle().request(request).await {
             Ok(reply) => reply,
             // The node has stopped, but the first attempt may still have been applied.
-            Err(_) if asked.is_repeated => Reply::Failed(Failure::Unknown { waited: began.elapsed() }),
-            Err(e) => return Err(problem(&closed(e))),
+            Err(_) if txn.is_retry => Reply::Failed(Failure::Unknown { waited: began.elapsed() }),
+            Err(e) => return Err(api_error_json(&closed(e))),
         };
         let is_unknown = matches!(reply, Reply::Failed(Failure::Unknown { .. }));
-        if is_unknown && asked.op.is_some() && tries < TRIES_MAX {
-            asked.is_repeated = true;
+        if is_unknown && txn.op.is_some() && tries < ATTEMPTS_MAX {
+            txn.is_retry = true;
             continue;
         }
         // A failed retry does not prove that the first attempt was not applied.
-        let is_in_doubt = asked.is_repeated && matches!(reply, Reply::Failed(_));
+        let is_in_doubt = txn.is_retry && matches!(reply, Reply::Failed(_));
         let reply =
             if is_in_doubt { Reply::Failed(Failure::Unknown { waited: began.elapsed() }) } else { reply };
         return if let Reply::Transacted(done) = reply {
-            Ok(done_json(&names, *done))
+            Ok(result_json(&names, *done))
         } else if let Reply::Failed(f) = &reply {
-            Err(problem(&failure(f, names.first().map_or("", String::as_str))))
+            Err(api_error_json(&failure(f, names.first().map_or("", String::as_str))))
         } else {
-            Err(problem(&unexpected(&reply)))
+            Err(api_error_json(&unexpected(&reply)))
         };
     }
 }
 
-fn done_json(names: &[String], done: Transacted) -> Answer {
+fn result_json(names: &[String], done: TxResponse) -> JsonResponse {
     let name = |k: &Key| String::from_utf8_lossy(k.as_bytes()).into_owned();
     let results: Vec<Json> = names.iter().zip(done.results).map(|(n, r)| reply_json(n, r).1).collect();
     let log = STANDARD.encode(transaction_log::encode(&done.log));

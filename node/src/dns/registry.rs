@@ -3,12 +3,12 @@
 use super::query::Query;
 use super::response::{self, Transport};
 use super::zone::{self, RECORDS_MAX};
-use crate::collections::{Collections, Listed, Trouble};
+use crate::collections::{CollectionError, Collections, KeyListing};
 use crate::services::{COLLECTION, instance_of};
 use core::time::Duration;
 use std::net::{IpAddr, SocketAddr};
 use store::Key;
-use store::collection::{Range, Shows, Span};
+use store::collection::{KeyRange, Projection, RangeQuery};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -38,8 +38,9 @@ pub(super) async fn respond(
 }
 
 /// The healthy instances of a service: up to [`RECORDS_MAX`] of each address family. They may repeat.
-async fn instances(collections: &Collections, service: &[u8]) -> Result<Vec<SocketAddr>, Trouble> {
-    let Listed { mut items, is_more, .. } = list(collections, &[service, b"/"].concat()).await?;
+async fn instances(collections: &Collections, service: &[u8]) -> Result<Vec<SocketAddr>, CollectionError> {
+    let KeyListing { mut items, has_more: is_more, .. } =
+        list(collections, &[service, b"/"].concat()).await?;
     if is_more {
         // IPv6 addresses sort last. Without this read, a large service would seem to have none.
         items.extend(list(collections, &[service, b"/["].concat()).await?.items);
@@ -48,8 +49,9 @@ async fn instances(collections: &Collections, service: &[u8]) -> Result<Vec<Sock
     Ok(items.iter().filter_map(|item| address(&item.key)).collect())
 }
 
-async fn list(collections: &Collections, prefix: &[u8]) -> Result<Listed, Trouble> {
+async fn list(collections: &Collections, prefix: &[u8]) -> Result<KeyListing, CollectionError> {
     let limit = u64::try_from(RECORDS_MAX).unwrap_or(u64::MAX);
-    let range = Range { shows: Shows::Keys, limit, ..Range::of(Span::prefix(prefix)) };
+    let range =
+        RangeQuery { projection: Projection::Keys, limit, ..RangeQuery::of(KeyRange::prefix(prefix)) };
     collections.list(&Key::new(COLLECTION.as_bytes()), &range).await
 }

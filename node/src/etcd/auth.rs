@@ -4,7 +4,7 @@
 //! it. Users cannot be managed through this API, and there are no roles.
 
 use super::Etcd;
-use super::errors::missing;
+use super::errors::not_implemented;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
@@ -32,14 +32,14 @@ impl Auth for Etcd {
         &self,
         _: Request<AuthEnableRequest>,
     ) -> Result<Response<AuthEnableResponse>, Status> {
-        missing("AuthEnable")
+        not_implemented("AuthEnable")
     }
 
     async fn auth_disable(
         &self,
         _: Request<AuthDisableRequest>,
     ) -> Result<Response<AuthDisableResponse>, Status> {
-        missing("AuthDisable")
+        not_implemented("AuthDisable")
     }
 
     async fn auth_status(
@@ -65,7 +65,7 @@ impl Auth for Etcd {
         }
         let basic = format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
         let headers = HeaderMap::from_iter(HeaderValue::from_str(&basic).map(|basic| (AUTHORIZATION, basic)));
-        access.caller(&headers, &Extensions::new()).map_err(|_| Status::invalid_argument(FAILED))?;
+        access.authenticate(&headers, &Extensions::new()).map_err(|_| Status::invalid_argument(FAILED))?;
         Ok(Response::new(AuthenticateResponse { header: self.header(0).await?, token: password }))
     }
 
@@ -73,90 +73,90 @@ impl Auth for Etcd {
         &self,
         _: Request<AuthUserAddRequest>,
     ) -> Result<Response<AuthUserAddResponse>, Status> {
-        missing("UserAdd")
+        not_implemented("UserAdd")
     }
 
     async fn user_get(
         &self,
         _: Request<AuthUserGetRequest>,
     ) -> Result<Response<AuthUserGetResponse>, Status> {
-        missing("UserGet")
+        not_implemented("UserGet")
     }
 
     async fn user_list(
         &self,
         _: Request<AuthUserListRequest>,
     ) -> Result<Response<AuthUserListResponse>, Status> {
-        missing("UserList")
+        not_implemented("UserList")
     }
 
     async fn user_delete(
         &self,
         _: Request<AuthUserDeleteRequest>,
     ) -> Result<Response<AuthUserDeleteResponse>, Status> {
-        missing("UserDelete")
+        not_implemented("UserDelete")
     }
 
     async fn user_change_password(
         &self,
         _: Request<AuthUserChangePasswordRequest>,
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
-        missing("UserChangePassword")
+        not_implemented("UserChangePassword")
     }
 
     async fn user_grant_role(
         &self,
         _: Request<AuthUserGrantRoleRequest>,
     ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
-        missing("UserGrantRole")
+        not_implemented("UserGrantRole")
     }
 
     async fn user_revoke_role(
         &self,
         _: Request<AuthUserRevokeRoleRequest>,
     ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
-        missing("UserRevokeRole")
+        not_implemented("UserRevokeRole")
     }
 
     async fn role_add(
         &self,
         _: Request<AuthRoleAddRequest>,
     ) -> Result<Response<AuthRoleAddResponse>, Status> {
-        missing("RoleAdd")
+        not_implemented("RoleAdd")
     }
 
     async fn role_get(
         &self,
         _: Request<AuthRoleGetRequest>,
     ) -> Result<Response<AuthRoleGetResponse>, Status> {
-        missing("RoleGet")
+        not_implemented("RoleGet")
     }
 
     async fn role_list(
         &self,
         _: Request<AuthRoleListRequest>,
     ) -> Result<Response<AuthRoleListResponse>, Status> {
-        missing("RoleList")
+        not_implemented("RoleList")
     }
 
     async fn role_delete(
         &self,
         _: Request<AuthRoleDeleteRequest>,
     ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
-        missing("RoleDelete")
+        not_implemented("RoleDelete")
     }
 
     async fn role_grant_permission(
         &self,
         _: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
-        missing("RoleGrantPermission")
+        not_implemented("RoleGrantPermission")
     }
 
     async fn role_revoke_permission(
         &self,
         _: Request<AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
-        missing("RoleRevokePermission")
+        not_implemented("RoleRevokePermission")
     }
 }

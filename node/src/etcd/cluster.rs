@@ -1,8 +1,8 @@
 //! `etcdserverpb.Cluster`. It is read-only, since nodes join and leave the ring on their own.
 
 use super::Etcd;
-use super::errors::{NOT_SERVING, TIMED_OUT, missing};
-use dht::api::{Location, MemberView};
+use super::errors::{NOT_SERVING, TIMED_OUT, not_implemented};
+use dht::api::{KeyLocation, MemberView};
 use dht::{Reply, Request as Ask};
 use proto::etcd::etcdserverpb::cluster_server::Cluster;
 use proto::etcd::etcdserverpb::{
@@ -39,7 +39,7 @@ impl Etcd {
     }
 
     /// The collection's partition and replicas.
-    pub(super) async fn location(&self) -> Result<Location, Status> {
+    pub(super) async fn location(&self) -> Result<KeyLocation, Status> {
         match self.node.request(Ask::Locate { key: self.collection.clone() }).await {
             Ok(Reply::Located(location)) => Ok(*location),
             _ => Err(Status::unavailable(NOT_SERVING)),
@@ -64,7 +64,7 @@ impl Cluster for Etcd {
         let mut all: Vec<&MemberView> = known.iter().filter(|m| is_listed(m, &known)).collect();
         all.sort_by_key(|m| m.info.node.id);
         // Clients replace their configured endpoints with these URLs.
-        let scheme = if self.api.info().secure().is_some() { "https" } else { "http" };
+        let scheme = if self.api.info().tls().is_some() { "https" } else { "http" };
         let url = |a: std::net::SocketAddr| format!("{scheme}://{a}");
         let member = |m: &MemberView| Member {
             id: m.info.node.id.0,
@@ -78,27 +78,27 @@ impl Cluster for Etcd {
     }
 
     async fn member_add(&self, _: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
-        missing("MemberAdd")
+        not_implemented("MemberAdd")
     }
 
     async fn member_remove(
         &self,
         _: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        missing("MemberRemove")
+        not_implemented("MemberRemove")
     }
 
     async fn member_update(
         &self,
         _: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        missing("MemberUpdate")
+        not_implemented("MemberUpdate")
     }
 
     async fn member_promote(
         &self,
         _: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        missing("MemberPromote")
+        not_implemented("MemberPromote")
     }
 }

@@ -1,34 +1,36 @@
 //! Reads all keys at one revision, page by page, for `Snapshot` and `HashKV`.
 
 use super::Etcd;
-use super::errors::trouble;
-use crate::collections::Trouble;
-use dht::collections::{Looked, Query, View};
+use super::errors::to_status;
+use crate::collections::CollectionError;
+use dht::collections::{Query, QueryData, QueryResult};
 use sha2::{Digest, Sha256};
-use store::Fault;
-use store::collection::{Budget, Item, Range, Shows, Span};
+use store::StoreError;
+use store::collection::{CollectionItem, KeyRange, PageBudget, Projection, RangeQuery};
 use tonic::Status;
 
 /// The most work that one page may cause at the collection's leader.
-const PAGE: Budget = Budget { keys_max: 10_000, bytes_max: 1 << 20 };
+const PAGE_BUDGET: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
 
 /// A cursor over all keys.
 pub(super) struct Dump {
     etcd: Etcd,
-    next: Option<Range>,
+    next: Option<RangeQuery>,
 }
 
 impl Dump {
     /// Dumps a revision. 0 means the current one, which is then fixed for all pages.
     pub(super) fn new(etcd: Etcd, revision: u64) -> Dump {
-        Dump { etcd, next: Some(Range { revision, ..Range::of(Span::all()) }) }
+        Dump { etcd, next: Some(RangeQuery { revision, ..RangeQuery::of(KeyRange::all()) }) }
     }
 
     /// The next page of keys and the collection's revision, or `None` after the last page.
-    pub(super) async fn next(&mut self) -> Result<Option<(Vec<Item>, u64)>, Status> {
+    pub(super) async fn next(&mut self) -> Result<Option<(Vec<CollectionItem>, u64)>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
-        let looked = self.etcd.look_serializable(&Query::Page(range.clone(), PAGE)).await?;
-        let View::Page(page) = looked.view else { return Err(trouble(Trouble::Unexpected)) };
+        let looked = self.etcd.query_serializable(&Query::Page(range.clone(), PAGE_BUDGET)).await?;
+        let QueryData::Page(page) = looked.data else {
+            return Err(to_status(CollectionError::UnexpectedReply));
+        };
         if let Some(from) = page.next {
             range.span.from = from;
             range.revision = if range.revision == 0 { page.revision } else { range.revision };
@@ -39,12 +41,12 @@ impl Dump {
 }
 
 impl Etcd {
-    async fn look_serializable(&self, query: &Query) -> Result<Looked, Status> {
-        self.read_serializable(|c| async move { c.look(&self.collection, query.clone()).await }).await
+    async fn query_serializable(&self, query: &Query) -> Result<QueryResult, Status> {
+        self.read_serializable(|c| async move { c.query(&self.collection, query.clone()).await }).await
     }
 
     /// Returns the current revision, and a hash of all keys at `revision` that is the same on every node.
-    pub(super) async fn sum(&self, revision: u64) -> Result<(u64, u32), Status> {
+    pub(super) async fn hash_keys(&self, revision: u64) -> Result<(u64, u32), Status> {
         let (mut dump, mut sum, mut now) = (Dump::new(self.clone(), revision), Sha256::new(), 0);
         while let Some((items, revision)) = dump.next().await? {
             now = revision.max(now);
@@ -54,7 +56,7 @@ impl Etcd {
                     sum.update(part.len().to_be_bytes());
                     sum.update(part);
                 }
-                sum.update(item.changed.to_be_bytes());
+                sum.update(item.mod_revision.to_be_bytes());
             }
         }
         let [a, b, c, d, ..] = <[u8; 32]>::from(sum.finalize());
@@ -64,13 +66,16 @@ impl Etcd {
 
     /// The oldest readable revision, if the collection has been compacted.
     pub(super) async fn compacted(&self) -> Result<Option<u64>, Status> {
-        let range =
-            Range { revision: 1, shows: Shows::Count, ..Range::of(Span::one(store::Key::new(b"\0"))) };
+        let range = RangeQuery {
+            revision: 1,
+            projection: Projection::Count,
+            ..RangeQuery::of(KeyRange::one(store::Key::new(b"\0")))
+        };
         let range = &range;
         self.read_serializable(|c| async move {
             match c.range(&self.collection, range).await {
                 Ok(_) => Ok(None),
-                Err(Trouble::Fault(Fault::Compacted(first))) => Ok(Some(first)),
+                Err(CollectionError::Store(StoreError::Compacted(first))) => Ok(Some(first)),
                 Err(e) => Err(e),
             }
         })

@@ -1,8 +1,8 @@
 //! Server-side elections: `v3electionpb.Election`.
 
-use super::responses::{key_value, number};
-use super::errors::trouble;
-use super::queue::{Place, bytes, queue, uncoded};
+use super::errors::to_status;
+use super::queue::{WaitQueueEntry, bytes, queue, with_unknown_code};
+use super::responses::{key_value, to_i64};
 use super::{Etcd, request};
 use crate::task;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use proto::etcd::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use store::collection::Item;
+use store::collection::CollectionItem;
 use store::{Key, LeaseId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,37 +21,42 @@ const NO_LEADER: &str = "election: no leader";
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER_KEY: &str = "\"leader\" field must be provided";
 /// Responses buffered for a slow client.
-const ANSWERS_WAITING_MAX: usize = 16;
+const BUFFERED_RESPONSES_MAX: usize = 16;
 
-type Answers = mpsc::Sender<Result<LeaderResponse, Status>>;
+type LeaderSender = mpsc::Sender<Result<LeaderResponse, Status>>;
 
 /// The queue entry that a `LeaderKey` refers to.
-fn place(leader: Option<LeaderKey>) -> Result<Place, Status> {
+fn queue_entry(leader: Option<LeaderKey>) -> Result<WaitQueueEntry, Status> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(|| Status::unknown(NO_LEADER_KEY))?;
     let created = u64::try_from(rev).unwrap_or(0);
-    Ok(Place { key: Key::new(&key), lease: LeaseId(lease), created })
+    Ok(WaitQueueEntry { key: Key::new(&key), lease: LeaseId(lease), create_revision: created })
 }
 
 impl Etcd {
-    async fn tell_leader(&self, item: &Item, revision: u64, answers: &Answers) -> Result<(), Status> {
+    async fn send_leader(
+        &self,
+        item: &CollectionItem,
+        revision: u64,
+        responses: &LeaderSender,
+    ) -> Result<(), Status> {
         let answer = LeaderResponse { header: self.header(revision).await?, kv: Some(key_value(item)) };
-        answers.send(Ok(answer)).await.map_err(|_| Status::cancelled("the client disconnected"))
+        responses.send(Ok(answer)).await.map_err(|_| Status::cancelled("the client disconnected"))
     }
 
     /// Streams each new leader, and each value that a leader proclaims.
-    async fn observe_into(&self, name: &Bytes, answers: &Answers) -> Result<(), Status> {
+    async fn observe_into(&self, name: &Bytes, responses: &LeaderSender) -> Result<(), Status> {
         let (mut owner, began) = self.owner(name, 0).await?;
         if let Some(item) = &owner {
-            self.tell_leader(item, began, answers).await?;
+            self.send_leader(item, began, responses).await?;
         }
         let watch = self.collections().watch(&self.collection, queue(name), Some(began + 1), false).await;
-        let mut watch = watch.map_err(trouble)?;
+        let mut watch = watch.map_err(to_status)?;
         loop {
-            let news = watch.next().await.map_err(trouble)?;
-            for revision in news.revisions {
+            let batch = watch.next().await.map_err(to_status)?;
+            for revision in batch.revisions {
                 let (now, _) = self.owner(name, revision.revision).await?;
                 if let Some(item) = now.as_ref().filter(|_| now != owner) {
-                    self.tell_leader(item, revision.revision, answers).await?;
+                    self.send_leader(item, revision.revision, responses).await?;
                 }
                 owner = now;
             }
@@ -66,19 +71,19 @@ impl Election for Etcd {
     async fn campaign(&self, r: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         let CampaignRequest { name, lease, value } = r.into_inner();
         let elected = async {
-            let place = self.queue_up(&name, lease, &request::value(&value)).await?;
-            let revision = self.await_turn(&name, &place).await?;
-            let (key, rev, lease) = (bytes(&place.key), number(place.created), place.lease.0);
+            let entry = self.enqueue(&name, lease, &request::value(&value)).await?;
+            let revision = self.await_ownership(&name, &entry).await?;
+            let (key, rev, lease) = (bytes(&entry.key), to_i64(entry.create_revision), entry.lease.0);
             let leader = Some(LeaderKey { name, key, rev, lease });
             Ok(CampaignResponse { header: self.header(revision).await?, leader })
         };
-        elected.await.map(Response::new).map_err(uncoded)
+        elected.await.map(Response::new).map_err(with_unknown_code)
     }
 
     async fn proclaim(&self, r: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
         let ProclaimRequest { leader, value } = r.into_inner();
-        let txn = place(leader)?.put(request::value(&value));
-        let (revision, done) = self.transact(txn).await.map_err(uncoded)?;
+        let txn = queue_entry(leader)?.put(request::value(&value));
+        let (revision, done) = self.transact(txn).await.map_err(with_unknown_code)?;
         if !done.succeeded {
             return Err(Status::unknown(NOT_LEADER));
         }
@@ -86,7 +91,7 @@ impl Election for Etcd {
     }
 
     async fn leader(&self, r: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let (owner, revision) = self.owner(&r.get_ref().name, 0).await.map_err(uncoded)?;
+        let (owner, revision) = self.owner(&r.get_ref().name, 0).await.map_err(with_unknown_code)?;
         let owner = owner.ok_or_else(|| Status::unknown(NO_LEADER))?;
         Ok(Response::new(LeaderResponse {
             header: self.header(revision).await?,
@@ -95,25 +100,25 @@ impl Election for Etcd {
     }
 
     async fn observe(&self, r: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let (answers, stream) = mpsc::channel(ANSWERS_WAITING_MAX);
+        let (responses, stream) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let (etcd, name) = (self.clone(), r.into_inner().name);
         task::spawn(async move {
             let ended = tokio::select! {
-                ended = etcd.observe_into(&name, &answers) => ended.map_err(uncoded),
+                ended = etcd.observe_into(&name, &responses) => ended.map_err(with_unknown_code),
                 status = etcd.interrupted() => Err(status),
-                () = answers.closed() => return,
+                () = responses.closed() => return,
             };
             if let Err(status) = ended {
                 // This fails only if the client has disconnected.
-                let _ = answers.send(Err(status)).await;
+                let _ = responses.send(Err(status)).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
     async fn resign(&self, r: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
-        let txn = place(r.into_inner().leader)?.delete();
-        let (revision, _) = self.transact(txn).await.map_err(uncoded)?;
+        let txn = queue_entry(r.into_inner().leader)?.delete();
+        let (revision, _) = self.transact(txn).await.map_err(with_unknown_code)?;
         Ok(Response::new(ResignResponse { header: self.header(revision).await? }))
     }
 }

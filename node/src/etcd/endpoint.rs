@@ -1,12 +1,12 @@
 //! Authenticates etcd requests, and routes each to a gRPC service or the JSON gateway.
 
-use super::gateway::{self, Gateway};
-use super::errors::{INVALID_TOKEN, NO_NAME};
-use super::{Etcd, MESSAGE_BYTES_MAX, WATCHES, requires_leader};
+use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY};
+use super::gateway::{self, JsonGateway};
+use super::{Etcd, MESSAGE_BYTES_MAX, WATCH_PATH, requires_leader};
 use crate::access::Caller;
-use crate::offload::Asked;
 use crate::grpc::Api;
-use crate::http::{ClientBody, Readiness, request_drain};
+use crate::http::{ClientBody, Readiness, drain_request};
+use crate::offload::GrpcRequestBody;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use std::io;
@@ -17,7 +17,7 @@ use tower_service::Service;
 /// The path prefixes of etcd's gRPC services.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
 /// Paths that need no login. Clients such as Patroni list the members before they authenticate.
-const OPEN: [&str; 6] = [
+const PUBLIC_PATHS: [&str; 6] = [
     "/version",
     "/health",
     "/auth/authenticate",
@@ -27,23 +27,23 @@ const OPEN: [&str; 6] = [
 ];
 
 /// The etcd API on a node's client port.
-pub(crate) struct Endpoint {
+pub(crate) struct EtcdEndpoint {
     pub(super) etcd: Etcd,
-    gateway: Gateway,
+    gateway: JsonGateway,
 }
 
 fn is_service(path: &str) -> bool {
     PACKAGES.iter().any(|p| path.starts_with(p))
 }
 
-impl Endpoint {
-    pub(crate) fn new(api: &Api, readiness: Readiness) -> io::Result<Endpoint> {
-        Ok(Endpoint { etcd: Etcd::new(api), gateway: Gateway::new(readiness)? })
+impl EtcdEndpoint {
+    pub(crate) fn new(api: &Api, readiness: Readiness) -> io::Result<EtcdEndpoint> {
+        Ok(EtcdEndpoint { etcd: Etcd::new(api), gateway: JsonGateway::new(readiness)? })
     }
 
     /// Whether a path belongs to this API.
     pub(crate) fn serves(path: &str) -> bool {
-        is_service(path) || Gateway::serves(path)
+        is_service(path) || JsonGateway::serves(path)
     }
 
     /// Whether the event loop may answer calls itself. It cannot wait for the node's identity, and it handles neither
@@ -53,45 +53,47 @@ impl Endpoint {
     }
 
     /// Handles a request whose path this API serves.
-    pub(crate) async fn answer(&self, mut request: Request<ClientBody>) -> Response<Body> {
+    pub(crate) async fn handle(&self, mut request: Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
-        let is_open = OPEN.iter().any(|p| path.ends_with(p));
+        let is_public = PUBLIC_PATHS.iter().any(|p| path.ends_with(p));
         let is_service = is_service(path);
         let caller = match self.caller(request.headers(), request.extensions()) {
             Ok(caller) => caller,
-            Err(_) if is_open => Caller::ANYBODY,
+            Err(_) if is_public => Caller::UNAUTHENTICATED,
             Err(status) if is_service => return status.into_http(),
-            Err(status) => return lingering(gateway::refusal(&status), request.into_body()),
+            Err(status) => return drain_request(gateway::error_response(&status), request.into_body()),
         };
         self.etcd.leadership.start();
         let etcd =
             Etcd { requires_leader: requires_leader(request.headers()), ..self.etcd.on_behalf_of(caller) };
         if !is_service {
             let etcd = Etcd { collections: etcd.collections.for_json(), ..etcd };
-            let answer = self.gateway.answer(&etcd, &mut request).await;
-            return lingering(answer, request.into_body());
+            let answer = self.gateway.handle(&etcd, &mut request).await;
+            return drain_request(answer, request.into_body());
         }
         let kind = request.headers().get(CONTENT_TYPE);
         // CSRF protection: browsers do not send this content type cross-site.
         if !kind.is_some_and(|t| t.as_bytes().starts_with(b"application/grpc")) {
             let status = Status::invalid_argument("the content type of the request is not application/grpc");
-            return lingering(gateway::refusal(&status), request.into_body());
+            return drain_request(gateway::error_response(&status), request.into_body());
         }
-        etcd.call(request.map(|body| Body::new(Asked::new(body)))).await
+        etcd.call(request.map(|body| Body::new(GrpcRequestBody::new(body)))).await
     }
 
     /// Authenticates a request. etcd clients send their token in a `token` header, or in `Authorization`
     /// without a scheme.
     pub(crate) fn caller(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Status> {
         let access = &self.etcd.api.info().access;
-        let alone = |v: &&HeaderValue| !v.as_bytes().contains(&b' ');
-        let token = headers.get("token").or_else(|| headers.get(AUTHORIZATION).filter(alone));
+        let has_no_scheme = |v: &&HeaderValue| !v.as_bytes().contains(&b' ');
+        let token = headers.get("token").or_else(|| headers.get(AUTHORIZATION).filter(has_no_scheme));
         let Some(token) = token.filter(|_| access.has_users()) else {
-            return access.caller(headers, extensions).map_err(|_| Status::invalid_argument(NO_NAME));
+            return access
+                .authenticate(headers, extensions)
+                .map_err(|_| Status::invalid_argument(USER_NAME_EMPTY));
         };
-        let said = HeaderValue::from_bytes(&[b"Bearer ", token.as_bytes()].concat());
-        let headers = HeaderMap::from_iter(said.map(|said| (AUTHORIZATION, said)));
-        access.caller(&headers, extensions).map_err(|_| Status::unauthenticated(INVALID_TOKEN))
+        let bearer = HeaderValue::from_bytes(&[b"Bearer ", token.as_bytes()].concat());
+        let headers = HeaderMap::from_iter(bearer.map(|bearer| (AUTHORIZATION, bearer)));
+        access.authenticate(&headers, extensions).map_err(|_| Status::unauthenticated(INVALID_TOKEN))
     }
 }
 
@@ -106,7 +108,7 @@ impl Etcd {
             return status.into_http();
         }
         let path = request.uri().path();
-        if path == WATCHES {
+        if path == WATCH_PATH {
             return self.watch(request);
         }
         let answered = match path.split('/').nth(1).unwrap_or_default() {
@@ -120,14 +122,14 @@ impl Etcd {
             _ => Ok(Status::unimplemented(format!("unknown service {path}")).into_http()),
         };
         match answered {
-            Ok(response) => explained(response),
+            Ok(response) => translate_size_error(response),
             Err(never) => match never {},
         }
     }
 }
 
 /// Replaces tonic's error for an oversized message with etcd's.
-fn explained(response: Response<Body>) -> Response<Body> {
+fn translate_size_error(response: Response<Body>) -> Response<Body> {
     let status = Status::from_header_map(response.headers()).filter(|s| s.code() == Code::OutOfRange);
     let found = status.as_ref().and_then(|s| s.message().split_once("message length too large: found "));
     let Some((_, found)) = found else { return response };

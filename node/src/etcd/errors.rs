@@ -3,12 +3,12 @@
 //! Invariant: a write whose outcome is unknown is UNAVAILABLE with a timeout text, which clients do not retry
 //! automatically.
 
-use crate::collections::Trouble;
+use crate::collections::CollectionError;
 use crate::error::NOT_KNOWN;
-use crate::handle::Closed;
+use crate::handle::HandleError;
 use dht::Failure;
-use store::Fault;
-use store::collection::{KEYS_MAX, SHOWN_BYTES_MAX};
+use store::StoreError;
+use store::collection::{KEYS_MAX, RESULT_BYTES_MAX};
 use tonic::Status;
 
 /// Only for requests with `hasleader` metadata, and for `Status`: clientv3 does not resume a watch after this error.
@@ -27,7 +27,7 @@ pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 pub(super) const TTL_TOO_LARGE: &str = "etcdserver: too large lease TTL";
 pub(super) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-pub(super) const NO_NAME: &str = "etcdserver: user name is empty";
+pub(super) const USER_NAME_EMPTY: &str = "etcdserver: user name is empty";
 const DENIED: &str = "etcdserver: permission denied";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const DUPLICATE_KEY: &str = "etcdserver: duplicate key given in txn request";
@@ -39,25 +39,25 @@ pub(super) const TIMED_OUT: &str = "etcdserver: request timed out";
 const LOST: &str = "etcdserver: request timed out, possibly due to connection lost";
 
 /// The error for an unimplemented method. Clients tolerate it for some methods.
-pub(super) fn missing<T>(method: &str) -> Result<T, Status> {
+pub(super) fn not_implemented<T>(method: &str) -> Result<T, Status> {
     Err(Status::unimplemented(format!("method {method} not implemented")))
 }
 
-fn of_fault(fault: Fault) -> Status {
+fn store_error_status(fault: StoreError) -> Status {
     match fault {
-        Fault::Compacted(_) => Status::out_of_range(COMPACTED),
-        Fault::Future(_) => Status::out_of_range(FUTURE),
-        Fault::NoLease => Status::not_found(NO_LEASE),
-        Fault::LeaseExists => Status::failed_precondition(LEASE_EXISTS),
-        Fault::NoKey => Status::invalid_argument(KEY_NOT_FOUND),
-        Fault::TooMuch => Status::resource_exhausted(format!(
+        StoreError::Compacted(_) => Status::out_of_range(COMPACTED),
+        StoreError::FutureRevision(_) => Status::out_of_range(FUTURE),
+        StoreError::LeaseNotFound => Status::not_found(NO_LEASE),
+        StoreError::LeaseExists => Status::failed_precondition(LEASE_EXISTS),
+        StoreError::KeyNotFound => Status::invalid_argument(KEY_NOT_FOUND),
+        StoreError::TooLarge => Status::resource_exhausted(format!(
             "etcdserver: the transaction goes through more than {KEYS_MAX} keys, or shows more than {} MiB; nothing was done",
-            SHOWN_BYTES_MAX >> 20
+            RESULT_BYTES_MAX >> 20
         )),
     }
 }
 
-fn of_failure(failure: &Failure) -> Status {
+fn failure_status(failure: &Failure) -> Status {
     match failure {
         Failure::NotReady { .. } => Status::unavailable(NOT_SERVING),
         Failure::Unavailable { .. } | Failure::Unknown { .. } => Status::unavailable(TIMED_OUT),
@@ -74,18 +74,20 @@ fn of_failure(failure: &Failure) -> Status {
 }
 
 /// The status that an etcd client gets for an error.
-pub(super) fn trouble(trouble: Trouble) -> Status {
-    match trouble {
-        Trouble::Fault(fault) => of_fault(fault),
-        Trouble::Failure(failure) => of_failure(&failure),
+pub(super) fn to_status(error: CollectionError) -> Status {
+    match error {
+        CollectionError::Store(fault) => store_error_status(fault),
+        CollectionError::Failure(failure) => failure_status(&failure),
         // This makes a client whose credentials are no longer valid authenticate again.
-        Trouble::Closed(Closed::Refused(r)) if r.code == NOT_KNOWN => Status::unauthenticated(INVALID_TOKEN),
-        Trouble::Closed(Closed::Refused(_)) => Status::permission_denied(DENIED),
-        Trouble::Closed(Closed::NotTaken) => Status::unavailable(NOT_SERVING),
-        Trouble::Closed(Closed::NotAnswered) => Status::unavailable(LOST),
-        Trouble::TooMuch => Status::resource_exhausted(
+        CollectionError::Closed(HandleError::Refused(r)) if r.code == NOT_KNOWN => {
+            Status::unauthenticated(INVALID_TOKEN)
+        }
+        CollectionError::Closed(HandleError::Refused(_)) => Status::permission_denied(DENIED),
+        CollectionError::Closed(HandleError::NotSubmitted) => Status::unavailable(NOT_SERVING),
+        CollectionError::Closed(HandleError::NotAnswered) => Status::unavailable(LOST),
+        CollectionError::ResponseTooLarge => Status::resource_exhausted(
             "etcdserver: the response is too large for this node's memory; set a limit and read the range in pages",
         ),
-        Trouble::Unexpected => Status::internal("the core's reply does not match the request"),
+        CollectionError::UnexpectedReply => Status::internal("the core's reply does not match the request"),
     }
 }

@@ -2,16 +2,16 @@
 //!
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
-use super::endpoint::Endpoint;
-use super::kv::{self, Change};
-use super::errors::{TOO_MANY_OPERATIONS, trouble};
-use super::{Identity, responses, request};
+use super::endpoint::EtcdEndpoint;
+use super::errors::{TOO_MANY_OPERATIONS, to_status};
+use super::kv::{self, PreparedEdit};
+use super::{MemberIdentity, request, responses};
+use crate::collections::{CollectionError, edit_result, first_page, page_result, read_only_txn};
+use crate::event_loop::{DeadlineExpired, EventLoop};
+use crate::grpc::{RequestContext, Responder, check_counts};
+use crate::handle::HandleError;
+use crate::http::deadline_exceeded;
 use crate::offload;
-use crate::collections::{Trouble, edited, first_page, page, read_only_txn};
-use crate::event_loop::{EventLoop, Late};
-use crate::grpc::{Asked, Responder, check_counts};
-use crate::handle::Closed;
-use crate::http::late;
 use crate::task;
 use bytes::Bytes;
 use dht::{Reply, Request as Ask};
@@ -19,36 +19,36 @@ use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
 use std::sync::Arc;
-use store::Fault;
-use store::collection::Item;
+use store::StoreError;
+use store::collection::CollectionItem;
 use tonic::Status;
 
 /// A method that has a fast path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Method {
+pub(crate) enum EtcdKvMethod {
     Range,
     Put,
     DeleteRange,
     Txn,
 }
 
-impl Method {
+impl EtcdKvMethod {
     /// The method at a path, if there is one.
-    pub(crate) fn at(path: &str) -> Option<Method> {
+    pub(crate) fn from_path(path: &str) -> Option<EtcdKvMethod> {
         match path.strip_prefix("/etcdserverpb.KV/")? {
-            "Range" => Some(Method::Range),
-            "Put" => Some(Method::Put),
-            "DeleteRange" => Some(Method::DeleteRange),
-            "Txn" => Some(Method::Txn),
+            "Range" => Some(EtcdKvMethod::Range),
+            "Put" => Some(EtcdKvMethod::Put),
+            "DeleteRange" => Some(EtcdKvMethod::DeleteRange),
+            "Txn" => Some(EtcdKvMethod::Txn),
             _ => None,
         }
     }
 }
 
 /// How much more a byte of a structured value costs to convert than a byte of a string.
-const TAKEN_APART: usize = 16;
+const STRUCTURED_COST_FACTOR: usize = 16;
 
-impl Endpoint {
+impl EtcdEndpoint {
     /// Refuses a transaction with too many operations, as counted before it is decoded.
     pub(crate) fn check_operations(operations: usize) -> Result<(), Status> {
         if operations > request::OPERATIONS_MAX {
@@ -59,36 +59,36 @@ impl Endpoint {
     }
 
     /// Submits the request in `message` to the core, and sends the result to the client.
-    pub(crate) fn answer_directly(
-        self: &Arc<Endpoint>,
+    pub(crate) fn serve_fast_path(
+        self: &Arc<EtcdEndpoint>,
         event_loop: &EventLoop,
-        method: Method,
+        method: EtcdKvMethod,
         message: Bytes,
-        asked: Asked,
+        context: RequestContext,
         responder: Responder,
     ) {
         let Some(identity) = self.etcd.identity.get().copied() else {
-            return responder.send_status(trouble(Trouble::Unexpected));
+            return responder.send_status(to_status(CollectionError::UnexpectedReply));
         };
-        let call = Call { endpoint: self, identity, event_loop, asked, responder };
+        let call = EtcdCall { endpoint: self, identity, event_loop, context, responder };
         match method {
-            Method::Range => call.range(message),
-            Method::Put => call.change(message, kv::put),
-            Method::DeleteRange => call.change(message, kv::delete),
-            Method::Txn => call.txn(message),
+            EtcdKvMethod::Range => call.range(message),
+            EtcdKvMethod::Put => call.change(message, kv::put),
+            EtcdKvMethod::DeleteRange => call.change(message, kv::delete),
+            EtcdKvMethod::Txn => call.txn(message),
         }
     }
 }
 
-struct Call<'a> {
-    endpoint: &'a Arc<Endpoint>,
-    identity: Identity,
+struct EtcdCall<'a> {
+    endpoint: &'a Arc<EtcdEndpoint>,
+    identity: MemberIdentity,
     event_loop: &'a EventLoop,
-    asked: Asked,
+    context: RequestContext,
     responder: Responder,
 }
 
-impl Call<'_> {
+impl EtcdCall<'_> {
     fn txn(mut self, message: Bytes) {
         let operations_max = self.endpoint.etcd.api.info().batch_operations_max;
         let decoded_bytes = check_counts("/etcdserverpb.KV/Txn", &message, operations_max);
@@ -101,54 +101,61 @@ impl Call<'_> {
     fn change<R: Message + Default, T: Message + 'static>(
         self,
         message: Bytes,
-        prepare: fn(&R) -> Result<Change<T>, Status>,
+        prepare: fn(&R) -> Result<PreparedEdit<T>, Status>,
     ) {
         let prepared = R::decode(message).map_err(|e| codec::malformed(&e)).and_then(|r| prepare(&r));
-        let Change { edit, answer } = match prepared {
+        let PreparedEdit { edit, respond: answer } = match prepared {
             Ok(change) => change,
             Err(status) => return self.responder.send_status(status),
         };
         let (identity, collection) = (self.identity, self.endpoint.etcd.collection.clone());
         let read_only = read_only_txn(&edit)
-            .map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.asked.caller.clone()));
-        self.ask(Ask::Edit { collection, edit }, move |reply, mut responder| {
+            .map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.context.caller.clone()));
+        self.submit(Ask::Edit { collection, edit }, move |reply, mut responder| {
             if let Some((txn, endpoint, caller)) = read_only
-                && matches!(&reply, Reply::Edited(edited) if **edited == Err(Fault::TooMuch))
+                && matches!(&reply, Reply::Edited(edited) if **edited == Err(StoreError::TooLarge))
             {
                 task::spawn_on(&responder.runtime().clone(), async move {
                     let etcd = endpoint.etcd.on_behalf_of(caller);
                     let read = tokio::select! {
                         read = etcd.collections().read_large_txn(&etcd.collection, &txn) => read,
-                        () = responder.given_up() => return,
+                        () = responder.cancelled() => return,
                     };
-                    responder.send_made(true, read.as_ref().map_or(0, |e| e.size_bytes()), move || {
-                        let edited = read.map_err(trouble)?;
+                    responder.build_and_send(true, read.as_ref().map_or(0, |e| e.size_bytes()), move || {
+                        let edited = read.map_err(to_status)?;
                         answer(Some(identity.header(edited.revision)), edited)
                     });
                 });
                 return;
             }
-            responder.send_made(offload::is_much(&reply), offload::size(&reply), move || {
-                let edited = edited(reply).map_err(trouble)?;
-                answer(Some(identity.header(edited.revision)), edited)
-            });
+            responder.build_and_send(
+                offload::is_expensive(&reply),
+                offload::conversion_bytes(&reply),
+                move || {
+                    let edited = edit_result(reply).map_err(to_status)?;
+                    answer(Some(identity.header(edited.revision)), edited)
+                },
+            );
         });
     }
 
     fn range(self, message: Bytes) {
-        let asked = RangeRequest::decode(message).map_err(|e| codec::malformed(&e));
-        let range = match asked.and_then(|r| request::range(&r)) {
+        let decoded = RangeRequest::decode(message).map_err(|e| codec::malformed(&e));
+        let range = match decoded.and_then(|r| request::range(&r)) {
             Ok(range) => range,
             Err(status) => return self.responder.send_status(status),
         };
         let (identity, endpoint) = (self.identity, Arc::clone(self.endpoint));
-        let (caller, collection) = (self.asked.caller.clone(), endpoint.etcd.collection.clone());
-        let look = Ask::Look { collection, query: first_page(range.clone()) };
-        self.ask(look, move |reply, mut responder| match page(reply) {
+        let (caller, collection) = (self.context.caller.clone(), endpoint.etcd.collection.clone());
+        let look = Ask::Query { collection, query: first_page(range.clone()) };
+        self.submit(look, move |reply, mut responder| match page_result(reply) {
             Ok(page) if page.next.is_none() => {
-                let (is_much, bytes) = (is_much(&page.items), page.items.iter().map(Item::size_bytes).sum());
-                responder.send_made(is_much, bytes, move || {
-                    let ranged = range.arrange(page);
+                let (is_expensive, bytes) = (
+                    are_items_expensive(&page.items),
+                    page.items.iter().map(CollectionItem::size_bytes).sum(),
+                );
+                responder.build_and_send(is_expensive, bytes, move || {
+                    let ranged = range.sort_and_limit(page);
                     Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
                 });
             }
@@ -158,38 +165,40 @@ impl Call<'_> {
                     let all = etcd.collections().range_after(&etcd.collection, &range, Some(page));
                     let ranged = tokio::select! {
                         ranged = all => ranged,
-                        () = responder.given_up() => return,
+                        () = responder.cancelled() => return,
                     };
-                    let bytes = ranged.iter().flat_map(|r| &r.items).map(Item::size_bytes).sum();
-                    responder.send_made(true, bytes, move || {
-                        let ranged = ranged.map_err(trouble)?;
+                    let bytes = ranged.iter().flat_map(|r| &r.items).map(CollectionItem::size_bytes).sum();
+                    responder.build_and_send(true, bytes, move || {
+                        let ranged = ranged.map_err(to_status)?;
                         Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
                     });
                 });
             }
-            Err(why) => responder.send_status(trouble(why)),
+            Err(why) => responder.send_status(to_status(why)),
         });
     }
 
-    fn ask(self, request: Ask, answer: impl FnOnce(Reply, Responder) + 'static) {
-        let Call { event_loop, asked, responder, .. } = self;
-        if let Err(report) = asked.caller.may_ask(&request) {
-            let refused = Trouble::Closed(Closed::Refused(Box::new(report)));
-            return responder.send_status(trouble(refused));
+    fn submit(self, request: Ask, answer: impl FnOnce(Reply, Responder) + 'static) {
+        let EtcdCall { event_loop, context, responder, .. } = self;
+        if let Err(report) = context.caller.authorize_request(&request) {
+            let refused = CollectionError::Closed(HandleError::Refused(Box::new(report)));
+            return responder.send_status(to_status(refused));
         }
-        let done = move |reply: Result<Reply, Late>| match reply {
+        let done = move |reply: Result<Reply, DeadlineExpired>| match reply {
             Ok(reply) => answer(reply, responder),
-            Err(Late) => responder.send_status(late(asked.within.unwrap_or_default()).into()),
+            Err(DeadlineExpired) => {
+                responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into())
+            }
         };
-        event_loop.ask(request, asked.parent, asked.within, Box::new(done));
+        event_loop.submit(request, context.parent, context.timeout, Box::new(done));
     }
 }
 
 /// Whether items are too expensive to convert on the event loop's thread.
-fn is_much(items: &[Item]) -> bool {
-    let weight = |item: &Item| {
+fn are_items_expensive(items: &[CollectionItem]) -> bool {
+    let weight = |item: &CollectionItem| {
         let is_plain = item.value.as_ref().is_none_or(|v| matches!(v.type_name(), "string" | "bytes"));
-        item.size_bytes() * if is_plain { 1 } else { TAKEN_APART }
+        item.size_bytes() * if is_plain { 1 } else { STRUCTURED_COST_FACTOR }
     };
     offload::is_large(items.iter().map(weight).sum())
 }

@@ -6,9 +6,9 @@
 //! Source: etcd 3.5's gateway, for paths, codes and the shape of errors.
 
 use super::maintenance::VERSION;
-use super::messages::Messages;
-use super::{Endpoint, Etcd};
-use crate::grpc::{Problem, request_check};
+use super::messages::ResponseReader;
+use super::{Etcd, EtcdEndpoint};
+use crate::grpc::{ApiError, request_check};
 use crate::http::{BODY_TIME_MAX, ClientBody, Readiness};
 use crate::{offload, request_budget, task};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -124,13 +124,13 @@ const PATHS: &[(&str, &str, &[&str])] = &[
 ];
 
 /// The gateway in front of the services.
-pub(super) struct Gateway {
+pub(super) struct JsonGateway {
     methods: BTreeMap<String, MethodDescriptor>,
     readiness: Readiness,
 }
 
-impl Gateway {
-    pub(super) fn new(readiness: Readiness) -> io::Result<Gateway> {
+impl JsonGateway {
+    pub(super) fn new(readiness: Readiness) -> io::Result<JsonGateway> {
         let pool = DescriptorPool::decode(proto::etcd::FILE_DESCRIPTOR_SET).map_err(io::Error::other)?;
         let mut methods = BTreeMap::new();
         let mut add = |path: String, service: &str, name: &str| {
@@ -145,7 +145,7 @@ impl Gateway {
                 add(format!("{folder}/{path}"), service, name)?;
             }
         }
-        Ok(Gateway { methods, readiness })
+        Ok(JsonGateway { methods, readiness })
     }
 
     /// Whether the path is one of the gateway's.
@@ -155,7 +155,7 @@ impl Gateway {
     }
 
     /// Handles a request whose path the gateway serves.
-    pub(super) async fn answer(&self, etcd: &Etcd, request: &mut Request<ClientBody>) -> Response<Body> {
+    pub(super) async fn handle(&self, etcd: &Etcd, request: &mut Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         match path {
@@ -183,7 +183,7 @@ impl Gateway {
         };
         let is_stream = method.is_server_streaming();
         answered.await.unwrap_or_else(|status| {
-            respond(http_code(status.code()), JSON, problem(&status, is_stream).to_string())
+            respond(http_code(status.code()), JSON, error_json(&status, is_stream).to_string())
         })
     }
 
@@ -201,14 +201,15 @@ async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result
     let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
     let request = request.extension(request_check(etcd.api.info())).body(Body::new(Full::new(messages)));
     let request = request.map_err(|e| Status::internal(e.to_string()))?;
-    let mut answers = Messages::new(etcd.call(request).await);
+    let mut answers = ResponseReader::new(etcd.call(request).await);
     let output = method.output();
     let first = answers.next().await?;
     if !method.is_server_streaming() {
         let message = first.unwrap_or_default();
         let tally = Schema::get().scan_type(output.full_name(), &message).unwrap_or_default();
-        request_budget::reserve_answer(DYNAMIC_TREE_FACTOR * tally.decoded_bytes).map_err(Problem::from)?;
-        let text = written(&output, message)?;
+        request_budget::reserve_response(DYNAMIC_TREE_FACTOR * tally.decoded_bytes)
+            .map_err(ApiError::from)?;
+        let text = to_json(&output, message)?;
         return Ok(respond(StatusCode::OK, JSON, text.to_string()));
     }
     let (lines, stream) = mpsc::channel::<Result<Frame<Bytes>, Status>>(1);
@@ -217,12 +218,12 @@ async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result
         loop {
             let is_last = next.is_err();
             let line = match next {
-                Ok(Some(message)) => match written(&output, message) {
+                Ok(Some(message)) => match to_json(&output, message) {
                     Ok(text) => json!({ "result": text }),
-                    Err(status) => problem(&status, true),
+                    Err(status) => error_json(&status, true),
                 },
                 Ok(None) => return,
-                Err(status) => problem(&status, true),
+                Err(status) => error_json(&status, true),
             };
             let line = Frame::data(Bytes::from(format!("{line}\n")));
             if lines.send(Ok(line)).await.is_err() || is_last {
@@ -244,22 +245,26 @@ async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, 
     let body = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
     let body = body.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?.to_bytes();
-    offload::convert(body.len()).await;
+    offload::charge(body.len()).await;
     encode(&body, kind)
 }
 
 /// Converts each JSON object of a body to a framed message, within the limits on operations and memory.
 pub(crate) fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
     let is_txn = kind.name() == "TxnRequest";
-    let (tree_bytes, operations) =
-        request_budget::scan_json(body, |array| is_txn && matches!(array.name, b"compare" | b"success" | b"failure"));
-    Endpoint::check_operations(operations)?;
-    request_budget::reserve_text(body.len()).and_then(|()| request_budget::reserve(tree_bytes)).map_err(Problem::from)?;
+    let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
+        is_txn && matches!(array.name, b"compare" | b"success" | b"failure")
+    });
+    EtcdEndpoint::check_operations(operations)?;
+    request_budget::reserve_text(body.len())
+        .and_then(|()| request_budget::reserve(tree_bytes))
+        .map_err(ApiError::from)?;
     let invalid = |e: &dyn std::error::Error| Status::invalid_argument(e.to_string());
     let mut messages = BytesMut::new();
     let mut add = |json: Json| {
         let options = DeserializeOptions::new().deny_unknown_fields(false);
-        let message = DynamicMessage::deserialize_with_options(kind.clone(), plain(json), &options);
+        let message =
+            DynamicMessage::deserialize_with_options(kind.clone(), with_native_numbers(json), &options);
         let message = message.map_err(|e| invalid(&e))?.encode_to_vec();
         messages.put_u8(0);
         messages.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
@@ -279,7 +284,7 @@ pub(crate) fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Sta
 
 /// Converts JSON to a tree with native numbers. This build of `serde_json` keeps numbers as text to avoid
 /// rounding.
-fn plain(json: Json) -> Plain {
+fn with_native_numbers(json: Json) -> Plain {
     match json {
         Json::Null => Plain::Unit,
         Json::Bool(b) => Plain::Bool(b),
@@ -289,12 +294,14 @@ fn plain(json: Json) -> Plain {
             (None, None) => Plain::F64(n.as_f64().unwrap_or(f64::NAN)),
         },
         Json::String(s) => Plain::String(s),
-        Json::Array(all) => Plain::Seq(all.into_iter().map(plain).collect()),
-        Json::Object(all) => Plain::Map(all.into_iter().map(|(k, v)| (Plain::String(k), plain(v))).collect()),
+        Json::Array(all) => Plain::Seq(all.into_iter().map(with_native_numbers).collect()),
+        Json::Object(all) => {
+            Plain::Map(all.into_iter().map(|(k, v)| (Plain::String(k), with_native_numbers(v))).collect())
+        }
     }
 }
 
-fn written(kind: &MessageDescriptor, message: Bytes) -> Result<Json, Status> {
+fn to_json(kind: &MessageDescriptor, message: Bytes) -> Result<Json, Status> {
     let internal = |e: &dyn std::error::Error| Status::internal(e.to_string());
     let message = DynamicMessage::decode(kind.clone(), message).map_err(|e| internal(&e))?;
     let options = SerializeOptions::new().use_proto_field_name(true);
@@ -308,11 +315,11 @@ fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Res
     response
 }
 
-pub(super) fn refusal(status: &Status) -> Response<Body> {
-    respond(http_code(status.code()), JSON, problem(status, false).to_string())
+pub(super) fn error_response(status: &Status) -> Response<Body> {
+    respond(http_code(status.code()), JSON, error_json(status, false).to_string())
 }
 
-fn problem(status: &Status, is_stream: bool) -> Json {
+fn error_json(status: &Status, is_stream: bool) -> Json {
     let (code, message) = (i32::from(status.code()), status.message());
     if !is_stream {
         return json!({ "error": message, "message": message, "code": code });

@@ -1,15 +1,15 @@
 //! The fast path for `LeaseKeepAlive`: a stream's renewals are answered in order on the event loop's thread.
 
 use super::Etcd;
-use super::responses::number;
-use super::endpoint::Endpoint;
-use super::errors::{TOO_LARGE, trouble};
+use super::endpoint::EtcdEndpoint;
+use super::errors::{TOO_LARGE, to_status};
+use super::responses::to_i64;
 use crate::access::Caller;
-use crate::collections::{Trouble, renewed};
-use crate::event_loop::{EventLoop, Ticket};
+use crate::collections::{CollectionError, renewal_result};
+use crate::event_loop::{AdmissionTicket, EventLoop};
 use crate::grpc::framed;
-use crate::handle::Closed;
-use crate::http::has_room;
+use crate::handle::HandleError;
+use crate::http::wait_for_capacity;
 use crate::task;
 use bytes::{Buf, Bytes, BytesMut};
 use dht::Request as Ask;
@@ -27,31 +27,31 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 /// The path of the `LeaseKeepAlive` method.
-pub(crate) const RENEWALS: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// The gRPC frame prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 /// No valid keep-alive request is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 10;
 
 /// Decodes the next request, if the buffer holds a complete one.
-fn next(came: &mut BytesMut) -> Result<Option<LeaseKeepAliveRequest>, Status> {
-    let Some(&[flag, a, b, c, d]) = came.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+fn next_request(buffer: &mut BytesMut) -> Result<Option<LeaseKeepAliveRequest>, Status> {
+    let Some(&[flag, a, b, c, d]) = buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let size = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
     if flag != 0 {
         return Err(Status::unimplemented("compressed messages are not supported"));
     } else if size > REQUEST_BYTES_MAX {
         return Err(Status::invalid_argument(TOO_LARGE));
-    } else if came.len() - PREFIX_BYTES < size {
+    } else if buffer.len() - PREFIX_BYTES < size {
         return Ok(None);
     }
-    came.advance(PREFIX_BYTES);
-    LeaseKeepAliveRequest::decode(came.split_to(size)).map(Some).map_err(|e| codec::malformed(&e))
+    buffer.advance(PREFIX_BYTES);
+    LeaseKeepAliveRequest::decode(buffer.split_to(size)).map(Some).map_err(|e| codec::malformed(&e))
 }
 
-impl Endpoint {
+impl EtcdEndpoint {
     /// Renews leases until the client closes its side of the stream.
-    pub(crate) async fn renew_directly(
-        self: Arc<Endpoint>,
+    pub(crate) async fn serve_keep_alive(
+        self: Arc<EtcdEndpoint>,
         event_loop: EventLoop,
         caller: Caller,
         requires_leader: bool,
@@ -60,17 +60,17 @@ impl Endpoint {
     ) {
         let mut head = Response::new(());
         head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        let Ok(mut answers) = respond.send_response(head, false) else { return };
+        let Ok(mut responses) = respond.send_response(head, false) else { return };
         let etcd = Etcd { requires_leader, ..self.etcd.on_behalf_of(caller.clone()) };
         let ended = tokio::select! {
             biased;
-            ended = self.renew_all(&event_loop, &caller, requests, &mut answers) => ended,
-            status = task::seldom(etcd.interrupted()) => Err(status),
+            ended = self.renew_all(&event_loop, &caller, requests, &mut responses) => ended,
+            status = task::poll_when_woken(etcd.interrupted()) => Err(status),
         };
         let status = ended.err().unwrap_or_else(|| Status::new(Code::Ok, ""));
         let mut trailers = HeaderMap::new();
         // This fails only if the client has disconnected.
-        let _ = status.add_header(&mut trailers).map(|()| answers.send_trailers(trailers));
+        let _ = status.add_header(&mut trailers).map(|()| responses.send_trailers(trailers));
     }
 
     async fn renew_all(
@@ -78,20 +78,20 @@ impl Endpoint {
         event_loop: &EventLoop,
         caller: &Caller,
         mut requests: RecvStream,
-        answers: &mut SendStream<Bytes>,
+        responses: &mut SendStream<Bytes>,
     ) -> Result<(), Status> {
-        let mut came = BytesMut::new();
+        let mut buffer = BytesMut::new();
         loop {
-            while let Some(LeaseKeepAliveRequest { id }) = next(&mut came)? {
+            while let Some(LeaseKeepAliveRequest { id }) = next_request(&mut buffer)? {
                 let answer = framed(&self.renew_one(event_loop, caller, id).await?);
                 let gone = |_| Status::cancelled("the client disconnected");
-                has_room(answers, answer.len()).await.map_err(gone)?;
-                answers.send_data(answer, false).map_err(|e| gone(e.into()))?;
+                wait_for_capacity(responses, answer.len()).await.map_err(gone)?;
+                responses.send_data(answer, false).map_err(|e| gone(e.into()))?;
             }
             let Some(Ok(data)) = requests.data().await else { return Ok(()) };
             // This fails only if the call was canceled.
             let _ = requests.flow_control().release_capacity(data.len());
-            came.extend_from_slice(&data);
+            buffer.extend_from_slice(&data);
         }
     }
 
@@ -102,20 +102,22 @@ impl Endpoint {
         id: i64,
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let (collection, query) = (self.etcd.collection.clone(), Query::Renew(vec![LeaseId(id)]));
-        let look = Ask::Look { collection, query };
-        let refused = |report| trouble(Trouble::Closed(Closed::Refused(Box::new(report))));
-        caller.may_ask(&look).map_err(refused)?;
+        let query_request = Ask::Query { collection, query };
+        let refused = |report| to_status(CollectionError::Closed(HandleError::Refused(Box::new(report))));
+        caller.authorize_request(&query_request).map_err(refused)?;
         // Renewals get priority: all of a client's leases queue behind this one, and expire if it is delayed.
-        event_loop.room(&mut Ticket::ahead()).await;
-        let (told, reply) = oneshot::channel();
+        event_loop.wait_for_admission(&mut AdmissionTicket::with_priority()).await;
+        let (sender, reply) = oneshot::channel();
         let answer = move |reply| {
             // This fails only if the stream has ended.
-            let _ = told.send(reply);
+            let _ = sender.send(reply);
         };
-        event_loop.ask(look, None, None, Box::new(answer));
-        let Ok(Ok(reply)) = reply.await else { return Err(trouble(Trouble::Closed(Closed::NotAnswered))) };
-        let (revision, ttl) = renewed(reply).map_err(trouble)?;
+        event_loop.submit(query_request, None, None, Box::new(answer));
+        let Ok(Ok(reply)) = reply.await else {
+            return Err(to_status(CollectionError::Closed(HandleError::NotAnswered)));
+        };
+        let (revision, ttl) = renewal_result(reply).map_err(to_status)?;
         let header = self.etcd.header(revision).await?;
-        Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, number) })
+        Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, to_i64) })
     }
 }

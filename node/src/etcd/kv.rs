@@ -1,76 +1,80 @@
 //! Keys: `etcdserverpb.KV`.
 
-use super::errors::trouble;
-use super::{Etcd, responses, request};
-use crate::collections::Trouble;
+use super::errors::to_status;
+use super::{Etcd, request, responses};
+use crate::collections::CollectionError;
 use proto::etcd::etcdserverpb::kv_server::Kv;
 use proto::etcd::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use store::collection::{Done, Op, Txn, TxnDone};
-use store::{Edit, Edited};
+use store::collection::{Op, Txn, TxnOpResult, TxnResult};
+use store::{Edit, EditResult};
 use tonic::{Request, Response, Status, async_trait};
 
 /// A write call, converted to an edit of the collection.
-pub(super) struct Change<T> {
+pub(super) struct PreparedEdit<T> {
     pub(super) edit: Edit,
     /// Builds the response from the edit's result.
-    pub(super) answer: fn(Option<ResponseHeader>, Edited) -> Result<T, Status>,
+    pub(super) respond: fn(Option<ResponseHeader>, EditResult) -> Result<T, Status>,
 }
 
 /// Extracts the transaction's result from the result of an edit.
-fn txn_done(edited: Edited) -> Result<TxnDone, Status> {
-    edited.txn.ok_or_else(|| trouble(Trouble::Unexpected))
+fn txn_result(edited: EditResult) -> Result<TxnResult, Status> {
+    edited.txn.ok_or_else(|| to_status(CollectionError::UnexpectedReply))
 }
 
-fn one_done(edited: Edited) -> Result<Done, Status> {
-    txn_done(edited)?.results.pop().ok_or_else(|| trouble(Trouble::Unexpected))
+fn single_result(edited: EditResult) -> Result<TxnOpResult, Status> {
+    txn_result(edited)?.results.pop().ok_or_else(|| to_status(CollectionError::UnexpectedReply))
 }
 
-fn just(op: Op) -> Edit {
-    Edit::Txn(Txn::just(op))
+fn single_op(op: Op) -> Edit {
+    Edit::Txn(Txn::unconditional(op))
 }
 
-pub(super) fn put(r: &PutRequest) -> Result<Change<PutResponse>, Status> {
+pub(super) fn put(r: &PutRequest) -> Result<PreparedEdit<PutResponse>, Status> {
     request::check_length(r)?;
-    let answer = |header, edited| match one_done(edited)? {
-        Done::Put { before } => Ok(responses::put(header, before.as_ref())),
-        Done::Range(_) | Done::Deleted { .. } | Done::Txn(_) => Err(trouble(Trouble::Unexpected)),
+    let answer = |header, edited| match single_result(edited)? {
+        TxnOpResult::Put { previous: before } => Ok(responses::put(header, before.as_ref())),
+        TxnOpResult::Range(_) | TxnOpResult::Deleted { .. } | TxnOpResult::Txn(_) => {
+            Err(to_status(CollectionError::UnexpectedReply))
+        }
     };
-    Ok(Change { edit: just(request::put(r)?), answer })
+    Ok(PreparedEdit { edit: single_op(request::put(r)?), respond: answer })
 }
 
-pub(super) fn delete(r: &DeleteRangeRequest) -> Result<Change<DeleteRangeResponse>, Status> {
-    let answer = |header, edited| match one_done(edited)? {
-        Done::Deleted { count, before } => Ok(responses::deleted(header, count, &before)),
-        Done::Range(_) | Done::Put { .. } | Done::Txn(_) => Err(trouble(Trouble::Unexpected)),
+pub(super) fn delete(r: &DeleteRangeRequest) -> Result<PreparedEdit<DeleteRangeResponse>, Status> {
+    let answer = |header, edited| match single_result(edited)? {
+        TxnOpResult::Deleted { count, previous: before } => Ok(responses::deleted(header, count, &before)),
+        TxnOpResult::Range(_) | TxnOpResult::Put { .. } | TxnOpResult::Txn(_) => {
+            Err(to_status(CollectionError::UnexpectedReply))
+        }
     };
-    Ok(Change { edit: just(request::delete(r)?), answer })
+    Ok(PreparedEdit { edit: single_op(request::delete(r)?), respond: answer })
 }
 
-pub(super) fn txn(r: &TxnRequest) -> Result<Change<TxnResponse>, Status> {
+pub(super) fn txn(r: &TxnRequest) -> Result<PreparedEdit<TxnResponse>, Status> {
     request::check_length(r)?;
-    let answer = |header, edited: Edited| {
+    let answer = |header, edited: EditResult| {
         let revision = edited.revision;
-        Ok(responses::txn(header, revision, &txn_done(edited)?))
+        Ok(responses::txn(header, revision, &txn_result(edited)?))
     };
-    Ok(Change { edit: Edit::Txn(request::txn(r, request::OPERATIONS_MAX)?), answer })
+    Ok(PreparedEdit { edit: Edit::Txn(request::txn(r, request::OPERATIONS_MAX)?), respond: answer })
 }
 
 impl Etcd {
-    pub(super) async fn edit(&self, edit: Edit) -> Result<Edited, Status> {
-        self.collections().edit(&self.collection, edit).await.map_err(trouble)
+    pub(super) async fn edit(&self, edit: Edit) -> Result<EditResult, Status> {
+        self.collections().edit(&self.collection, edit).await.map_err(to_status)
     }
 
     /// Runs a transaction. Returns the revision after it, and its result.
-    pub(super) async fn transact(&self, txn: Txn) -> Result<(u64, TxnDone), Status> {
+    pub(super) async fn transact(&self, txn: Txn) -> Result<(u64, TxnResult), Status> {
         let edited = self.edit(Edit::Txn(txn)).await?;
-        Ok((edited.revision, txn_done(edited)?))
+        Ok((edited.revision, txn_result(edited)?))
     }
 
-    async fn change<T>(&self, change: Result<Change<T>, Status>) -> Result<Response<T>, Status> {
-        let Change { edit, answer } = change?;
+    async fn change<T>(&self, change: Result<PreparedEdit<T>, Status>) -> Result<Response<T>, Status> {
+        let PreparedEdit { edit, respond: answer } = change?;
         let edited = self.edit(edit).await?;
         let header = self.header(edited.revision).await?;
         answer(header, edited).map(Response::new)
@@ -85,7 +89,7 @@ impl Kv for Etcd {
         let ranged = if r.get_ref().serializable {
             self.read_serializable(|c| async move { c.range(&self.collection, range).await }).await?
         } else {
-            self.collections().range(&self.collection, range).await.map_err(trouble)?
+            self.collections().range(&self.collection, range).await.map_err(to_status)?
         };
         Ok(Response::new(responses::range(self.header(ranged.revision).await?, &ranged)))
     }

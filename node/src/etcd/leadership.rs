@@ -11,8 +11,8 @@
 //! Source: `monitorLeader` in etcd's `api/v3rpc/interceptor.go`.
 
 use super::Etcd;
-use super::errors::{NO_LEADER, STOPPED, trouble};
-use crate::collections::{Collections, Trouble};
+use super::errors::{NO_LEADER, STOPPED, to_status};
+use crate::collections::{CollectionError, Collections};
 use crate::handle::NodeHandle;
 use crate::http::PROBE_KEY;
 use crate::task;
@@ -25,7 +25,7 @@ use dht::{Failure, Request};
 use http::HeaderMap;
 use std::sync::{Arc, Once};
 use store::Key;
-use store::collection::{Range, Shows, Span};
+use store::collection::{KeyRange, Projection, RangeQuery};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -44,7 +44,7 @@ const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum LeaderState {
     /// No probe has finished yet, or the node is still joining.
     Unknown,
     Present,
@@ -58,9 +58,9 @@ enum State {
     Left,
 }
 
-impl State {
+impl LeaderState {
     fn has_no_leader(self) -> bool {
-        matches!(self, State::Missing | State::Lost | State::Left)
+        matches!(self, LeaderState::Missing | LeaderState::Lost | LeaderState::Left)
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) struct Leadership {
     collection: Key,
     runtime: Handle,
     started: Once,
-    state: watch::Sender<State>,
+    state: watch::Sender<LeaderState>,
     /// The revision at the last successful probe.
     revision: AtomicU64,
 }
@@ -90,7 +90,7 @@ impl Leadership {
             collection,
             runtime: Handle::current(),
             started: Once::new(),
-            state: watch::Sender::new(State::Unknown),
+            state: watch::Sender::new(LeaderState::Unknown),
             revision: AtomicU64::new(1),
         }
     }
@@ -103,7 +103,7 @@ impl Leadership {
     }
 
     pub(super) fn is_present(&self) -> bool {
-        *self.state.borrow() == State::Present
+        *self.state.borrow() == LeaderState::Present
     }
 
     pub(super) fn is_missing(&self) -> bool {
@@ -116,25 +116,28 @@ impl Leadership {
 
     /// Completes when the node has no leader.
     pub(super) async fn missing(&self) {
-        self.wait_for(State::has_no_leader).await;
+        self.wait_for(LeaderState::has_no_leader).await;
     }
 
-    async fn wait_for(&self, is_wanted: impl Fn(State) -> bool) -> State {
+    async fn wait_for(&self, is_wanted: impl Fn(LeaderState) -> bool) -> LeaderState {
         // The sender is a part of `self`, so the channel stays open.
         self.state
             .subscribe()
             .wait_for(|state| is_wanted(*state))
             .await
-            .map_or(State::Stopping, |state| *state)
+            .map_or(LeaderState::Stopping, |state| *state)
     }
 
-    fn set(&self, state: State) {
+    fn set(&self, state: LeaderState) {
         self.state.send_if_modified(|current| core::mem::replace(current, state) != state);
     }
 
     async fn run(self: Arc<Leadership>) {
         let collections = Collections::new(self.node.clone());
-        let range = Range { shows: Shows::Count, ..Range::of(Span::one(Key::new(PROBE_KEY))) };
+        let range = RangeQuery {
+            projection: Projection::Count,
+            ..RangeQuery::of(KeyRange::one(Key::new(PROBE_KEY)))
+        };
         let (mut silent_ticks, mut left_ticks) = (0_u32, 0_u32);
         loop {
             let mut probe = pin!(collections.range(&self.collection, &range));
@@ -145,8 +148,8 @@ impl Leadership {
                     () = self.tick() => silent_ticks = silent_ticks.saturating_add(1),
                 }
                 match silent_ticks {
-                    LOST_TICKS.. => self.set(State::Lost),
-                    MISSING_TICKS.. => self.set(State::Missing),
+                    LOST_TICKS.. => self.set(LeaderState::Lost),
+                    MISSING_TICKS.. => self.set(LeaderState::Missing),
                     _ => {}
                 }
             };
@@ -154,16 +157,16 @@ impl Leadership {
                 Ok(ranged) => {
                     silent_ticks = 0;
                     self.revision.store(ranged.revision, Ordering::Relaxed);
-                    self.set(State::Present);
+                    self.set(LeaderState::Present);
                     sleep(PROBE_INTERVAL).await;
                     continue;
                 }
-                Err(Trouble::Closed(_)) => return self.set(State::Stopping),
-                Err(Trouble::Failure(Failure::NotReady { phase: Phase::Left })) => {
+                Err(CollectionError::Closed(_)) => return self.set(LeaderState::Stopping),
+                Err(CollectionError::Failure(Failure::NotReady { phase: Phase::Left })) => {
                     left_ticks = left_ticks.saturating_add(1);
-                    self.set(if left_ticks > LOST_TICKS { State::Left } else { State::Stopping });
+                    self.set(if left_ticks > LOST_TICKS { LeaderState::Left } else { LeaderState::Stopping });
                 }
-                Err(Trouble::Failure(Failure::NotReady { .. })) => self.set(State::Unknown),
+                Err(CollectionError::Failure(Failure::NotReady { .. })) => self.set(LeaderState::Unknown),
                 // A timeout has been counted in ticks, and a full queue says nothing about the leader.
                 Err(_) => {}
             }
@@ -184,8 +187,10 @@ impl Etcd {
         if !self.requires_leader {
             return Ok(());
         }
-        match timeout(FIRST_PROBE_TIMEOUT, self.leadership.wait_for(|state| state != State::Unknown)).await {
-            Ok(State::Left) => Err(Status::unavailable(NO_LEADER)),
+        match timeout(FIRST_PROBE_TIMEOUT, self.leadership.wait_for(|state| state != LeaderState::Unknown))
+            .await
+        {
+            Ok(LeaderState::Left) => Err(Status::unavailable(NO_LEADER)),
             Ok(state) if state.has_no_leader() && !self.shutdown.is_cancelled() => {
                 Err(Status::unavailable(NO_LEADER))
             }
@@ -197,15 +202,15 @@ impl Etcd {
     /// requires, or the user has lost access.
     pub(super) async fn interrupted(&self) -> Status {
         let ends = |state| match state {
-            State::Stopping | State::Left => true,
-            State::Lost => self.requires_leader,
-            State::Unknown | State::Present | State::Missing => false,
+            LeaderState::Stopping | LeaderState::Left => true,
+            LeaderState::Lost => self.requires_leader,
+            LeaderState::Unknown | LeaderState::Present | LeaderState::Missing => false,
         };
         tokio::select! {
             biased;
             () = self.shutdown.cancelled() => Status::unavailable(STOPPED),
             state = self.leadership.wait_for(ends) => {
-                Status::unavailable(if state == State::Lost { NO_LEADER } else { STOPPED })
+                Status::unavailable(if state == LeaderState::Lost { NO_LEADER } else { STOPPED })
             }
             status = self.access_lost() => status,
         }
@@ -216,11 +221,11 @@ impl Etcd {
             return pending().await;
         }
         // A stream whose user never had access stays open, and each request on it is refused, as in etcd.
-        let had_access = self.collections().check(&self.collection).is_ok();
+        let had_access = self.collections().check_read_permission(&self.collection).is_ok();
         loop {
             sleep(ACCESS_INTERVAL).await;
-            if let Err(closed) = self.collections().check(&self.collection) {
-                let status = trouble(closed.into());
+            if let Err(closed) = self.collections().check_read_permission(&self.collection) {
+                let status = to_status(closed.into());
                 if had_access || status.code() == tonic::Code::Unauthenticated {
                     return status;
                 }
@@ -232,12 +237,12 @@ impl Etcd {
     /// from this node's replica, if the node has one.
     pub(super) async fn read_serializable<T, F>(&self, read: impl Fn(Collections) -> F) -> Result<T, Status>
     where
-        F: Future<Output = Result<T, Trouble>>,
+        F: Future<Output = Result<T, CollectionError>>,
     {
         let local = async {
             self.leadership.missing().await;
             match read(self.collections().clone().local()).await {
-                Err(Trouble::Failure(Failure::Unavailable { .. })) => pending().await,
+                Err(CollectionError::Failure(Failure::Unavailable { .. })) => pending().await,
                 result => result,
             }
         };
@@ -246,6 +251,6 @@ impl Etcd {
             result = local => result,
             result = read(self.collections().clone()) => result,
         };
-        result.map_err(trouble)
+        result.map_err(to_status)
     }
 }

@@ -1,8 +1,8 @@
 //! Leases: `etcdserverpb.Lease`.
 
 use super::Etcd;
-use super::responses::number;
-use super::errors::{TTL_TOO_LARGE, trouble};
+use super::errors::{TTL_TOO_LARGE, to_status};
+use super::responses::to_i64;
 use crate::task;
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::lease_server::Lease;
@@ -20,23 +20,23 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 const TTL_MIN: u64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
 /// Responses buffered for a slow client.
-const ANSWERS_WAITING_MAX: usize = 16;
+const BUFFERED_RESPONSES_MAX: usize = 16;
 
 impl Etcd {
-    async fn renewed(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    async fn renew_lease(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let renewed = self.collections().renew(&self.collection, LeaseId(id)).await;
-        let (revision, ttl) = renewed.map_err(trouble)?;
+        let (revision, ttl) = renewed.map_err(to_status)?;
         let header = self.header(revision).await?;
-        Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, number) })
+        Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, to_i64) })
     }
 
     async fn renew_all(
         &self,
         mut requests: Streaming<LeaseKeepAliveRequest>,
-        answers: &mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
+        responses: &mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
     ) -> Result<(), Status> {
         while let Some(LeaseKeepAliveRequest { id }) = requests.message().await? {
-            if answers.send(Ok(self.renewed(id).await?)).await.is_err() {
+            if responses.send(Ok(self.renew_lease(id).await?)).await.is_err() {
                 break;
             }
         }
@@ -59,9 +59,9 @@ impl Lease for Etcd {
         let ttl_s = u64::try_from(ttl).unwrap_or(0).max(TTL_MIN);
         let name = (id != 0).then_some(LeaseId(id));
         let granted = self.collections().grant(&self.collection, name, ttl_s).await;
-        let (LeaseId(id), edited) = granted.map_err(trouble)?;
+        let (LeaseId(id), edited) = granted.map_err(to_status)?;
         let header = self.header(edited.revision).await?;
-        Ok(Response::new(LeaseGrantResponse { header, id, ttl: number(ttl_s), error: String::new() }))
+        Ok(Response::new(LeaseGrantResponse { header, id, ttl: to_i64(ttl_s), error: String::new() }))
     }
 
     async fn lease_revoke(
@@ -76,7 +76,7 @@ impl Lease for Etcd {
         &self,
         r: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (sender, answers) = mpsc::channel(ANSWERS_WAITING_MAX);
+        let (sender, responses) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let etcd = self.clone();
         task::spawn(async move {
             let ended = tokio::select! {
@@ -89,7 +89,7 @@ impl Lease for Etcd {
                 let _ = sender.send(Err(status)).await;
             }
         });
-        Ok(Response::new(ReceiverStream::new(answers)))
+        Ok(Response::new(ReceiverStream::new(responses)))
     }
 
     async fn lease_time_to_live(
@@ -98,12 +98,12 @@ impl Lease for Etcd {
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let LeaseTimeToLiveRequest { id, keys } = r.into_inner();
         let looked = self.collections().lease(&self.collection, LeaseId(id)).await;
-        let (revision, view) = looked.map_err(trouble)?;
+        let (revision, view) = looked.map_err(to_status)?;
         let header = self.header(revision).await?;
         let mut answer = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
         if let Some(lease) = view {
-            answer.ttl = number(lease.left_ms / 1000);
-            answer.granted_ttl = number(lease.ttl_s);
+            answer.ttl = to_i64(lease.remaining_ms / 1000);
+            answer.granted_ttl = to_i64(lease.ttl_s);
             if keys {
                 answer.keys = lease.keys.iter().map(|k| Bytes::copy_from_slice(k.as_bytes())).collect();
             }

@@ -1,11 +1,11 @@
 //! Server-side locks: `v3lockpb.Lock`.
 
-use super::queue::{bytes, uncoded};
+use super::queue::{bytes, with_unknown_code};
 use super::{Etcd, request};
 use proto::etcd::v3lockpb::lock_server::Lock;
 use proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use store::Value;
-use store::collection::{Op, Span, Txn};
+use store::collection::{KeyRange, Op, Txn};
 use tonic::{Request, Response, Status, async_trait};
 
 #[async_trait]
@@ -13,20 +13,20 @@ impl Lock for Etcd {
     async fn lock(&self, r: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let LockRequest { name, lease } = r.into_inner();
         let locked = async {
-            let place = self.queue_up(&name, lease, &Value::string("")).await?;
-            let revision = self.await_turn(&name, &place).await?;
-            Ok(LockResponse { header: self.header(revision).await?, key: bytes(&place.key) })
+            let entry = self.enqueue(&name, lease, &Value::string("")).await?;
+            let revision = self.await_ownership(&name, &entry).await?;
+            Ok(LockResponse { header: self.header(revision).await?, key: bytes(&entry.key) })
         };
-        locked.await.map(Response::new).map_err(uncoded)
+        locked.await.map(Response::new).map_err(with_unknown_code)
     }
 
     async fn unlock(&self, r: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
         let unlocked = async {
             let key = request::key(&r.get_ref().key)?;
-            let op = Op::Delete { span: Span::one(key), shows_before: false };
-            let (revision, _) = self.transact(Txn::just(op)).await?;
+            let op = Op::Delete { span: KeyRange::one(key), include_previous: false };
+            let (revision, _) = self.transact(Txn::unconditional(op)).await?;
             Ok(UnlockResponse { header: self.header(revision).await? })
         };
-        unlocked.await.map(Response::new).map_err(uncoded)
+        unlocked.await.map(Response::new).map_err(with_unknown_code)
     }
 }

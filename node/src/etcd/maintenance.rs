@@ -1,14 +1,14 @@
 //! Status, alarms, hashes and snapshots: `etcdserverpb.Maintenance`.
 
-use super::responses::{key_value, number};
 use super::dump::Dump;
-use super::errors::{NO_LEADER, NOT_SERVING, missing, trouble};
+use super::errors::{NO_LEADER, NOT_SERVING, not_implemented, to_status};
+use super::responses::{key_value, to_i64};
 use super::{Etcd, TERM};
 use crate::collections::Collections;
 use crate::task;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dht::api::Status as NodeStatus;
+use dht::api::NodeStatus;
 use dht::{Reply, Request as Ask};
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcd::etcdserverpb::maintenance_server::Maintenance;
@@ -20,7 +20,7 @@ use proto::etcd::etcdserverpb::{
 use ring::members::MemberState;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use store::collection::Item;
+use store::collection::CollectionItem;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
@@ -29,12 +29,12 @@ use tonic::{Request, Response, Status, async_trait};
 pub(super) const VERSION: &str = "3.5.13";
 /// Clients accept a snapshot as complete if it is a multiple of this size, followed by a checksum.
 const SNAPSHOT_BLOCK: usize = 512;
-const SUM_BYTES: u64 = 32;
+const CHECKSUM_BYTES: u64 = 32;
 
-type Parts = mpsc::Sender<Result<SnapshotResponse, Status>>;
+type SnapshotSender = mpsc::Sender<Result<SnapshotResponse, Status>>;
 
 /// A key as a line of JSON, with the JSON gateway's field names.
-fn line(item: &Item) -> String {
+fn line(item: &CollectionItem) -> String {
     let kv = key_value(item);
     let mut line = json!({
         "key": STANDARD.encode(&kv.key), "value": STANDARD.encode(&kv.value), "lease": kv.lease.to_string(),
@@ -61,7 +61,7 @@ impl Etcd {
             return Err(Status::unavailable(NOT_SERVING));
         };
         let leader = partitions.iter().find(|p| p.partition == location.partition).and_then(|p| {
-            let from_home = p.members.iter().skip(usize::from(location.home)).chain(&p.members);
+            let from_home = p.members.iter().skip(usize::from(location.preferred_slot)).chain(&p.members);
             p.leader.or_else(|| from_home.filter(|(_, is_alive)| *is_alive).map(|(node, _)| *node).next())
         });
         Ok(leader.map_or(0, |node| node.id.0))
@@ -75,7 +75,7 @@ impl Etcd {
             biased;
             () = self.leadership.missing() => {}
             revision = collections.revision(&self.collection) => {
-                return Ok((revision.map_err(trouble)?, self.leader().await?));
+                return Ok((revision.map_err(to_status)?, self.leader().await?));
             }
         }
         let local = collections.local().revision(&self.collection).await.unwrap_or(0);
@@ -91,12 +91,13 @@ impl Etcd {
             .collect())
     }
 
-    async fn snapshot_into(self, parts: &Parts) -> Result<(), Status> {
+    async fn snapshot_into(self, chunks: &SnapshotSender) -> Result<(), Status> {
         let (mut dump, mut sum, mut length) = (Dump::new(self.clone(), 0), Sha256::new(), 0);
         let send = async |blob: Vec<u8>, remaining_bytes| {
-            let part = SnapshotResponse { header: self.header(0).await?, remaining_bytes, blob: blob.into() };
+            let chunk =
+                SnapshotResponse { header: self.header(0).await?, remaining_bytes, blob: blob.into() };
             // A disconnect ends the dump.
-            parts.send(Ok(part)).await.map_err(|_| Status::cancelled("the client disconnected"))
+            chunks.send(Ok(chunk)).await.map_err(|_| Status::cancelled("the client disconnected"))
         };
         while let Some((items, _)) = dump.next().await? {
             let text: String = items.iter().map(line).collect();
@@ -104,12 +105,12 @@ impl Etcd {
                 sum.update(&text);
                 length += text.len();
                 // The remaining size is not known in advance, but at least the checksum follows.
-                send(text.into(), SUM_BYTES).await?;
+                send(text.into(), CHECKSUM_BYTES).await?;
             }
         }
         let padding = vec![b'\n'; SNAPSHOT_BLOCK - length % SNAPSHOT_BLOCK];
         sum.update(&padding);
-        send(padding, SUM_BYTES).await?;
+        send(padding, CHECKSUM_BYTES).await?;
         send(sum.finalize().to_vec(), 0).await
     }
 }
@@ -121,7 +122,7 @@ impl Maintenance for Etcd {
     /// The only alarm is NOSPACE, for full memory, and it clears itself.
     async fn alarm(&self, r: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         if r.get_ref().action == i32::from(AlarmAction::Activate) {
-            return missing("Alarm with ACTIVATE");
+            return not_implemented("Alarm with ACTIVATE");
         }
         let is_get = r.get_ref().action == i32::from(AlarmAction::Get);
         let alarms = if is_get { self.alarms().await? } else { Vec::new() };
@@ -134,7 +135,7 @@ impl Maintenance for Etcd {
         let alarms =
             self.alarms().await?.into_iter().map(|a| format!("memberID:{} alarm:NOSPACE ", a.member_id));
         let errors = (leader == 0).then(|| NO_LEADER.to_owned()).into_iter().chain(alarms).collect();
-        let size = number(s.bytes.max(1));
+        let size = to_i64(s.bytes.max(1));
         Ok(Response::new(StatusResponse {
             header: self.header(revision).await?,
             version: VERSION.to_owned(),
@@ -157,23 +158,23 @@ impl Maintenance for Etcd {
     }
 
     async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        let (revision, hash) = self.sum(0).await?;
+        let (revision, hash) = self.hash_keys(0).await?;
         Ok(Response::new(HashResponse { header: self.header(revision).await?, hash }))
     }
 
     async fn hash_kv(&self, r: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
-        let (revision, hash) = self.sum(u64::try_from(r.get_ref().revision).unwrap_or(0)).await?;
-        let compact_revision = self.compacted().await?.map_or(-1, number);
+        let (revision, hash) = self.hash_keys(u64::try_from(r.get_ref().revision).unwrap_or(0)).await?;
+        let compact_revision = self.compacted().await?.map_or(-1, to_i64);
         Ok(Response::new(HashKvResponse { header: self.header(revision).await?, hash, compact_revision }))
     }
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (parts, stream) = mpsc::channel(1);
+        let (chunks, stream) = mpsc::channel(1);
         let etcd = self.clone();
         task::spawn(async move {
-            if let Err(status) = etcd.snapshot_into(&parts).await {
+            if let Err(status) = etcd.snapshot_into(&chunks).await {
                 // This fails only if the client has disconnected.
-                let _ = parts.send(Err(status)).await;
+                let _ = chunks.send(Err(status)).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -187,10 +188,10 @@ impl Maintenance for Etcd {
         if r.get_ref().target_id == self.leader().await? {
             return Ok(Response::new(MoveLeaderResponse { header: None }));
         }
-        missing("MoveLeader")
+        not_implemented("MoveLeader")
     }
 
     async fn downgrade(&self, _: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
-        missing("Downgrade")
+        not_implemented("Downgrade")
     }
 }

@@ -10,27 +10,27 @@ use tonic::{Code, Status};
 const PREFIX_BYTES: usize = 5;
 
 /// Reads the messages of one response.
-pub(super) struct Messages {
+pub(super) struct ResponseReader {
     /// The final status. A trailers-only response has it in its headers.
     status: Option<Status>,
     body: Body,
-    came: BytesMut,
+    buffer: BytesMut,
 }
 
-impl Messages {
-    pub(super) fn new(answer: Response<Body>) -> Messages {
+impl ResponseReader {
+    pub(super) fn new(answer: Response<Body>) -> ResponseReader {
         let status = Status::from_header_map(answer.headers());
-        Messages { status, body: answer.into_body(), came: BytesMut::new() }
+        ResponseReader { status, body: answer.into_body(), buffer: BytesMut::new() }
     }
 
     /// The next message, or `None` after the last. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(&[_, a, b, c, d]) = self.came.first_chunk::<PREFIX_BYTES>() {
+            if let Some(&[_, a, b, c, d]) = self.buffer.first_chunk::<PREFIX_BYTES>() {
                 let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-                if self.came.len() - PREFIX_BYTES >= length {
-                    self.came.advance(PREFIX_BYTES);
-                    return Ok(Some(self.came.split_to(length).freeze()));
+                if self.buffer.len() - PREFIX_BYTES >= length {
+                    self.buffer.advance(PREFIX_BYTES);
+                    return Ok(Some(self.buffer.split_to(length).freeze()));
                 }
             }
             if let Some(status) = self.status.take() {
@@ -38,7 +38,7 @@ impl Messages {
             }
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             match frame?.into_data() {
-                Ok(data) => self.came.extend_from_slice(&data),
+                Ok(data) => self.buffer.extend_from_slice(&data),
                 Err(frame) => self.status = frame.trailers_ref().and_then(Status::from_header_map),
             }
         }

@@ -21,9 +21,9 @@ use tokio::task::coop::poll_proceed;
 use tonic::Status;
 
 /// A stream with this much queued accepts no further revision.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+const STREAM_BYTES_MAX: usize = 1 << 20;
 /// While this much is queued for all streams of the node, only an empty queue accepts a revision.
-const ALL_BYTES_MAX: usize = 64 << 20;
+const NODE_BYTES_MAX: usize = 64 << 20;
 /// Encoded events above this size are shared instead of copied.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The approximate size of one body frame.
@@ -31,51 +31,51 @@ const FRAME_BYTES: usize = 32 << 10;
 
 /// A response in two parts, so that its encoded events can be shared with other streams.
 #[derive(Debug)]
-struct Message {
+struct QueuedResponse {
     head: WatchResponse,
     events: Bytes,
 }
 
-impl Message {
+impl QueuedResponse {
     fn size_bytes(&self) -> usize {
-        size_of::<Message>() + self.head.cancel_reason.len() + self.events.len()
+        size_of::<QueuedResponse>() + self.head.cancel_reason.len() + self.events.len()
     }
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    messages: VecDeque<Message>,
+struct OutboxState {
+    messages: VecDeque<QueuedResponse>,
     bytes: usize,
     /// The events of a message whose head has already been sent.
-    rest: Bytes,
+    pending_events: Bytes,
     /// The revision being offered, and whether there was space for it.
     revision: (u64, bool),
     end: Option<Status>,
     /// The stream has ended, or the client has disconnected.
-    is_over: bool,
-    taker: Option<Waker>,
+    is_closed: bool,
+    body_waker: Option<Waker>,
     /// The stream's task is waiting for space.
-    is_short: bool,
+    wants_space: bool,
 }
 
-impl Waiting {
+impl OutboxState {
     /// The next bytes to send: many small messages, or a large one.
-    fn take(&mut self) -> Option<Bytes> {
-        if !self.rest.is_empty() {
-            return Some(core::mem::take(&mut self.rest));
+    fn next_frame(&mut self) -> Option<Bytes> {
+        if !self.pending_events.is_empty() {
+            return Some(core::mem::take(&mut self.pending_events));
         }
         let mut frame = BytesMut::with_capacity(self.bytes.min(FRAME_BYTES + COPIED_BYTES_MAX));
         while frame.len() < FRAME_BYTES
             && let Some(message) = self.messages.pop_front()
         {
             self.bytes -= message.size_bytes();
-            let Message { head, events } = message;
+            let QueuedResponse { head, events } = message;
             frame.put_u8(0);
             frame.put_u32(u32::try_from(head.encoded_len() + events.len()).unwrap_or(u32::MAX));
             // `BytesMut` grows as needed.
             let _ = head.encode(&mut frame);
             if events.len() > COPIED_BYTES_MAX {
-                self.rest = events;
+                self.pending_events = events;
                 break;
             }
             frame.put(events);
@@ -87,7 +87,7 @@ impl Waiting {
 /// The send queue of one stream.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    waiting: Mutex<Waiting>,
+    state: Mutex<OutboxState>,
     /// The bytes queued for all streams of the node.
     all_bytes: Arc<AtomicUsize>,
     changed: Notify,
@@ -95,74 +95,74 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn new(all_bytes: &Arc<AtomicUsize>) -> Outbox {
-        Outbox { waiting: Mutex::default(), all_bytes: Arc::clone(all_bytes), changed: Notify::new() }
+        Outbox { state: Mutex::default(), all_bytes: Arc::clone(all_bytes), changed: Notify::new() }
     }
 
-    fn is_full(&self, waiting: &Waiting) -> bool {
-        waiting.bytes >= WAITING_BYTES_MAX
-            || waiting.bytes > 0 && self.all_bytes.load(Ordering::Relaxed) >= ALL_BYTES_MAX
+    fn is_full(&self, state: &OutboxState) -> bool {
+        state.bytes >= STREAM_BYTES_MAX
+            || state.bytes > 0 && self.all_bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX
     }
 
-    fn add(&self, waiting: &mut Waiting, head: WatchResponse, events: Bytes) {
-        if !waiting.is_over {
-            let message = Message { head, events };
-            waiting.bytes += message.size_bytes();
+    fn add(&self, state: &mut OutboxState, head: WatchResponse, events: Bytes) {
+        if !state.is_closed {
+            let message = QueuedResponse { head, events };
+            state.bytes += message.size_bytes();
             self.all_bytes.fetch_add(message.size_bytes(), Ordering::Relaxed);
-            waiting.messages.push_back(message);
+            state.messages.push_back(message);
         }
     }
 
     /// Queues a message regardless of the limits. `events` is its already encoded `events` field.
     pub(super) fn push(&self, head: WatchResponse, events: Bytes) {
-        self.add(&mut self.waiting.lock(), head, events);
+        self.add(&mut self.state.lock(), head, events);
         self.wake();
     }
 
     /// Queues a revision's events if there was space when that revision was first offered. The caller must
     /// call [`Outbox::wake`] afterwards.
     pub(super) fn offer(&self, revision: u64, head: WatchResponse, events: Bytes) -> bool {
-        let waiting = &mut *self.waiting.lock();
-        if waiting.revision.0 != revision {
-            waiting.revision = (revision, !self.is_full(waiting));
+        let state = &mut *self.state.lock();
+        if state.revision.0 != revision {
+            state.revision = (revision, !self.is_full(state));
         }
-        let has_room = waiting.revision.1;
+        let has_room = state.revision.1;
         if has_room {
-            self.add(waiting, head, events);
+            self.add(state, head, events);
         }
         has_room
     }
 
     /// Wakes the response body, so that it sends what is queued.
     pub(super) fn wake(&self) {
-        if let Some(taker) = self.waiting.lock().taker.take() {
+        if let Some(taker) = self.state.lock().body_waker.take() {
             taker.wake();
         }
     }
 
     /// Ends the stream with `status` after everything that is queued.
     pub(super) fn end(&self, status: Status) {
-        self.waiting.lock().end = Some(status);
+        self.state.lock().end = Some(status);
         self.wake();
     }
 
     /// Whether there is space. If there is none, [`Outbox::changed`] completes once the queue has drained.
-    pub(super) fn has_room(&self) -> bool {
-        let waiting = &mut *self.waiting.lock();
-        waiting.is_short = self.is_full(waiting);
-        !waiting.is_short
+    pub(super) fn has_space(&self) -> bool {
+        let state = &mut *self.state.lock();
+        state.wants_space = self.is_full(state);
+        !state.wants_space
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.lock().messages.is_empty()
+        self.state.lock().messages.is_empty()
     }
 
     /// Whether the stream has ended or the client has disconnected.
-    pub(super) fn is_over(&self) -> bool {
-        self.waiting.lock().is_over
+    pub(super) fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
     }
 
     /// Completes the current or next call of [`Outbox::changed`].
-    pub(super) fn note(&self) {
+    pub(super) fn notify_changed(&self) {
         self.changed.notify_one();
     }
 
@@ -174,9 +174,9 @@ impl Outbox {
 
 /// The response body that drains an outbox. Dropping it ends the stream's task.
 #[derive(Debug)]
-pub(super) struct Taken(pub(super) Arc<Outbox>);
+pub(super) struct OutboxBody(pub(super) Arc<Outbox>);
 
-impl Body for Taken {
+impl Body for OutboxBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -185,36 +185,36 @@ impl Body for Taken {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         // Yield cooperatively, so that many streams on one connection do not starve the thread's other tasks.
-        let turn = ready!(poll_proceed(context));
+        let coop = ready!(poll_proceed(context));
         let outbox = &*self.0;
-        let waiting = &mut *outbox.waiting.lock();
-        let before = waiting.bytes;
-        if let Some(bytes) = waiting.take() {
-            outbox.all_bytes.fetch_sub(before - waiting.bytes, Ordering::Relaxed);
-            if waiting.messages.is_empty() && core::mem::take(&mut waiting.is_short) {
+        let state = &mut *outbox.state.lock();
+        let before = state.bytes;
+        if let Some(bytes) = state.next_frame() {
+            outbox.all_bytes.fetch_sub(before - state.bytes, Ordering::Relaxed);
+            if state.messages.is_empty() && core::mem::take(&mut state.wants_space) {
                 outbox.changed.notify_one();
             }
-            turn.made_progress();
+            coop.made_progress();
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
-        if waiting.is_over {
+        if state.is_closed {
             return Poll::Ready(None);
         }
-        let Some(status) = waiting.end.take() else {
-            waiting.taker = Some(context.waker().clone());
+        let Some(status) = state.end.take() else {
+            state.body_waker = Some(context.waker().clone());
             return Poll::Pending;
         };
-        waiting.is_over = true;
+        state.is_closed = true;
         let mut trailers = HeaderMap::new();
         Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     }
 }
 
-impl Drop for Taken {
+impl Drop for OutboxBody {
     fn drop(&mut self) {
-        let waiting = &mut *self.0.waiting.lock();
-        self.0.all_bytes.fetch_sub(waiting.bytes, Ordering::Relaxed);
-        *waiting = Waiting { is_over: true, ..Waiting::default() };
+        let state = &mut *self.0.state.lock();
+        self.0.all_bytes.fetch_sub(state.bytes, Ordering::Relaxed);
+        *state = OutboxState { is_closed: true, ..OutboxState::default() };
         self.0.changed.notify_one();
     }
 }
@@ -222,13 +222,13 @@ impl Drop for Taken {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::messages::Messages;
+    use crate::etcd::messages::ResponseReader;
     use http::Response;
     use proto::etcd::mvccpb::{Event, KeyValue};
 
-    fn outbox(all: &Arc<AtomicUsize>) -> (Arc<Outbox>, Taken) {
+    fn outbox(all: &Arc<AtomicUsize>) -> (Arc<Outbox>, OutboxBody) {
         let outbox = Arc::new(Outbox::new(all));
-        (Arc::clone(&outbox), Taken(outbox))
+        (Arc::clone(&outbox), OutboxBody(outbox))
     }
 
     fn head(watch_id: i64) -> WatchResponse {
@@ -242,15 +242,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_come_whole_and_in_their_order_and_the_end_behind_them() {
+    async fn messages_arrive_complete_and_in_order_before_the_status() {
         let all = Arc::default();
-        let (outbox, taken) = outbox(&all);
+        let (outbox, body) = outbox(&all);
         let sent = [(1, 10), (2, COPIED_BYTES_MAX), (3, 1 << 20), (4, FRAME_BYTES), (5, 1), (6, 2)];
         for (id, value_bytes) in sent {
             outbox.push(head(id), events(value_bytes));
         }
         outbox.end(Status::unavailable("over"));
-        let mut messages = Messages::new(Response::new(tonic::body::Body::new(taken)));
+        let mut messages = ResponseReader::new(Response::new(tonic::body::Body::new(body)));
         for (id, value_bytes) in sent {
             let message = messages.next().await.expect("the stream is open").expect("a message");
             let message = WatchResponse::decode(message).expect("a complete message");
@@ -262,24 +262,24 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_takes_is_bounded_and_a_revision_is_told_whole_or_not_at_all() {
+    fn the_queue_is_bounded_and_never_splits_a_revision() {
         let all = Arc::default();
-        let (outbox, taken) = self::outbox(&all);
+        let (outbox, body) = self::outbox(&all);
         let shared = events(100 << 10);
         let offer = |outbox: &Outbox, revision| outbox.offer(revision, head(1), shared.clone());
         let told = (1..100).take_while(|revision| offer(&outbox, *revision)).count();
         assert_eq!(told, 11, "the limit is exceeded by one revision");
-        assert!(!outbox.has_room() && !offer(&outbox, 12));
+        assert!(!outbox.has_space() && !offer(&outbox, 12));
         let (other, other_taken) = self::outbox(&all);
         assert!((0..1000).all(|_| offer(&other, 12)), "a revision is never split");
-        assert!(all.load(Ordering::Relaxed) > ALL_BYTES_MAX);
+        assert!(all.load(Ordering::Relaxed) > NODE_BYTES_MAX);
         let (third, _third_taken) = self::outbox(&all);
         assert!(offer(&third, 12) && !offer(&third, 13), "an empty queue accepts one revision");
-        drop((taken, other_taken));
-        assert!(outbox.is_over() && offer(&third, 14), "a disconnect frees space for others");
+        drop((body, other_taken));
+        assert!(outbox.is_closed() && offer(&third, 14), "a disconnect frees space for others");
         drop(third);
         assert!(
-            offer(&outbox, 15) && all.load(Ordering::Relaxed) < WAITING_BYTES_MAX,
+            offer(&outbox, 15) && all.load(Ordering::Relaxed) < STREAM_BYTES_MAX,
             "a closed outbox queues nothing"
         );
     }

@@ -12,7 +12,10 @@ use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use store::collection::{self as c, By, Op, Order, Range, Relation, Shows, Span, Target, Txn, Until};
+use store::collection::{
+    self as c, CompareOperand, KeyRange, Op, OrderBy, Projection, RangeEnd, RangeOrder, RangeQuery, Relation,
+    Txn,
+};
 use store::{Key, LeaseId, Value};
 use tonic::Status;
 
@@ -36,42 +39,42 @@ pub(super) fn key(bytes: &Bytes) -> Result<Key, Status> {
 }
 
 /// Converts `key` and `range_end`. An empty end means the single key, and a zero byte means no upper bound.
-pub(super) fn span(from: Key, end: &Bytes) -> Span {
+pub(super) fn key_range(from: Key, end: &Bytes) -> KeyRange {
     let until = match end.as_ref() {
-        [] => Until::Itself,
-        [0] => Until::End,
-        end => Until::Before(Key::new(end)),
+        [] => RangeEnd::SingleKey,
+        [0] => RangeEnd::Unbounded,
+        end => RangeEnd::Before(Key::new(end)),
     };
-    Span { from, until }
+    KeyRange { from, until }
 }
 
 /// Negative numbers are treated as 0.
-fn number(n: i64) -> u64 {
+fn to_u64(n: i64) -> u64 {
     u64::try_from(n).unwrap_or(0)
 }
 
-pub(super) fn range(r: &RangeRequest) -> Result<Range, Status> {
+pub(super) fn range(r: &RangeRequest) -> Result<RangeQuery, Status> {
     let invalid = |_| Status::invalid_argument(INVALID_SORT);
     let by = match SortTarget::try_from(r.sort_target).map_err(invalid)? {
-        SortTarget::Key => By::Key,
-        SortTarget::Version => By::Puts,
-        SortTarget::Create => By::Created,
-        SortTarget::Mod => By::Changed,
-        SortTarget::Value => By::Value,
+        SortTarget::Key => OrderBy::Key,
+        SortTarget::Version => OrderBy::Version,
+        SortTarget::Create => OrderBy::CreateRevision,
+        SortTarget::Mod => OrderBy::ModRevision,
+        SortTarget::Value => OrderBy::Value,
     };
     let is_descending = SortOrder::try_from(r.sort_order).map_err(invalid)? == SortOrder::Descend;
-    Ok(Range {
-        span: span(key(&r.key)?, &r.range_end),
-        revision: number(r.revision),
-        limit: number(r.limit),
-        order: Order { by, is_descending },
-        shows: match (r.count_only, r.keys_only) {
-            (true, _) => Shows::Count,
-            (false, true) => Shows::Keys,
-            (false, false) => Shows::All,
+    Ok(RangeQuery {
+        span: key_range(key(&r.key)?, &r.range_end),
+        revision: to_u64(r.revision),
+        limit: to_u64(r.limit),
+        order: RangeOrder { by, is_descending },
+        projection: match (r.count_only, r.keys_only) {
+            (true, _) => Projection::Count,
+            (false, true) => Projection::Keys,
+            (false, false) => Projection::All,
         },
-        created: (number(r.min_create_revision), number(r.max_create_revision)),
-        changed: (number(r.min_mod_revision), number(r.max_mod_revision)),
+        create_revision: (to_u64(r.min_create_revision), to_u64(r.max_create_revision)),
+        mod_revision: (to_u64(r.min_mod_revision), to_u64(r.max_mod_revision)),
     })
 }
 
@@ -86,12 +89,12 @@ pub(super) fn put(r: &PutRequest) -> Result<Op, Status> {
         key,
         value: (!r.ignore_value).then(|| value(&r.value)),
         lease: (!r.ignore_lease).then_some(LeaseId(r.lease)),
-        shows_before: r.prev_kv,
+        include_previous: r.prev_kv,
     }))
 }
 
 pub(super) fn delete(r: &DeleteRangeRequest) -> Result<Op, Status> {
-    Ok(Op::Delete { span: span(key(&r.key)?, &r.range_end), shows_before: r.prev_kv })
+    Ok(Op::Delete { span: key_range(key(&r.key)?, &r.range_end), include_previous: r.prev_kv })
 }
 
 /// A nested transaction may use what its parent leaves of `operations_max`.
@@ -137,13 +140,13 @@ fn compare(r: &Compare) -> Result<c::Compare, Status> {
         None => (0, Bytes::new()),
     };
     let target = match CompareTarget::try_from(r.target).map_err(unknown)? {
-        CompareTarget::Version => Target::Puts(number),
-        CompareTarget::Create => Target::Created(number),
-        CompareTarget::Mod => Target::Changed(number),
-        CompareTarget::Lease => Target::Lease(number),
-        CompareTarget::Value => Target::Value(value(&bytes)),
+        CompareTarget::Version => CompareOperand::Version(number),
+        CompareTarget::Create => CompareOperand::CreateRevision(number),
+        CompareTarget::Mod => CompareOperand::ModRevision(number),
+        CompareTarget::Lease => CompareOperand::Lease(number),
+        CompareTarget::Value => CompareOperand::Value(value(&bytes)),
     };
-    Ok(c::Compare { span: span(key(&r.key)?, &r.range_end), relation, target })
+    Ok(c::Compare { span: key_range(key(&r.key)?, &r.range_end), relation, target })
 }
 
 #[cfg(test)]
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_has_so_many_operations_and_one_within_it_what_is_left() {
+    fn nested_transactions_share_the_operation_limit() {
         let of = |success: Vec<RequestOp>| TxnRequest { success, ..Default::default() };
         let nested = |outer: usize, inner: usize| {
             let txn = RequestOp { request: Some(Request::RequestTxn(of(vec![put(); inner]))) };

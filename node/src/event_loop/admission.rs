@@ -11,47 +11,48 @@ use ring::Time;
 use std::collections::BTreeMap;
 
 /// Client requests admitted per iteration.
-const REQUESTS_PER_TURN_MAX: usize = 512;
+const REQUESTS_PER_ITERATION_MAX: usize = 512;
 /// Admission stops after this time, because the core's output, including ping replies, is waiting.
-const TURN_TIME_MAX: Duration = Duration::from_millis(5);
+const ITERATION_TIME_MAX: Duration = Duration::from_millis(5);
 
 /// A connection's position in admission control.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Ticket {
+pub(crate) struct AdmissionTicket {
     /// Its number in the queue, while it waits.
     number: Option<u64>,
     /// The iteration in which it was last admitted.
-    turn: Option<u64>,
-    goes_ahead: bool,
+    iteration: Option<u64>,
+    has_priority: bool,
 }
 
-impl Ticket {
+impl AdmissionTicket {
     /// A ticket for a task that submits for many clients in sequence. It waits only if the budget is spent.
-    pub(crate) fn ahead() -> Ticket {
-        Ticket { goes_ahead: true, ..Ticket::default() }
+    pub(crate) fn with_priority() -> AdmissionTicket {
+        AdmissionTicket { has_priority: true, ..AdmissionTicket::default() }
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Intake {
-    turn: u64,
+pub(super) struct RequestAdmission {
+    iteration: u64,
     /// Requests admitted in this iteration, and the time of the first.
-    taken: usize,
+    admitted: usize,
     since: Time,
     waiting: BTreeMap<u64, Waker>,
     number_last: u64,
     /// If set, this iteration is reserved for queue numbers up to this one.
-    called: Option<u64>,
+    woken_up_to: Option<u64>,
 }
 
-impl Intake {
+impl RequestAdmission {
     /// Ready if this connection may submit now. Otherwise it is queued and woken later.
-    pub(super) fn poll_room(&mut self, now: Time, ticket: &mut Ticket, waker: &Waker) -> Poll<()> {
-        let has_room =
-            self.taken == 0 || self.taken < REQUESTS_PER_TURN_MAX && now.since(self.since) <= TURN_TIME_MAX;
-        let is_called = |last| ticket.turn == Some(self.turn) || ticket.number.is_some_and(|n| n <= last);
-        if has_room && (ticket.goes_ahead || self.called.is_none_or(is_called)) {
-            (ticket.number, ticket.turn) = (None, Some(self.turn));
+    pub(super) fn poll_admit(&mut self, now: Time, ticket: &mut AdmissionTicket, waker: &Waker) -> Poll<()> {
+        let has_budget = self.admitted == 0
+            || self.admitted < REQUESTS_PER_ITERATION_MAX && now.since(self.since) <= ITERATION_TIME_MAX;
+        let is_woken =
+            |last| ticket.iteration == Some(self.iteration) || ticket.number.is_some_and(|n| n <= last);
+        if has_budget && (ticket.has_priority || self.woken_up_to.is_none_or(is_woken)) {
+            (ticket.number, ticket.iteration) = (None, Some(self.iteration));
             return Poll::Ready(());
         }
         let number = *ticket.number.get_or_insert_with(|| {
@@ -63,22 +64,24 @@ impl Intake {
     }
 
     /// Counts a request against this iteration's budget.
-    pub(super) fn took(&mut self, now: Time) {
-        if self.taken == 0 {
+    pub(super) fn record_request(&mut self, now: Time) {
+        if self.admitted == 0 {
             self.since = now;
         }
-        self.taken += 1;
+        self.admitted += 1;
     }
 
     /// Wakes the head of the queue. If true, another iteration must follow even if nothing is submitted.
     #[must_use]
-    pub(super) fn end_turn(&mut self) -> bool {
-        (self.turn, self.taken, self.called) = (self.turn + 1, 0, None);
-        for (number, waker) in core::iter::from_fn(|| self.waiting.pop_first()).take(REQUESTS_PER_TURN_MAX) {
-            self.called = Some(number);
+    pub(super) fn end_iteration(&mut self) -> bool {
+        (self.iteration, self.admitted, self.woken_up_to) = (self.iteration + 1, 0, None);
+        for (number, waker) in
+            core::iter::from_fn(|| self.waiting.pop_first()).take(REQUESTS_PER_ITERATION_MAX)
+        {
+            self.woken_up_to = Some(number);
             waker.wake();
         }
-        self.called.is_some()
+        self.woken_up_to.is_some()
     }
 }
 
@@ -86,31 +89,41 @@ impl Intake {
 mod tests {
     use super::*;
 
-    fn asks(intake: &mut Intake, now: Time, ticket: &mut Ticket) -> bool {
-        intake.poll_room(now, ticket, Waker::noop()).map(|()| intake.took(now)).is_ready()
+    fn try_submit(admission: &mut RequestAdmission, now: Time, ticket: &mut AdmissionTicket) -> bool {
+        admission.poll_admit(now, ticket, Waker::noop()).map(|()| admission.record_request(now)).is_ready()
     }
 
     #[test]
-    fn all_are_served_equally_though_the_same_ones_always_ask_first() {
-        let (mut intake, mut clients) =
-            (Intake::default(), vec![(Ticket::default(), 0); 4 * REQUESTS_PER_TURN_MAX]);
+    fn admission_is_fair_whatever_the_polling_order() {
+        let (mut admission, mut clients) = (
+            RequestAdmission::default(),
+            vec![(AdmissionTicket::default(), 0); 4 * REQUESTS_PER_ITERATION_MAX],
+        );
         for _ in 0..12 {
             for (ticket, served) in &mut clients {
-                *served += u32::from(asks(&mut intake, Time(0), ticket));
+                *served += u32::from(try_submit(&mut admission, Time(0), ticket));
             }
-            assert!(intake.end_turn());
+            assert!(admission.end_iteration());
         }
         assert!(clients.iter().all(|(_, served)| *served == 3));
     }
 
     #[test]
-    fn who_is_called_asks_until_the_time_of_the_turn_is_over_and_who_has_gone_holds_up_nobody() {
-        let (intake, [mut a, mut b]) = (&mut Intake::default(), [Ticket::default(); 2]);
-        let (now, later) = (Time(0), Time(1) + TURN_TIME_MAX);
-        assert!(asks(intake, now, &mut a) && !asks(intake, later, &mut a) && intake.end_turn());
-        assert!(!asks(intake, later, &mut b) && asks(intake, later, &mut a) && asks(intake, later, &mut a));
-        assert!(asks(intake, later, &mut Ticket::ahead()));
-        assert!(intake.end_turn() && !intake.end_turn());
-        assert!(asks(intake, later, &mut a));
+    fn a_woken_client_goes_first_and_a_departed_one_blocks_nobody() {
+        let (admission, [mut a, mut b]) = (&mut RequestAdmission::default(), [AdmissionTicket::default(); 2]);
+        let (now, later) = (Time(0), Time(1) + ITERATION_TIME_MAX);
+        assert!(
+            try_submit(admission, now, &mut a)
+                && !try_submit(admission, later, &mut a)
+                && admission.end_iteration()
+        );
+        assert!(
+            !try_submit(admission, later, &mut b)
+                && try_submit(admission, later, &mut a)
+                && try_submit(admission, later, &mut a)
+        );
+        assert!(try_submit(admission, later, &mut AdmissionTicket::with_priority()));
+        assert!(admission.end_iteration() && !admission.end_iteration());
+        assert!(try_submit(admission, later, &mut a));
     }
 }

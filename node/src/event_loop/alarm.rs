@@ -42,13 +42,13 @@ impl Alarm {
     }
 
     /// Registers the task's waker, and returns whether the alarm has fired since the last call.
-    pub(super) fn listen(&self, context: &mut Context<'_>) -> io::Result<bool> {
-        let mut has_rung = false;
+    pub(super) fn poll_fired(&self, context: &mut Context<'_>) -> io::Result<bool> {
+        let mut has_fired = false;
         while let Poll::Ready(ready) = self.0.poll_read_ready(context) {
             ready?.clear_ready();
-            has_rung = true;
+            has_fired = true;
         }
-        Ok(has_rung)
+        Ok(has_fired)
     }
 }
 
@@ -59,7 +59,7 @@ mod tests {
     use tokio::time::{Instant, timeout};
 
     #[tokio::test]
-    async fn it_rings_when_it_was_set_last_and_only_then() {
+    async fn only_the_latest_deadline_fires() {
         let alarm = Alarm::new().expect("a timer can be had");
         let began = Instant::now();
         alarm.set(Duration::from_secs(600)).expect("it is set");
@@ -67,7 +67,7 @@ mod tests {
         let mut polls = 0;
         let rung = poll_fn(|context| {
             polls += 1;
-            assert_eq!(alarm.listen(context).expect("it is read"), polls == 2);
+            assert_eq!(alarm.poll_fired(context).expect("it is read"), polls == 2);
             if polls == 2 { Poll::Ready(()) } else { Poll::Pending }
         });
         timeout(Duration::from_secs(60), rung).await.expect("it rings");

@@ -24,7 +24,7 @@ pub trait Core {
     fn handle_packet_size(&mut self, _peer: NodeRef, _packet_bytes: Option<u16>) {}
 
     /// Reports that a large message from a peer is arriving, which shows that the peer is alive.
-    fn handle_sign_of_life(&mut self, _now: Time, _from: NodeRef) {}
+    fn handle_peer_activity(&mut self, _now: Time, _from: NodeRef) {}
 
     /// Handles the timers that were due at [`Core::next_timeout`].
     fn handle_timeout(&mut self, _now: Time) {}
@@ -35,7 +35,7 @@ pub trait Core {
     }
 
     /// Whether the core accepts this message from a member of `ring`.
-    fn hears(&self, _ring: Option<RingId>, _message: &Message) -> bool {
+    fn accepts(&self, _ring: Option<RingId>, _message: &Message) -> bool {
         true
     }
 
@@ -53,7 +53,7 @@ pub trait Core {
     }
 
     /// Sets the bytes reserved for in-flight requests, responses and peer frames.
-    fn set_bytes_elsewhere(&mut self, _bytes: usize) {}
+    fn set_external_bytes(&mut self, _bytes: usize) {}
 }
 
 impl Core for DhtNode {
@@ -77,8 +77,8 @@ impl Core for DhtNode {
         DhtNode::handle_packet_size(self, peer, packet_bytes);
     }
 
-    fn handle_sign_of_life(&mut self, now: Time, from: NodeRef) {
-        DhtNode::handle_sign_of_life(self, now, from);
+    fn handle_peer_activity(&mut self, now: Time, from: NodeRef) {
+        DhtNode::handle_peer_activity(self, now, from);
     }
 
     fn handle_timeout(&mut self, now: Time) {
@@ -89,8 +89,8 @@ impl Core for DhtNode {
         DhtNode::next_timeout(self)
     }
 
-    fn hears(&self, ring: Option<RingId>, message: &Message) -> bool {
-        DhtNode::hears(self, ring, message)
+    fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
+        DhtNode::accepts(self, ring, message)
     }
 
     fn set_trace(&mut self, trace: Option<Trace>) {
@@ -105,7 +105,7 @@ impl Core for DhtNode {
         DhtNode::data_bytes(self)
     }
 
-    fn set_bytes_elsewhere(&mut self, bytes: usize) {
-        DhtNode::set_bytes_elsewhere(self, bytes);
+    fn set_external_bytes(&mut self, bytes: usize) {
+        DhtNode::set_external_bytes(self, bytes);
     }
 }

@@ -1,11 +1,11 @@
 //! Starts the event loop's thread and its listeners.
 
 use super::alarm::Alarm;
-use super::{Clock, Core, EventLoop, Ticket};
+use super::{AdmissionTicket, Clock, Core, EventLoop};
+use crate::handle::QueuedRequest;
+use crate::http::ClientServer;
 use crate::offload;
-use crate::handle::Call;
-use crate::http::Clients;
-use crate::peer::{Hear, Peers, serve_peers};
+use crate::peer::{PeerInputHandler, Peers, serve_peers};
 use crate::task;
 use crate::traces::Tracer;
 use core::fmt;
@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Everything needed to start an event loop.
-pub struct Begin {
+pub struct LoopSetup {
     /// The core, created with the time of `clock`.
     pub core: Box<dyn Core + Send>,
     /// Its clock.
@@ -27,7 +27,7 @@ pub struct Begin {
     /// State shared by all peer connections.
     pub peers: Arc<Peers>,
     /// Requests from other threads.
-    pub calls: mpsc::Receiver<Call>,
+    pub calls: mpsc::Receiver<QueuedRequest>,
     /// Where the core's events go.
     pub events: mpsc::Sender<Event>,
     /// Records spans, if tracing is enabled.
@@ -35,10 +35,10 @@ pub struct Begin {
     /// The peer listener.
     pub overlay: Option<TcpListener>,
     /// The client listener and its server.
-    pub clients: Option<(TcpListener, Clients)>,
+    pub clients: Option<(TcpListener, ClientServer)>,
 }
 
-impl fmt::Debug for Begin {
+impl fmt::Debug for LoopSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Begin").field("me", &self.peers.me()).finish_non_exhaustive()
     }
@@ -46,12 +46,12 @@ impl fmt::Debug for Begin {
 
 /// A running event loop thread. It stops when this is dropped, or when all node handles are dropped.
 #[derive(Debug)]
-pub struct Running {
+pub struct LoopThread {
     ended: oneshot::Receiver<String>,
     _stop: DropGuard,
 }
 
-impl Running {
+impl LoopThread {
     /// Waits until the thread exits on its own, and returns the reason.
     pub async fn ended(&mut self) -> String {
         (&mut self.ended).await.unwrap_or_else(|_| "the event loop thread exited".to_owned())
@@ -65,18 +65,18 @@ impl Running {
 }
 
 /// Starts the event loop's thread. Must be called in the runtime that created the listeners.
-pub fn start(mut begin: Begin) -> io::Result<Running> {
+pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
     // A tokio listener is tied to the runtime that created it.
-    let overlay = begin.overlay.take().map(TcpListener::into_std).transpose()?;
-    let clients = match begin.clients.take() {
+    let overlay = setup.overlay.take().map(TcpListener::into_std).transpose()?;
+    let clients = match setup.clients.take() {
         Some((listener, clients)) => Some((listener.into_std()?, clients)),
         None => None,
     };
-    let (told, ended) = oneshot::channel();
+    let (ended_sender, ended) = oneshot::channel();
     let stop = CancellationToken::new();
     let stopped = stop.clone();
     std::thread::Builder::new().name("kvnode-loop".to_owned()).spawn(move || {
-        offload::keep_this_thread_free();
+        offload::mark_event_loop_thread();
         let mut runtime = Builder::new_current_thread();
         runtime.enable_all().thread_keep_alive(offload::THREAD_KEEP_ALIVE);
         let runtime = runtime.build_local(LocalOptions::default());
@@ -87,33 +87,34 @@ pub fn start(mut begin: Begin) -> io::Result<Running> {
                     Some((listener, clients)) => Some((TcpListener::from_std(listener)?, clients)),
                     None => None,
                 };
-                run(Begin { overlay, clients, ..begin }, stopped).await
+                run(LoopSetup { overlay, clients, ..setup }, stopped).await
             });
             runtime.shutdown_background();
             ended
         });
         // The receiver may have been dropped.
-        let _ = told.send(ended.map_or_else(|e| e.to_string(), |()| "the event loop ended".to_owned()));
+        let _ =
+            ended_sender.send(ended.map_or_else(|e| e.to_string(), |()| "the event loop ended".to_owned()));
     })?;
-    Ok(Running { ended, _stop: stop.drop_guard() })
+    Ok(LoopThread { ended, _stop: stop.drop_guard() })
 }
 
 /// Runs a node on the current local runtime until `stopped` is cancelled or all node handles are dropped.
-pub async fn run(begin: Begin, stopped: CancellationToken) -> io::Result<()> {
-    let Begin { core, clock, peers, calls, events, tracer, overlay, clients } = begin;
+pub async fn run(setup: LoopSetup, stopped: CancellationToken) -> io::Result<()> {
+    let LoopSetup { core, clock, peers, calls, events, tracer, overlay, clients } = setup;
     let event_loop = EventLoop::new(core, clock, &peers, events, tracer);
     if let Some(listener) = overlay {
-        let ears = event_loop.clone();
-        let hear: Hear = Rc::new(move |input| ears.hear(input));
-        task::spawn_local(serve_peers(listener, peers, hear));
+        let receiver = event_loop.clone();
+        let on_input: PeerInputHandler = Rc::new(move |input| receiver.on_peer_input(input));
+        task::spawn_local(serve_peers(listener, peers, on_input));
     }
     if let Some((listener, clients)) = clients {
         task::spawn_local(clients.serve(listener, event_loop.clone()));
     }
     // As spawned tasks they are woken without a system call, and run after the tasks that were already ready.
-    let (turning, alarm) = (event_loop.clone(), Alarm::new()?);
-    task::spawn_local(async move { turning.turn_for_ever(alarm).await });
-    let taking = task::spawn_local(take_calls(calls, event_loop));
+    let (driver, alarm) = (event_loop.clone(), Alarm::new()?);
+    task::spawn_local(async move { driver.drive(alarm).await });
+    let taking = task::spawn_local(forward_calls(calls, event_loop));
     tokio::select! {
         () = stopped.cancelled() => {}
         // It fails only on a panic, which has already been reported.
@@ -123,16 +124,16 @@ pub async fn run(begin: Begin, stopped: CancellationToken) -> io::Result<()> {
 }
 
 /// Forwards requests from other threads to the core until all senders are dropped.
-async fn take_calls(mut calls: mpsc::Receiver<Call>, event_loop: EventLoop) {
-    let mut ticket = Ticket::ahead();
-    while let Some(Call { request, parent, reply }) = calls.recv().await {
-        event_loop.room(&mut ticket).await;
+async fn forward_calls(mut calls: mpsc::Receiver<QueuedRequest>, event_loop: EventLoop) {
+    let mut ticket = AdmissionTicket::with_priority();
+    while let Some(QueuedRequest { request, parent, reply }) = calls.recv().await {
+        event_loop.wait_for_admission(&mut ticket).await;
         let answer = move |answered| {
             if let Ok(answered) = answered {
                 // The caller may have stopped waiting.
                 let _ = reply.send(answered);
             }
         };
-        event_loop.ask(request, parent, None, Box::new(answer));
+        event_loop.submit(request, parent, None, Box::new(answer));
     }
 }

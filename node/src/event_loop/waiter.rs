@@ -2,32 +2,32 @@
 
 use crate::http::PROBE_KEY;
 use crate::metrics::OperationKind;
-use crate::traces::Open;
+use crate::traces::OpenSpan;
 use dht::collections::Query;
 use dht::{Reply, Request};
 use ring::Time;
 
 /// The request's deadline passed before the core replied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Late;
+pub(crate) struct DeadlineExpired;
 
 /// Receives the reply. Runs on the loop's thread, between two inputs to the core.
-pub(crate) type Answer = Box<dyn FnOnce(Result<Reply, Late>)>;
+pub(crate) type ReplyCallback = Box<dyn FnOnce(Result<Reply, DeadlineExpired>)>;
 
 /// A reply callback, with or without timestamps.
-pub(super) enum Answering {
-    Plain(Answer),
+pub(super) enum ReplyHandler {
+    Plain(ReplyCallback),
     /// Also receives the time of the request and the current time.
     Timed(Box<dyn FnOnce(Reply, Time, Time)>),
 }
 
 /// A pending request's callback, and the data for its metrics and trace.
-pub(super) struct Asker {
-    pub(super) answer: Answering,
+pub(super) struct ReplyWaiter {
+    pub(super) handler: ReplyHandler,
     pub(super) began: Time,
     pub(super) operation: Option<OperationKind>,
     pub(super) deadline: Option<Time>,
-    pub(super) span: Option<Box<Open>>,
+    pub(super) span: Option<Box<OpenSpan>>,
 }
 
 /// The operation kind under which metrics count a request, if any.
@@ -39,22 +39,22 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Transact(_) => Some(OperationKind::Transaction),
         Request::Edit { .. } => Some(OperationKind::Change),
         // A watch's waiting time is not this node's latency.
-        Request::Look { query: Query::Changes { .. }, .. } => None,
-        Request::Look { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
+        Request::Query { query: Query::Changes { .. }, .. } => None,
+        Request::Query { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
             Some(OperationKind::Probe)
         }
-        Request::Look { .. } | Request::LookLocal { .. } => Some(OperationKind::Get),
+        Request::Query { .. } | Request::QueryLocal { .. } => Some(OperationKind::Get),
         Request::Start { .. }
         | Request::Seeds(_)
         | Request::Status
-        | Request::Insight
+        | Request::Stats
         | Request::Inspect { .. }
-        | Request::List
+        | Request::ListCollections
         | Request::Members
         | Request::Ring
         | Request::Locate { .. }
         | Request::Scan { .. }
-        | Request::Salvage { .. }
+        | Request::ForceRecovery { .. }
         | Request::Dissolve { .. }
         | Request::Leave => None,
     }

@@ -1,12 +1,12 @@
 //! `kvnode.v1.Cluster`.
 
 use super::errors::{closed, failure, phase_text, unexpected};
-use super::{Api, Problem};
-use crate::error::{self, Report};
+use super::{Api, ApiError};
+use crate::error::{self, Diagnostic};
 use crate::peer::{PACKETS_FIX, PeerError};
-use crate::slot_ranges::{self, Piece};
+use crate::slot_ranges::{self, SlotRange};
 use base::status::contents;
-use dht::api::{MemberView, Phase, Status as NodeStatus, Weakness};
+use dht::api::{Degradation, MemberView, NodeStatus, Phase};
 use dht::{Reply, Request as Ask};
 use proto::v1::cluster_server::Cluster;
 use proto::v1::member::State;
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
 
-fn small(n: usize) -> u32 {
+fn to_u32(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
@@ -40,18 +40,23 @@ fn phase(p: Phase) -> v1::Phase {
     }
 }
 
-fn not_done(what: &str, reply: &Reply) -> Report {
+fn internal_error(what: &str, reply: &Reply) -> Diagnostic {
     let cause: String = format!("the core replied {reply:?}").chars().take(200).collect();
-    Report::new(error::INTERNAL, what, cause, "report this with the node's log; SIGTERM makes the node leave")
+    Diagnostic::new(
+        error::INTERNAL,
+        what,
+        cause,
+        "report this with the node's log; SIGTERM makes the node leave",
+    )
 }
 
 /// Whether a member can take over data.
-fn takes_data(m: &MemberView) -> bool {
+fn can_take_data(m: &MemberView) -> bool {
     m.info.state == MemberState::Alive && !m.is_suspected
 }
 
-fn last_of_ring(own: &NodeStatus) -> Report {
-    Report::new(
+fn last_member_error(own: &NodeStatus) -> Diagnostic {
+    Diagnostic::new(
         error::LEAVE_REFUSED,
         "the node did not leave: its data would be lost",
         format!("the ring has no other live member to take over its {}", contents(own.keys, own.leases)),
@@ -84,13 +89,13 @@ fn findings(s: &NodeStatus) -> Vec<String> {
             s.partitions_without_quorum, s.partitions
         ));
     }
-    for (n, why) in &s.weak {
+    for (n, why) in &s.degraded {
         out.push(match why {
-            Weakness::Slow => format!(
+            Degradation::Slow => format!(
                 "{} is much slower than the other members and leads no partitions: give it more CPU",
                 n.addr
             ),
-            Weakness::SmallPackets(size) => format!(
+            Degradation::SmallPackets(size) => format!(
                 "only packets up to {size} bytes reach {}, so it leads no partitions: {PACKETS_FIX}",
                 n.addr
             ),
@@ -113,7 +118,7 @@ fn findings(s: &NodeStatus) -> Vec<String> {
 
 /// Names the other members that are out of memory: writes to their partitions are refused at every node.
 fn full_members(members: &[MemberView], me: NodeRef) -> Option<String> {
-    let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && takes_data(m));
+    let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && can_take_data(m));
     let addresses: Vec<String> = full.map(|m| m.info.node.addr.to_string()).collect();
     let first = addresses.first()?;
     let others = match addresses.len() - 1 {
@@ -139,12 +144,12 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         bytes: m.info.bytes,
         heard_ago_milliseconds: u64::try_from(m.heard_ago.as_millis()).unwrap_or(u64::MAX),
         round_trip_microseconds: m.round_trip.map(|d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX)),
-        end: format!("{:032x}", m.info.end),
+        end: format!("{:032x}", m.info.position),
         is_self: m.info.node == me,
     }
 }
 
-fn piece(p: &Piece) -> v1::Piece {
+fn piece(p: &SlotRange) -> v1::Piece {
     v1::Piece {
         slot: u32::from(p.slot),
         first_offset: format!("{:032x}", p.extent.lo),
@@ -155,34 +160,34 @@ fn piece(p: &Piece) -> v1::Piece {
 }
 
 impl Api {
-    async fn ask(&self, ask: Ask) -> Result<Reply, Problem> {
-        let reply = self.handle.request(ask).await.map_err(closed)?;
+    async fn call_core(&self, core_request: Ask) -> Result<Reply, ApiError> {
+        let reply = self.handle.request(core_request).await.map_err(closed)?;
         if let Reply::Failed(f) = &reply {
             return Err(failure(f, ""));
         }
         Ok(reply)
     }
 
-    async fn node_status(&self) -> Result<NodeStatus, Problem> {
-        let reply = self.ask(Ask::Status).await?;
+    async fn node_status(&self) -> Result<NodeStatus, ApiError> {
+        let reply = self.call_core(Ask::Status).await?;
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(unexpected(&reply)) }
     }
 
     /// Hands over all data and leaves the ring. Returns whether the handover was complete. The last node of a
     /// ring refuses, since its process would keep running without the data. A signal ends the process, and is
     /// not refused.
-    pub(crate) async fn leave_ring(&self) -> Result<bool, Problem> {
+    pub(crate) async fn leave_ring(&self) -> Result<bool, ApiError> {
         let own = self.node_status().await?;
         if own.phase == Phase::Member {
-            let reply = self.ask(Ask::Members).await?;
+            let reply = self.call_core(Ask::Members).await?;
             let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
-            if !members.iter().any(|m| m.info.node != own.node && takes_data(m)) {
-                return Err(last_of_ring(&own).into());
+            if !members.iter().any(|m| m.info.node != own.node && can_take_data(m)) {
+                return Err(last_member_error(&own).into());
             }
         }
         let reply = self.info.drain.leave(&self.handle).await.map_err(closed)?;
         let Reply::Left { is_clean } = reply else {
-            return Err(not_done("the node did not leave", &reply).into());
+            return Err(internal_error("the node did not leave", &reply).into());
         };
         Ok(is_clean)
     }
@@ -193,15 +198,15 @@ impl Cluster for Api {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let s = self.node_status().await?;
         let mut findings = findings(&s);
-        let reply = self.ask(Ask::Members).await?;
+        let reply = self.call_core(Ask::Members).await?;
         let Reply::Members(members) = reply else { return Err(unexpected(&reply).into()) };
         findings.extend(full_members(&members, s.node));
         findings.extend(self.info.access.finding());
-        if s.weak.is_empty() {
+        if s.degraded.is_empty() {
             // If the MTU problem affects all members equally, none is degraded, so the transport reports it.
             let problems = self.info.peers.iter().flat_map(|p| p.problems());
-            let narrow = problems.filter(|p| matches!(p, PeerError::Packets { .. }));
-            findings.extend(narrow.map(|p| format!("{p}: {PACKETS_FIX}")));
+            let mtu_problems = problems.filter(|p| matches!(p, PeerError::Packets { .. }));
+            findings.extend(mtu_problems.map(|p| format!("{p}: {PACKETS_FIX}")));
         }
         Ok(Response::new(v1::StatusResponse {
             findings,
@@ -209,27 +214,27 @@ impl Cluster for Api {
             phase: i32::from(phase(s.phase)),
             ring: s.ring.map(|r| r.to_string()).unwrap_or_default(),
             replication_factor: u32::from(s.replication_factor),
-            members_alive: small(s.members_alive),
-            members_lost: small(s.members_lost),
-            tolerated_failures: small(s.tolerated_failures),
+            members_alive: to_u32(s.members_alive),
+            members_lost: to_u32(s.members_lost),
+            tolerated_failures: to_u32(s.tolerated_failures),
             fully_replicated: s.is_fully_replicated,
             keys: s.keys,
             leases: s.leases,
             bytes: s.bytes,
             bytes_max: s.bytes_max,
-            pieces: small(s.replicas),
-            operations_open: small(s.operations_open),
+            pieces: to_u32(s.replicas),
+            operations_open: to_u32(s.operations_open),
             foreign_ring: s.foreign_ring.map(|r| r.to_string()).unwrap_or_default(),
             version: self.info.version.to_owned(),
             uptime_seconds: self.info.started.elapsed().as_secs(),
-            lineage: s.lineage,
-            access: self.info.access.openness(self.info.client_bound).sentence,
+            lineage: s.recovery_epoch,
+            access: self.info.access.exposure(self.info.client_bound).sentence,
         }))
     }
 
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<v1::MembersResponse>, Status> {
         let me = self.node_status().await?.node;
-        let reply = self.ask(Ask::Members).await?;
+        let reply = self.call_core(Ask::Members).await?;
         let Reply::Members(mut views) = reply else { return Err(unexpected(&reply).into()) };
         views.sort_by_key(|v| v.info.node.id);
         let mut members: Vec<v1::Member> = views.iter().map(|v| member(v, me)).collect();
@@ -245,15 +250,15 @@ impl Cluster for Api {
 
     async fn ring(&self, _: Request<RingRequest>) -> Result<Response<v1::RingResponse>, Status> {
         let replication_factor = u32::from(self.node_status().await?.replication_factor);
-        let reply = self.ask(Ask::Ring).await?;
+        let reply = self.call_core(Ask::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply).into()) };
-        let pieces = slot_ranges::of(&partitions).iter().map(piece).collect();
+        let pieces = slot_ranges::merge(&partitions).iter().map(piece).collect();
         Ok(Response::new(v1::RingResponse { replication_factor, pieces }))
     }
 
     async fn locate(&self, r: Request<LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
         let key = Key::new(r.into_inner().key.as_bytes());
-        let reply = self.ask(Ask::Locate { key }).await?;
+        let reply = self.call_core(Ask::Locate { key }).await?;
         let Reply::Located(l) = reply else { return Err(unexpected(&reply).into()) };
         let replica = |(slot, (position, owner)): (u32, &(Position, Option<NodeRef>))| v1::Replica {
             slot,
@@ -261,50 +266,50 @@ impl Cluster for Api {
             owner: owner.map(node),
         };
         let replicas = (0..).zip(&l.replicas).map(replica).collect();
-        Ok(Response::new(v1::LocateResponse { home_slot: u32::from(l.home), replicas }))
+        Ok(Response::new(v1::LocateResponse { home_slot: u32::from(l.preferred_slot), replicas }))
     }
 
     async fn history(&self, r: Request<HistoryRequest>) -> Result<Response<HistoryResponse>, Status> {
         let me = node(self.node_status().await?.node);
         let after = r.into_inner().after_milliseconds;
-        let samples = self.info.history.of_node(&me.id, after);
+        let samples = self.info.history.samples_after(&me.id, after);
         let recent = &self.info.traffic.recent;
         let (transactions, hot_keys) = (recent.after(after), recent.hot_keys());
         Ok(Response::new(HistoryResponse { node: Some(me), samples, transactions, hot_keys }))
     }
 
     async fn held(&self, r: Request<v1::HeldRequest>) -> Result<Response<v1::HeldResponse>, Status> {
-        Ok(Response::new(self.keys_held(r.into_inner()).await?))
+        Ok(Response::new(self.local_keys(r.into_inner()).await?))
     }
 
     async fn salvage(
         &self,
         request: Request<v1::SalvageRequest>,
     ) -> Result<Response<v1::SalvageResponse>, Status> {
-        let is_dry = !request.into_inner().execute;
-        let reply = self.ask(Ask::Salvage { is_dry }).await?;
-        let Reply::Salvaged(r) = reply else {
-            return Err(Problem::from(not_done("nothing was salvaged", &reply)).into());
+        let is_dry_run = !request.into_inner().execute;
+        let reply = self.call_core(Ask::ForceRecovery { is_dry_run }).await?;
+        let Reply::Recovered(r) = reply else {
+            return Err(ApiError::from(internal_error("nothing was salvaged", &reply)).into());
         };
         if r.is_refused {
-            let report = Report::new(
+            let report = Diagnostic::new(
                 error::SALVAGE_REFUSED,
                 "nothing was salvaged",
                 "the node is not a member of a ring, or is already running a salvage",
                 "wait for the running command to finish, or use another node; 'kvnode members' lists them",
             );
-            return Err(Problem::from(report).into());
+            return Err(ApiError::from(report).into());
         }
         Ok(Response::new(v1::SalvageResponse {
-            executed: !is_dry,
-            silent_members: small(r.silent),
-            intervals: small(r.partitions),
+            executed: !is_dry_run,
+            silent_members: to_u32(r.unresponsive),
+            intervals: to_u32(r.partitions),
             share_millionths: r.share_ppm,
-            intervals_lost_whole: small(r.lost_whole),
-            sources_lost: small(r.sources_lost),
-            intervals_failed: small(r.failed),
+            intervals_lost_whole: to_u32(r.partitions_lost),
+            sources_lost: to_u32(r.sources_lost),
+            intervals_failed: to_u32(r.failed),
             keys: u64::try_from(r.keys).unwrap_or(u64::MAX),
-            lineage: r.lineage,
+            lineage: r.recovery_epoch,
         }))
     }
 
@@ -319,21 +324,28 @@ impl Cluster for Api {
             Err(_) => {
                 let cause = format!("{name:?} is not a ring ID");
                 let fix = "use the form that 'kvnode status' shows: r- and sixteen hexadecimal digits";
-                return Err(
-                    Problem::from(Report::new(error::USAGE, "no ring was dissolved", &cause, fix)).into()
-                );
+                return Err(ApiError::from(Diagnostic::new(
+                    error::USAGE,
+                    "no ring was dissolved",
+                    &cause,
+                    fix,
+                ))
+                .into());
             }
         };
-        let reply = self.ask(Ask::Dissolve { ring: named }).await?;
+        let reply = self.call_core(Ask::Dissolve { ring: named }).await?;
         let Reply::Dissolved(r) = reply else {
-            return Err(Problem::from(not_done("no ring was dissolved", &reply)).into());
+            return Err(ApiError::from(internal_error("no ring was dissolved", &reply)).into());
         };
         let refused = |cause: &str, fix: &str| {
-            let report = Report::new(error::DISSOLVE_REFUSED, "no ring was dissolved", cause, fix);
-            Err(Problem::from(report).into())
+            let report = Diagnostic::new(error::DISSOLVE_REFUSED, "no ring was dissolved", cause, fix);
+            Err(ApiError::from(report).into())
         };
         let Some(ring) = r.ring else {
-            return refused("the node is not a member of a ring", "use a member; 'kvnode members' lists them");
+            return refused(
+                "the node is not a member of a ring",
+                "use a member; 'kvnode members' lists them",
+            );
         };
         if let Some(named) = named.filter(|n| *n != ring) {
             return refused(
@@ -351,7 +363,7 @@ impl Cluster for Api {
         Ok(Response::new(v1::DissolveResponse {
             executed: named.is_some(),
             ring: ring.to_string(),
-            members: small(r.members),
+            members: to_u32(r.members),
             keys: r.keys,
             other_ring: other.to_string(),
             other_address: at.to_string(),
@@ -378,7 +390,7 @@ mod tests {
             members_alive: 4,
             members_lost: lost,
             members_suspected: suspected,
-            weak: Vec::new(),
+            degraded: Vec::new(),
             partitions: 1,
             partitions_without_quorum: 0,
             partitions_awaited: 0,
@@ -392,12 +404,12 @@ mod tests {
             replicas: 1,
             operations_open: 0,
             foreign_ring: None,
-            lineage: 0,
+            recovery_epoch: 0,
         }
     }
 
     #[test]
-    fn a_lost_member_is_a_finding_until_all_that_it_had_is_replaced() {
+    fn a_lost_member_is_a_finding_until_its_replicas_are_replaced() {
         assert_eq!(findings(&status(1, 1, true)), ["1 of 4 members does not respond"]);
         let of_loss = ["1 of 5 members does not respond", "some keys have fewer than 3 replicas"];
         assert_eq!(findings(&status(1, 0, false)), of_loss);

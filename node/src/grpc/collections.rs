@@ -3,18 +3,18 @@
 //! Invariant: a watch ends with an error that tells the client how to resume: on this node after a pause, on
 //! another node, or not at all, because undelivered revisions were compacted.
 
-use super::kv::malformed;
 use super::errors::failure;
-use super::{Api, Problem, closed, unexpected};
+use super::kv::malformed;
+use super::{Api, ApiError, closed, unexpected};
+use crate::collections::{CollectionError, Watch};
+use crate::error::{self, Code, Diagnostic, size_text};
+use crate::memory_budget::ConnectionQuota;
 use crate::offload;
 use crate::request_budget;
-use crate::collections::{Trouble, Watch};
-use crate::error::{self, Code, Report, size_text};
-use crate::memory_budget::Share;
 use crate::task;
 use core::time::Duration;
 use dht::Reply;
-use dht::collections::{LeaseView, Query, Summary, View};
+use dht::collections::{CollectionSummary, LeaseView, Query, QueryData};
 use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
 };
@@ -22,7 +22,7 @@ use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use ring::RingId;
 use store::collection::Txn;
-use store::{Edit, Fault, Key, LeaseId};
+use store::{Edit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
@@ -34,47 +34,48 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
 /// Validates a collection's name.
-fn named(collection: &str) -> Result<Key, Problem> {
+fn collection_key(collection: &str) -> Result<Key, ApiError> {
     if collection.is_empty() {
         let cause = "the field 'collection' is empty";
         let fix = "name a collection; it is created by the first write";
-        return Err(Report::new(error::REQUEST_MALFORMED, "no collection was given", cause, fix).into());
+        return Err(Diagnostic::new(error::REQUEST_MALFORMED, "no collection was given", cause, fix).into());
     }
     Ok(Key::new(collection.as_bytes()))
 }
 
-fn fault(fault: Fault) -> Report {
-    let r =
-        |code: &'static Code, message: &str, fix: &str| Report::new(code, message, fault.to_string(), fix);
+fn store_diagnostic(fault: StoreError) -> Diagnostic {
+    let r = |code: &'static Code, message: &str, fix: &str| {
+        Diagnostic::new(code, message, fault.to_string(), fix)
+    };
     match fault {
-        Fault::Compacted(first) => r(
+        StoreError::Compacted(first) => r(
             error::REVISION_COMPACTED,
             "the revision has been compacted",
             "read the current state, and continue from the revision of that response",
         )
         .with("first", first),
-        Fault::Future(revision) => r(
+        StoreError::FutureRevision(revision) => r(
             error::REVISION_FUTURE,
             "the revision is in the future",
             "use a revision that this collection has returned, or omit it for the current state",
         )
         .with("revision", revision),
-        Fault::NoLease => r(
+        StoreError::LeaseNotFound => r(
             error::LEASE_NOT_FOUND,
             "lease not found; nothing was done",
             "it was revoked or has expired, and its keys were deleted: grant a new lease and write them again",
         ),
-        Fault::LeaseExists => r(
+        StoreError::LeaseExists => r(
             error::LEASE_EXISTS,
             "a lease with that ID already exists; nothing was done",
             "choose another ID, or omit it to get a random one",
         ),
-        Fault::NoKey => r(
+        StoreError::KeyNotFound => r(
             error::KEY_NOT_FOUND,
             "a key that should keep its value or lease does not exist; nothing was done",
             "write it with a value and a lease",
         ),
-        Fault::TooMuch => r(
+        StoreError::TooLarge => r(
             error::CHANGE_TOO_LARGE,
             "the change touches or returns too much data; nothing was done",
             "split it into several changes of smaller key ranges, or do not ask for the keys in the response",
@@ -83,15 +84,15 @@ fn fault(fault: Fault) -> Report {
 }
 
 /// Converts a collection's error to the error that clients get.
-pub(crate) fn trouble(collection: &Key, trouble: Trouble) -> Problem {
+pub(crate) fn collection_error(collection: &Key, source: CollectionError) -> ApiError {
     let name = || String::from_utf8_lossy(collection.as_bytes()).into_owned();
-    match trouble {
-        Trouble::Fault(f) => fault(f).with("collection", name()).into(),
-        Trouble::Failure(f) => failure(&f, &name()),
-        Trouble::Closed(c) => closed(c),
-        Trouble::TooMuch => {
+    match source {
+        CollectionError::Store(f) => store_diagnostic(f).with("collection", name()).into(),
+        CollectionError::Failure(f) => failure(&f, &name()),
+        CollectionError::Closed(c) => closed(c),
+        CollectionError::ResponseTooLarge => {
             let limit = u64::try_from(crate::collections::RANGE_BYTES_MAX).unwrap_or(u64::MAX);
-            Report::new(
+            Diagnostic::new(
                 error::TOO_MANY_OPERATIONS,
                 "the response would be too large",
                 format!("the keys and values of one response are limited to {}", size_text(limit)),
@@ -99,10 +100,10 @@ pub(crate) fn trouble(collection: &Key, trouble: Trouble) -> Problem {
             )
             .into()
         }
-        Trouble::Unexpected => {
+        CollectionError::UnexpectedReply => {
             let fix = "please report this with the node's log";
             let cause = "the core's reply does not match the request";
-            Report::new(error::INTERNAL, "internal error", cause, fix).into()
+            Diagnostic::new(error::INTERNAL, "internal error", cause, fix).into()
         }
     }
 }
@@ -116,12 +117,12 @@ fn operations(edit: &v1::EditRequest) -> usize {
 }
 
 fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
-    let view = view.unwrap_or(LeaseView { ttl_s: 0, left_ms: 0, keys: Vec::new() });
+    let view = view.unwrap_or(LeaseView { ttl_s: 0, remaining_ms: 0, keys: Vec::new() });
     let text = |k: &Key| String::from_utf8_lossy(k.as_bytes()).into_owned();
     v1::Lease {
         lease: lease.0,
         ttl_seconds: u32::try_from(view.ttl_s).unwrap_or(u32::MAX),
-        left_milliseconds: view.left_ms,
+        left_milliseconds: view.remaining_ms,
         keys: view.keys.iter().map(text).collect(),
     }
 }
@@ -129,9 +130,9 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
 #[async_trait]
 impl Service for Api {
     async fn list(&self, _: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
-        let reply = self.handle.request(dht::Request::List).await.map_err(closed)?;
-        let Reply::Listed(listed) = reply else { return Err(unexpected(&reply).into()) };
-        let summary = |c: &Summary| v1::CollectionSummary {
+        let reply = self.handle.request(dht::Request::ListCollections).await.map_err(closed)?;
+        let Reply::Collections(listed) = reply else { return Err(unexpected(&reply).into()) };
+        let summary = |c: &CollectionSummary| v1::CollectionSummary {
             name: String::from_utf8_lossy(c.name.as_bytes()).into_owned(),
             revision: c.revision,
             keys: c.keys,
@@ -139,76 +140,79 @@ impl Service for Api {
             bytes: c.bytes,
         };
         let collections = listed.collections.iter().map(summary).collect();
-        Ok(Response::new(v1::ListResponse { collections, is_whole: listed.is_whole }))
+        Ok(Response::new(v1::ListResponse { collections, is_whole: listed.is_complete }))
     }
 
     async fn range(&self, r: Request<v1::RangeRequest>) -> Result<Response<v1::RangeResponse>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         let range = range_from_wire(r).map_err(malformed)?;
-        let listed = self.collections.list(&name, &range).await.map_err(|t| trouble(&name, t))?;
+        let listed = self.collections.list(&name, &range).await.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::RangeResponse {
             items: listed.items.iter().map(item_to_wire).collect(),
             count: listed.count,
-            is_more: listed.is_more,
+            is_more: listed.has_more,
             revision: listed.revision,
         }))
     }
 
     async fn edit(&self, r: Request<v1::EditRequest>) -> Result<Response<v1::EditResponse>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         self.check_length(operations(&r), "send it as several changes")?;
         let txn: Txn = edit_from_wire(r).map_err(malformed)?;
-        let edited = self.collections.edit(&name, Edit::Txn(txn)).await.map_err(|t| trouble(&name, t))?;
-        let done = edited.txn.ok_or_else(|| trouble(&name, Trouble::Unexpected))?;
+        let edited =
+            self.collections.edit(&name, Edit::Txn(txn)).await.map_err(|t| collection_error(&name, t))?;
+        let done = edited.txn.ok_or_else(|| collection_error(&name, CollectionError::UnexpectedReply))?;
         Ok(Response::new(edited_to_wire(&done, edited.revision)))
     }
 
     async fn grant(&self, r: Request<v1::GrantRequest>) -> Result<Response<v1::GrantResponse>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         if r.ttl_seconds == 0 {
             let fix = "set a TTL of at least one second";
             let cause = "the field 'ttl_seconds' is 0";
-            let report = Report::new(error::REQUEST_MALFORMED, "a lease needs a TTL", cause, fix);
-            return Err(Problem::from(report).into());
+            let report = Diagnostic::new(error::REQUEST_MALFORMED, "a lease needs a TTL", cause, fix);
+            return Err(ApiError::from(report).into());
         }
         let wanted = (r.lease != 0).then_some(LeaseId(r.lease));
         let granted = self.collections.grant(&name, wanted, u64::from(r.ttl_seconds)).await;
-        let (lease, _) = granted.map_err(|t| trouble(&name, t))?;
+        let (lease, _) = granted.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::GrantResponse { lease: lease.0 }))
     }
 
     async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         let renewed = self.collections.renew(&name, LeaseId(r.lease)).await;
-        let (_, ttl_s) = renewed.map_err(|t| trouble(&name, t))?;
-        let ttl_s = ttl_s.ok_or_else(|| trouble(&name, Fault::NoLease.into()))?;
+        let (_, ttl_s) = renewed.map_err(|t| collection_error(&name, t))?;
+        let ttl_s = ttl_s.ok_or_else(|| collection_error(&name, StoreError::LeaseNotFound.into()))?;
         Ok(Response::new(v1::RenewResponse { ttl_seconds: u32::try_from(ttl_s).unwrap_or(u32::MAX) }))
     }
 
     async fn revoke(&self, r: Request<v1::RevokeRequest>) -> Result<Response<v1::RevokeResponse>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         let revoked = self.collections.edit(&name, Edit::Revoke { lease: LeaseId(r.lease) }).await;
-        let revision = revoked.map_err(|t| trouble(&name, t))?.revision;
+        let revision = revoked.map_err(|t| collection_error(&name, t))?.revision;
         Ok(Response::new(v1::RevokeResponse { revision }))
     }
 
     async fn leases(&self, r: Request<v1::LeasesRequest>) -> Result<Response<v1::LeasesResponse>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         let id = LeaseId(r.lease);
         let query = if id == LeaseId::NONE { Query::Leases } else { Query::Lease(id) };
-        let looked = self.collections.look(&name, query).await.map_err(|t| trouble(&name, t))?;
-        let leases = match looked.view {
-            View::Leases(all) => all.into_iter().map(|id| lease_to_wire(id, None)).collect(),
-            View::Lease(Some(view)) => vec![lease_to_wire(id, Some(view))],
-            View::Lease(None) => return Err(trouble(&name, Fault::NoLease.into()).into()),
-            View::Page(_) | View::Changes { .. } | View::Renewed(_) => {
-                return Err(trouble(&name, Trouble::Unexpected).into());
+        let result = self.collections.query(&name, query).await.map_err(|t| collection_error(&name, t))?;
+        let leases = match result.data {
+            QueryData::Leases(all) => all.into_iter().map(|id| lease_to_wire(id, None)).collect(),
+            QueryData::Lease(Some(view)) => vec![lease_to_wire(id, Some(view))],
+            QueryData::Lease(None) => {
+                return Err(collection_error(&name, StoreError::LeaseNotFound.into()).into());
+            }
+            QueryData::Page(_) | QueryData::Changes { .. } | QueryData::Renewed(_) => {
+                return Err(collection_error(&name, CollectionError::UnexpectedReply).into());
             }
         };
         Ok(Response::new(v1::LeasesResponse { leases }))
@@ -218,36 +222,36 @@ impl Service for Api {
 
     async fn watch(&self, r: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         let from = (r.from > 0).then_some(r.from);
         let ring = self.current_ring();
         let watch = self.collections.watch(&name, span_from_wire(r.span), from, r.shows_before).await;
-        let watch = watch.map_err(|t| trouble(&name, t))?;
+        let watch = watch.map_err(|t| collection_error(&name, t))?;
         // Backpressure: responses are built only as fast as the client reads them.
-        let (news, stream) = mpsc::channel(1);
+        let (responses, stream) = mpsc::channel(1);
         let api = self.clone();
         task::spawn(async move {
             let end = tokio::select! {
-                () = api.info.shutdown.cancelled() => closed(crate::handle::Closed::NotTaken),
-                () = news.closed() => return,
-                end = api.stream_watch(watch, &name, ring, &news) => end,
+                () = api.info.shutdown.cancelled() => closed(crate::handle::HandleError::NotSubmitted),
+                () = responses.closed() => return,
+                end = api.stream_watch(watch, &name, ring, &responses) => end,
             };
             // If the client has not read the previous response, its stream ends without the error.
-            let _ = news.try_send(Err(end.into()));
+            let _ = responses.try_send(Err(end.into()));
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
     async fn compact(&self, r: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
         let r = r.into_inner();
-        let name = named(&r.collection)?;
+        let name = collection_key(&r.collection)?;
         let compacted = self.collections.edit(&name, Edit::Compact { revision: r.revision }).await;
-        compacted.map_err(|t| trouble(&name, t))?;
+        compacted.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::CompactResponse {}))
     }
 
     async fn put_for(&self, r: Request<v1::PutForRequest>) -> Result<Response<v1::PutResponse>, Status> {
-        self.put_for_time(r).await
+        self.put_with_ttl(r).await
     }
 }
 
@@ -264,11 +268,11 @@ impl Api {
         name: &Key,
         ring: Option<RingId>,
         responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
-    ) -> Problem {
-        let share = Share::new(&self.info.traffic.room);
-        let gone = || closed(crate::handle::Closed::NotTaken);
+    ) -> ApiError {
+        let quota = ConnectionQuota::new(&self.info.traffic.memory_budget);
+        let gone = || closed(crate::handle::HandleError::NotSubmitted);
         let progress =
-            |watch: &Watch| v1::WatchResponse { revision: watch.told_up_to(), ..Default::default() };
+            |watch: &Watch| v1::WatchResponse { revision: watch.delivered_up_to(), ..Default::default() };
         let first =
             v1::WatchResponse { ring: ring.map(|r| r.to_string()).unwrap_or_default(), ..progress(&watch) };
         if responses.send(Ok(first)).await.is_err() {
@@ -284,14 +288,17 @@ impl Api {
             }
             let next = match next {
                 Ok(Ok(next)) => next,
-                Ok(Err(end)) => return trouble(name, end),
+                Ok(Err(end)) => return collection_error(name, end),
                 Err(_) if watch.silence() > SILENCE_MAX => {
                     let waited = watch.silence();
-                    return trouble(name, Trouble::Failure(dht::Failure::Unavailable { waited }));
+                    return collection_error(
+                        name,
+                        CollectionError::Failure(dht::Failure::Unavailable { waited }),
+                    );
                 }
                 Err(_) => {
                     // An idle watch also ends when its user loses the permission.
-                    if let Err(refused) = self.collections.check(name) {
+                    if let Err(refused) = self.collections.check_read_permission(name) {
                         return closed(refused);
                     }
                     if responses.send(Ok(progress(&watch))).await.is_err() {
@@ -301,12 +308,12 @@ impl Api {
                 }
             };
             for revision in next.revisions {
-                let (bytes, share) = (revision.size_bytes(), share.clone());
+                let (bytes, quota) = (revision.size_bytes(), quota.clone());
                 let convert = move || {
-                    let trees = share.reserve(request_budget::revision_tree_bytes(&revision));
+                    let trees = quota.reserve(request_budget::revision_tree_bytes(&revision));
                     trees.map(|trees| (revision_to_wire(&revision), trees))
                 };
-                let (made, _trees) = match offload::convert_at_once(bytes, convert).await {
+                let (made, _trees) = match offload::run_blocking_if_large(bytes, convert).await {
                     Ok(converted) => converted,
                     Err(report) => return report.into(),
                 };
@@ -318,9 +325,9 @@ impl Api {
     }
 }
 
-fn ring_changed(old: RingId, new: RingId) -> Problem {
+fn ring_changed(old: RingId, new: RingId) -> ApiError {
     let message = "the watch cannot continue: this node has joined another ring";
     let cause = format!("the watch began in ring {old}, and this is ring {new}");
     let fix = "read the keys again, and watch from the revision of that response";
-    Report::new(error::REVISION_COMPACTED, message, cause, fix).into()
+    Diagnostic::new(error::REVISION_COMPACTED, message, cause, fix).into()
 }

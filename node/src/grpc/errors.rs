@@ -2,8 +2,8 @@
 //!
 //! Source: `google/rpc/error_details.proto` (ErrorInfo) and the comment of service Kv in `proto/kvnode/v1/kv.proto`.
 
-use crate::error::{self, Code, Report, duration_text, key_text, size_text};
-use crate::handle::Closed;
+use crate::error::{self, Code, Diagnostic, duration_text, key_text, size_text};
+use crate::handle::HandleError;
 use dht::Failure;
 use dht::api::{Phase, Reply};
 use prost::Message;
@@ -12,7 +12,7 @@ use proto::codec::ERROR_DOMAIN;
 use proto::v1;
 use std::collections::{BTreeMap, HashMap};
 use store::change::NUMBER_BYTES_MAX;
-use store::{Key, Refusal, Value};
+use store::{ChangeRefusal, Key, Value};
 use tonic::Status;
 use tonic_types::pb;
 
@@ -28,69 +28,69 @@ const CONFLICT_KEYS_MAX: usize = 16;
 
 /// An error for a client: a diagnostic, and the state of any conflicting keys.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Problem(Box<Inner>);
+pub struct ApiError(Box<Inner>);
 
 #[derive(Clone, Debug, PartialEq)]
 struct Inner {
-    report: Report,
+    diagnostic: Diagnostic,
     conflicts: Vec<v1::Conflict>,
 }
 
-impl Problem {
+impl ApiError {
     /// Whether a limit was exceeded, so that a node with higher limits might accept the request.
-    pub(super) fn is_of_limits(&self) -> bool {
-        self.0.report.code.grpc == tonic::Code::ResourceExhausted
+    pub(super) fn is_limit_exceeded(&self) -> bool {
+        self.0.diagnostic.code.grpc == tonic::Code::ResourceExhausted
     }
 
     /// Whether the node refuses all requests because it is not a member.
-    pub(super) fn is_of_no_member(&self) -> bool {
-        self.0.report.code == error::NODE_NOT_READY || self.0.report.code == error::NODE_STOPPED
+    pub(super) fn is_not_member(&self) -> bool {
+        self.0.diagnostic.code == error::NODE_NOT_READY || self.0.diagnostic.code == error::NODE_STOPPED
     }
 }
 
-impl From<Report> for Problem {
-    fn from(report: Report) -> Problem {
-        Problem(Box::new(Inner { report, conflicts: Vec::new() }))
+impl From<Diagnostic> for ApiError {
+    fn from(report: Diagnostic) -> ApiError {
+        ApiError(Box::new(Inner { diagnostic: report, conflicts: Vec::new() }))
     }
 }
 
-impl Problem {
+impl ApiError {
     /// The diagnostic: code, message, cause and fix.
-    pub fn report(&self) -> &Report {
-        &self.0.report
+    pub fn diagnostic(&self) -> &Diagnostic {
+        &self.0.diagnostic
     }
 
     fn metadata(&self) -> BTreeMap<String, String> {
-        let r = &self.0.report;
-        let mut all = r.facts.clone();
+        let r = &self.0.diagnostic;
+        let mut all = r.details.clone();
         all.insert("code".to_owned(), r.code.code.to_owned());
         all.insert("cause".to_owned(), r.cause.clone());
         all.insert("fix".to_owned(), r.fix.clone());
-        all.insert("outcome".to_owned(), r.code.outcome.word().to_owned());
+        all.insert("outcome".to_owned(), r.code.outcome.as_str().to_owned());
         all
     }
 
     fn message(&self) -> String {
-        let r = &self.0.report;
+        let r = &self.0.diagnostic;
         format!("{}: {}: {}", r.code.code, r.message, r.cause)
     }
 
     /// Converts the error to the result of one operation of a batch or transaction.
     pub fn into_result(self) -> v1::OperationError {
         v1::OperationError {
-            code: i32::from(self.0.report.code.grpc),
+            code: i32::from(self.0.diagnostic.code.grpc),
             message: self.message(),
-            reason: self.0.report.code.reason.to_owned(),
+            reason: self.0.diagnostic.code.reason.to_owned(),
             metadata: self.metadata(),
             conflict: self.0.conflicts.into_iter().next(),
         }
     }
 }
 
-impl From<Problem> for Status {
-    fn from(p: Problem) -> Status {
+impl From<ApiError> for Status {
+    fn from(p: ApiError) -> Status {
         let info = pb::ErrorInfo {
-            reason: p.0.report.code.reason.to_owned(),
+            reason: p.0.diagnostic.code.reason.to_owned(),
             domain: ERROR_DOMAIN.to_owned(),
             metadata: p.metadata().into_iter().collect::<HashMap<_, _>>(),
         };
@@ -98,7 +98,7 @@ impl From<Problem> for Status {
             type_url: format!("type.googleapis.com/{name}"),
             value: bytes,
         };
-        let code = p.0.report.code.grpc;
+        let code = p.0.diagnostic.code.grpc;
         let details = vec![any("google.rpc.ErrorInfo", info.encode_to_vec())];
         let mut status = pb::Status { code: i32::from(code), message: p.message(), details };
         for c in &p.0.conflicts {
@@ -113,29 +113,29 @@ impl From<Problem> for Status {
 }
 
 /// The error for a request that the event loop did not accept or did not answer.
-pub fn closed(c: Closed) -> Problem {
+pub fn closed(c: HandleError) -> ApiError {
     let cause = c.to_string();
     let fix = "use another node; every node serves every key";
     let (code, message) = match c {
-        Closed::Refused(report) => return (*report).into(),
-        Closed::NotTaken => (error::NODE_STOPPED, "this node has stopped; nothing was done"),
-        Closed::NotAnswered => {
+        HandleError::Refused(report) => return (*report).into(),
+        HandleError::NotSubmitted => (error::NODE_STOPPED, "this node has stopped; nothing was done"),
+        HandleError::NotAnswered => {
             (error::NODE_LOST, "this node stopped before it responded; the outcome is unknown")
         }
     };
-    Report::new(code, message, cause, fix).into()
+    Diagnostic::new(code, message, cause, fix).into()
 }
 
 /// The error for a reply that does not match its request.
-pub fn unexpected(reply: &Reply) -> Problem {
+pub fn unexpected(reply: &Reply) -> ApiError {
     let cause = format!("the core replied {reply:?}").chars().take(200).collect::<String>();
-    Report::new(error::INTERNAL, "internal error", cause, "please report this with the node's log").into()
+    Diagnostic::new(error::INTERNAL, "internal error", cause, "please report this with the node's log").into()
 }
 
 /// The error for an operation on `key` that the core could not complete.
-pub fn failure(f: &Failure, key: &str) -> Problem {
+pub fn failure(f: &Failure, key: &str) -> ApiError {
     let r = |code: &'static Code, message: String, cause: String, fix: String| {
-        Report::new(code, message, cause, fix)
+        Diagnostic::new(code, message, cause, fix)
     };
     let report = match f {
         Failure::NotReady { phase } => r(
@@ -224,13 +224,13 @@ fn size_of(bytes: usize) -> String {
 }
 
 /// The error for a value above the size limit.
-pub(super) fn value_too_long(size_bytes: usize, limit_bytes: usize) -> Report {
+pub(super) fn value_too_long(size_bytes: usize, limit_bytes: usize) -> Diagnostic {
     let fix = if limit_bytes == NUMBER_BYTES_MAX {
         "this limit applies only to additions; read the number, add to it in the client, and put the sum"
     } else {
         "split the value over several keys, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes"
     };
-    Report::new(
+    Diagnostic::new(
         error::VALUE_TOO_LONG,
         "the value is too large",
         format!("it has {size_bytes} bytes encoded, the limit is {}", size_of(limit_bytes)),
@@ -251,35 +251,41 @@ pub(crate) fn phase_text(phase: Phase) -> &'static str {
 }
 
 /// The error for a change that the key's state does not allow.
-pub fn refusal(r: &Refusal, key: &str, version: u64, value: Option<&Value>) -> Problem {
+pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>) -> ApiError {
     let name = key_text(key);
-    let there = match value {
+    let key_state = match value {
         Some(v) => format!("it has version {version} and is of type {}", v.type_name()),
         None => "it does not exist".to_owned(),
     };
     let reread = "read the key again and retry with its current version or value";
     let report = match r {
-        Refusal::NotFound if value.is_none() => not_found(key, version),
-        Refusal::Exists => Report::new(
+        ChangeRefusal::NotFound if value.is_none() => not_found(key, version),
+        ChangeRefusal::Exists => Diagnostic::new(
             error::KEY_EXISTS,
             format!("key \"{name}\" already exists"),
-            format!("the condition requires it to be absent; {there}"),
+            format!("the condition requires it to be absent; {key_state}"),
             "to replace it, put without a condition or with its version",
         ),
-        Refusal::VersionDiffers | Refusal::NotFound => {
-            Report::new(error::VERSION_DIFFERS, format!("key \"{name}\" has a different version"), there, reread)
-        }
-        Refusal::ValueDiffers => {
-            Report::new(error::VALUE_DIFFERS, format!("key \"{name}\" has a different value"), there, reread)
-        }
-        Refusal::WrongType { found, needed } => Report::new(
+        ChangeRefusal::VersionDiffers | ChangeRefusal::NotFound => Diagnostic::new(
+            error::VERSION_DIFFERS,
+            format!("key \"{name}\" has a different version"),
+            key_state,
+            reread,
+        ),
+        ChangeRefusal::ValueDiffers => Diagnostic::new(
+            error::VALUE_DIFFERS,
+            format!("key \"{name}\" has a different value"),
+            key_state,
+            reread,
+        ),
+        ChangeRefusal::WrongType { found, needed } => Diagnostic::new(
             error::VALUE_WRONG_TYPE,
             format!("key \"{name}\" or the operand has the wrong type"),
             format!("found {found}, expected {needed}"),
             "use an operation that fits the type, or put a value of the right type first",
         ),
-        Refusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
-        Refusal::Locked => Report::new(
+        ChangeRefusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
+        ChangeRefusal::Locked => Diagnostic::new(
             error::KEY_LOCKED,
             format!("key \"{name}\" is locked by a transaction"),
             "transactions held its lock for as long as this operation waited",
@@ -287,9 +293,9 @@ pub fn refusal(r: &Refusal, key: &str, version: u64, value: Option<&Value>) -> P
         ),
     };
     // A locked key was not read, so there is no state to report.
-    let is_conflict = report.code.grpc == tonic::Code::Aborted && *r != Refusal::Locked;
+    let is_conflict = report.code.grpc == tonic::Code::Aborted && *r != ChangeRefusal::Locked;
     let report = report.with("key", name);
-    let report = if *r == Refusal::Locked { report } else { report.with("version", version) };
+    let report = if *r == ChangeRefusal::Locked { report } else { report.with("version", version) };
     let conflict = is_conflict.then(|| v1::Conflict {
         key: key.to_owned(),
         version,
@@ -297,11 +303,11 @@ pub fn refusal(r: &Refusal, key: &str, version: u64, value: Option<&Value>) -> P
         exists: value.is_some(),
     });
     let conflicts = conflict.into_iter().filter(|c| c.key.len() <= CONFLICT_VALUE_BYTES_MAX).collect();
-    Problem(Box::new(Inner { report, conflicts }))
+    ApiError(Box::new(Inner { diagnostic: report, conflicts }))
 }
 
 /// The error for a transaction that was aborted by a conflict.
-pub(super) fn transaction_conflict(keys: &[Key]) -> Problem {
+pub(super) fn transaction_conflict(keys: &[Key]) -> ApiError {
     let names: Vec<String> = keys
         .iter()
         .take(CONFLICT_KEYS_MAX)
@@ -314,7 +320,7 @@ pub(super) fn transaction_conflict(keys: &[Key]) -> Problem {
             format!("{} keys were changed or locked by others, including \"{}\"", keys.len(), key_text(one))
         }
     };
-    let report = Report::new(
+    let report = Diagnostic::new(
         error::TRANSACTION_CONFLICT,
         "the transaction was not committed",
         cause,
@@ -323,13 +329,13 @@ pub(super) fn transaction_conflict(keys: &[Key]) -> Problem {
     let of = |key: String| v1::Conflict { key, version: 0, value: None, exists: false };
     let is_short = |n: &String| n.len() <= CONFLICT_VALUE_BYTES_MAX;
     let conflicts = names.into_iter().filter(is_short).map(of).collect();
-    Problem(Box::new(Inner { report, conflicts }))
+    ApiError(Box::new(Inner { diagnostic: report, conflicts }))
 }
 
 /// The error for a version condition on a key that does not exist.
-pub(super) fn version_of_nothing(key: &str, version: u64) -> Problem {
+pub(super) fn version_of_missing_key(key: &str, version: u64) -> ApiError {
     let name = key_text(key);
-    let report = Report::new(
+    let report = Diagnostic::new(
         error::VERSION_DIFFERS,
         format!("key \"{name}\" has a different version"),
         "it does not exist",
@@ -339,13 +345,13 @@ pub(super) fn version_of_nothing(key: &str, version: u64) -> Problem {
     .with("version", version);
     let conflict = v1::Conflict { key: key.to_owned(), version, value: None, exists: false };
     let conflicts = Some(conflict).into_iter().filter(|c| c.key.len() <= CONFLICT_VALUE_BYTES_MAX).collect();
-    Problem(Box::new(Inner { report, conflicts }))
+    ApiError(Box::new(Inner { diagnostic: report, conflicts }))
 }
 
 /// The error for a key that does not exist.
-pub(super) fn not_found(key: &str, version: u64) -> Report {
+pub(super) fn not_found(key: &str, version: u64) -> Diagnostic {
     let name = key_text(key);
-    Report::new(
+    Diagnostic::new(
         error::KEY_NOT_FOUND,
         format!("key \"{name}\" not found"),
         "it was never written or has been deleted",
@@ -360,13 +366,13 @@ mod tests {
     use super::*;
 
     /// The size of an error's trailers, as HTTP/2 counts it.
-    fn trailers_size(problem: Problem) -> usize {
+    fn trailers_size(problem: ApiError) -> usize {
         let response = Status::from(problem).into_http::<()>();
         response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
     }
 
     #[test]
-    fn conflicts_over_long_keys_fit_into_what_clients_take() {
+    fn conflicts_on_long_keys_fit_the_trailer_limit() {
         for letter in ["k", "ü", "鍵", "\u{1}"] {
             let key =
                 |i: usize| format!("{i:02}{}", letter.repeat((CONFLICT_VALUE_BYTES_MAX - 2) / letter.len()));
@@ -374,7 +380,7 @@ mod tests {
             let size = trailers_size(transaction_conflict(&keys));
             assert!(size < 8192, "{size} bytes for keys of {letter:?}");
             let value = Value::string(&letter.repeat((CONFLICT_VALUE_BYTES_MAX - 1) / letter.len()));
-            let size = trailers_size(refusal(&Refusal::ValueDiffers, &key(1), u64::MAX, Some(&value)));
+            let size = trailers_size(refusal(&ChangeRefusal::ValueDiffers, &key(1), u64::MAX, Some(&value)));
             assert!(size < 8192, "{size} bytes for a value of {letter:?}");
         }
     }

@@ -2,18 +2,18 @@
 //!
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
-use super::large_get::{found, found_nested};
-use super::kv::{Finisher, InList, Prepared, Results, VALUES_BYTES_MAX, fits};
-use super::{Api, Problem, check_counts};
+use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, VALUES_BYTES_MAX, fits};
+use super::large_get::{encode_nested, encode_shared};
+use super::{Api, ApiError, check_counts};
 use crate::access::Caller;
 use crate::allocator::reclaim_freed_blocks;
+use crate::error::Diagnostic;
+use crate::event_loop::{DeadlineExpired, EventLoop};
+use crate::http::deadline_exceeded;
+use crate::memory_budget::{ConnectionQuota, Reservation};
 use crate::offload;
 use crate::request_budget;
-use crate::error::Report;
-use crate::event_loop::{EventLoop, Late};
-use crate::http::late;
-use crate::memory_budget::{Lease, Share};
-use crate::traces::Parent;
+use crate::traces::TraceParent;
 use bytes::{BufMut, Bytes, BytesMut};
 use core::cell::RefCell;
 use core::time::Duration;
@@ -23,7 +23,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use prost::Message;
 use proto::codec;
-use proto::fast_path::{self, Usual};
+use proto::fast_path::{self, FastPathOp};
 use proto::v1::{BatchRequest, BatchResponse, Operation};
 use std::rc::Rc;
 use store::{Condition, Value};
@@ -38,7 +38,7 @@ const PREFIX_BYTES: usize = 5;
 
 /// A method of `kvnode.v1.Kv`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Method {
+pub(crate) enum KvMethod {
     Get,
     Put,
     Delete,
@@ -48,17 +48,17 @@ pub(crate) enum Method {
     Batch,
 }
 
-impl Method {
+impl KvMethod {
     /// The method at a path, if there is one.
-    pub(crate) fn at(path: &str) -> Option<Method> {
+    pub(crate) fn from_path(path: &str) -> Option<KvMethod> {
         match path.strip_prefix("/kvnode.v1.Kv/")? {
-            "Get" => Some(Method::Get),
-            "Put" => Some(Method::Put),
-            "Delete" => Some(Method::Delete),
-            "TestAndSet" => Some(Method::TestAndSet),
-            "AddOnNumber" => Some(Method::AddOnNumber),
-            "AddDelOnList" => Some(Method::AddDelOnList),
-            "Batch" => Some(Method::Batch),
+            "Get" => Some(KvMethod::Get),
+            "Put" => Some(KvMethod::Put),
+            "Delete" => Some(KvMethod::Delete),
+            "TestAndSet" => Some(KvMethod::TestAndSet),
+            "AddOnNumber" => Some(KvMethod::AddOnNumber),
+            "AddDelOnList" => Some(KvMethod::AddDelOnList),
+            "Batch" => Some(KvMethod::Batch),
             _ => None,
         }
     }
@@ -66,13 +66,13 @@ impl Method {
 
 /// What a call's headers say about it.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct RequestContext {
     /// The authenticated caller.
     pub(crate) caller: Caller,
     /// The client's trace span.
-    pub(crate) parent: Option<Parent>,
+    pub(crate) parent: Option<TraceParent>,
     /// The client's timeout.
-    pub(crate) within: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
 }
 
 /// Encodes a message with its gRPC frame prefix.
@@ -92,22 +92,22 @@ pub(crate) struct Responder {
     /// The runtime on which large responses are built.
     runtime: Handle,
     /// The quota that responses are charged to until the client has read them.
-    share: Share,
+    quota: ConnectionQuota,
     /// The memory already reserved for the response.
-    lease: Option<Lease>,
+    reservation: Option<Reservation>,
     /// The memory reserved for the decoded request until it is answered.
-    request: Option<Lease>,
+    request: Option<Reservation>,
 }
 
 impl Responder {
-    pub(crate) fn new(respond: SendResponse<Bytes>, runtime: Handle, share: Share) -> Responder {
-        Responder { respond, runtime, share, lease: None, request: None }
+    pub(crate) fn new(respond: SendResponse<Bytes>, runtime: Handle, quota: ConnectionQuota) -> Responder {
+        Responder { respond, runtime, quota, reservation: None, request: None }
     }
 
     /// Counts the decoded request towards the node's memory until it is answered.
     pub(crate) fn reserve_request(&mut self, bytes: usize) -> Result<(), Status> {
         if bytes > 0 {
-            self.request.insert(self.share.lease()).grow(bytes).map_err(Problem::from)?;
+            self.request.insert(self.quota.new_reservation()).grow(bytes).map_err(ApiError::from)?;
         }
         Ok(())
     }
@@ -116,9 +116,9 @@ impl Responder {
     fn send_nested(mut self, value: Value, version: u64) {
         self.runtime.clone().spawn_blocking(move || {
             reclaim_freed_blocks();
-            match found_nested(&value, version, |bytes| self.share.reserve(bytes)) {
-                Ok((message, lease)) => {
-                    self.lease = lease;
+            match encode_nested(&value, version, |bytes| self.quota.reserve(bytes)) {
+                Ok((message, reservation)) => {
+                    self.reservation = reservation;
                     self.send_parts([message]);
                 }
                 Err(report) => self.refuse(report),
@@ -128,17 +128,17 @@ impl Responder {
 
     /// Reserves `value_bytes`, then builds and sends a response. An expensive one is built on another thread.
     /// If the reservation fails, the call is refused and nothing is built.
-    pub(crate) fn send_made<T: Message, E: Into<Status>>(
+    pub(crate) fn build_and_send<T: Message, E: Into<Status>>(
         mut self,
-        is_much: bool,
+        is_expensive: bool,
         value_bytes: usize,
         make: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) {
-        match self.share.reserve(value_bytes) {
-            Ok(lease) => self.lease = lease,
+        match self.quota.reserve(value_bytes) {
+            Ok(reservation) => self.reservation = reservation,
             Err(report) => return self.refuse(report),
         }
-        if is_much {
+        if is_expensive {
             self.runtime.clone().spawn_blocking(move || {
                 reclaim_freed_blocks();
                 self.send(make());
@@ -163,9 +163,9 @@ impl Responder {
     fn send_parts<const N: usize>(mut self, mut parts: [Bytes; N]) {
         if let Some(longest) = parts.iter_mut().max_by_key(|p| p.len()) {
             let bytes = core::mem::take(longest);
-            let kept = match self.lease.take() {
-                Some(lease) => Ok(lease.kept_with(bytes)),
-                None => self.share.keep(bytes),
+            let kept = match self.reservation.take() {
+                Some(reservation) => Ok(reservation.attach_to(bytes)),
+                None => self.quota.account(bytes),
             };
             match kept {
                 Ok(bytes) => *longest = bytes,
@@ -184,8 +184,8 @@ impl Responder {
     }
 
     /// Responds with an error.
-    pub(crate) fn refuse(self, report: Report) {
-        self.send_status(Problem::from(report).into());
+    pub(crate) fn refuse(self, report: Diagnostic) {
+        self.send_status(ApiError::from(report).into());
     }
 
     /// The runtime on which large responses are built.
@@ -194,7 +194,7 @@ impl Responder {
     }
 
     /// Waits until the client cancels the call.
-    pub(crate) async fn given_up(&mut self) {
+    pub(crate) async fn cancelled(&mut self) {
         // Any reset counts, and so does a closed connection.
         let _ = core::future::poll_fn(|context| self.respond.poll_reset(context)).await;
     }
@@ -206,45 +206,47 @@ impl Responder {
 }
 
 /// The state that every method needs to handle one call.
-struct Call<'a> {
+struct KvCall<'a> {
     api: &'a Api,
     event_loop: &'a EventLoop,
-    asked: Asked,
+    context: RequestContext,
     responder: Responder,
 }
 
 impl Api {
     /// Submits the request in `message` to the core, and sends the result to the client.
-    pub(crate) fn answer_directly(
+    pub(crate) fn serve_fast_path(
         &self,
         event_loop: &EventLoop,
-        method: Method,
+        method: KvMethod,
         message: Bytes,
-        asked: Asked,
+        context: RequestContext,
         responder: Responder,
     ) {
-        let call = Call { api: self, event_loop, asked, responder };
+        let call = KvCall { api: self, event_loop, context, responder };
         match method {
-            Method::Get => match fast_path::get(&message) {
-                Some(Usual::Get { key }) => call.ask(self.get_of(key)),
-                _ => call.one(message, Api::prepare_get),
+            KvMethod::Get => match fast_path::get(&message) {
+                Some(FastPathOp::Get { key }) => call.submit(self.get_of(key)),
+                _ => call.unary(message, Api::prepare_get),
             },
-            Method::Put => match fast_path::put(&message) {
-                Some(Usual::Put { key, value }) => call.ask(self.put_of(key, value, Condition::Always)),
-                _ => call.one(message, Api::prepare_put),
+            KvMethod::Put => match fast_path::put(&message) {
+                Some(FastPathOp::Put { key, value }) => {
+                    call.submit(self.put_of(key, value, Condition::Always))
+                }
+                _ => call.unary(message, Api::prepare_put),
             },
-            Method::Delete => call.one(message, Api::prepare_delete),
-            Method::TestAndSet => call.one(message, Api::prepare_test_and_set),
-            Method::AddOnNumber => call.one(message, Api::prepare_add_on_number),
-            Method::AddDelOnList => call.one(message, Api::prepare_add_del_on_list),
-            Method::Batch => call.batch(message),
+            KvMethod::Delete => call.unary(message, Api::prepare_delete),
+            KvMethod::TestAndSet => call.unary(message, Api::prepare_test_and_set),
+            KvMethod::AddOnNumber => call.unary(message, Api::prepare_add_on_number),
+            KvMethod::AddDelOnList => call.unary(message, Api::prepare_add_del_on_list),
+            KvMethod::Batch => call.batch(message),
         }
     }
 }
 
 impl Api {
     /// Decodes a batch and prepares each of its operations.
-    fn operations(&self, message: Bytes) -> Result<Vec<Result<InList, Problem>>, Status> {
+    fn operations(&self, message: Bytes) -> Result<Vec<Result<PreparedOperation, ApiError>>, Status> {
         let Some(parts) = fast_path::batch(&message) else {
             check_counts("/kvnode.v1.Kv/Batch", &message, self.info.batch_operations_max)?;
             let request = BatchRequest::decode(message).map_err(|e| codec::malformed(&e))?;
@@ -253,9 +255,9 @@ impl Api {
         };
         self.check_batch(parts.len())?;
         let one = |bytes: &[u8]| match fast_path::operation(bytes) {
-            Some(Usual::Get { key }) => Ok(self.get_of(key).map(InList::from)),
-            Some(Usual::Put { key, value }) => {
-                Ok(self.put_of(key, value, Condition::Always).map(InList::from))
+            Some(FastPathOp::Get { key }) => Ok(self.get_of(key).map(PreparedOperation::from)),
+            Some(FastPathOp::Put { key, value }) => {
+                Ok(self.put_of(key, value, Condition::Always).map(PreparedOperation::from))
             }
             None => match Operation::decode(bytes) {
                 Ok(operation) => Ok(self.operation(operation)),
@@ -266,49 +268,50 @@ impl Api {
     }
 }
 
-impl Call<'_> {
-    fn one<R: Message + Default, T: Message + 'static>(
+impl KvCall<'_> {
+    fn unary<R: Message + Default, T: Message + 'static>(
         self,
         message: Bytes,
-        prepare: fn(&Api, R) -> Result<Prepared<T>, Problem>,
+        prepare: fn(&Api, R) -> Result<Prepared<T>, ApiError>,
     ) {
         match R::decode(message) {
             Ok(request) => {
                 let prepared = prepare(self.api, request);
-                self.ask(prepared);
+                self.submit(prepared);
             }
             Err(e) => self.responder.send_status(codec::malformed(&e)),
         }
     }
 
-    fn ask<T: Message + 'static>(self, prepared: Result<Prepared<T>, Problem>) {
-        let Call { event_loop, asked, responder, .. } = self;
-        let allowed = |p: Prepared<T>| asked.caller.may_ask(&p.ask).map(|()| p).map_err(Problem::from);
-        let Prepared { ask, finish } = match prepared.and_then(allowed) {
+    fn submit<T: Message + 'static>(self, prepared: Result<Prepared<T>, ApiError>) {
+        let KvCall { event_loop, context, responder, .. } = self;
+        let allowed =
+            |p: Prepared<T>| context.caller.authorize_request(&p.request).map(|()| p).map_err(ApiError::from);
+        let Prepared { request, finish } = match prepared.and_then(allowed) {
             Ok(prepared) => prepared,
-            Err(problem) => return responder.send_status(problem.into()),
+            Err(error) => return responder.send_status(error.into()),
         };
-        let answer = move |reply: Result<Reply, Late>| {
+        let answer = move |reply: Result<Reply, DeadlineExpired>| {
             let Ok(reply) = reply else {
-                return responder.send_status(late(asked.within.unwrap_or_default()).into());
+                return responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into());
             };
             if let Reply::Value { value: Some(value), version } = &reply
                 && offload::is_large(value.as_bytes().len())
-                && let Some(parts) = found(value, *version)
+                && let Some(parts) = encode_shared(value, *version)
             {
                 return responder.send_parts(parts);
             }
-            let is_much = offload::is_much(&reply);
-            if is_much && let Reply::Value { value: Some(value), version } = reply {
+            let is_expensive = offload::is_expensive(&reply);
+            if is_expensive && let Reply::Value { value: Some(value), version } = reply {
                 return responder.send_nested(value, version);
             }
-            responder.send_made(is_much, value_bytes(&reply), move || finish.answer(reply));
+            responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));
         };
-        event_loop.ask(ask, asked.parent, asked.within, Box::new(answer));
+        event_loop.submit(request, context.parent, context.timeout, Box::new(answer));
     }
 
     fn batch(self, message: Bytes) {
-        let Call { api, event_loop, asked, responder } = self;
+        let KvCall { api, event_loop, context, responder } = self;
         // The whole batch is decoded before the first operation starts.
         let operations = match api.operations(message) {
             Ok(operations) => operations,
@@ -318,105 +321,111 @@ impl Call<'_> {
         if n == 0 {
             return responder.send_message(&BatchResponse::default());
         }
-        let batch = Rc::new(RefCell::new(Batch::new(n, responder)));
+        let batch = Rc::new(RefCell::new(PendingBatch::new(n, responder)));
         for (i, operation) in operations.into_iter().enumerate() {
-            let allowed = |o: InList| asked.caller.may_ask(&o.ask).map(|()| o).map_err(Problem::from);
+            let allowed = |o: PreparedOperation| {
+                context.caller.authorize_request(&o.request).map(|()| o).map_err(ApiError::from)
+            };
             match operation.and_then(allowed) {
-                Ok(InList { ask, finish }) => {
-                    let (batch, within) = (Rc::clone(&batch), asked.within);
+                Ok(PreparedOperation { request, finish }) => {
+                    let (batch, timeout) = (Rc::clone(&batch), context.timeout);
                     let answer = move |reply| match reply {
-                        Ok(reply) => Batch::set(&batch, i, Part::Reply(finish, reply)),
-                        Err(Late) => batch.borrow_mut().end_late(within.unwrap_or_default()),
+                        Ok(reply) => PendingBatch::set(&batch, i, BatchSlot::Reply(finish, reply)),
+                        Err(DeadlineExpired) => batch.borrow_mut().on_deadline(timeout.unwrap_or_default()),
                     };
-                    event_loop.ask(ask, asked.parent, asked.within, Box::new(answer));
+                    event_loop.submit(request, context.parent, context.timeout, Box::new(answer));
                 }
-                Err(problem) => Batch::set(&batch, i, Part::Problem(problem)),
+                Err(error) => PendingBatch::set(&batch, i, BatchSlot::Failed(error)),
             }
         }
     }
 }
 
 /// The state of one operation of a batch.
-enum Part {
+enum BatchSlot {
     Waiting,
     Reply(Finisher, Reply),
-    Problem(Problem),
+    Failed(ApiError),
     /// The value does not fit into the response.
-    LeftOut,
+    Omitted,
 }
 
 /// A batch whose operations are in flight.
-struct Batch {
-    parts: Vec<Part>,
+struct PendingBatch {
+    slots: Vec<BatchSlot>,
     waiting: usize,
     /// The length of all values that were read.
     value_bytes: usize,
     /// The length of those that are neither strings nor bytes.
     nested_bytes: usize,
     /// Whether the response must be built on another thread.
-    is_much: bool,
+    is_expensive: bool,
     /// None once it is answered.
     responder: Option<Responder>,
 }
 
-impl Batch {
-    fn new(n: usize, responder: Responder) -> Batch {
-        let parts = (0..n).map(|_| Part::Waiting).collect();
-        Batch {
-            parts,
+impl PendingBatch {
+    fn new(n: usize, responder: Responder) -> PendingBatch {
+        let parts = (0..n).map(|_| BatchSlot::Waiting).collect();
+        PendingBatch {
+            slots: parts,
             waiting: n,
             value_bytes: 0,
             nested_bytes: 0,
-            is_much: false,
+            is_expensive: false,
             responder: Some(responder),
         }
     }
 
-    fn set(this: &RefCell<Batch>, i: usize, part: Part) {
+    fn set(this: &RefCell<PendingBatch>, i: usize, part: BatchSlot) {
         let this = &mut *this.borrow_mut();
         if this.responder.is_none() {
             return;
         }
-        if let Part::Reply(_, reply) = &part {
+        if let BatchSlot::Reply(_, reply) = &part {
             this.value_bytes += value_bytes(reply);
-            this.nested_bytes += offload::size(reply);
-            this.is_much |= this.nested_bytes > offload::TAKEN_APART_MAX || offload::is_large(this.value_bytes);
+            this.nested_bytes += offload::conversion_bytes(reply);
+            this.is_expensive |=
+                this.nested_bytes > offload::INLINE_PARSE_BYTES_MAX || offload::is_large(this.value_bytes);
         }
-        if let Some(place) = this.parts.get_mut(i) {
+        if let Some(place) = this.slots.get_mut(i) {
             *place = part;
         }
         if this.value_bytes > VALUES_BYTES_MAX {
-            this.let_go();
+            this.drop_excess_values();
         }
         this.waiting -= 1;
         if this.waiting == 0
             && let Some(mut responder) = this.responder.take()
         {
-            let parts = core::mem::take(&mut this.parts);
+            let parts = core::mem::take(&mut this.slots);
             // The trees of a small batch are gone before the event loop does anything else.
-            let trees = this.is_much.then(|| responder.request.insert(responder.share.lease()).clone());
-            responder.send_made(this.is_much, this.value_bytes, move || response(parts, trees.as_ref()));
+            let trees = this
+                .is_expensive
+                .then(|| responder.request.insert(responder.quota.new_reservation()).clone());
+            responder
+                .build_and_send(this.is_expensive, this.value_bytes, move || response(parts, trees.as_ref()));
         }
     }
 
     /// Drops the values that will not fit into the response.
-    fn let_go(&mut self) {
-        let mut room = Some(VALUES_BYTES_MAX);
+    fn drop_excess_values(&mut self) {
+        let mut bytes_left = Some(VALUES_BYTES_MAX);
         self.value_bytes = 0;
-        for part in &mut self.parts {
-            let Part::Reply(_, reply) = part else { continue };
-            if fits(&mut room, reply) {
+        for part in &mut self.slots {
+            let BatchSlot::Reply(_, reply) = part else { continue };
+            if fits(&mut bytes_left, reply) {
                 self.value_bytes += value_bytes(reply);
             } else {
-                *part = Part::LeftOut;
+                *part = BatchSlot::Omitted;
             }
         }
     }
 
-    fn end_late(&mut self, waited: Duration) {
+    fn on_deadline(&mut self, waited: Duration) {
         if let Some(responder) = self.responder.take() {
-            self.parts = Vec::new();
-            responder.send_status(late(waited).into());
+            self.slots = Vec::new();
+            responder.send_status(deadline_exceeded(waited).into());
         }
     }
 }
@@ -426,20 +435,22 @@ fn value_bytes(reply: &Reply) -> usize {
 }
 
 /// Builds a batch's response. Its lists and objects are charged to `trees`, and omitted if they do not fit.
-fn response(parts: Vec<Part>, trees: Option<&Lease>) -> Result<BatchResponse, Problem> {
-    let mut results = Results::new(parts.len());
+fn response(parts: Vec<BatchSlot>, trees: Option<&Reservation>) -> Result<BatchResponse, ApiError> {
+    let mut results = BatchResults::new(parts.len());
     for part in parts {
         match part {
-            Part::Reply(finish, reply) => {
-                match trees.map_or(Ok(()), |lease| lease.grow_answer(request_budget::reply_tree_bytes(&reply))) {
+            BatchSlot::Reply(finish, reply) => {
+                match trees.map_or(Ok(()), |reservation| {
+                    reservation.grow_for_response(request_budget::reply_tree_bytes(&reply))
+                }) {
                     Ok(()) => results.add_reply(finish, reply)?,
                     Err(report) => results.add(Err(report.into()))?,
                 }
             }
-            Part::Problem(problem) => results.add(Err(problem))?,
-            Part::LeftOut => results.leave_out()?,
+            BatchSlot::Failed(error) => results.add(Err(error))?,
+            BatchSlot::Omitted => results.omit()?,
             // Unreachable: every operation has completed.
-            Part::Waiting => {}
+            BatchSlot::Waiting => {}
         }
     }
     Ok(results.into_response())

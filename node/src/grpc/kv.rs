@@ -3,17 +3,19 @@
 //! Each operation has a `prepare` step that builds the core's request, and a `finish` step that builds the
 //! response. The unary methods and `Batch` share both.
 
-use super::errors::{closed, failure, not_found, refusal, unexpected, value_too_long, version_of_nothing};
-use super::{Api, Problem};
-use crate::error::{self, Report, size_text};
-use crate::traces::Parent;
+use super::errors::{
+    closed, failure, not_found, refusal, unexpected, value_too_long, version_of_missing_key,
+};
+use super::{Api, ApiError};
+use crate::error::{self, Diagnostic, size_text};
+use crate::traces::TraceParent;
 use dht::{Reply, Request as Ask};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::{self, BatchRequest, BatchResponse};
-use store::{Change, Condition, Key, Refusal, Value};
+use store::{Change, ChangeRefusal, Condition, Key, Value};
 use tonic::{Request, Response, Status, async_trait};
 
 /// The limit on the total size of the values that one call returns.
@@ -21,34 +23,34 @@ pub(crate) const VALUES_BYTES_MAX: usize = 64 << 20;
 
 /// A request to the core, and the means to convert its reply.
 pub(super) struct Prepared<T> {
-    pub(super) ask: Ask,
+    pub(super) request: Ask,
     pub(super) finish: Finish<T>,
 }
 
 /// Converts the core's reply to a response.
 pub(super) struct Finish<T> {
     key: Key,
-    make: fn(&str, Reply) -> Result<T, Problem>,
+    make: fn(&str, Reply) -> Result<T, ApiError>,
 }
 
 impl<T> Finish<T> {
-    pub(super) fn answer(self, reply: Reply) -> Result<T, Problem> {
+    pub(super) fn respond(self, reply: Reply) -> Result<T, ApiError> {
         // Keys of the native API are always UTF-8.
         (self.make)(core::str::from_utf8(self.key.as_bytes()).unwrap_or_default(), reply)
     }
 }
 
-pub(super) fn malformed(e: WireError) -> Problem {
+pub(super) fn malformed(e: WireError) -> ApiError {
     let fix = "send the fields as proto/kvnode/v1 describes them";
-    Report::new(error::VALUE_MALFORMED, "the request has no valid value", e.to_string(), fix).into()
+    Diagnostic::new(error::VALUE_MALFORMED, "the request has no valid value", e.to_string(), fix).into()
 }
 
 impl Api {
-    fn checked(&self, value: Option<v1::Value>) -> Result<Value, Problem> {
-        self.short(value_from_wire(value).map_err(malformed)?)
+    fn decode_value(&self, value: Option<v1::Value>) -> Result<Value, ApiError> {
+        self.check_value_size(value_from_wire(value).map_err(malformed)?)
     }
 
-    fn short(&self, value: Value) -> Result<Value, Problem> {
+    fn check_value_size(&self, value: Value) -> Result<Value, ApiError> {
         let size = value.as_bytes().len();
         if size > self.info.value_bytes_max {
             return Err(value_too_long(size, self.info.value_bytes_max).into());
@@ -56,7 +58,7 @@ impl Api {
         Ok(value)
     }
 
-    fn keyed(&self, key: &str) -> Result<Key, Problem> {
+    fn check_key(&self, key: &str) -> Result<Key, ApiError> {
         if key.len() > self.info.key_bytes_max {
             let f = dht::Failure::KeyTooLong { size_bytes: key.len(), limit_bytes: self.info.key_bytes_max };
             return Err(failure(&f, key));
@@ -68,16 +70,16 @@ impl Api {
         &self,
         key: &str,
         change: Change,
-        make: fn(&str, Reply) -> Result<T, Problem>,
-    ) -> Result<Prepared<T>, Problem> {
-        let key = self.keyed(key)?;
-        Ok(Prepared { ask: Ask::Change { key: key.clone(), change }, finish: Finish { key, make } })
+        make: fn(&str, Reply) -> Result<T, ApiError>,
+    ) -> Result<Prepared<T>, ApiError> {
+        let key = self.check_key(key)?;
+        Ok(Prepared { request: Ask::Change { key: key.clone(), change }, finish: Finish { key, make } })
     }
 
     /// Prepares a get.
-    pub(super) fn get_of(&self, key: &str) -> Result<Prepared<v1::GetResponse>, Problem> {
-        let key = self.keyed(key)?;
-        Ok(Prepared { ask: Ask::Get { key: key.clone() }, finish: Finish { key, make: finish_get } })
+    pub(super) fn get_of(&self, key: &str) -> Result<Prepared<v1::GetResponse>, ApiError> {
+        let key = self.check_key(key)?;
+        Ok(Prepared { request: Ask::Get { key: key.clone() }, finish: Finish { key, make: finish_get } })
     }
 
     /// Prepares a put.
@@ -86,22 +88,22 @@ impl Api {
         key: &str,
         value: Value,
         condition: Condition,
-    ) -> Result<Prepared<v1::PutResponse>, Problem> {
-        self.change(key, Change::Put { value: self.short(value)?, condition }, finish_put)
+    ) -> Result<Prepared<v1::PutResponse>, ApiError> {
+        self.change(key, Change::Put { value: self.check_value_size(value)?, condition }, finish_put)
     }
 
-    pub(super) fn prepare_get(&self, r: v1::GetRequest) -> Result<Prepared<v1::GetResponse>, Problem> {
+    pub(super) fn prepare_get(&self, r: v1::GetRequest) -> Result<Prepared<v1::GetResponse>, ApiError> {
         self.get_of(&r.key)
     }
 
-    pub(super) fn prepare_put(&self, r: v1::PutRequest) -> Result<Prepared<v1::PutResponse>, Problem> {
+    pub(super) fn prepare_put(&self, r: v1::PutRequest) -> Result<Prepared<v1::PutResponse>, ApiError> {
         let value = value_from_wire(r.value).map_err(malformed)?;
         let condition = condition_from_wire(r.condition).map_err(malformed)?;
         self.put_of(&r.key, value, condition)
     }
 
     /// Writes a key with a TTL.
-    pub(super) async fn put_for_time(
+    pub(super) async fn put_with_ttl(
         &self,
         r: Request<v1::PutForRequest>,
     ) -> Result<Response<v1::PutResponse>, Status> {
@@ -110,25 +112,25 @@ impl Api {
         let put = put.unwrap_or_default();
         let value = value_from_wire(put.value).map_err(malformed)?;
         let condition = condition_from_wire(put.condition).map_err(malformed)?;
-        let change = Change::PutFor { value: self.short(value)?, condition, ttl_ms };
+        let change = Change::PutFor { value: self.check_value_size(value)?, condition, ttl_ms };
         self.run(parent, self.change(&put.key, change, finish_put)).await
     }
 
     pub(super) fn prepare_delete(
         &self,
         r: v1::DeleteRequest,
-    ) -> Result<Prepared<v1::DeleteResponse>, Problem> {
+    ) -> Result<Prepared<v1::DeleteResponse>, ApiError> {
         let condition = condition_from_wire(r.condition).map_err(malformed)?;
-        let finish: fn(&str, Reply) -> Result<v1::DeleteResponse, Problem> = match condition {
-            Condition::Version(_) => |key, reply| match changed(key, reply) {
+        let finish: fn(&str, Reply) -> Result<v1::DeleteResponse, ApiError> = match condition {
+            Condition::Version(_) => |key, reply| match change_result(key, reply) {
                 Ok((version, _)) => Ok(v1::DeleteResponse { existed: true, version }),
-                Err(Missing::Key(version)) => Err(version_of_nothing(key, version)),
-                Err(Missing::Answer(p)) => Err(p),
+                Err(ChangeError::NotFound(version)) => Err(version_of_missing_key(key, version)),
+                Err(ChangeError::Other(p)) => Err(p),
             },
-            Condition::Always | Condition::Absent => |key, reply| match changed(key, reply) {
+            Condition::Always | Condition::Absent => |key, reply| match change_result(key, reply) {
                 Ok((version, _)) => Ok(v1::DeleteResponse { existed: true, version }),
-                Err(Missing::Key(version)) => Ok(v1::DeleteResponse { existed: false, version }),
-                Err(Missing::Answer(p)) => Err(p),
+                Err(ChangeError::NotFound(version)) => Ok(v1::DeleteResponse { existed: false, version }),
+                Err(ChangeError::Other(p)) => Err(p),
             },
         };
         self.change(&r.key, Change::Delete { condition }, finish)
@@ -137,10 +139,10 @@ impl Api {
     pub(super) fn prepare_test_and_set(
         &self,
         r: v1::TestAndSetRequest,
-    ) -> Result<Prepared<v1::TestAndSetResponse>, Problem> {
-        let (old, new) = (self.checked(r.old)?, self.checked(r.new)?);
+    ) -> Result<Prepared<v1::TestAndSetResponse>, ApiError> {
+        let (old, new) = (self.decode_value(r.old)?, self.decode_value(r.new)?);
         self.change(&r.key, Change::TestAndSet { old, new }, |key, reply| {
-            let (version, _) = changed(key, reply).map_err(|m| m.into_problem(key))?;
+            let (version, _) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
             Ok(v1::TestAndSetResponse { version })
         })
     }
@@ -148,10 +150,10 @@ impl Api {
     pub(super) fn prepare_add_on_number(
         &self,
         r: v1::AddOnNumberRequest,
-    ) -> Result<Prepared<v1::AddOnNumberResponse>, Problem> {
-        let by = self.checked(r.by)?;
+    ) -> Result<Prepared<v1::AddOnNumberResponse>, ApiError> {
+        let by = self.decode_value(r.by)?;
         self.change(&r.key, Change::AddOnNumber { by }, |key, reply| {
-            let (version, value) = changed(key, reply).map_err(|m| m.into_problem(key))?;
+            let (version, value) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
             Ok(v1::AddOnNumberResponse { version, value: value.as_ref().map(value_to_wire) })
         })
     }
@@ -159,33 +161,33 @@ impl Api {
     pub(super) fn prepare_add_del_on_list(
         &self,
         r: v1::AddDelOnListRequest,
-    ) -> Result<Prepared<v1::AddDelOnListResponse>, Problem> {
+    ) -> Result<Prepared<v1::AddDelOnListResponse>, ApiError> {
         let list = |l| client_api::list_from_wire(l).map_err(malformed);
         let (add, remove) = (list(r.add)?, list(r.remove)?);
         self.change(&r.key, Change::AddDelOnList { add, remove }, |key, reply| {
-            let (version, _) = changed(key, reply).map_err(|m| m.into_problem(key))?;
+            let (version, _) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
             Ok(v1::AddDelOnListResponse { version })
         })
     }
 
     async fn run<T>(
         &self,
-        parent: Option<Parent>,
-        prepared: Result<Prepared<T>, Problem>,
+        parent: Option<TraceParent>,
+        prepared: Result<Prepared<T>, ApiError>,
     ) -> Result<Response<T>, Status> {
         let p = prepared?;
-        let pending = self.handle.submit_in(parent, p.ask).await.map_err(closed)?;
+        let pending = self.handle.submit_in(parent, p.request).await.map_err(closed)?;
         let reply = pending.answer().await.map_err(closed)?;
-        Ok(Response::new(p.finish.answer(reply)?))
+        Ok(Response::new(p.finish.respond(reply)?))
     }
 
     /// Prepares one operation of a batch or transaction.
-    pub(super) fn operation(&self, op: v1::Operation) -> Result<InList, Problem> {
-        fn of<T: 'static>(p: Prepared<T>, wrap: fn(T) -> Done) -> InList {
+    pub(super) fn operation(&self, op: v1::Operation) -> Result<PreparedOperation, ApiError> {
+        fn of<T: 'static>(p: Prepared<T>, wrap: fn(T) -> Done) -> PreparedOperation {
             let finish = p.finish;
-            InList {
-                ask: p.ask,
-                finish: Finisher::Other(Box::new(move |reply| finish.answer(reply).map(wrap))),
+            PreparedOperation {
+                request: p.request,
+                finish: Finisher::Other(Box::new(move |reply| finish.respond(reply).map(wrap))),
             }
         }
         Ok(match op.kind.ok_or_else(|| malformed(WireError::NoValue))? {
@@ -203,96 +205,100 @@ impl Api {
 pub(super) enum Finisher {
     Get(Finish<v1::GetResponse>),
     Put(Finish<v1::PutResponse>),
-    Other(Box<dyn FnOnce(Reply) -> Result<Done, Problem> + Send>),
+    Other(Box<dyn FnOnce(Reply) -> Result<Done, ApiError> + Send>),
 }
 
 impl Finisher {
-    pub(super) fn answer(self, reply: Reply) -> Result<Done, Problem> {
+    pub(super) fn respond(self, reply: Reply) -> Result<Done, ApiError> {
         match self {
-            Finisher::Get(finish) => finish.answer(reply).map(Done::Get),
-            Finisher::Put(finish) => finish.answer(reply).map(Done::Put),
+            Finisher::Get(finish) => finish.respond(reply).map(Done::Get),
+            Finisher::Put(finish) => finish.respond(reply).map(Done::Put),
             Finisher::Other(finish) => finish(reply),
         }
     }
 }
 
 /// A prepared operation of a batch or transaction.
-pub(super) struct InList {
-    pub(super) ask: Ask,
+pub(super) struct PreparedOperation {
+    pub(super) request: Ask,
     pub(super) finish: Finisher,
 }
 
-impl From<Prepared<v1::GetResponse>> for InList {
-    fn from(p: Prepared<v1::GetResponse>) -> InList {
-        InList { ask: p.ask, finish: Finisher::Get(p.finish) }
+impl From<Prepared<v1::GetResponse>> for PreparedOperation {
+    fn from(p: Prepared<v1::GetResponse>) -> PreparedOperation {
+        PreparedOperation { request: p.request, finish: Finisher::Get(p.finish) }
     }
 }
 
-impl From<Prepared<v1::PutResponse>> for InList {
-    fn from(p: Prepared<v1::PutResponse>) -> InList {
-        InList { ask: p.ask, finish: Finisher::Put(p.finish) }
+impl From<Prepared<v1::PutResponse>> for PreparedOperation {
+    fn from(p: Prepared<v1::PutResponse>) -> PreparedOperation {
+        PreparedOperation { request: p.request, finish: Finisher::Put(p.finish) }
     }
 }
 
 impl Api {
     /// Rejects a batch with too many operations.
-    pub(super) fn check_batch(&self, n: usize) -> Result<(), Problem> {
+    pub(super) fn check_batch(&self, n: usize) -> Result<(), ApiError> {
         self.check_length(n, "send it as several batches")
     }
 
     /// Rejects a request with too many operations.
-    pub(super) fn check_length(&self, n: usize, fix: &str) -> Result<(), Problem> {
+    pub(super) fn check_length(&self, n: usize, fix: &str) -> Result<(), ApiError> {
         check_operations(n, self.info.batch_operations_max, fix)
     }
 }
 
 /// Refuses more than `limit` operations.
-pub(super) fn check_operations(n: usize, limit: usize, fix: &str) -> Result<(), Problem> {
+pub(super) fn check_operations(n: usize, limit: usize, fix: &str) -> Result<(), ApiError> {
     if n <= limit {
         return Ok(());
     }
     let cause = format!("it has {n} operations, the limit is {limit}");
     let message = "the request has too many operations; nothing was done";
-    Err(Report::new(error::TOO_MANY_OPERATIONS, message, cause, fix).into())
+    Err(Diagnostic::new(error::TOO_MANY_OPERATIONS, message, cause, fix).into())
 }
 
 /// The results of a batch, in request order.
-pub(super) struct Results {
+pub(super) struct BatchResults {
     operations: usize,
     refused: usize,
     /// The bytes left for values, or `None` once a value did not fit.
-    room: Option<usize>,
+    bytes_left: Option<usize>,
     results: Vec<v1::OperationResult>,
 }
 
-impl Results {
-    pub(super) fn new(operations: usize) -> Results {
+impl BatchResults {
+    pub(super) fn new(operations: usize) -> BatchResults {
         let results = Vec::with_capacity(operations);
-        Results { operations, refused: 0, room: Some(VALUES_BYTES_MAX), results }
+        BatchResults { operations, refused: 0, bytes_left: Some(VALUES_BYTES_MAX), results }
     }
 
     /// Whether the values of further gets are omitted.
     pub(super) fn is_full(&self) -> bool {
-        self.room.is_none()
+        self.bytes_left.is_none()
     }
 
     /// Adds the result of a reply.
-    pub(super) fn add_reply(&mut self, finish: Finisher, reply: Reply) -> Result<(), Problem> {
-        let done = if fits(&mut self.room, &reply) { finish.answer(reply) } else { Err(answer_too_long()) };
+    pub(super) fn add_reply(&mut self, finish: Finisher, reply: Reply) -> Result<(), ApiError> {
+        let done = if fits(&mut self.bytes_left, &reply) {
+            finish.respond(reply)
+        } else {
+            Err(response_too_large())
+        };
         self.add(done)
     }
 
     /// Adds the error for a get whose value was dropped. Later values are omitted too.
-    pub(super) fn leave_out(&mut self) -> Result<(), Problem> {
-        self.room = None;
-        self.add(Err(answer_too_long()))
+    pub(super) fn omit(&mut self) -> Result<(), ApiError> {
+        self.bytes_left = None;
+        self.add(Err(response_too_large()))
     }
 
     /// Adds a result. If the node refused every operation because it is not a member, fails the whole call,
     /// so that the client fails over.
-    pub(super) fn add(&mut self, done: Result<Done, Problem>) -> Result<(), Problem> {
+    pub(super) fn add(&mut self, done: Result<Done, ApiError>) -> Result<(), ApiError> {
         if let Err(p) = &done
-            && p.is_of_no_member()
+            && p.is_not_member()
         {
             self.refused += 1;
             if self.refused == self.operations {
@@ -310,16 +316,16 @@ impl Results {
 }
 
 /// Subtracts a reply's value from the bytes left, and returns whether it fits. Once one does not, none does.
-pub(super) fn fits(room: &mut Option<usize>, reply: &Reply) -> bool {
+pub(super) fn fits(bytes_left: &mut Option<usize>, reply: &Reply) -> bool {
     let Reply::Value { value: Some(value), .. } = reply else { return true };
-    *room = room.and_then(|r| r.checked_sub(value.as_bytes().len()));
-    room.is_some()
+    *bytes_left = bytes_left.and_then(|r| r.checked_sub(value.as_bytes().len()));
+    bytes_left.is_some()
 }
 
 /// The error for a value that is omitted because earlier values have filled the response.
-pub(super) fn answer_too_long() -> Problem {
+pub(super) fn response_too_large() -> ApiError {
     let limit = size_text(u64::try_from(VALUES_BYTES_MAX).unwrap_or(u64::MAX));
-    Report::new(
+    Diagnostic::new(
         error::TOO_MANY_OPERATIONS,
         "the response would be too large; the value of this key is omitted",
         format!("the values of one call are limited to {limit} in total"),
@@ -329,58 +335,60 @@ pub(super) fn answer_too_long() -> Problem {
 }
 
 /// Why a change did not succeed.
-enum Missing {
+enum ChangeError {
     /// The key does not exist. Holds its last version, as far as that is remembered.
-    Key(u64),
+    NotFound(u64),
     /// Any other error.
-    Answer(Problem),
+    Other(ApiError),
 }
 
-impl Missing {
-    fn into_problem(self, key: &str) -> Problem {
+impl ChangeError {
+    fn into_api_error(self, key: &str) -> ApiError {
         match self {
-            Missing::Key(version) => not_found(key, version).into(),
-            Missing::Answer(p) => p,
+            ChangeError::NotFound(version) => not_found(key, version).into(),
+            ChangeError::Other(p) => p,
         }
     }
 }
 
-fn changed(key: &str, reply: Reply) -> Result<(u64, Option<Value>), Missing> {
+fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), ChangeError> {
     match reply {
         Reply::Changed { version, value } => Ok((version, value)),
-        Reply::Refused { refusal: Refusal::NotFound, version, .. } => Err(Missing::Key(version)),
-        Reply::Refused { refusal: r, version, value } => {
-            Err(Missing::Answer(refusal(&r, key, version, value.as_ref())))
+        Reply::Refused { refusal: ChangeRefusal::NotFound, version, .. } => {
+            Err(ChangeError::NotFound(version))
         }
-        Reply::Failed(f) => Err(Missing::Answer(failure(&f, key))),
+        Reply::Refused { refusal: r, version, value } => {
+            Err(ChangeError::Other(refusal(&r, key, version, value.as_ref())))
+        }
+        Reply::Failed(f) => Err(ChangeError::Other(failure(&f, key))),
         other @ (Reply::Ok
         | Reply::Value { .. }
         | Reply::Edited(_)
-        | Reply::Looked(_)
+        | Reply::Queried(_)
         | Reply::Status(_)
-        | Reply::Insight(_)
+        | Reply::Stats(_)
         | Reply::Inspected(_)
-        | Reply::Listed(_)
+        | Reply::Collections(_)
         | Reply::Members(_)
         | Reply::Ring(_)
         | Reply::Located(_)
         | Reply::Scanned { .. }
-        | Reply::Salvaged(_)
+        | Reply::Recovered(_)
         | Reply::Dissolved(_)
         | Reply::Transacted(_)
-        | Reply::Left { .. }) => Err(Missing::Answer(unexpected(&other))),
+        | Reply::Left { .. }) => Err(ChangeError::Other(unexpected(&other))),
     }
 }
 
-fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, Problem> {
-    match changed(key, reply) {
+fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, ApiError> {
+    match change_result(key, reply) {
         Ok((version, _)) => Ok(v1::PutResponse { version }),
-        Err(Missing::Key(version)) => Err(version_of_nothing(key, version)),
-        Err(Missing::Answer(p)) => Err(p),
+        Err(ChangeError::NotFound(version)) => Err(version_of_missing_key(key, version)),
+        Err(ChangeError::Other(p)) => Err(p),
     }
 }
 
-fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, Problem> {
+fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
     match reply {
         Reply::Value { value: Some(v), version } => {
             Ok(v1::GetResponse { value: Some(value_to_wire(&v)), version })
@@ -392,16 +400,16 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, Problem> {
         other @ (Reply::Ok
         | Reply::Changed { .. }
         | Reply::Edited(_)
-        | Reply::Looked(_)
+        | Reply::Queried(_)
         | Reply::Status(_)
-        | Reply::Insight(_)
+        | Reply::Stats(_)
         | Reply::Inspected(_)
-        | Reply::Listed(_)
+        | Reply::Collections(_)
         | Reply::Members(_)
         | Reply::Ring(_)
         | Reply::Located(_)
         | Reply::Scanned { .. }
-        | Reply::Salvaged(_)
+        | Reply::Recovered(_)
         | Reply::Dissolved(_)
         | Reply::Transacted(_)
         | Reply::Left { .. }) => Err(unexpected(&other)),
@@ -452,15 +460,15 @@ impl Kv for Api {
         let mut waiting = Vec::with_capacity(n);
         for op in operations {
             waiting.push(match self.operation(op) {
-                Ok(InList { ask, finish }) => {
-                    let is_get = matches!(ask, Ask::Get { .. });
-                    let pending = self.handle.submit_in(parent, ask).await.map_err(closed);
+                Ok(PreparedOperation { request, finish }) => {
+                    let is_get = matches!(request, Ask::Get { .. });
+                    let pending = self.handle.submit_in(parent, request).await.map_err(closed);
                     pending.map(|pending| (is_get, pending, finish))
                 }
                 Err(p) => Err(p),
             });
         }
-        let mut results = Results::new(n);
+        let mut results = BatchResults::new(n);
         let mut waiting = waiting.into_iter();
         while let Some(w) = waiting.next() {
             let was_full = results.is_full();
@@ -474,7 +482,7 @@ impl Kv for Api {
             if results.is_full() && !was_full {
                 // Free the values of the remaining gets now, not when the loop reaches them.
                 let gets = waiting.as_mut_slice().iter_mut().filter(|w| matches!(w, Ok((true, ..))));
-                gets.for_each(|w| *w = Err(answer_too_long()));
+                gets.for_each(|w| *w = Err(response_too_large()));
             }
         }
         Ok(Response::new(results.into_response()))

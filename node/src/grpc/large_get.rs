@@ -10,16 +10,16 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use proto::client_api::{INLINE_DEPTH_MAX, value_to_wire, view_to_wire};
 use proto::v1::GetResponse;
 use store::Value;
-use store::value::{Elements, Members, View};
+use store::value::{Elements, ObjectMembers, View};
 
 /// The length of the type tag at the start of a stored value.
 const TYPE_BYTES: usize = 1;
 /// A gRPC message is preceded by a flag and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
 
-struct Kept(Value);
+struct SharedValue(Value);
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for SharedValue {
     fn as_ref(&self) -> &[u8] {
         self.0.as_bytes().get(TYPE_BYTES..).unwrap_or_default()
     }
@@ -27,13 +27,13 @@ impl AsRef<[u8]> for Kept {
 
 /// A framed `GetResponse` in three buffers, of which the second is the stored value. Returns `None` unless
 /// the value is a string or bytes.
-pub(super) fn found(value: &Value, version: u64) -> Option<[Bytes; 3]> {
+pub(super) fn encode_shared(value: &Value, version: u64) -> Option<[Bytes; 3]> {
     let kind = match value.type_name() {
         "string" => 1,
         "bytes" => 2,
         _ => return None,
     };
-    let content = Bytes::from_owner(Kept(value.clone()));
+    let content = Bytes::from_owner(SharedValue(value.clone()));
     let length = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     let (mut wrapped, mut head, mut tail) = (BytesMut::new(), BytesMut::new(), BytesMut::new());
     encode_key(kind, WireType::LengthDelimited, &mut wrapped);
@@ -53,7 +53,7 @@ pub(super) fn found(value: &Value, version: u64) -> Option<[Bytes; 3]> {
 }
 
 /// A `GetResponse` with any other value, and what `reserve` returned for its length before it was allocated.
-pub(super) fn found_nested<R, E>(
+pub(super) fn encode_nested<R, E>(
     value: &Value,
     version: u64,
     reserve: impl FnOnce(usize) -> Result<R, E>,
@@ -157,7 +157,7 @@ impl Content for Elements<'_> {
 }
 
 /// An `ObjectValue`.
-impl Content for Members<'_> {
+impl Content for ObjectMembers<'_> {
     fn write(&self, to: &mut impl Sink) {
         self.clone().for_each(|member| to.put_delimited(1, &member));
     }
@@ -201,18 +201,18 @@ mod tests {
         #[test]
         fn lists_and_objects_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
             let value = Value::encode(&data);
-            let (message, _) = found_nested(&value, version, Ok::<_, ()>).expect("the reservation succeeds");
+            let (message, _) = encode_nested(&value, version, Ok::<_, ()>).expect("the reservation succeeds");
             prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version }));
         }
 
         #[test]
-        fn it_is_what_the_generated_code_writes(text in ".{0,300}", bytes: Vec<u8>, version: u64) {
+        fn strings_and_bytes_are_encoded_as_prost_encodes_them(text in ".{0,300}", bytes: Vec<u8>, version: u64) {
             for (value, version) in [(Value::string(&text), version), (Value::bytes(&bytes), 0)] {
                 let answer = GetResponse { value: Some(value_to_wire(&value)), version };
-                let parts = found(&value, version).expect("a string or bytes");
+                let parts = encode_shared(&value, version).expect("a string or bytes");
                 prop_assert_eq!(parts.concat(), framed(&answer));
             }
-            prop_assert!(found(&Value::int(5), version).is_none());
+            prop_assert!(encode_shared(&Value::int(5), version).is_none());
         }
     }
 }

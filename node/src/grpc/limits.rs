@@ -2,12 +2,12 @@
 //!
 //! A request over a count limit gets the same error as from the check after decoding, which still covers short requests.
 
-use super::kv::check_operations;
 use super::errors::failure;
+use super::kv::check_operations;
 use super::transactions::{EXECUTE, refusal_before_decoding};
-use super::{Problem, ServerInfo};
+use super::{ApiError, ServerInfo};
+use crate::etcd::EtcdEndpoint;
 use crate::request_budget;
-use crate::etcd::Endpoint;
 use dht::Failure;
 use proto::codec::malformed;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
@@ -27,7 +27,7 @@ pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) ->
         _ => "send it as several batches",
     };
     check_operations(tally.operations, operations_max, fix)?;
-    Endpoint::check_operations(tally.etcd_operations)?;
+    EtcdEndpoint::check_operations(tally.etcd_operations)?;
     if tally.removed_items > REMOVED_ITEMS_MAX {
         let too_many = Failure::TooManyRemoved { items: tally.removed_items, items_max: REMOVED_ITEMS_MAX };
         return Err(failure(&too_many, "").into());
@@ -47,6 +47,6 @@ pub(crate) fn request_check(info: &ServerInfo) -> RequestCheck {
 pub(crate) fn admit(path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
     request_budget::reserve(check_counts(path, message, operations_max)?).map_err(|report| match path {
         EXECUTE => refusal_before_decoding(message, report).into(),
-        _ => Problem::from(report).into(),
+        _ => ApiError::from(report).into(),
     })
 }

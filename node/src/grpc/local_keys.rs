@@ -4,24 +4,24 @@
 //! for the next call.
 
 use super::errors::{closed, unexpected};
-use super::{Api, Problem};
-use crate::access::Right;
-use crate::error::{self, Report};
+use super::{Api, ApiError};
+use crate::access::Permission;
+use crate::error::{self, Diagnostic};
 use crate::handle::NodeHandle;
-use dht::api::Held;
+use dht::api::ScannedKey;
 use dht::{Reply, Request as Ask};
 use proto::v1::{HeldKey, HeldRequest, HeldResponse};
 use ring::Position;
 use std::collections::BTreeMap;
 
 /// The most keys scanned for one response. The core's last page may exceed it.
-const LOOKED_MAX: usize = 20_000;
+const SCANNED_MAX: usize = 20_000;
 /// The most keys in one response, and their total length. The last key may exceed that.
 const KEYS_MAX: usize = 1000;
 const BYTES_MAX: usize = 256 << 10;
 
 /// The keys that a request asks for.
-struct Wanted {
+struct KeyFilter {
     prefix: String,
     first: Position,
     last: Position,
@@ -29,21 +29,21 @@ struct Wanted {
 }
 
 /// The keys found on one node, and the position at which to resume if the scan is incomplete.
-struct Found {
+struct ScanResult {
     keys: Vec<(Position, HeldKey)>,
     next: Option<Position>,
 }
 
-fn position(text: &str) -> Result<Position, Problem> {
+fn position(text: &str) -> Result<Position, ApiError> {
     Position::from_str_radix(text, 16).map_err(|e| {
         let cause = format!("\"{text}\" is not a position: {e}");
         let fix = "send 32 hexadecimal digits, as kvnode.v1.Cluster/Locate returns them";
-        Problem::from(Report::new(error::VALUE_MALFORMED, "the keys cannot be listed", cause, fix))
+        ApiError::from(Diagnostic::new(error::VALUE_MALFORMED, "the keys cannot be listed", cause, fix))
     })
 }
 
 /// Converts a scanned key, if it is valid UTF-8 and has the prefix.
-fn named(h: &Held, prefix: &str) -> Option<HeldKey> {
+fn matching_key(h: &ScannedKey, prefix: &str) -> Option<HeldKey> {
     let key = core::str::from_utf8(h.key.as_bytes()).ok().filter(|k| k.starts_with(prefix))?;
     let value_bytes = u64::try_from(h.value.as_bytes().len()).unwrap_or(u64::MAX);
     // Rounded up, so that a copy of the key does not expire early.
@@ -52,35 +52,35 @@ fn named(h: &Held, prefix: &str) -> Option<HeldKey> {
 }
 
 /// Scans one node's replicas, page by page. `is_virtual` is set for all but the process's first node.
-async fn look(handle: &NodeHandle, wanted: &Wanted, is_added: bool) -> Result<Found, Problem> {
-    let mut found = Found { keys: Vec::new(), next: None };
-    let (mut looked, mut bytes, mut after) = (0, 0, None);
-    let next = |p: Position| p.checked_add(1).filter(|n| *n <= wanted.last);
+async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Result<ScanResult, ApiError> {
+    let mut found = ScanResult { keys: Vec::new(), next: None };
+    let (mut scanned, mut bytes, mut after) = (0, 0, None);
+    let next = |p: Position| p.checked_add(1).filter(|n| *n <= filter.last);
     loop {
-        let ask = Ask::Scan { from: wanted.first, to: wanted.last, after: after.take() };
-        let reply = match handle.request(ask).await {
+        let request = Ask::Scan { from: filter.first, to: filter.last, after: after.take() };
+        let reply = match handle.request(request).await {
             Ok(reply) => reply,
             // The virtual node has just stopped, after handing over its data.
-            Err(_) if is_added => return Ok(found),
+            Err(_) if is_virtual => return Ok(found),
             Err(e) => return Err(closed(e)),
         };
-        let Reply::Scanned { held, is_more } = reply else { return Err(unexpected(&reply)) };
-        looked += held.len();
+        let Reply::Scanned { keys: held, has_more } = reply else { return Err(unexpected(&reply)) };
+        scanned += held.len();
         for h in &held {
-            let Some(key) = named(h, &wanted.prefix) else { continue };
+            let Some(key) = matching_key(h, &filter.prefix) else { continue };
             bytes += key.key.len();
             found.keys.push((h.position, key));
-            if found.keys.len() >= wanted.keys_max || bytes >= BYTES_MAX {
+            if found.keys.len() >= filter.keys_max || bytes >= BYTES_MAX {
                 found.next = next(h.position);
                 return Ok(found);
             }
         }
         match held.last() {
-            Some(h) if is_more && looked >= LOOKED_MAX => {
+            Some(h) if has_more && scanned >= SCANNED_MAX => {
                 found.next = next(h.position);
                 return Ok(found);
             }
-            Some(h) if is_more => after = Some((h.position, h.key.clone())),
+            Some(h) if has_more => after = Some((h.position, h.key.clone())),
             _ => return Ok(found),
         }
     }
@@ -88,21 +88,21 @@ async fn look(handle: &NodeHandle, wanted: &Wanted, is_added: bool) -> Result<Fo
 
 impl Api {
     /// Lists the keys of all nodes of this process.
-    pub(super) async fn keys_held(&self, request: HeldRequest) -> Result<HeldResponse, Problem> {
-        let wanted = Wanted {
+    pub(super) async fn local_keys(&self, request: HeldRequest) -> Result<HeldResponse, ApiError> {
+        let filter = KeyFilter {
             prefix: request.prefix,
             first: position(&request.first_position)?,
             last: position(&request.last_position)?,
             keys_max: usize::try_from(request.keys_max).unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX),
         };
-        self.handle.caller().may(Right::Read(&[]))?;
+        self.handle.caller().authorize(Permission::Read(&[]))?;
         let mut handles = vec![self.handle.clone()];
         if let Some(nodes) = &self.info.virtual_nodes {
             handles.extend(nodes.handles());
         }
         let (mut keys, mut next) = (BTreeMap::new(), None::<Position>);
         for (i, handle) in handles.iter().enumerate() {
-            let found = look(handle, &wanted, i > 0).await?;
+            let found = scan(handle, &filter, i > 0).await?;
             keys.extend(found.keys);
             next = next.into_iter().chain(found.next).min();
         }

@@ -6,33 +6,33 @@
 
 mod cluster;
 mod collections;
-mod fast_path;
-mod large_get;
-mod local_keys;
-mod kv;
-mod limits;
 mod errors;
+mod fast_path;
+mod kv;
+mod large_get;
+mod limits;
+mod local_keys;
 mod transactions;
 
-pub(crate) use collections::trouble;
-pub(crate) use fast_path::{Asked, Method, Responder, framed};
+pub(crate) use collections::collection_error;
+pub use errors::{ApiError, closed, failure, refusal, unexpected};
+pub(crate) use errors::{CONFLICT_VALUE_BYTES_MAX, phase_text};
+pub(crate) use fast_path::{KvMethod, RequestContext, Responder, framed};
 pub(crate) use kv::VALUES_BYTES_MAX;
 pub(crate) use limits::{admit, check_counts, request_check};
-pub(crate) use errors::{CONFLICT_VALUE_BYTES_MAX, phase_text};
-pub use errors::{Problem, closed, failure, refusal, unexpected};
-pub(crate) use transactions::{NoRoom, TRANSACTION_BYTES_MAX, check_log_keys};
+pub(crate) use transactions::{OverConnectionLimit, TRANSACTION_BYTES_MAX, check_log_keys};
 
-use crate::access::{Access, Caller};
+use crate::access::{AccessControl, Caller};
 use crate::collections::Collections;
-use crate::config::SettingShown;
-use crate::dashboard::{History, Journal};
+use crate::config::EffectiveSetting;
+use crate::dashboard::{Journal, MetricsHistory};
 use crate::handle::NodeHandle;
 use crate::http::Drain;
-use crate::logging::Tail;
+use crate::logging::LogTail;
 use crate::metrics::Traffic;
 use crate::peer::Peers;
-use crate::secure::Secure;
-use crate::traces::{Parent, parent_of};
+use crate::secure::NodeTls;
+use crate::traces::{TraceParent, parent_from_metadata};
 use crate::virtual_nodes::VirtualNodes;
 use proto::v1::cluster_server::ClusterServer;
 use proto::v1::collections_server::CollectionsServer;
@@ -80,19 +80,19 @@ pub struct ServerInfo {
     /// Recent cluster events.
     pub journal: Journal,
     /// Metric samples of the last hour.
-    pub history: History,
+    pub history: MetricsHistory,
     /// Whether tracing is enabled, in which case clients' trace contexts are extracted.
     pub is_tracing: bool,
     /// The effective settings, for display.
-    pub settings: Vec<SettingShown>,
+    pub settings: Vec<EffectiveSetting>,
     /// The most recent log lines.
-    pub log: Tail,
+    pub log: LogTail,
     /// Whether the dashboard may start benchmarks.
     pub allows_bench: bool,
     /// The collection that the etcd API serves.
     pub etcd_collection: String,
     /// Authentication and authorization.
-    pub access: Arc<Access>,
+    pub access: Arc<AccessControl>,
     /// Ends watches and other long-lived calls: the process is about to exit, or the node has left its ring.
     pub shutdown: CancellationToken,
     /// Moves clients to other nodes before this one leaves.
@@ -120,10 +120,10 @@ impl ServerInfo {
             traffic: Arc::default(),
             peers: None,
             journal: Journal::default(),
-            history: History::default(),
+            history: MetricsHistory::default(),
             is_tracing: false,
             settings: Vec::new(),
-            log: Tail::default(),
+            log: LogTail::default(),
             allows_bench: false,
             etcd_collection: "etcd".to_owned(),
             access: Arc::default(),
@@ -133,19 +133,19 @@ impl ServerInfo {
     }
 
     /// The number of messages queued for peers.
-    pub fn messages_waiting(&self) -> usize {
+    pub fn queued_messages(&self) -> usize {
         self.peers.as_ref().map_or(0, |p| p.waiting())
     }
 
     /// The TLS configuration, if TLS is enabled.
-    pub(crate) fn secure(&self) -> Option<&Arc<Secure>> {
+    pub(crate) fn tls(&self) -> Option<&Arc<NodeTls>> {
         self.peers.as_ref().and_then(|p| p.secure())
     }
 
     /// A client of another node's client port, or of this one's.
     pub(crate) fn client_of(&self, address: String) -> client::Builder {
         let builder = client::Client::builder([address]);
-        match self.secure() {
+        match self.tls() {
             Some(secure) => secure.configure(builder),
             None => builder,
         }
@@ -168,7 +168,7 @@ pub struct Api {
 impl Api {
     /// The services of the node behind `handle`.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
-        let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.traffic.room));
+        let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.traffic.memory_budget));
         Api { collections, handle, info }
     }
 
@@ -192,8 +192,8 @@ impl Api {
     }
 
     /// The client's trace span, if the call has one and tracing is enabled.
-    fn parent<T>(&self, call: &tonic::Request<T>) -> Option<Parent> {
-        self.info.is_tracing.then(|| parent_of(call.metadata())).flatten()
+    fn parent<T>(&self, call: &tonic::Request<T>) -> Option<TraceParent> {
+        self.info.is_tracing.then(|| parent_from_metadata(call.metadata())).flatten()
     }
 
     /// The settings and shared state of the process.

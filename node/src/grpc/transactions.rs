@@ -2,15 +2,15 @@
 //!
 //! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
-use super::kv::{InList, VALUES_BYTES_MAX, answer_too_long, fits, malformed};
 use super::errors::{closed, failure, transaction_conflict, unexpected};
-use super::{Api, Problem};
+use super::kv::{PreparedOperation, VALUES_BYTES_MAX, fits, malformed, response_too_large};
+use super::{Api, ApiError};
+use crate::config::VALUE_BYTES_CEILING;
+use crate::error::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED, TOO_MANY_CONNECTIONS};
 use crate::request_budget;
-use crate::config::VALUE_BYTES_TOP;
-use crate::error::{LOG_MALFORMED, REQUEST_MALFORMED, Report, TOO_MANY_CONNECTIONS};
-use crate::traces::Parent;
+use crate::traces::TraceParent;
 use core::time::Duration;
-use dht::api::{Transact, TxOutcome};
+use dht::api::{TxOutcome, TxRequest};
 use dht::tx::{Step, TxLog};
 use dht::{Failure, Reply, Request as Ask};
 use prost::Message;
@@ -22,7 +22,7 @@ use proto::v1::transactions_server::Transactions;
 use proto::v1::{ExecuteRequest, ExecuteResponse, OperationResult};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
-use store::{OpId, SessionId};
+use store::{CommitId, CommitSessionId};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -33,50 +33,50 @@ const LOG_ENTRY_BYTES: usize = 192;
 const COMMIT_ID_BYTES: usize = 16;
 
 /// An operation of a transaction, and the function that converts the core's reply to its result.
-struct InTransaction {
+struct PreparedStep {
     step: Step,
     finish: Box<dyn FnOnce(Reply) -> Done + Send>,
 }
 
 impl Api {
     /// Converts an operation to a transaction step.
-    fn step(&self, op: v1::Operation) -> Result<InTransaction, Problem> {
-        let InList { ask, finish } = self.operation(op)?;
-        let step = match ask {
+    fn step(&self, op: v1::Operation) -> Result<PreparedStep, ApiError> {
+        let PreparedOperation { request, finish } = self.operation(op)?;
+        let step = match request {
             Ask::Get { key } => Step { key, change: None },
             Ask::Change { key, change } => Step { key, change: Some(change) },
             Ask::Start { .. }
             | Ask::Seeds(_)
             | Ask::Edit { .. }
-            | Ask::Look { .. }
-            | Ask::LookLocal { .. }
+            | Ask::Query { .. }
+            | Ask::QueryLocal { .. }
             | Ask::Transact(_)
             | Ask::Status
-            | Ask::Insight
+            | Ask::Stats
             | Ask::Inspect { .. }
-            | Ask::List
+            | Ask::ListCollections
             | Ask::Members
             | Ask::Ring
             | Ask::Locate { .. }
             | Ask::Scan { .. }
-            | Ask::Salvage { .. }
+            | Ask::ForceRecovery { .. }
             | Ask::Dissolve { .. }
             | Ask::Leave => return Err(malformed(WireError::NoValue)),
         };
         let finish =
-            move |reply| finish.answer(reply).unwrap_or_else(|problem| Done::Error(problem.into_result()));
-        Ok(InTransaction { step, finish: Box::new(finish) })
+            move |reply| finish.respond(reply).unwrap_or_else(|problem| Done::Error(problem.into_result()));
+        Ok(PreparedStep { step, finish: Box::new(finish) })
     }
 }
 
 /// Derives the commit ID from a client's 16 bytes. All of them are hashed, since a client may put a fixed
 /// number into the first half. Only a session's last commit is remembered, so each commit is its own session.
-fn commit_id(bytes: &[u8]) -> Result<Option<OpId>, Problem> {
+fn commit_id(bytes: &[u8]) -> Result<Option<CommitId>, ApiError> {
     if bytes.is_empty() {
         return Ok(None);
     }
     if bytes.len() != COMMIT_ID_BYTES {
-        return Err(Report::new(
+        return Err(Diagnostic::new(
             REQUEST_MALFORMED,
             "the commit_id is malformed",
             format!("it has {} bytes", bytes.len()),
@@ -85,20 +85,20 @@ fn commit_id(bytes: &[u8]) -> Result<Option<OpId>, Problem> {
         .into());
     }
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(Sha256::digest(bytes));
-    Ok(Some(OpId { session: SessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
+    Ok(Some(CommitId { session: CommitSessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
 }
 
 /// The largest request. It does not depend on a node's settings: a commit may be retried on another node,
 /// which must decode it to recognize the retry.
-pub(crate) const TRANSACTION_BYTES_MAX: usize = VALUE_BYTES_TOP + (2 << 20);
+pub(crate) const TRANSACTION_BYTES_MAX: usize = VALUE_BYTES_CEILING + (2 << 20);
 
 /// Marks a call on a connection beyond the limit, which is refused. Holds the limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NoRoom(pub(crate) usize);
+pub(crate) struct OverConnectionLimit(pub(crate) usize);
 
-impl NoRoom {
-    pub(crate) fn report(self) -> Report {
-        Report::new(
+impl OverConnectionLimit {
+    pub(crate) fn diagnostic(self) -> Diagnostic {
+        Diagnostic::new(
             TOO_MANY_CONNECTIONS,
             "the node has too many connections; nothing was done",
             format!("{} client connections are open, which is the limit", self.0),
@@ -106,11 +106,11 @@ impl NoRoom {
         )
     }
 
-    fn refuse(self, r: &ExecuteRequest) -> Problem {
+    fn refuse(self, r: &ExecuteRequest) -> ApiError {
         if r.repeated_commit {
             return failure(&Failure::Unknown { waited: Duration::ZERO }, "");
         }
-        self.report().into()
+        self.diagnostic().into()
     }
 }
 
@@ -122,7 +122,7 @@ struct RetryFlag {
 }
 
 /// Refuses an encoded `ExecuteRequest`. For a retried commit the outcome is unknown: the first attempt may have committed.
-pub(super) fn refusal_before_decoding(message: &[u8], report: Report) -> Problem {
+pub(super) fn refusal_before_decoding(message: &[u8], report: Diagnostic) -> ApiError {
     if RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit) {
         return failure(&Failure::Unknown { waited: Duration::ZERO }, "");
     }
@@ -136,30 +136,38 @@ pub(crate) fn check_log_keys(log: &[u8]) -> Result<(), Failure> {
     if keys > keys_max { Err(Failure::TooManyKeys { keys, keys_max }) } else { Ok(()) }
 }
 
-fn decode_log(r: &ExecuteRequest) -> Result<TxLog, Problem> {
-    let reserve = || request_budget::reserve(transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(Problem::from);
+fn decode_log(r: &ExecuteRequest) -> Result<TxLog, ApiError> {
+    let reserve =
+        || request_budget::reserve(transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(ApiError::from);
     if let Err(refused) = check_log_keys(&r.log).map_err(|f| failure(&f, "")).and_then(|()| reserve()) {
         let unknown = Failure::Unknown { waited: Duration::ZERO };
         return Err(if r.repeated_commit { failure(&unknown, "") } else { refused });
     }
     transaction_log::decode(&r.log).map_err(|e| {
         let fix = "send the log of the previous response unchanged, or an empty log to begin";
-        Report::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix).into()
+        Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix).into()
     })
 }
 
 impl Api {
-    async fn transact(&self, parent: Option<Parent>, r: ExecuteRequest) -> Result<ExecuteResponse, Problem> {
-        self.check_length(r.operations.len(), "send them in several calls, passing the log from call to call")?;
+    async fn transact(
+        &self,
+        parent: Option<TraceParent>,
+        r: ExecuteRequest,
+    ) -> Result<ExecuteResponse, ApiError> {
+        self.check_length(
+            r.operations.len(),
+            "send them in several calls, passing the log from call to call",
+        )?;
         let log = decode_log(&r)?;
         // An ID with operations but an empty log is refused: fresh reads cannot be told apart from a retry.
-        let is_nothing = log.entries.is_empty() && r.operations.is_empty();
-        let op = if is_nothing { None } else { commit_id(&r.commit_id)? };
+        let is_empty = log.entries.is_empty() && r.operations.is_empty();
+        let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
         for op in r.operations {
             let one = self.step(op).map_err(|p| {
-                let is_open = r.repeated_commit && p.is_of_limits();
-                if is_open { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { p }
+                let is_outcome_unknown = r.repeated_commit && p.is_limit_exceeded();
+                if is_outcome_unknown { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { p }
             })?;
             steps.push(one.step);
             finishes.push(one.finish);
@@ -171,17 +179,17 @@ impl Api {
             let unknown = Failure::Unknown { waited: Duration::ZERO };
             return Err(failure(&unknown, key.as_deref().unwrap_or_default()));
         }
-        let asked = Transact {
+        let tx_request = TxRequest {
             log,
             steps,
             commit: r.commit,
             op,
-            is_repeated: r.repeated_commit,
+            is_retry: r.repeated_commit,
             conflicts: r.conflicts,
-            only_reads: r.only_reads,
+            is_read_only: r.only_reads,
         };
         let began = Instant::now();
-        let ask = Ask::Transact(Box::new(asked));
+        let request = Ask::Transact(Box::new(tx_request));
         let stopped = |c| {
             if r.repeated_commit {
                 // This attempt was not applied, but the first one may have been.
@@ -190,15 +198,15 @@ impl Api {
             }
             closed(c)
         };
-        let pending = self.handle().submit_in(parent, ask).await.map_err(stopped)?;
+        let pending = self.handle().submit_in(parent, request).await.map_err(stopped)?;
         let reply = pending.answer().await.map_err(stopped)?;
         let done = match reply {
             Reply::Transacted(done) => done,
             Reply::Failed(f) => {
                 // Every node rejects such a request, so the first attempt was rejected too.
-                let is_of_request = matches!(f, Failure::KeyReserved | Failure::KeyNotInLog);
+                let is_invalid_request = matches!(f, Failure::KeyReserved | Failure::KeyNotInLog);
                 // A retry that fails on this node's limits or state says nothing about the first attempt.
-                let f = if r.repeated_commit && !is_of_request {
+                let f = if r.repeated_commit && !is_invalid_request {
                     Failure::Unknown { waited: began.elapsed() }
                 } else {
                     f
@@ -210,16 +218,16 @@ impl Api {
             | Reply::Changed { .. }
             | Reply::Refused { .. }
             | Reply::Edited(_)
-            | Reply::Looked(_)
+            | Reply::Queried(_)
             | Reply::Status(_)
-            | Reply::Insight(_)
+            | Reply::Stats(_)
             | Reply::Inspected(_)
-            | Reply::Listed(_)
+            | Reply::Collections(_)
             | Reply::Members(_)
             | Reply::Ring(_)
             | Reply::Located(_)
             | Reply::Scanned { .. }
-            | Reply::Salvaged(_)
+            | Reply::Recovered(_)
             | Reply::Dissolved(_)
             | Reply::Left { .. }) => return Err(unexpected(&other)),
         };
@@ -229,11 +237,12 @@ impl Api {
             TxOutcome::Committed(_) => (true, None),
             TxOutcome::Failed(key) => (false, Some(String::from_utf8_lossy(key.as_bytes()).into_owned())),
         };
-        let mut room = Some(VALUES_BYTES_MAX);
+        let mut bytes_left = Some(VALUES_BYTES_MAX);
         let result = |(finish, reply): (Box<dyn FnOnce(Reply) -> _ + Send>, Reply)| {
             // An oversized value is omitted, so that the client still learns the outcome.
-            let is_short = fits(&mut room, &reply);
-            let kind = if is_short { finish(reply) } else { Done::Error(answer_too_long().into_result()) };
+            let is_included = fits(&mut bytes_left, &reply);
+            let kind =
+                if is_included { finish(reply) } else { Done::Error(response_too_large().into_result()) };
             OperationResult { kind: Some(kind) }
         };
         let results = finishes.into_iter().zip(done.results).map(result).collect();
@@ -245,8 +254,8 @@ impl Api {
 #[async_trait]
 impl Transactions for Api {
     async fn execute(&self, r: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
-        if let Some(no_room) = r.extensions().get::<NoRoom>() {
-            return Err(no_room.refuse(r.get_ref()).into());
+        if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
+            return Err(over_limit.refuse(r.get_ref()).into());
         }
         Ok(Response::new(self.transact(self.parent(&r), r.into_inner()).await?))
     }

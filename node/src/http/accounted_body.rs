@@ -1,7 +1,7 @@
 //! Response bodies that count against the memory budget until the client has received them.
 
-use crate::grpc::Problem;
-use crate::memory_budget::{Lease, Share};
+use crate::grpc::ApiError;
+use crate::memory_budget::{ConnectionQuota, Reservation};
 use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
@@ -11,20 +11,27 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// Wraps a response. `request` is the reservation that the call has held so far.
-pub(super) fn kept(answer: Response<Body>, request: Lease, share: Share, is_grpc: bool) -> Response<Body> {
-    answer.map(|inner| Body::new(Kept { inner, request: Some(request), share, is_grpc, has_failed: false }))
+pub(super) fn account_response(
+    answer: Response<Body>,
+    request: Reservation,
+    quota: ConnectionQuota,
+    is_grpc: bool,
+) -> Response<Body> {
+    answer.map(|inner| {
+        Body::new(AccountedBody { inner, request: Some(request), quota, is_grpc, has_failed: false })
+    })
 }
 
-struct Kept {
+struct AccountedBody {
     inner: Body,
     /// Held until the first frame: gRPC keeps the response as a tree until it encodes it.
-    request: Option<Lease>,
-    share: Share,
+    request: Option<Reservation>,
+    quota: ConnectionQuota,
     is_grpc: bool,
     has_failed: bool,
 }
 
-impl HttpBody for Kept {
+impl HttpBody for AccountedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -45,11 +52,11 @@ impl HttpBody for Kept {
             Ok(data) => data,
             Err(other) => return Poll::Ready(Some(Ok(other))),
         };
-        Poll::Ready(Some(match self.share.keep(data) {
+        Poll::Ready(Some(match self.quota.account(data) {
             Ok(data) => Ok(Frame::data(data)),
             Err(report) => {
                 self.has_failed = true;
-                let status = Status::from(Problem::from(report));
+                let status = Status::from(ApiError::from(report));
                 let mut trailers = http::HeaderMap::new();
                 // The headers are already sent, but gRPC reports the status in trailers.
                 match status.add_header(&mut trailers) {

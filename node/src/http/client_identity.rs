@@ -5,19 +5,19 @@ use http::Request;
 
 /// The identity that applies to all requests on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Shown {
+pub(super) enum ClientIdentity {
     /// No certificate was presented, and none was required.
-    Nothing,
+    Anonymous,
     /// A verified certificate with these names.
     Certificate(CertificateNames),
     /// A plaintext connection to a port that requires TLS.
-    Plaintext,
+    RejectedPlaintext,
 }
 
-impl Shown {
+impl ClientIdentity {
     /// Adds the certificate's names to the request's extensions.
-    pub(super) fn introduce<B>(&self, request: &mut Request<B>) {
-        if let Shown::Certificate(names) = self {
+    pub(super) fn attach_to<B>(&self, request: &mut Request<B>) {
+        if let ClientIdentity::Certificate(names) = self {
             request.extensions_mut().insert(names.clone());
         }
     }

@@ -5,8 +5,8 @@
 //!
 //! Source: "gRPC over HTTP2", `Timeout`: at most eight digits and a unit.
 
-use crate::error::{self, Report, duration_text};
-use crate::grpc::Problem;
+use crate::error::{self, Diagnostic, duration_text};
+use crate::grpc::ApiError;
 use core::convert::Infallible;
 use core::time::Duration;
 use http::{HeaderMap, Response};
@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// The timeout in the headers; `None` if it is absent or malformed.
-pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
+pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -33,19 +33,19 @@ pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Awaits the response, or returns a deadline error after `limit`.
-pub(super) async fn within<F>(limit: Duration, answer: F) -> Result<Response<Body>, Infallible>
+pub(super) async fn with_deadline<F>(limit: Duration, answer: F) -> Result<Response<Body>, Infallible>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     match tokio::time::timeout(limit, answer).await {
         Ok(answer) => answer,
-        Err(_) => Ok(Status::from(late(limit)).into_http()),
+        Err(_) => Ok(Status::from(deadline_exceeded(limit)).into_http()),
     }
 }
 
 /// The error for an expired deadline.
-pub(crate) fn late(limit: Duration) -> Problem {
-    Report::new(
+pub(crate) fn deadline_exceeded(limit: Duration) -> ApiError {
+    Diagnostic::new(
         error::OUTCOME_UNKNOWN,
         "the client's deadline expired; a write may have been applied, or may still be",
         format!("no response within {} (grpc-timeout)", duration_text(limit)),
@@ -60,7 +60,7 @@ mod tests {
     use http::HeaderValue;
 
     fn parsed(text: &'static str) -> Option<Duration> {
-        of(&HeaderMap::from_iter([(
+        from_headers(&HeaderMap::from_iter([(
             http::HeaderName::from_static("grpc-timeout"),
             HeaderValue::from_static(text),
         )]))
@@ -77,9 +77,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_late_is_unknown() {
+    async fn an_expired_deadline_reports_deadline_exceeded() {
         let never = core::future::pending();
-        let Ok(answer) = within(Duration::from_millis(20), never).await;
+        let Ok(answer) = with_deadline(Duration::from_millis(20), never).await;
         let status = Status::from_header_map(answer.headers()).expect("a status");
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
         assert!(status.message().contains("20"), "{status:?}");

@@ -8,7 +8,7 @@
 //! 2. A node that has started draining also starts leaving, even if the client that asked for it disconnects.
 
 use crate::access::Caller;
-use crate::handle::{Closed, NodeHandle};
+use crate::handle::{HandleError, NodeHandle};
 use core::time::Duration;
 use dht::{Reply, Request};
 use std::sync::{Arc, OnceLock};
@@ -43,14 +43,16 @@ pub(super) struct DrainGuard {
 
 impl Drain {
     /// Drains, then asks the core to leave the ring. The process keeps running.
-    pub(crate) async fn leave(&self, node: &NodeHandle) -> Result<Reply, Closed> {
-        node.caller().may_ask(&Request::Leave).map_err(|report| Closed::Refused(Box::new(report)))?;
+    pub(crate) async fn leave(&self, node: &NodeHandle) -> Result<Reply, HandleError> {
+        node.caller()
+            .authorize_request(&Request::Leave)
+            .map_err(|report| HandleError::Refused(Box::new(report)))?;
         let (drain, node) = (self.clone(), node.on_behalf_of(Caller::default()));
         let leaving = tokio::spawn(async move {
             drain.run().await;
             node.request(Request::Leave).await
         });
-        leaving.await.unwrap_or(Err(Closed::NotAnswered))
+        leaving.await.unwrap_or(Err(HandleError::NotAnswered))
     }
 
     /// Drains a process that is about to exit. This also ends watches and other long-lived streams, and keeps gRPC load

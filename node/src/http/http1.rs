@@ -1,7 +1,7 @@
 //! HTTP/1 connections that hyper serves, off the event loop's thread.
 
-use super::stream::Stream;
-use super::{Drain, Front, HALF_CLOSED_MAX, HEAD_TIMEOUT};
+use super::stream::ClientStream;
+use super::{Drain, HALF_CLOSED_MAX, HEAD_TIMEOUT, Router};
 use core::future::poll_fn;
 use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -21,17 +21,17 @@ use tokio_util::sync::CancellationToken;
 
 /// Serves a connection until it ends. `closing` ends it after the request in flight.
 pub(super) async fn serve(
-    stream: Stream,
-    front: Front,
+    stream: ClientStream,
+    router: Router,
     drain: Drain,
     closing: CancellationToken,
 ) -> io::Result<()> {
     let (stream, is_queued) = (Mutex::new(stream), AtomicBool::new(false));
     let service = service_fn(|request: Request<Incoming>| {
         is_queued.store(waits_for_a_lock(request.uri().path()), Ordering::Relaxed);
-        front.call(request).map_ok(|mut response| {
+        router.call(request).map_ok(|mut response| {
             // Closing an idle connection instead would race with the client's next request.
-            if drain.has_expired(front.opened_at) {
+            if drain.has_expired(router.opened_at) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             response
@@ -74,7 +74,7 @@ fn waits_for_a_lock(path: &str) -> bool {
 }
 
 /// The socket, shared within one task by hyper and the check for end of file.
-struct Shared<'a>(&'a Mutex<Stream>);
+struct Shared<'a>(&'a Mutex<ClientStream>);
 
 impl AsyncRead for Shared<'_> {
     fn poll_read(

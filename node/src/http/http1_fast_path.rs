@@ -11,13 +11,13 @@
 mod head;
 mod shared_socket;
 
-use super::stream::Stream;
-use super::{Clients, Front, HALF_CLOSED_MAX, HEAD_TIMEOUT};
+use super::stream::ClientStream;
+use super::{ClientServer, HALF_CLOSED_MAX, HEAD_TIMEOUT, Router};
 use crate::buffer::rewind;
-use crate::event_loop::{EventLoop, Ticket};
-use crate::jsonrpc::{JsonRpc, Replied, Taken};
-use crate::memory_budget::{Lease, Share};
-use crate::task::wake_filter;
+use crate::event_loop::{AdmissionTicket, EventLoop};
+use crate::jsonrpc::{CompletedCall, JsonRpc, JsonRpcDispatch};
+use crate::memory_budget::{ConnectionQuota, Reservation};
+use crate::task::poll_when_woken;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
 use core::future::poll_fn;
@@ -25,11 +25,11 @@ use core::pin::{Pin, pin};
 use core::task::{Context, Poll};
 use core::time::Duration;
 use dht::Request;
-use head::Head;
+use head::RequestHead;
 use httparse::Status;
-use shared_socket::{Left, Line};
 use ring::Time;
-use scalaris::fast_path::Simple;
+use scalaris::fast_path::FastPathCall;
+use shared_socket::{RemainingWork, SharedSocket};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -42,35 +42,35 @@ const HEADERS_MAX: usize = 32;
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// The whole request must arrive within this time.
-const COMING_MAX: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Buffer space for one read.
 const READ_BYTES: usize = 4 << 10;
 
 /// State shared by all calls on a connection.
-pub(super) struct Posts<'a> {
-    pub(super) clients: &'a Clients,
-    pub(super) front: &'a Front,
+pub(super) struct JsonRpcConnection<'a> {
+    pub(super) clients: &'a ClientServer,
+    pub(super) router: &'a Router,
     pub(super) event_loop: &'a EventLoop,
     /// Cancelled to close the connection after the call in flight.
     pub(super) closing: &'a CancellationToken,
 }
 
 /// A fast-path request whose head has been parsed.
-struct Post {
-    head: Head,
+struct FastRequest {
+    head: RequestHead,
     head_bytes: usize,
     /// The JSON-RPC handler with the caller's permissions.
     pages: Arc<JsonRpc>,
     /// Marks the connection as busy, and counts the body against the memory budget.
-    held: (Share, Option<Lease>),
+    held: (ConnectionQuota, Option<Reservation>),
 }
 
 /// A connection and its received but unanswered bytes.
 struct Reader {
-    line: Rc<Line>,
-    came: BytesMut,
+    socket: Rc<SharedSocket>,
+    buffer: BytesMut,
     /// The last request head, raw and parsed. The next one is usually identical.
-    known: (Vec<u8>, Option<Head>),
+    cached_head: (Vec<u8>, Option<RequestHead>),
     /// Runs from the moment the client closed its sending side.
     half_closed: Option<Pin<Box<Sleep>>>,
 }
@@ -78,21 +78,23 @@ struct Reader {
 impl Reader {
     /// Reads more; false if there is no more.
     fn poll_more(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        rewind(&mut self.came);
-        self.came.reserve(READ_BYTES / 2);
-        let mut stream = self.line.stream.borrow_mut();
-        pin!(stream.read_buf(&mut self.came)).poll(context).map(|read| read.is_ok_and(|read| read > 0))
+        rewind(&mut self.buffer);
+        self.buffer.reserve(READ_BYTES / 2);
+        let mut stream = self.socket.stream.borrow_mut();
+        pin!(stream.read_buf(&mut self.buffer)).poll(context).map(|read| read.is_ok_and(|read| read > 0))
     }
 
     /// Reads more of a partly received request; `None` on timeout or end of file.
-    async fn rest(&mut self, until: &mut Option<Instant>) -> Option<()> {
-        let until = *until.get_or_insert_with(|| Instant::now() + COMING_MAX);
+    async fn read_more(&mut self, until: &mut Option<Instant>) -> Option<()> {
+        let until = *until.get_or_insert_with(|| Instant::now() + READ_TIMEOUT);
         timeout_at(until, poll_fn(|context| self.poll_more(context))).await.ok()?.then_some(())
     }
 
     /// Whether the client closed its sending side so long ago that it no longer gets its response.
     fn is_gone(&mut self, context: &mut Context<'_>) -> bool {
-        if self.half_closed.is_none() && self.came.is_empty() && self.poll_more(context) == Poll::Ready(false)
+        if self.half_closed.is_none()
+            && self.buffer.is_empty()
+            && self.poll_more(context) == Poll::Ready(false)
         {
             self.half_closed = Some(Box::pin(sleep(HALF_CLOSED_MAX)));
         }
@@ -101,15 +103,15 @@ impl Reader {
 
     /// Waits for the core's reply and returns the remaining work; `None` if the client disconnects first. If
     /// the task `may_park` and no work remains, it learns that only when something else wakes it.
-    async fn replied(&mut self, mut may_rest: bool) -> Option<Left> {
+    async fn replied(&mut self, mut may_park: bool) -> Option<RemainingWork> {
         poll_fn(|context| {
-            let left = self.line.left.take();
+            let left = self.socket.remaining.take();
             if left.is_some() || self.is_gone(context) {
                 return Poll::Ready(left);
             }
             // Input that arrives before the reply must be handled after it, so the task cannot park then.
-            let awaits_more = self.came.is_empty() && self.half_closed.is_none();
-            self.line.rests.set(core::mem::take(&mut may_rest) && awaits_more);
+            let awaits_more = self.buffer.is_empty() && self.half_closed.is_none();
+            self.socket.is_parked.set(core::mem::take(&mut may_park) && awaits_more);
             Poll::Pending
         })
         .await
@@ -127,26 +129,27 @@ impl Reader {
     }
 
     /// Returns the stream, with the unanswered bytes pushed back.
-    fn into_stream(self) -> Stream {
-        let line = Rc::into_inner(self.line).expect("callbacks hold only weak references");
-        line.stream.into_inner().unread(self.came)
+    fn into_stream(self) -> ClientStream {
+        let socket = Rc::into_inner(self.socket).expect("callbacks hold only weak references");
+        socket.stream.into_inner().unread(self.buffer)
     }
 }
 
-impl Posts<'_> {
+impl JsonRpcConnection<'_> {
     /// Serves a connection until it ends, or returns it at the first request that needs the slow path.
-    pub(super) async fn serve(self, stream: Stream) -> io::Result<Option<Stream>> {
-        let (line, came) = (Rc::new(Line::new(stream).await), BytesMut::with_capacity(READ_BYTES));
-        let mut reader = Reader { line, came, known: (Vec::new(), None), half_closed: None };
+    pub(super) async fn serve(self, stream: ClientStream) -> io::Result<Option<ClientStream>> {
+        let (socket, buffer) =
+            (Rc::new(SharedSocket::new(stream).await), BytesMut::with_capacity(READ_BYTES));
+        let mut reader = Reader { socket, buffer, cached_head: (Vec::new(), None), half_closed: None };
         let used_at = Cell::new(self.event_loop.now());
-        let (mut ending, mut is_ending) = (seldom(self.ending(&used_at)), false);
+        let (mut ending, mut is_ending) = (poll_when_woken(self.ending(&used_at)), false);
         let mut poll_ending = |context: &mut Context<'_>| {
             is_ending = is_ending || pin!(&mut ending).poll(context).is_ready();
             is_ending
         };
         loop {
             let next = |context: &mut Context<'_>| {
-                if !reader.came.is_empty() {
+                if !reader.buffer.is_empty() {
                     return Poll::Ready(true);
                 }
                 let has_more = reader.poll_more(context);
@@ -155,12 +158,14 @@ impl Posts<'_> {
             if !poll_fn(next).await {
                 break;
             }
-            let Some(mut post) = self.whole(&mut reader).await else { return Ok(Some(reader.into_stream())) };
-            used_at.set(self.event_loop.lately());
+            let Some(mut post) = self.read_request(&mut reader).await else {
+                return Ok(Some(reader.into_stream()));
+            };
+            used_at.set(self.event_loop.cached_now());
             // Backpressure: under overload, clients wait here at little cost.
-            self.event_loop.room(&mut Ticket::default()).await;
+            self.event_loop.wait_for_admission(&mut AdmissionTicket::default()).await;
             post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
-            post.head.is_last |= self.clients.api.info().drain.has_expired(self.front.opened_at);
+            post.head.is_last |= self.clients.api.info().drain.has_expired(self.router.opened_at);
             if !self.answer(&mut reader, post, &used_at).await? {
                 break;
             }
@@ -179,31 +184,31 @@ impl Posts<'_> {
     }
 
     /// Answers a complete request. Returns whether the connection stays open.
-    async fn answer(&self, reader: &mut Reader, post: Post, used_at: &Cell<Time>) -> io::Result<bool> {
+    async fn answer(&self, reader: &mut Reader, post: FastRequest, used_at: &Cell<Time>) -> io::Result<bool> {
         let (head, head_bytes, runtime) = (post.head, post.head_bytes, &self.clients.runtime);
         let end = head_bytes + head.body_bytes;
-        let taken = post.pages.take(runtime, head.page, head.kind, &reader.came[head_bytes..end]);
-        reader.came.advance(end);
-        let keep = |bytes| self.front.share.reserve(bytes).map_err(|full| io::Error::other(full.message));
+        let taken = post.pages.dispatch(runtime, head.page, head.kind, &reader.buffer[head_bytes..end]);
+        reader.buffer.advance(end);
+        let keep = |bytes| self.router.quota.reserve(bytes).map_err(|full| io::Error::other(full.message));
         let answer = match taken {
-            Taken::Other(answer) => {
+            JsonRpcDispatch::General(answer) => {
                 // Refresh the clock, so that parsing time counts against the iteration's budget.
                 used_at.set(self.event_loop.now());
                 let _held = post.held;
                 reader.answered(answer).await
             }
-            Taken::Simple(call, request) => {
-                self.ask(&reader.line, post, call, request);
+            JsonRpcDispatch::FastPath(call, request) => {
+                self.submit(&reader.socket, post, call, request);
                 match reader.replied(!head.is_last).await {
                     None => None,
-                    Some(Left::Nothing) => return Ok(true),
-                    Some(Left::Bytes(bytes)) => {
+                    Some(RemainingWork::Nothing) => return Ok(true),
+                    Some(RemainingWork::Bytes(bytes)) => {
                         let _kept = keep(bytes.len())?;
-                        return reader.line.write(&bytes).await.map(|()| true);
+                        return reader.socket.write(&bytes).await.map(|()| true);
                     }
-                    Some(Left::All(all)) => {
-                        let (_in_use, (pages, replied)) = (self.front.share.of_call(), *all);
-                        reader.answered(Box::pin(pages.told(runtime, replied))).await
+                    Some(RemainingWork::All(all)) => {
+                        let (_in_use, (pages, replied)) = (self.router.quota.for_call(), *all);
+                        reader.answered(Box::pin(pages.build_response(runtime, replied))).await
                     }
                 }
             }
@@ -211,57 +216,57 @@ impl Posts<'_> {
         let Some(answer) = answer else { return Ok(false) };
         let _kept = keep(answer.len())?;
         let is_last = head.is_last || self.closing.is_cancelled();
-        reader.line.answer(self.event_loop.now(), answer.as_bytes(), is_last).await?;
-        used_at.set(self.event_loop.lately());
+        reader.socket.answer(self.event_loop.now(), answer.as_bytes(), is_last).await?;
+        used_at.set(self.event_loop.cached_now());
         Ok(!is_last)
     }
 
     /// Submits a request to the core. The reply goes to the shared socket.
-    fn ask(&self, line: &Rc<Line>, post: Post, call: Simple, request: Request) {
-        let (line, Post { pages, held, .. }) = (Rc::downgrade(line), post);
-        self.event_loop.ask_timed(request, move |reply, began, now| {
+    fn submit(&self, socket: &Rc<SharedSocket>, post: FastRequest, call: FastPathCall, request: Request) {
+        let (socket, FastRequest { pages, held, .. }) = (Rc::downgrade(socket), post);
+        self.event_loop.submit_timed(request, move |reply, began, now| {
             drop(held);
-            if let Some(line) = line.upgrade() {
-                line.on_reply(now, pages, Replied { call, reply, took: now.since(began) });
+            if let Some(socket) = socket.upgrade() {
+                socket.on_reply(now, pages, CompletedCall { call, reply, took: now.since(began) });
             }
         });
     }
 
     /// Reads until the current request is complete; `None` if it needs the slow path.
-    async fn whole(&self, reader: &mut Reader) -> Option<Post> {
+    async fn read_request(&self, reader: &mut Reader) -> Option<FastRequest> {
         let mut until = None;
         let post = loop {
-            match self.begun(reader)? {
+            match self.parse_head(reader)? {
                 Status::Complete(post) => break post,
-                Status::Partial => reader.rest(&mut until).await?,
+                Status::Partial => reader.read_more(&mut until).await?,
             }
         };
-        while reader.came.len() < post.head_bytes + post.head.body_bytes {
-            reader.rest(&mut until).await?;
+        while reader.buffer.len() < post.head_bytes + post.head.body_bytes {
+            reader.read_more(&mut until).await?;
         }
         Some(post)
     }
 
     /// Parses the head of the current request; `None` if it needs the slow path.
-    fn begun(&self, reader: &mut Reader) -> Option<Status<Post>> {
-        let Reader { came, known: (known_bytes, known), .. } = reader;
+    fn parse_head(&self, reader: &mut Reader) -> Option<Status<FastRequest>> {
+        let Reader { buffer, cached_head: (known_bytes, known), .. } = reader;
         // With authentication on, the same credentials may have lost their permissions.
-        let repeated = known.filter(|_| came.starts_with(known_bytes)).zip(self.front.scalaris_for_all());
+        let repeated = known.filter(|_| buffer.starts_with(known_bytes)).zip(self.router.scalaris_for_all());
         let (head, pages) = if let Some(repeated) = repeated {
             repeated
         } else {
             let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
             let mut request = httparse::Request::new(&mut headers);
-            let Status::Complete(head_bytes) = request.parse(came).ok()? else {
-                return (came.len() < HEAD_BYTES_MAX).then_some(Status::Partial);
+            let Status::Complete(head_bytes) = request.parse(buffer).ok()? else {
+                return (buffer.len() < HEAD_BYTES_MAX).then_some(Status::Partial);
             };
             let most = BODY_BYTES_MAX.min(self.clients.api.info().jsonrpc_bytes_max);
-            let head =
-                Head::of(&request).filter(|head| head.body_bytes <= most && head_bytes <= HEAD_BYTES_MAX)?;
-            came[..head_bytes].clone_into(known_bytes);
-            (*known.insert(head), self.front.scalaris_for(request.headers)?)
+            let head = RequestHead::of(&request)
+                .filter(|head| head.body_bytes <= most && head_bytes <= HEAD_BYTES_MAX)?;
+            buffer[..head_bytes].clone_into(known_bytes);
+            (*known.insert(head), self.router.scalaris_for(request.headers)?)
         };
-        let held = (self.front.share.of_call(), self.front.share.reserve(head.body_bytes).ok()?);
-        Some(Status::Complete(Post { head, head_bytes: known_bytes.len(), pages, held }))
+        let held = (self.router.quota.for_call(), self.router.quota.reserve(head.body_bytes).ok()?);
+        Some(Status::Complete(FastRequest { head, head_bytes: known_bytes.len(), pages, held }))
     }
 }

@@ -7,16 +7,16 @@
 use super::drain::DrainGuard;
 use super::inbound::Inbound;
 use super::liveness::Liveness;
-use super::relay::{self, ClientBody, Received};
-use super::stream::Stream;
-use super::{Clients, Front, Shown, deadline};
-use crate::error::Report;
+use super::relay::{self, ClientBody, Http2Body};
+use super::stream::ClientStream;
+use super::{ClientIdentity, ClientServer, Router, deadline};
+use crate::error::Diagnostic;
 use crate::etcd;
-use crate::event_loop::{EventLoop, Ticket};
-use crate::grpc::{Asked, Method, Responder};
-use crate::memory_budget::Lease;
+use crate::event_loop::{AdmissionTicket, EventLoop};
+use crate::grpc::{KvMethod, RequestContext, Responder};
+use crate::memory_budget::Reservation;
 use crate::task;
-use crate::traces::parent_in;
+use crate::traces::parent_from_headers;
 use bytes::{Bytes, BytesMut};
 use core::cell::RefCell;
 use core::future::poll_fn;
@@ -40,34 +40,34 @@ const WINDOW_BYTES: u32 = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// Streams that a client may reset before they are accepted: as many as it may open. With a lower limit, a
 /// client that cancels many calls at once would lose its connection, and the other calls on it.
-const GIVEN_UP_MAX: usize = 4096;
+const PENDING_RESETS_MAX: usize = 4096;
 /// `h2` charges each buffered DATA frame up to 256 bytes, and closes the connection beyond this budget. Its default allows about 2,100
 /// frames. This allows a whole window of 12-byte frames, so that flow control slows a burst of lease renewals or watch requests first.
 const DATA_FRAME_BUDGET_BYTES: usize = (1 << 20) / 12 * 256;
 /// The gRPC message prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 /// Approximate memory used by a partly received call, whatever its content.
-const BEGUN_BYTES: usize = 4 << 10;
+const CALL_OVERHEAD_BYTES: usize = 4 << 10;
 /// Larger messages take the slow path.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-type Lasting = Pin<Box<dyn Future<Output = ()>>>;
+type StreamingCall = Pin<Box<dyn Future<Output = ()>>>;
 
 /// State shared by all calls on a connection.
-pub(super) struct Calls {
-    clients: Rc<Clients>,
-    front: Front,
+pub(super) struct Http2Connection {
+    clients: Rc<ClientServer>,
+    router: Router,
     event_loop: EventLoop,
     /// Cancelled to close the connection after its calls in flight.
     closing: CancellationToken,
     /// Long-lived streams. Polling them here lets simultaneous responses share one write.
-    lasting: RefCell<FuturesUnordered<Lasting>>,
+    streaming: RefCell<FuturesUnordered<StreamingCall>>,
     /// Set if the client should move to another node when this one leaves. Administration and health checks are meant for this node.
     drain_guard: RefCell<Option<DrainGuard>>,
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error> {
+pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Result<(), h2::Error> {
     let calls = Rc::new(calls);
     let (inbound, socket) = Inbound::new(stream);
     let mut connection = Builder::new()
@@ -75,26 +75,26 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX)
-        .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .data_frame_budget(DATA_FRAME_BUDGET_BYTES)
         .handshake::<_, Bytes>(inbound)
         .await?;
-    let mut ticket = Ticket::default();
+    let mut ticket = AdmissionTicket::default();
     let mut liveness = Liveness::new(connection.ping_pong());
     let drain = &calls.clients.api.info().drain;
-    let mut closing = task::seldom(calls.closing.cancelled());
-    let mut expired = task::seldom(drain.expired(calls.front.opened_at));
+    let mut closing = task::poll_when_woken(calls.closing.cancelled());
+    let mut expired = task::poll_when_woken(drain.expired(calls.router.opened_at));
     let (mut is_closing, mut is_expired) = (false, false);
     poll_fn(|context| {
         loop {
             // Backpressure: under overload the socket is not read, so waiting clients cost nothing.
-            if calls.event_loop.poll_room(&mut ticket, context).is_pending() {
+            if calls.event_loop.poll_admission(&mut ticket, context).is_pending() {
                 return Poll::Pending;
             }
-            while let Poll::Ready(Some(())) = calls.lasting.borrow_mut().poll_next_unpin(context) {}
+            while let Poll::Ready(Some(())) = calls.streaming.borrow_mut().poll_next_unpin(context) {}
             match connection.poll_accept(context) {
                 Poll::Ready(Some(Ok((request, respond)))) => {
-                    take(&calls, request, respond, context);
+                    accept_call(&calls, request, respond, context);
                     continue;
                 }
                 Poll::Ready(Some(Err(e))) => return Poll::Ready(Err(e)),
@@ -119,86 +119,86 @@ pub(super) async fn serve(stream: Stream, calls: Calls) -> Result<(), h2::Error>
 
 /// A unary gRPC method.
 #[derive(Clone, Copy)]
-enum Called {
-    Kv(Method),
-    Etcd(etcd::Method),
+enum UnaryMethod {
+    Kv(KvMethod),
+    Etcd(etcd::EtcdKvMethod),
 }
 
 /// The kinds of call that the fast path serves.
-enum Usual {
-    Call(Called),
+enum FastPath {
+    Call(UnaryMethod),
     /// An etcd lease keep-alive stream.
     Renewals,
 }
 
 /// Classifies a request; `None` if it must take the slow path.
-fn usual(front: &Front, request: &Request<RecvStream>) -> Option<Usual> {
+fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<FastPath> {
     let headers = request.headers();
-    let is_usual = front.refused_above.is_none()
-        && front.shown != Shown::Plaintext
+    let is_eligible = router.refused_above.is_none()
+        && router.identity != ClientIdentity::RejectedPlaintext
         && request.method() == http::Method::POST
         && headers.get(CONTENT_TYPE).is_some_and(|t| t.as_bytes().starts_with(b"application/grpc"))
         && !headers.contains_key("grpc-encoding");
     let path = request.uri().path();
-    if !is_usual {
+    if !is_eligible {
         return None;
-    } else if let Some(method) = Method::at(path) {
-        return Some(Usual::Call(Called::Kv(method)));
-    } else if !front.etcd.has_fast_path() {
+    } else if let Some(method) = KvMethod::from_path(path) {
+        return Some(FastPath::Call(UnaryMethod::Kv(method)));
+    } else if !router.etcd.has_fast_path() {
         return None;
     }
-    if path == etcd::RENEWALS {
-        return Some(Usual::Renewals);
+    if path == etcd::KEEP_ALIVE_PATH {
+        return Some(FastPath::Renewals);
     }
-    etcd::Method::at(path).map(|method| Usual::Call(Called::Etcd(method)))
+    etcd::EtcdKvMethod::from_path(path).map(|method| FastPath::Call(UnaryMethod::Etcd(method)))
 }
 
-fn take(
-    calls: &Rc<Calls>,
+fn accept_call(
+    calls: &Rc<Http2Connection>,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
     context: &mut Context<'_>,
 ) {
-    let usual = usual(&calls.front, &request);
+    let fast_path = fast_path_of(&calls.router, &request);
     calls.note_path(request.uri().path());
     let (head, mut body) = request.into_parts();
     let mut request = Request::from_parts(head, ());
-    calls.front.shown.introduce(&mut request);
-    let method = match usual {
-        Some(Usual::Call(method)) => method,
-        Some(Usual::Renewals) => return calls.renew(&request, body, respond),
+    calls.router.identity.attach_to(&mut request);
+    let method = match fast_path {
+        Some(FastPath::Call(method)) => method,
+        Some(FastPath::Renewals) => return calls.renew(&request, body, respond),
         None => return calls.relay(request, Bytes::new(), body, respond),
     };
-    let mut coming = Coming::default();
-    if let Poll::Ready(came) = coming.poll(&mut body, context) {
-        return calls.answer(method, request, came, body, respond);
+    let mut reader = MessageReader::default();
+    if let Poll::Ready(outcome) = reader.poll(&mut body, context) {
+        return calls.answer(method, request, outcome, body, respond);
     }
     // Only the headers have arrived. The message counts against the memory budget until it is complete.
     let calls = Rc::clone(calls);
-    let lease = calls.front.share.lease();
-    if let Err(report) = lease.grow(BEGUN_BYTES) {
+    let reservation = calls.router.quota.new_reservation();
+    if let Err(report) = reservation.grow(CALL_OVERHEAD_BYTES) {
         return calls.responder(respond).refuse(report);
     }
-    coming.lease = Some(lease);
+    reader.reservation = Some(reservation);
     task::spawn_local(async move {
-        let came = poll_fn(|context| coming.poll(&mut body, context)).await;
-        calls.answer(method, request, came, body, respond);
+        let outcome = poll_fn(|context| reader.poll(&mut body, context)).await;
+        calls.answer(method, request, outcome, body, respond);
     });
 }
 
-impl Calls {
+impl Http2Connection {
     pub(super) fn new(
-        clients: Rc<Clients>,
-        front: Front,
+        clients: Rc<ClientServer>,
+        router: Router,
         event_loop: EventLoop,
         closing: CancellationToken,
-    ) -> Calls {
-        Calls {
+    ) -> Http2Connection {
+        Http2Connection {
             clients,
-            front,
+            router,
             event_loop,
             closing,
-            lasting: RefCell::default(),
+            streaming: RefCell::default(),
             drain_guard: RefCell::default(),
         }
     }
@@ -216,36 +216,36 @@ impl Calls {
 
     fn answer(
         &self,
-        method: Called,
+        method: UnaryMethod,
         request: Request<()>,
-        came: Came,
+        outcome: ReadOutcome,
         body: RecvStream,
         respond: SendResponse<Bytes>,
     ) {
-        let message = match came {
-            Came::Message(message) => message,
-            Came::Unusual(first) => return self.relay(request, first, body, respond),
-            Came::TooMuch(report) => {
+        let message = match outcome {
+            ReadOutcome::Message(message) => message,
+            ReadOutcome::SlowPath(first) => return self.relay(request, first, body, respond),
+            ReadOutcome::OverBudget(report) => {
                 return self.responder(respond).refuse(report);
             }
         };
         let api = &self.clients.api;
-        let parent = if api.info().is_tracing { parent_in(request.headers()) } else { None };
-        let within = deadline::of(request.headers());
+        let parent = if api.info().is_tracing { parent_from_headers(request.headers()) } else { None };
+        let within = deadline::from_headers(request.headers());
         let responder = self.responder(respond);
         let (headers, extensions) = (request.headers(), request.extensions());
-        let asked = |caller| Asked { caller, parent, within };
+        let asked = |caller| RequestContext { caller, parent, timeout: within };
         match method {
-            Called::Kv(method) => match api.info().access.caller(headers, extensions) {
+            UnaryMethod::Kv(method) => match api.info().access.authenticate(headers, extensions) {
                 Ok(caller) => {
-                    api.answer_directly(&self.event_loop, method, message, asked(caller), responder);
+                    api.serve_fast_path(&self.event_loop, method, message, asked(caller), responder);
                 }
                 Err(report) => responder.refuse(report),
             },
-            Called::Etcd(method) => match self.front.etcd.caller(headers, extensions) {
+            UnaryMethod::Etcd(method) => match self.router.etcd.caller(headers, extensions) {
                 Ok(caller) => {
-                    let etcd = &self.front.etcd;
-                    etcd.answer_directly(&self.event_loop, method, message, asked(caller), responder);
+                    let etcd = &self.router.etcd;
+                    etcd.serve_fast_path(&self.event_loop, method, message, asked(caller), responder);
                 }
                 Err(status) => responder.send_status(status),
             },
@@ -253,13 +253,13 @@ impl Calls {
     }
 
     fn renew(&self, request: &Request<()>, body: RecvStream, respond: SendResponse<Bytes>) {
-        let etcd = Arc::clone(&self.front.etcd);
+        let etcd = Arc::clone(&self.router.etcd);
         match etcd.caller(request.headers(), request.extensions()) {
             Ok(caller) => {
-                let (event_loop, in_use) = (self.event_loop.clone(), self.front.share.of_call());
+                let (event_loop, in_use) = (self.event_loop.clone(), self.router.quota.for_call());
                 let requires_leader = etcd::requires_leader(request.headers());
                 task::spawn_local(async move {
-                    etcd.renew_directly(event_loop, caller, requires_leader, body, respond).await;
+                    etcd.serve_keep_alive(event_loop, caller, requires_leader, body, respond).await;
                     drop(in_use);
                 });
             }
@@ -268,55 +268,57 @@ impl Calls {
     }
 
     fn responder(&self, respond: SendResponse<Bytes>) -> Responder {
-        Responder::new(respond, self.clients.runtime.clone(), self.front.share.of_call())
+        Responder::new(respond, self.clients.runtime.clone(), self.router.quota.for_call())
     }
 
     /// Passes a call to the slow path.
     fn relay(&self, request: Request<()>, first: Bytes, rest: RecvStream, respond: SendResponse<Bytes>) {
-        let lease = self.front.share.lease();
-        if let Err(report) = lease.grow(BEGUN_BYTES) {
+        let reservation = self.router.quota.new_reservation();
+        if let Err(report) = reservation.grow(CALL_OVERHEAD_BYTES) {
             return self.responder(respond).refuse(report);
         }
-        let body = ClientBody::http2(Received::new(&request, first, rest), lease);
+        let body = ClientBody::http2(Http2Body::new(&request, first, rest), reservation);
         let request = request.map(|()| body);
         let runtime = &self.clients.runtime;
-        if request.uri().path() == etcd::WATCHES {
-            let answer = relay::answer_from(runtime.clone(), self.front.clone(), request, respond);
-            self.lasting.borrow_mut().push(Box::pin(answer));
+        if request.uri().path() == etcd::WATCH_PATH {
+            let answer = relay::answer_from(runtime.clone(), self.router.clone(), request, respond);
+            self.streaming.borrow_mut().push(Box::pin(answer));
         } else {
-            task::spawn_on(runtime, relay::answer(self.front.clone(), request, respond));
+            task::spawn_on(runtime, relay::answer(self.router.clone(), request, respond));
         }
     }
 }
 
 /// The result of reading a call's message.
-enum Came {
+enum ReadOutcome {
     /// The complete message.
     Message(Bytes),
     /// The fast path cannot handle it. Holds the bytes read so far.
-    Unusual(Bytes),
+    SlowPath(Bytes),
     /// The memory budget is exhausted.
-    TooMuch(Report),
+    OverBudget(Diagnostic),
 }
 
 /// Reassembles a message from DATA frames.
 #[derive(Default)]
-struct Coming {
+struct MessageReader {
     bytes: Bytes,
-    lease: Option<Lease>,
+    reservation: Option<Reservation>,
 }
 
-impl Coming {
-    fn poll(&mut self, body: &mut RecvStream, context: &mut Context<'_>) -> Poll<Came> {
+impl MessageReader {
+    fn poll(&mut self, body: &mut RecvStream, context: &mut Context<'_>) -> Poll<ReadOutcome> {
         loop {
             let Some(Ok(data)) = ready!(body.poll_data(context)) else {
                 // The body ended early. The slow path reports the error.
-                return Poll::Ready(Came::Unusual(core::mem::take(&mut self.bytes)));
+                return Poll::Ready(ReadOutcome::SlowPath(core::mem::take(&mut self.bytes)));
             };
             // Fails only if the call was cancelled.
             let _ = body.flow_control().release_capacity(data.len());
-            if let Some(Err(report)) = self.lease.as_ref().map(|lease| lease.grow(data.len())) {
-                return Poll::Ready(Came::TooMuch(report));
+            if let Some(Err(report)) =
+                self.reservation.as_ref().map(|reservation| reservation.grow(data.len()))
+            {
+                return Poll::Ready(ReadOutcome::OverBudget(report));
             }
             if self.bytes.is_empty() {
                 self.bytes = data;
@@ -331,10 +333,10 @@ impl Coming {
             };
             let size = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
             if flag != 0 || size > MESSAGE_BYTES_MAX || rest.len() > size {
-                return Poll::Ready(Came::Unusual(core::mem::take(&mut self.bytes)));
+                return Poll::Ready(ReadOutcome::SlowPath(core::mem::take(&mut self.bytes)));
             }
             if rest.len() == size {
-                return Poll::Ready(Came::Message(self.bytes.split_off(PREFIX_BYTES)));
+                return Poll::Ready(ReadOutcome::Message(self.bytes.split_off(PREFIX_BYTES)));
             }
         }
     }

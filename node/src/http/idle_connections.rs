@@ -9,14 +9,14 @@ use tokio::sync::oneshot;
 
 /// Idle connections, oldest first. Some may have become active since.
 #[derive(Debug)]
-pub(super) struct Silent {
+pub(super) struct IdleConnections {
     all: RefCell<VecDeque<oneshot::Sender<()>>>,
     max: usize,
 }
 
-impl Silent {
-    pub(super) fn new(max: usize) -> Silent {
-        Silent { all: RefCell::default(), max }
+impl IdleConnections {
+    pub(super) fn new(max: usize) -> IdleConnections {
+        IdleConnections { all: RefCell::default(), max }
     }
 
     /// Registers a connection while `free` slots are unused. The receiver completes when the connection must
@@ -40,8 +40,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_silent_one_goes_and_whoever_speaks_counts_no_more() {
-        let silent = Silent::new(2);
+    fn the_oldest_idle_connection_is_evicted_and_active_ones_do_not_count() {
+        let silent = IdleConnections::new(2);
         let (mut a, b, mut c) = (silent.enter(0), silent.enter(0), silent.enter(0));
         assert!(a.try_recv() == Err(oneshot::error::TryRecvError::Closed), "it has to go");
         drop(b);

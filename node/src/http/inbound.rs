@@ -4,7 +4,7 @@
 //! connection's loop decides when it may read on, and when it sees the end. The loop can also send a frame of its own.
 
 use super::authority::AuthorityFilter;
-use super::stream::Stream;
+use super::stream::ClientStream;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
 use core::pin::Pin;
@@ -39,7 +39,7 @@ impl SocketState {
 }
 
 pub(super) struct Inbound {
-    stream: Stream,
+    stream: ClientStream,
     state: Rc<SocketState>,
     filter: Option<AuthorityFilter>,
     /// Output of the filter that `h2` has not read yet.
@@ -49,7 +49,7 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    pub(super) fn new(stream: Stream) -> (Inbound, Rc<SocketState>) {
+    pub(super) fn new(stream: ClientStream) -> (Inbound, Rc<SocketState>) {
         let (state, filter) = (Rc::<SocketState>::default(), Some(AuthorityFilter::new()));
         (
             Inbound {

@@ -1,8 +1,8 @@
 //! The probe endpoints `/livez` and `/readyz`.
 
-use super::router::unknown_path;
 use super::readiness::{Check, Readiness};
-use crate::error::{self, Report};
+use super::router::unknown_path;
+use crate::error::{self, Diagnostic};
 use bytes::Bytes;
 use core::fmt::Write;
 use http::{Method, Request, Response, StatusCode, header};
@@ -12,24 +12,24 @@ use tonic::body::Body;
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Serves the probe endpoints.
-pub(super) struct Pages {
+pub(super) struct ProbePages {
     readiness: Readiness,
 }
 
-impl Pages {
-    pub(super) fn new(readiness: Readiness) -> Pages {
-        Pages { readiness }
+impl ProbePages {
+    pub(super) fn new(readiness: Readiness) -> ProbePages {
+        ProbePages { readiness }
     }
 
     /// Answers any request that is not gRPC.
     pub(super) async fn answer<B>(&self, request: &Request<B>) -> Response<Body> {
         let path = request.uri().path();
         if !matches!(path, "/livez" | "/readyz") {
-            return problem(&unknown_path(path));
+            return error_response(&unknown_path(path));
         }
         // Some load balancers probe with OPTIONS by default, and look only at the status code.
         if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
-            let report = Report::new(
+            let report = Diagnostic::new(
                 error::PATH_UNKNOWN,
                 format!("{path} does not support the method {}", request.method()),
                 "this endpoint is read-only",
@@ -87,7 +87,7 @@ fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Res
 }
 
 /// An error as a plain-text response.
-pub(super) fn problem(report: &Report) -> Response<Body> {
+pub(super) fn error_response(report: &Diagnostic) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     respond(code, TEXT, format!("{report}\n"))
 }

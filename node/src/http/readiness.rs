@@ -9,7 +9,7 @@
 
 use crate::grpc::{ServerInfo, phase_text};
 use crate::handle::NodeHandle;
-use dht::api::{Phase, Status};
+use dht::api::{NodeStatus, Phase};
 use dht::{Reply, Request};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,9 +22,9 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 /// The time between probes of a node that is not ready.
-const EAGER_INTERVAL: Duration = Duration::from_millis(100);
+const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
 /// Probe intervals between two probes while no member is suspected and every partition has a quorum.
-const CALM_INTERVALS: u32 = 5;
+const HEALTHY_INTERVALS: u32 = 5;
 /// How long the event loop may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The key that is read; nobody writes it.
@@ -56,17 +56,17 @@ pub struct Readiness {
     info: Arc<ServerInfo>,
     last: Arc<watch::Sender<Option<Probe>>>,
     /// Whether the node has had all its replicas at some point since it joined.
-    is_filled: Arc<AtomicBool>,
+    has_replicas: Arc<AtomicBool>,
 }
 
 impl Readiness {
     /// Creates the state without probing; [`Readiness::run`] probes.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Readiness {
-        Readiness { handle, info, last: Arc::new(watch::Sender::new(None)), is_filled: Arc::default() }
+        Readiness { handle, info, last: Arc::new(watch::Sender::new(None)), has_replicas: Arc::default() }
     }
 
     /// The node's status; `None` if the event loop does not respond.
-    pub async fn status(&self) -> Option<Status> {
+    pub async fn status(&self) -> Option<NodeStatus> {
         match tokio::time::timeout(STATUS_TIMEOUT, self.handle.request(Request::Status)).await {
             Ok(Ok(Reply::Status(s))) => Some(*s),
             _ => None,
@@ -78,7 +78,7 @@ impl Readiness {
         self.checks_of(self.status().await.as_ref())
     }
 
-    fn checks_of(&self, status: Option<&Status>) -> Vec<Check> {
+    fn checks_of(&self, status: Option<&NodeStatus>) -> Vec<Check> {
         let Some(s) = status else {
             let reason = format!("the event loop did not respond within {STATUS_TIMEOUT:?}");
             return vec![Check { name: "loop", is_ok: false, reason }];
@@ -91,12 +91,12 @@ impl Readiness {
         };
         let members = format!("{} alive, {} lost", s.members_alive, s.members_lost);
         if s.phase != Phase::Member {
-            self.is_filled.store(false, Ordering::Relaxed);
+            self.has_replicas.store(false, Ordering::Relaxed);
         } else if s.partitions_awaited == 0 {
-            self.is_filled.store(true, Ordering::Relaxed);
+            self.has_replicas.store(true, Ordering::Relaxed);
         }
-        let is_filled = self.is_filled.load(Ordering::Relaxed);
-        let filled = match is_filled {
+        let has_replicas = self.has_replicas.load(Ordering::Relaxed);
+        let filled = match has_replicas {
             true => "the node has received its replicas".to_owned(),
             false => {
                 format!("waiting for replicas of {} of {} partitions", s.partitions_awaited, s.partitions)
@@ -105,7 +105,7 @@ impl Readiness {
         let (probe_ok, probe) = match &*self.last.borrow() {
             None => (false, "no quorum read has been attempted yet".to_owned()),
             Some(p) if !p.is_ok => (false, format!("the last read failed: {}", p.reason)),
-            Some(p) if p.at.elapsed() > (CALM_INTERVALS + 3) * self.info.probe_interval => {
+            Some(p) if p.at.elapsed() > (HEALTHY_INTERVALS + 3) * self.info.probe_interval => {
                 (false, format!("the last successful read was {:?} ago", p.at.elapsed()))
             }
             Some(p) => (true, format!("a read succeeded {} ms ago", p.at.elapsed().as_millis())),
@@ -113,7 +113,7 @@ impl Readiness {
         vec![
             Check { name: "joined", is_ok: phase == Phase::Member, reason: joined },
             Check { name: "members", is_ok: s.members_alive > 0, reason: members },
-            Check { name: "filled", is_ok: is_filled, reason: filled },
+            Check { name: "filled", is_ok: has_replicas, reason: filled },
             Check { name: "quorum", is_ok: probe_ok, reason: probe },
         ]
     }
@@ -133,7 +133,7 @@ impl Readiness {
             Ok(Ok(Reply::Value { .. })) => (true, String::new()),
             Ok(Ok(Reply::Failed(f))) => {
                 let problem = crate::grpc::failure(&f, "");
-                (false, problem.report().cause.clone())
+                (false, problem.diagnostic().cause.clone())
             }
             Ok(Ok(other)) => (false, format!("{other:?}").chars().take(100).collect()),
             Ok(Err(closed)) => (false, closed.to_string()),
@@ -145,9 +145,9 @@ impl Readiness {
 
     /// Probes and updates `health` until `shutdown`, then reports the node as not serving.
     pub(super) async fn run(self, health: HealthReporter, shutdown: CancellationToken) {
-        let mut told = None;
+        let mut published = None;
         let mut events = self.info.journal.watch();
-        tell(&health, false, false).await;
+        publish_health(&health, false, false).await;
         loop {
             let status = self.status().await;
             if status.as_ref().is_some_and(|s| s.phase == Phase::Member) {
@@ -161,14 +161,16 @@ impl Readiness {
             }
             let is_ready = self.checks_of(status.as_ref()).iter().all(|c| c.is_ok);
             let now = Some((is_ready, status.is_some()));
-            if told != now {
-                tell(&health, is_ready, status.is_some()).await;
-                told = now;
+            if published != now {
+                publish_health(&health, is_ready, status.is_some()).await;
+                published = now;
             }
-            let is_calm = |s: &Status| s.members_suspected == 0 && s.partitions_without_quorum == 0;
+            let is_healthy = |s: &NodeStatus| s.members_suspected == 0 && s.partitions_without_quorum == 0;
             let pause = match is_ready {
-                false => EAGER_INTERVAL,
-                true if status.as_ref().is_some_and(is_calm) => CALM_INTERVALS * self.info.probe_interval,
+                false => NOT_READY_INTERVAL,
+                true if status.as_ref().is_some_and(is_healthy) => {
+                    HEALTHY_INTERVALS * self.info.probe_interval
+                }
                 true => self.info.probe_interval,
             };
             events.mark_unchanged();
@@ -179,13 +181,13 @@ impl Readiness {
                 () = tokio::time::sleep(pause) => {}
             }
         }
-        tell(&health, false, false).await;
+        publish_health(&health, false, false).await;
     }
 }
 
 /// Sets the gRPC health status of each service. The empty name stands for the whole server, and says whether
 /// keys can be read and written. `kvnode.v1.Cluster` is available even while the node is not ready.
-async fn tell(health: &HealthReporter, is_ready: bool, answers: bool) {
+async fn publish_health(health: &HealthReporter, is_ready: bool, answers: bool) {
     let of = |serves| if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
     for service in ["", "kvnode.v1.Kv", "kvnode.v1.Transactions"] {
         health.set_service_status(service, of(is_ready)).await;

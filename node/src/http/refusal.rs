@@ -1,10 +1,10 @@
 //! Rejects a request in the error format of its protocol.
 
 use super::router::is_grpc;
-use super::{ClientBody, request_drain, pages};
+use super::{ClientBody, drain_request, pages};
 use crate::dashboard::Dashboard;
-use crate::error::Report;
-use crate::grpc::Problem;
+use crate::error::Diagnostic;
+use crate::grpc::ApiError;
 use crate::jsonrpc;
 use http::Request;
 use http::Response;
@@ -12,16 +12,16 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// Responds with `report`, without processing `request` any further.
-pub(super) fn refuse(request: Request<ClientBody>, report: Report) -> Response<Body> {
+pub(super) fn refuse(request: Request<ClientBody>, report: Diagnostic) -> Response<Body> {
     let path = request.uri().path();
     let answer = if is_grpc(&request) {
-        Status::from(Problem::from(report)).into_http()
+        Status::from(ApiError::from(report)).into_http()
     } else if scalaris::Page::at(path).is_some() {
         jsonrpc::refused(&report)
     } else if Dashboard::serves(path) {
-        Dashboard::refusal(path, &report)
+        Dashboard::error_response(path, &report)
     } else {
-        pages::problem(&report)
+        pages::error_response(&report)
     };
-    lingering(answer, request.into_body())
+    drain_request(answer, request.into_body())
 }

@@ -1,9 +1,9 @@
 //! Relays HTTP/2 calls between the event loop's thread, which owns the connection, and the slow-path runtime.
 
-use super::Front;
+use super::Router;
+use crate::grpc::ApiError;
+use crate::memory_budget::Reservation;
 use crate::offload;
-use crate::grpc::Problem;
-use crate::memory_budget::Lease;
 use bytes::Bytes;
 use core::convert::Infallible;
 use core::future::poll_fn;
@@ -24,25 +24,25 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub(crate) struct ClientBody {
     source: Source,
     /// Counts the body against the memory budget; `None` while it is being discarded.
-    lease: Option<Lease>,
+    reservation: Option<Reservation>,
 }
 
 enum Source {
     /// An HTTP/1.1 body.
     Http1(Incoming),
     /// An HTTP/2 body.
-    Http2(Received),
+    Http2(Http2Body),
 }
 
 impl ClientBody {
     /// An HTTP/1.1 body. Its bytes stay reserved while a clone of `reservation` exists.
-    pub(super) fn http1(body: Incoming, lease: Lease) -> ClientBody {
-        ClientBody { source: Source::Http1(body), lease: Some(lease) }
+    pub(super) fn http1(body: Incoming, reservation: Reservation) -> ClientBody {
+        ClientBody { source: Source::Http1(body), reservation: Some(reservation) }
     }
 
     /// The same for HTTP/2.
-    pub(super) fn http2(body: Received, lease: Lease) -> ClientBody {
-        ClientBody { source: Source::Http2(body), lease: Some(lease) }
+    pub(super) fn http2(body: Http2Body, reservation: Reservation) -> ClientBody {
+        ClientBody { source: Source::Http2(body), reservation: Some(reservation) }
     }
 
     pub(super) fn is_http1(&self) -> bool {
@@ -50,29 +50,29 @@ impl ClientBody {
     }
 
     /// The reservation that counts this body's bytes.
-    pub(crate) fn lease(&self) -> Option<Lease> {
-        self.lease.clone()
+    pub(crate) fn reservation(&self) -> Option<Reservation> {
+        self.reservation.clone()
     }
 
     /// Stops counting further bytes, because they will be discarded.
-    pub(super) fn throw_away(&mut self) {
-        self.lease = None;
+    pub(super) fn stop_accounting(&mut self) {
+        self.reservation = None;
     }
 }
 
 /// An HTTP/2 body whose first bytes may already have been read.
-pub(super) struct Received {
+pub(super) struct Http2Body {
     first: Bytes,
     rest: RecvStream,
     /// The `Content-Length`, if any.
     announced: Option<u64>,
 }
 
-impl Received {
-    pub(super) fn new<T>(request: &Request<T>, first: Bytes, rest: RecvStream) -> Received {
+impl Http2Body {
+    pub(super) fn new<T>(request: &Request<T>, first: Bytes, rest: RecvStream) -> Http2Body {
         let announced = request.headers().get(CONTENT_LENGTH);
         let announced = announced.and_then(|n| n.to_str().ok()?.parse().ok());
-        Received { first, rest, announced }
+        Http2Body { first, rest, announced }
     }
 
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
@@ -104,12 +104,12 @@ impl HttpBody for ClientBody {
             }
             Source::Http2(body) => body.poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from))),
         };
-        if let (Some(lease), Poll::Ready(Some(Ok(frame)))) = (&self.lease, &frame)
+        if let (Some(reservation), Poll::Ready(Some(Ok(frame)))) = (&self.reservation, &frame)
             && let Some(data) = frame.data_ref()
-            && let Err(report) = lease.grow(data.len())
+            && let Err(report) = reservation.grow(data.len())
         {
             // tonic responds with the status that it finds in a body error.
-            return Poll::Ready(Some(Err(Box::new(tonic::Status::from(Problem::from(report))))));
+            return Poll::Ready(Some(Err(Box::new(tonic::Status::from(ApiError::from(report))))));
         }
         frame
     }
@@ -130,22 +130,22 @@ impl HttpBody for ClientBody {
 }
 
 /// Serves a request. Completes when the whole response is queued, or the client has reset the stream.
-pub(super) async fn answer(front: Front, request: Request<ClientBody>, respond: SendResponse<Bytes>) {
+pub(super) async fn answer(router: Router, request: Request<ClientBody>, respond: SendResponse<Bytes>) {
     let is_head = request.method() == Method::HEAD;
-    deliver(front.answer(request), is_head, respond).await;
+    deliver(router.answer(request), is_head, respond).await;
 }
 
 /// Like [`answer`], but only the handler runs on `runtime`. The response body must be cheap to poll.
 pub(super) async fn answer_from(
     runtime: Handle,
-    front: Front,
+    router: Router,
     request: Request<ClientBody>,
     respond: SendResponse<Bytes>,
 ) {
-    let answer = front.answer(request);
+    let answer = router.answer(request);
     // The stream may be long-lived, so keep nothing else in memory.
-    drop(front);
-    deliver(Box::pin(async move { offload::elsewhere(&runtime, answer).await }), false, respond).await;
+    drop(router);
+    deliver(Box::pin(async move { offload::run_on(&runtime, answer).await }), false, respond).await;
 }
 
 async fn deliver<F>(mut answer: Pin<Box<F>>, is_head: bool, mut respond: SendResponse<Bytes>)
@@ -203,7 +203,7 @@ async fn send(
         match frame.into_data() {
             Ok(data) => {
                 let is_last = body.is_end_stream();
-                has_room(&mut stream, data.len()).await?;
+                wait_for_capacity(&mut stream, data.len()).await?;
                 stream.send_data(data, is_last)?;
                 if is_last {
                     return Ok(());
@@ -220,7 +220,7 @@ async fn send(
 }
 
 /// Waits for send capacity. This is the backpressure: nothing is produced that the client does not read.
-pub(crate) async fn has_room(stream: &mut SendStream<Bytes>, bytes: usize) -> Result<(), BoxError> {
+pub(crate) async fn wait_for_capacity(stream: &mut SendStream<Bytes>, bytes: usize) -> Result<(), BoxError> {
     if bytes == 0 {
         return Ok(());
     }

@@ -17,35 +17,35 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::body::Body;
 
 /// Draining stops after this many bytes.
-const THROWN_AWAY_MAX: usize = 256 << 20;
+const DISCARDED_BYTES_MAX: usize = 256 << 20;
 /// A client that sends nothing for so long has read the answer, or will not send the rest.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Upper bound on the whole drain.
 const TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Delays the response body until `body`, the unread rest of the request, ends. HTTP/2 does not need this.
-pub(crate) fn lingering(answer: Response<Body>, mut body: ClientBody) -> Response<Body> {
+pub(crate) fn drain_request(answer: Response<Body>, mut body: ClientBody) -> Response<Body> {
     if !body.is_http1() || body.is_end_stream() {
         return answer;
     }
-    body.throw_away();
-    answer.map(|a| Body::new(Lingering::new(a, body)))
+    body.stop_accounting();
+    answer.map(|a| Body::new(DrainingBody::new(a, body)))
 }
 
 /// A response body that first drains the request.
-struct Lingering {
+struct DrainingBody {
     answer: Body,
     /// None once it has ended, or enough of it was read.
     request: Option<ClientBody>,
-    thrown_away: usize,
+    discarded_bytes: usize,
     until: Instant,
     silence: Pin<Box<Sleep>>,
 }
 
-impl Lingering {
-    fn new(answer: Body, request: ClientBody) -> Lingering {
+impl DrainingBody {
+    fn new(answer: Body, request: ClientBody) -> DrainingBody {
         let (until, silence) = (Instant::now() + TIME_MAX, Box::pin(sleep(SILENCE_MAX)));
-        Lingering { answer, request: Some(request), thrown_away: 0, until, silence }
+        DrainingBody { answer, request: Some(request), discarded_bytes: 0, until, silence }
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -55,8 +55,8 @@ impl Lingering {
                 break;
             };
             let Some(Ok(frame)) = frame else { break };
-            self.thrown_away += frame.data_ref().map_or(0, Bytes::len);
-            if self.thrown_away > THROWN_AWAY_MAX || Instant::now() > self.until {
+            self.discarded_bytes += frame.data_ref().map_or(0, Bytes::len);
+            if self.discarded_bytes > DISCARDED_BYTES_MAX || Instant::now() > self.until {
                 break;
             }
             self.silence.as_mut().reset(Instant::now() + SILENCE_MAX);
@@ -66,7 +66,7 @@ impl Lingering {
     }
 }
 
-impl HttpBody for Lingering {
+impl HttpBody for DrainingBody {
     type Data = Bytes;
     type Error = tonic::Status;
 

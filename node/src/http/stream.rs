@@ -5,7 +5,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::io::{self, IoSlice};
-use tls::Stream as Socket;
+use tls::MaybeTlsStream as Socket;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -30,27 +30,27 @@ fn is_json_rpc(first: &[u8]) -> bool {
 
 /// A socket that replays the bytes already read before it reads more.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct ClientStream {
     first: Bytes,
     socket: Socket,
 }
 
 /// A stream in transit to another runtime.
-pub(super) struct Parts {
+pub(super) struct DetachedStream {
     first: Bytes,
-    socket: Moved,
+    socket: DetachedSocket,
 }
 
-enum Moved {
+enum DetachedSocket {
     Plain(std::net::TcpStream),
     /// The TCP socket cannot be extracted from a TLS stream. It stays registered with the original runtime,
     /// which wakes the reader.
     Tls(Socket),
 }
 
-impl Stream {
+impl ClientStream {
     /// Reads until the protocol is known; `None` if the connection closes first.
-    pub(super) async fn begin(mut socket: Socket) -> Option<(Protocol, Stream)> {
+    pub(super) async fn detect(mut socket: Socket) -> Option<(Protocol, ClientStream)> {
         let mut first = BytesMut::with_capacity(PREFACE.len());
         loop {
             let room = PREFACE.len() - first.len();
@@ -65,15 +65,15 @@ impl Stream {
                 true if first.len() == PREFACE.len() => Protocol::Http2,
                 true => continue,
             };
-            let stream = Stream { first: first.freeze(), socket };
+            let stream = ClientStream { first: first.freeze(), socket };
             return Some((protocol, stream));
         }
     }
 
     /// Pushes `bytes` back, so that they are read again.
-    pub(super) fn unread(self, mut bytes: BytesMut) -> Stream {
+    pub(super) fn unread(self, mut bytes: BytesMut) -> ClientStream {
         bytes.extend_from_slice(&self.first);
-        Stream { first: bytes.freeze(), ..self }
+        ClientStream { first: bytes.freeze(), ..self }
     }
 
     /// Reads ahead until an HTTP/2 client has started a request; false if it disconnects or sends too much else.
@@ -102,25 +102,25 @@ impl Stream {
     }
 
     /// Detaches the stream from the current runtime.
-    pub(super) fn into_parts(self) -> io::Result<Parts> {
+    pub(super) fn into_parts(self) -> io::Result<DetachedStream> {
         let socket = match self.socket {
-            Socket::Plain(socket) => Moved::Plain(socket.into_std()?),
-            secure @ Socket::Tls(_) => Moved::Tls(secure),
+            Socket::Plain(socket) => DetachedSocket::Plain(socket.into_std()?),
+            secure @ Socket::Tls(_) => DetachedSocket::Tls(secure),
         };
-        Ok(Parts { first: self.first, socket })
+        Ok(DetachedStream { first: self.first, socket })
     }
 
     /// Attaches the stream to the current runtime, for HTTP/1.1.
-    pub(super) fn from_parts(Parts { first, socket }: Parts) -> io::Result<Stream> {
+    pub(super) fn from_parts(DetachedStream { first, socket }: DetachedStream) -> io::Result<ClientStream> {
         let socket = match socket {
-            Moved::Plain(socket) => Socket::Plain(TcpStream::from_std(socket)?),
-            Moved::Tls(secure) => secure,
+            DetachedSocket::Plain(socket) => Socket::Plain(TcpStream::from_std(socket)?),
+            DetachedSocket::Tls(secure) => secure,
         };
-        Ok(Stream { first, socket })
+        Ok(ClientStream { first, socket })
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for ClientStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -139,7 +139,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for ClientStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

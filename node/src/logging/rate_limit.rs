@@ -4,7 +4,7 @@
 //! Invariants:
 //! 1. Limits apply per call site. `debug` and `trace` lines are never suppressed.
 
-use super::tail::Text;
+use super::tail::EventText;
 use core::time::Duration;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -15,42 +15,42 @@ use tracing_subscriber::layer::Context;
 
 /// Lines logged per call site in one [`WINDOW`].
 const WARNINGS_MAX: u32 = 8;
-const NEWS_MAX: u32 = 200;
+const INFO_LINES_MAX: u32 = 200;
 /// After this time the count resets and suppressed lines are reported.
-const PAUSE: Duration = Duration::from_secs(30);
+const WINDOW: Duration = Duration::from_secs(30);
 /// The log target of the summary line.
 const TARGET: &str = "kvnode::log";
 
 /// A file and a line.
-type Place = (&'static str, u32);
+type CallSite = (&'static str, u32);
 
 #[derive(Debug)]
-struct Kind {
+struct CallSiteState {
     since: Instant,
     count: u32,
-    left_out: u64,
+    suppressed: u64,
     /// The first suppressed line.
     example: String,
 }
 
 /// A layer that suppresses lines from call sites that log too often.
 #[derive(Debug, Default)]
-pub(super) struct Flood(Mutex<HashMap<Place, Kind>>);
+pub(super) struct LogRateLimiter(Mutex<HashMap<CallSite, CallSiteState>>);
 
-impl Flood {
+impl LogRateLimiter {
     /// Whether this call site may log another line.
-    fn lets_through(&self, place: Place, most: u32, now: Instant, text: impl FnOnce() -> String) -> bool {
+    fn allows(&self, place: CallSite, most: u32, now: Instant, text: impl FnOnce() -> String) -> bool {
         let mut kinds = self.0.lock();
-        let new = || Kind { since: now, count: 0, left_out: 0, example: String::new() };
+        let new = || CallSiteState { since: now, count: 0, suppressed: 0, example: String::new() };
         let kind = kinds.entry(place).or_insert_with(new);
         kind.count = kind.count.saturating_add(1);
         if kind.count <= most {
             return true;
         }
-        if kind.left_out == 0 {
+        if kind.suppressed == 0 {
             kind.example = text();
         }
-        kind.left_out += 1;
+        kind.suppressed += 1;
         false
     }
 
@@ -58,9 +58,9 @@ impl Flood {
     fn due(&self, now: Instant) -> Vec<(u64, String)> {
         let mut due = Vec::new();
         self.0.lock().retain(|_, kind| {
-            let is_over = now.duration_since(kind.since) >= PAUSE;
-            if is_over && kind.left_out > 0 {
-                due.push((kind.left_out, core::mem::take(&mut kind.example)));
+            let is_over = now.duration_since(kind.since) >= WINDOW;
+            if is_over && kind.suppressed > 0 {
+                due.push((kind.suppressed, core::mem::take(&mut kind.example)));
             }
             !is_over
         });
@@ -68,13 +68,13 @@ impl Flood {
     }
 }
 
-impl<S: Subscriber> Layer<S> for Flood {
+impl<S: Subscriber> Layer<S> for LogRateLimiter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let metadata = event.metadata();
         let most = match *metadata.level() {
             _ if metadata.target() == TARGET => return true,
             Level::ERROR | Level::WARN => WARNINGS_MAX,
-            Level::INFO => NEWS_MAX,
+            Level::INFO => INFO_LINES_MAX,
             _ => return true,
         };
         let now = Instant::now();
@@ -82,22 +82,22 @@ impl<S: Subscriber> Layer<S> for Flood {
             warn!(target: TARGET, left_out, example, "suppressed repeated log lines");
         }
         let place = (metadata.file().unwrap_or_default(), metadata.line().unwrap_or_default());
-        self.lets_through(place, most, now, || Text::of(event))
+        self.allows(place, most, now, || EventText::of(event))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logging::Tail;
+    use crate::logging::LogTail;
     use tracing::subscriber::with_default;
     use tracing_subscriber::Registry;
     use tracing_subscriber::layer::SubscriberExt;
 
     #[test]
-    fn of_a_flood_the_beginning_is_logged_and_other_lines_are_not_held_back() {
-        let tail = Tail::default();
-        with_default(Registry::default().with(tail.clone()).with(Flood::default()), || {
+    fn only_the_flooding_call_site_is_suppressed() {
+        let tail = LogTail::default();
+        with_default(Registry::default().with(tail.clone()).with(LogRateLimiter::default()), || {
             for i in 0..1000 {
                 warn!(i, "out of files");
             }
@@ -110,12 +110,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_left_out_is_told_and_the_count_begins_anew() {
-        let flood = Flood::default();
-        let one = |flood: &Flood| flood.lets_through(("here", 1), 2, Instant::now(), || "a flood".to_owned());
+    async fn suppressed_lines_are_reported_and_the_count_resets() {
+        let flood = LogRateLimiter::default();
+        let one =
+            |flood: &LogRateLimiter| flood.allows(("here", 1), 2, Instant::now(), || "a flood".to_owned());
         assert_eq!([one(&flood), one(&flood), one(&flood), one(&flood)], [true, true, false, false]);
         assert!(flood.due(Instant::now()).is_empty());
-        tokio::time::advance(PAUSE).await;
+        tokio::time::advance(WINDOW).await;
         assert_eq!(flood.due(Instant::now()), [(2, "a flood".to_owned())]);
         assert!(one(&flood));
     }

@@ -5,7 +5,7 @@
 //! 2. Only kvnode's own lines that pass the filter are kept. Libraries may log payloads, including keys and
 //!    values; kvnode's own lines contain neither.
 
-use super::OWN;
+use super::OWN_CRATES;
 use crate::moment::Moment;
 use core::fmt::{self, Write};
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ const LINES_MAX: usize = 300;
 const LINE_BYTES_MAX: usize = 1000;
 
 #[derive(Clone, Debug)]
-struct Line {
+struct LogLine {
     number: u64,
     at: Moment,
     level: &'static str,
@@ -30,47 +30,46 @@ struct Line {
 
 /// The latest lines. Cloning shares them.
 #[derive(Clone, Debug, Default)]
-pub struct Tail(Arc<Mutex<VecDeque<Line>>>);
+pub struct LogTail(Arc<Mutex<VecDeque<LogLine>>>);
 
-impl Tail {
+impl LogTail {
     fn add(&self, level: &'static str, text: String) {
         let mut lines = self.0.lock();
         let number = lines.back().map_or(1, |l| l.number + 1);
         if lines.len() >= LINES_MAX {
             lines.pop_front();
         }
-        lines.push_back(Line { number, at: Moment::now(), level, text });
+        lines.push_back(LogLine { number, at: Moment::now(), level, text });
     }
 
     /// The lines numbered above `after`, oldest first.
     pub(crate) fn json(&self, after: u64) -> Json {
-        let one =
-            |l: &Line| json!({ "number": l.number, "at": l.at.time(), "level": l.level, "text": l.text });
+        let one = |l: &LogLine| json!({ "number": l.number, "at": l.at.unix_ms(), "level": l.level, "text": l.text });
         self.0.lock().iter().filter(|l| l.number > after).map(one).collect()
     }
 }
 
-impl<S: Subscriber> Layer<S> for Tail {
+impl<S: Subscriber> Layer<S> for LogTail {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let target = event.metadata().target();
-        if !OWN.contains(&target.split("::").next().unwrap_or(target)) {
+        if !OWN_CRATES.contains(&target.split("::").next().unwrap_or(target)) {
             return;
         }
-        self.add(event.metadata().level().as_str(), Text::of(event));
+        self.add(event.metadata().level().as_str(), EventText::of(event));
     }
 }
 
 /// An event's message followed by its fields.
 #[derive(Default)]
-pub(super) struct Text {
-    message: Short,
-    fields: Short,
+pub(super) struct EventText {
+    message: TruncatedString,
+    fields: TruncatedString,
 }
 
-impl Text {
+impl EventText {
     /// Formats an event as one line.
     pub(super) fn of(event: &Event<'_>) -> String {
-        let mut text = Text::default();
+        let mut text = EventText::default();
         event.record(&mut text);
         text.whole()
     }
@@ -83,7 +82,7 @@ impl Text {
     }
 }
 
-impl Visit for Text {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
@@ -94,9 +93,9 @@ impl Visit for Text {
 
 /// A string that is truncated at [`LINE_BYTES_MAX`].
 #[derive(Default)]
-struct Short(String);
+struct TruncatedString(String);
 
-impl Write for Short {
+impl Write for TruncatedString {
     fn write_str(&mut self, more: &str) -> fmt::Result {
         if self.0.ends_with('…') {
             return Ok(());
@@ -121,7 +120,7 @@ mod tests {
     use tracing_subscriber::layer::SubscriberExt;
 
     fn said(filter: &str, say: impl FnOnce()) -> Vec<String> {
-        let tail = Tail::default();
+        let tail = LogTail::default();
         let subscriber = Registry::default().with(filter.parse::<Targets>().unwrap()).with(tail.clone());
         with_default(subscriber, say);
         let lines = tail.json(0);

@@ -12,6 +12,6 @@ mod traffic;
 pub use exposition::Exposition;
 pub use registry::{METRICS, Metric, MetricKind, find};
 pub(crate) use scrape::resident_bytes;
-pub use scrape::{Said, scrape};
+pub use scrape::{CoreState, scrape};
 pub(crate) use traffic::outcome;
-pub use traffic::{Interval, LATENCY_BOUNDS_SECONDS, OperationKind, OutcomeKind, Traffic};
+pub use traffic::{IntervalStats, LATENCY_BOUNDS_SECONDS, OperationKind, OutcomeKind, Traffic};

@@ -161,12 +161,7 @@ pub const METRICS: &[Metric] = &[
         &["outcome"],
         "Quorum reads by the node's readiness probe: done or failed",
     ),
-    metric(
-        Counter,
-        "kvnode_rounds_total",
-        &["kind"],
-        "Consensus rounds started on this node, by kind",
-    ),
+    metric(Counter, "kvnode_rounds_total", &["kind"], "Consensus rounds started on this node, by kind"),
     metric(
         Counter,
         "kvnode_reign_changes_total",

@@ -5,18 +5,18 @@ use super::traffic::{
     ABORT_REASONS, FAILURE_REASONS, LATENCY_BOUNDS_SECONDS, MEMBER_EVENTS, OperationKind, OutcomeKind,
     Traffic,
 };
-use dht::api::{Insight, MemberView, Phase, Status};
+use dht::api::{MemberView, NodeStats, NodeStatus, Phase};
 use ring::members::MemberState;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The state that the event loop reported for a scrape.
 #[derive(Debug)]
-pub struct Said {
+pub struct CoreState {
     /// The node's status.
-    pub status: Status,
+    pub status: NodeStatus,
     /// The core's internal statistics.
-    pub insight: Insight,
+    pub stats: NodeStats,
     /// The members as this node sees them.
     pub members: Vec<MemberView>,
 }
@@ -27,43 +27,43 @@ pub fn scrape(
     uptime: Duration,
     is_ready: bool,
     messages_waiting: usize,
-    said: Option<&Said>,
+    core_state: Option<&CoreState>,
     traffic: &Traffic,
 ) -> Exposition {
     let mut e = Exposition::default();
     e.count("kvnode_build_info", &[version], 1);
     e.sample("kvnode_uptime_seconds", &[], uptime.as_secs_f64());
-    e.count("kvnode_up", &[], u64::from(said.is_some()));
+    e.count("kvnode_up", &[], u64::from(core_state.is_some()));
     e.count("kvnode_ready", &[], u64::from(is_ready));
-    e.count("kvnode_peer_messages_waiting", &[], wide(messages_waiting));
+    e.count("kvnode_peer_messages_waiting", &[], to_u64(messages_waiting));
     e.count("kvnode_process_resident_bytes", &[], resident_bytes().unwrap_or(0));
-    if let Some(said) = said {
-        status(&mut e, &said.status);
-        insight(&mut e, &said.insight);
-        for m in said.members.iter().filter(|m| m.info.state == MemberState::Alive) {
+    if let Some(core_state) = core_state {
+        status(&mut e, &core_state.status);
+        node_stats(&mut e, &core_state.stats);
+        for m in core_state.members.iter().filter(|m| m.info.state == MemberState::Alive) {
             let trip = m.round_trip.unwrap_or_default().as_secs_f64();
             e.sample("kvnode_peer_round_trip_seconds", &[&m.info.node.addr.to_string()], trip);
         }
     }
     operations(&mut e, traffic);
-    happenings(&mut e, traffic);
+    member_events(&mut e, traffic);
     peers(&mut e, traffic);
     e
 }
 
-fn wide(n: usize) -> u64 {
+fn to_u64(n: usize) -> u64 {
     u64::try_from(n).unwrap_or(u64::MAX)
 }
 
-fn status(e: &mut Exposition, s: &Status) {
+fn status(e: &mut Exposition, s: &NodeStatus) {
     e.count("kvnode_member", &[], u64::from(s.phase == Phase::Member));
     e.count("kvnode_replication_factor", &[], u64::from(s.replication_factor));
-    e.count("kvnode_members", &["alive"], wide(s.members_alive));
-    e.count("kvnode_members", &["lost"], wide(s.members_lost));
-    e.count("kvnode_tolerated_failures", &[], wide(s.tolerated_failures));
+    e.count("kvnode_members", &["alive"], to_u64(s.members_alive));
+    e.count("kvnode_members", &["lost"], to_u64(s.members_lost));
+    e.count("kvnode_tolerated_failures", &[], to_u64(s.tolerated_failures));
     e.count("kvnode_fully_replicated", &[], u64::from(s.is_fully_replicated));
-    e.count("kvnode_intervals_without_quorum", &[], wide(s.partitions_without_quorum));
-    e.count("kvnode_lineage", &[], s.lineage);
+    e.count("kvnode_intervals_without_quorum", &[], to_u64(s.partitions_without_quorum));
+    e.count("kvnode_lineage", &[], s.recovery_epoch);
     e.count("kvnode_foreign_ring", &[], u64::from(s.foreign_ring.is_some()));
     e.count("kvnode_keys", &[], s.keys);
     e.count("kvnode_leases", &[], s.leases);
@@ -71,24 +71,24 @@ fn status(e: &mut Exposition, s: &Status) {
     e.count("kvnode_memory_limit_bytes", &[], s.bytes_max);
 }
 
-fn insight(e: &mut Exposition, i: &Insight) {
-    e.count("kvnode_intervals", &[], wide(i.partitions));
-    e.count("kvnode_intervals_under_replicated", &[], wide(i.partitions_under_replicated));
-    e.count("kvnode_ring_view_disagreements", &[], wide(i.partitions_misplaced));
-    e.count("kvnode_pieces", &["active"], wide(i.replicas.members));
-    e.count("kvnode_pieces", &["incomplete"], wide(i.replicas.filling));
+fn node_stats(e: &mut Exposition, i: &NodeStats) {
+    e.count("kvnode_intervals", &[], to_u64(i.partitions));
+    e.count("kvnode_intervals_under_replicated", &[], to_u64(i.partitions_under_replicated));
+    e.count("kvnode_ring_view_disagreements", &[], to_u64(i.partitions_misplaced));
+    e.count("kvnode_pieces", &["active"], to_u64(i.replicas.members));
+    e.count("kvnode_pieces", &["incomplete"], to_u64(i.replicas.receiving_snapshot));
     e.count("kvnode_pieces", &["frozen"], 0);
-    e.count("kvnode_pieces", &["stopped"], wide(i.replicas.former));
-    e.count("kvnode_reigns", &[], wide(i.led));
-    e.count("kvnode_operations_open", &[], wide(i.operations_open));
-    e.count("kvnode_operations_waiting", &[], wide(i.operations_waiting));
-    e.count("kvnode_records_in_flight", &[], wide(i.entries));
-    e.count("kvnode_handovers_running", &[], wide(i.fillings_given));
-    e.count("kvnode_replacements_running", &[], wide(i.fillings_received));
-    e.count("kvnode_reign_changes_total", &[], i.totals.elected);
-    e.count("kvnode_replacements_total", &[], i.totals.taken);
-    e.count("kvnode_handovers_total", &[], i.totals.given);
-    e.count("kvnode_handover_keys_total", &[], i.totals.given_keys);
+    e.count("kvnode_pieces", &["stopped"], to_u64(i.replicas.former));
+    e.count("kvnode_reigns", &[], to_u64(i.partitions_led));
+    e.count("kvnode_operations_open", &[], to_u64(i.operations_open));
+    e.count("kvnode_operations_waiting", &[], to_u64(i.operations_waiting));
+    e.count("kvnode_records_in_flight", &[], to_u64(i.log_entries));
+    e.count("kvnode_handovers_running", &[], to_u64(i.snapshots_outgoing));
+    e.count("kvnode_replacements_running", &[], to_u64(i.snapshots_incoming));
+    e.count("kvnode_reign_changes_total", &[], i.totals.elections_won);
+    e.count("kvnode_replacements_total", &[], i.totals.snapshots_installed);
+    e.count("kvnode_handovers_total", &[], i.totals.snapshots_sent);
+    e.count("kvnode_handover_keys_total", &[], i.totals.snapshot_keys_sent);
     for (kind, n) in i.rounds.iter() {
         e.count("kvnode_rounds_total", &[kind.name()], n);
     }
@@ -104,7 +104,7 @@ fn operations(e: &mut Exposition, traffic: &Traffic) {
         let latency = all.latency.get(&kind).cloned().unwrap_or_default();
         let buckets: Vec<(f64, u64)> = LATENCY_BOUNDS_SECONDS.into_iter().zip(latency.buckets).collect();
         let name = "kvnode_operation_duration_seconds";
-        e.histogram(name, &[kind.name()], &buckets, latency.rest, latency.sum_seconds);
+        e.histogram(name, &[kind.name()], &buckets, latency.overflow, latency.sum_seconds);
     }
     for reason in ABORT_REASONS {
         e.count("kvnode_aborts_total", &[reason], all.aborts.get(reason).copied().unwrap_or(0));
@@ -118,8 +118,8 @@ fn operations(e: &mut Exposition, traffic: &Traffic) {
     e.count("kvnode_probes_total", &["failed"], failed);
 }
 
-fn happenings(e: &mut Exposition, traffic: &Traffic) {
-    let all = traffic.happened.lock().clone();
+fn member_events(e: &mut Exposition, traffic: &Traffic) {
+    let all = traffic.events.lock().clone();
     for event in MEMBER_EVENTS {
         e.count("kvnode_member_events_total", &[event], all.members.get(event).copied().unwrap_or(0));
     }

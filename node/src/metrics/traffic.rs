@@ -1,7 +1,7 @@
 //! The counters that the event loop and the peer transport update.
 
-use crate::dashboard::Recent;
-use crate::memory_budget::Room;
+use crate::dashboard::RecentActivity;
+use crate::memory_budget::MemoryBudget;
 use dht::api::TxOutcome;
 use dht::counters::MessageKind;
 use dht::{Event, Failure, Reply};
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use store::Refusal;
+use store::ChangeRefusal;
 
 /// The upper bounds of the latency buckets.
 pub const LATENCY_BOUNDS_SECONDS: [f64; 15] =
@@ -79,15 +79,15 @@ pub(super) const FAILURE_REASONS: [&str; 7] =
     ["not_ready", "unavailable", "busy", "full", "too_long", "wrong_keys", "unknown"];
 pub(super) const MEMBER_EVENTS: [&str; 4] = ["up", "suspected", "dead", "left"];
 
-fn abort_reason(r: &Refusal) -> &'static str {
+fn abort_reason(r: &ChangeRefusal) -> &'static str {
     match r {
-        Refusal::Exists => "exists",
-        Refusal::NotFound => "not_found",
-        Refusal::VersionDiffers => "version",
-        Refusal::ValueDiffers => "value",
-        Refusal::WrongType { .. } => "type",
-        Refusal::TooLarge { .. } => "size",
-        Refusal::Locked => "locked",
+        ChangeRefusal::Exists => "exists",
+        ChangeRefusal::NotFound => "not_found",
+        ChangeRefusal::VersionDiffers => "version",
+        ChangeRefusal::ValueDiffers => "value",
+        ChangeRefusal::WrongType { .. } => "type",
+        ChangeRefusal::TooLarge { .. } => "size",
+        ChangeRefusal::Locked => "locked",
     }
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn outcome(reply: &Reply) -> OutcomeKind {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Latency {
     pub(super) buckets: [u64; LATENCY_BOUNDS_SECONDS.len()],
-    pub(super) rest: u64,
+    pub(super) overflow: u64,
     pub(super) sum_seconds: f64,
 }
 
@@ -139,14 +139,14 @@ impl Latency {
         let at = LATENCY_BOUNDS_SECONDS.iter().position(|b| seconds <= *b);
         match at.and_then(|i| self.buckets.get_mut(i)) {
             Some(n) => *n += 1,
-            None => self.rest += 1,
+            None => self.overflow += 1,
         }
     }
 }
 
 /// Activity since the previous call of `Traffic::take_interval`.
 #[derive(Clone, Debug)]
-pub struct Interval {
+pub struct IntervalStats {
     /// Successful reads.
     pub gets: u64,
     /// Successful writes and transaction calls.
@@ -161,11 +161,11 @@ pub struct Interval {
     latency: Histogram<u64>,
 }
 
-impl Interval {
-    fn new() -> Interval {
+impl IntervalStats {
+    fn new() -> IntervalStats {
         let latency = Histogram::new_with_bounds(1, LATENCY_MICROSECONDS_MAX, 2)
             .expect("the histogram's bounds and precision are valid");
-        Interval { gets: 0, changes: 0, refused: 0, failed: 0, sent_bytes: 0, latency }
+        IntervalStats { gets: 0, changes: 0, refused: 0, failed: 0, sent_bytes: 0, latency }
     }
 
     /// The latency at `quantile` in microseconds, or `None` if there were no operations.
@@ -180,7 +180,7 @@ pub(super) struct Operations {
     pub(super) aborts: BTreeMap<&'static str, u64>,
     pub(super) failures: BTreeMap<&'static str, u64>,
     pub(super) latency: BTreeMap<OperationKind, Latency>,
-    interval: Interval,
+    interval: IntervalStats,
 }
 
 /// One counter per message kind.
@@ -207,7 +207,7 @@ impl PerKind {
 
 /// Counts of membership events by label.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Happened {
+pub(super) struct EventCounts {
     pub(super) members: BTreeMap<&'static str, u64>,
 }
 
@@ -239,9 +239,9 @@ impl SpanCounts {
 #[derive(Debug)]
 pub struct Traffic {
     /// The memory budget for client requests and responses.
-    pub(crate) room: Arc<Room>,
+    pub(crate) memory_budget: Arc<MemoryBudget>,
     pub(super) operations: Mutex<Operations>,
-    pub(super) happened: Mutex<Happened>,
+    pub(super) events: Mutex<EventCounts>,
     pub(super) sent: PerKind,
     pub(super) sent_bytes: PerKind,
     pub(super) received: PerKind,
@@ -249,28 +249,28 @@ pub struct Traffic {
     /// Counts of exported and dropped trace spans.
     pub spans: SpanCounts,
     /// Recent transactions and hot keys for the dashboard. They are never exported as metrics.
-    pub recent: Recent,
+    pub recent: RecentActivity,
     sent_bytes_taken: AtomicU64,
 }
 
 impl Default for Traffic {
     fn default() -> Traffic {
         Traffic {
-            room: Arc::default(),
+            memory_budget: Arc::default(),
             operations: Mutex::new(Operations {
                 by_outcome: BTreeMap::new(),
                 aborts: BTreeMap::new(),
                 failures: BTreeMap::new(),
                 latency: BTreeMap::new(),
-                interval: Interval::new(),
+                interval: IntervalStats::new(),
             }),
-            happened: Mutex::default(),
+            events: Mutex::default(),
             sent: PerKind::default(),
             sent_bytes: PerKind::default(),
             received: PerKind::default(),
             received_bytes: AtomicU64::new(0),
             spans: SpanCounts::default(),
-            recent: Recent::default(),
+            recent: RecentActivity::default(),
             sent_bytes_taken: AtomicU64::new(0),
         }
     }
@@ -278,7 +278,7 @@ impl Default for Traffic {
 
 impl Traffic {
     /// Records a completed operation.
-    pub fn answered(&self, kind: OperationKind, reply: &Reply, took: Duration) {
+    pub fn record_operation(&self, kind: OperationKind, reply: &Reply, took: Duration) {
         let outcome = outcome(reply);
         let mut all = self.operations.lock();
         let all = &mut *all;
@@ -329,30 +329,30 @@ impl Traffic {
     }
 
     /// Counts an event of the core, if it is a membership event.
-    pub fn happened(&self, event: &Event) {
-        let mut all = self.happened.lock();
+    pub fn record_event(&self, event: &Event) {
+        let mut all = self.events.lock();
         match event {
             Event::MemberUp(_) => *all.members.entry("up").or_default() += 1,
             Event::MemberSuspected(_) => *all.members.entry("suspected").or_default() += 1,
             Event::MemberDead(_) => *all.members.entry("dead").or_default() += 1,
             Event::MemberLeft(_) => *all.members.entry("left").or_default() += 1,
             Event::Joined { .. }
-            | Event::FoundedAnew { .. }
-            | Event::BeginsAnew { .. }
-            | Event::Dissolved { .. }
+            | Event::Rebootstrapped { .. }
+            | Event::RestartRequired { .. }
+            | Event::EmptyRingAbandoned { .. }
             | Event::JoinDenied { .. }
             | Event::ForeignRing { .. }
-            | Event::RingGivenUp { .. }
-            | Event::Salvaged { .. }
+            | Event::RingDissolved { .. }
+            | Event::PartitionRecovered { .. }
             | Event::ProvedDead(_)
-            | Event::MemberWeak(..)
+            | Event::MemberDegraded(..)
             | Event::Replaced { .. } => {}
         }
     }
 
     /// Returns and resets the activity since the previous call, so there must be only one caller.
-    pub fn take_interval(&self) -> Interval {
-        let mut taken = Interval::new();
+    pub fn take_interval(&self) -> IntervalStats {
+        let mut taken = IntervalStats::new();
         core::mem::swap(&mut taken, &mut self.operations.lock().interval);
         let total = self.sent_bytes.total();
         taken.sent_bytes = total.saturating_sub(self.sent_bytes_taken.swap(total, Ordering::Relaxed));
@@ -365,12 +365,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interval_holds_what_came_since_the_last_and_no_probes() {
+    fn interval_stats_reset_and_exclude_probes() {
         let t = Traffic::default();
         let took = Duration::from_millis(2);
-        t.answered(OperationKind::Get, &Reply::Value { value: None, version: 0 }, took);
-        t.answered(OperationKind::Probe, &Reply::Value { value: None, version: 0 }, took);
-        t.answered(OperationKind::Change, &Reply::Failed(Failure::Busy), took);
+        t.record_operation(OperationKind::Get, &Reply::Value { value: None, version: 0 }, took);
+        t.record_operation(OperationKind::Probe, &Reply::Value { value: None, version: 0 }, took);
+        t.record_operation(OperationKind::Change, &Reply::Failed(Failure::Busy), took);
         let i = t.take_interval();
         assert_eq!((i.gets, i.changes, i.refused, i.failed), (1, 0, 0, 1));
         let p99 = i.latency_microseconds(0.99).expect("there were operations");

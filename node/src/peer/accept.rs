@@ -1,22 +1,22 @@
 //! The receiving half of the transport: connections that peers opened.
 
-use super::connect::take_and_send;
-use super::handshake::{GreetingError, ONLY_TLS, read_greeting, shown, write_greeting};
-use super::frame_budget::Turn;
-use super::{Hear, PeerInput, Peers, frame};
-use crate::offload::{convert_at_once, is_large};
+use super::connect::echo_mtu_probe;
+use super::frame_budget::FramePermit;
+use super::handshake::{HandshakeError, ONLY_TLS, preview, read_handshake, write_handshake};
+use super::{PeerInput, PeerInputHandler, Peers, frame};
 use crate::buffer::rewind;
+use crate::offload::{is_large, run_blocking_if_large};
 use crate::task;
 use bytes::{Buf, BytesMut};
 use core::time::Duration;
-use proto::peer::{Hello, PROTOCOL_MAX, PROTOCOL_MIN, Refusal, Welcome};
+use proto::peer::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use tls::Stream;
+use tls::MaybeTlsStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 
 const READ_BYTES_MIN: usize = 64 << 10;
 /// How often activity is reported while a large message from a peer is arriving.
-const HEARD_INTERVAL: Duration = Duration::from_millis(100);
+const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
 /// A large frame that stalls for this long is abandoned, because other frames wait for its memory.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
@@ -35,8 +35,8 @@ const HTTP_ANSWER: &[u8] =
 This is kvnode's overlay port, for traffic between nodes. Clients use the client port, 8000 by default.\n";
 
 /// Accepts peer connections on the event loop's thread. Never returns.
-pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, hear: Hear) {
-    let room = Arc::new(Semaphore::new(peers.options.connections_max));
+pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, on_input: PeerInputHandler) {
+    let slots = Arc::new(Semaphore::new(peers.options.connections_max));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -46,10 +46,10 @@ pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, hear: Hear) {
                 continue;
             }
         };
-        let permit = Arc::clone(&room).try_acquire_owned();
-        let (peers, hear) = (Arc::clone(&peers), Rc::clone(&hear));
+        let permit = Arc::clone(&slots).try_acquire_owned();
+        let (peers, on_input) = (Arc::clone(&peers), Rc::clone(&on_input));
         task::spawn_local(async move {
-            if let Err(e) = listen(stream, from, &peers, &hear, permit.is_ok()).await {
+            if let Err(e) = serve_connection(stream, from, &peers, &on_input, permit.is_ok()).await {
                 debug!(%from, "peer connection closed: {e}");
             }
             drop(permit);
@@ -57,12 +57,12 @@ pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, hear: Hear) {
     }
 }
 
-async fn listen(
+async fn serve_connection(
     stream: TcpStream,
     from: SocketAddr,
     peers: &Peers,
-    hear: &Hear,
-    has_room: bool,
+    on_input: &PeerInputHandler,
+    has_slot: bool,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
@@ -71,12 +71,12 @@ async fn listen(
         .with_retries(3);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
     let greeting = async {
-        let Some(mut stream) = secured(stream, from, peers).await? else { return Ok(None) };
-        let sender = welcome(&mut stream, from, peers, has_room).await?;
+        let Some(mut stream) = accept_tls(stream, from, peers).await? else { return Ok(None) };
+        let sender = accept_handshake(&mut stream, from, peers, has_slot).await?;
         Ok(sender.map(|sender| (stream, sender)))
     };
     match timeout(peers.options.handshake_timeout, greeting).await {
-        Ok(Ok(Some((stream, sender)))) => frames(stream, sender, peers, hear).await,
+        Ok(Ok(Some((stream, sender)))) => read_frames(stream, sender, peers, on_input).await,
         Ok(Ok(None)) => Ok(()),
         Ok(Err(e)) => Err(e),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out")),
@@ -84,21 +84,25 @@ async fn listen(
 }
 
 /// Performs the TLS handshake if TLS is configured; `None` if TLS is required and the peer does not use it.
-async fn secured(mut socket: TcpStream, from: SocketAddr, peers: &Peers) -> io::Result<Option<Stream>> {
-    let Some(secure) = peers.secure() else { return Ok(Some(Stream::Plain(socket))) };
+async fn accept_tls(
+    mut socket: TcpStream,
+    from: SocketAddr,
+    peers: &Peers,
+) -> io::Result<Option<MaybeTlsStream>> {
+    let Some(secure) = peers.secure() else { return Ok(Some(MaybeTlsStream::Plain(socket))) };
     if tls::speaks_tls(&socket).await? {
         let accepted = secure.accept_node(socket).await;
         if let Some(cause) = accepted.as_ref().err().and_then(|e| secure.explain(e))
-            && peers.may_complain(from.ip(), "security")
+            && peers.may_log(from.ip(), "security")
         {
             warn!(%from, code = cause.code(), fix = cause.fix(), "TLS handshake with a peer failed: {cause}");
         }
         return accepted.map(Some);
     }
     if secure.accepts_plain() {
-        return Ok(Some(Stream::Plain(socket)));
+        return Ok(Some(MaybeTlsStream::Plain(socket)));
     }
-    if peers.may_complain(from.ip(), "plain") {
+    if peers.may_log(from.ip(), "plain") {
         let fix = "give that node a certificate (--cert-file), or start this one with --tls optional";
         warn!(%from, fix, "rejected a peer that does not use TLS");
     }
@@ -110,36 +114,37 @@ async fn secured(mut socket: TcpStream, from: SocketAddr, peers: &Peers) -> io::
 }
 
 /// Reads and answers the peer's handshake. Returns the peer if it is accepted.
-async fn welcome(
-    stream: &mut Stream,
+async fn accept_handshake(
+    stream: &mut MaybeTlsStream,
     from: SocketAddr,
     peers: &Peers,
-    has_room: bool,
+    has_slot: bool,
 ) -> io::Result<Option<NodeRef>> {
     let refusal = |why| Welcome {
         protocol: (PROTOCOL_MIN, PROTOCOL_MAX),
         ring: peers.ring(),
         sender: peers.me,
-        answer: Err(why),
+        result: Err(why),
     };
-    let hello = match read_greeting(stream).await {
+    let hello = match read_handshake(stream).await {
         Ok(body) => Hello::decode(body),
-        Err(GreetingError::Io(e)) => return Err(e),
-        Err(GreetingError::Malformed(e)) => Err(e),
-        Err(GreetingError::Foreign(said)) if said.first() == Some(&tls::FIRST_BYTE) => {
-            if peers.may_complain(from.ip(), "tls") {
+        Err(HandshakeError::Io(e)) => return Err(e),
+        Err(HandshakeError::Malformed(e)) => Err(e),
+        Err(HandshakeError::Foreign(received)) if received.first() == Some(&tls::FIRST_BYTE) => {
+            if peers.may_log(from.ip(), "tls") {
                 let fix = "give this node a certificate from the same CA (--cert-file)";
                 warn!(%from, fix, "a peer uses TLS, but this node has no certificate");
             }
             return Ok(None);
         }
-        Err(GreetingError::Foreign(said)) => {
-            if !said.is_empty() {
-                if peers.may_complain(from.ip(), "foreign") {
-                    warn!(%from, "a client that is not a kvnode connected to the overlay port and sent {}", shown(&said));
+        Err(HandshakeError::Foreign(received)) => {
+            if !received.is_empty() {
+                if peers.may_log(from.ip(), "foreign") {
+                    warn!(%from, "a client that is not a kvnode connected to the overlay port and sent {}", preview(&received));
                 }
-                let is_http =
-                    [&b"GET "[..], b"POST", b"HEAD", b"PUT ", b"PRI "].iter().any(|m| said.starts_with(m));
+                let is_http = [&b"GET "[..], b"POST", b"HEAD", b"PUT ", b"PRI "]
+                    .iter()
+                    .any(|m| received.starts_with(m));
                 if is_http {
                     stream.write_all(HTTP_ANSWER).await?;
                     stream.shutdown().await?;
@@ -151,18 +156,19 @@ async fn welcome(
     let hello = match hello {
         Ok(hello) => hello,
         Err(e) => {
-            if peers.may_complain(from.ip(), "greeting") {
+            if peers.may_log(from.ip(), "greeting") {
                 warn!(%from, "malformed peer handshake: {e}");
             }
-            write_greeting(stream, &refusal(Refusal::Malformed).encode()).await?;
+            write_handshake(stream, &refusal(HandshakeRejection::Malformed).encode()).await?;
             return Ok(None);
         }
     };
-    let answer = if has_room { hello.answer(peers.me, peers.ring()) } else { refusal(Refusal::Busy) };
-    write_greeting(stream, &answer.encode()).await?;
-    match answer.answer {
+    let answer =
+        if has_slot { hello.respond(peers.me, peers.ring()) } else { refusal(HandshakeRejection::Busy) };
+    write_handshake(stream, &answer.encode()).await?;
+    match answer.result {
         Ok(_) => {
-            take_and_send(stream, hello.packet_bytes).await?;
+            echo_mtu_probe(stream, hello.packet_bytes).await?;
             Ok(Some(hello.sender))
         }
         Err(why) => {
@@ -174,17 +180,22 @@ async fn welcome(
 }
 
 /// Reads frames. Messages that arrive together are delivered as one batch.
-async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear) -> io::Result<()> {
+async fn read_frames(
+    mut stream: MaybeTlsStream,
+    sender: NodeRef,
+    peers: &Peers,
+    on_input: &PeerInputHandler,
+) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     let mut heard = Instant::now();
-    let mut turn = None;
+    let mut frame_permit = None;
     loop {
-        let came = buffer.len();
+        let buffered_bytes = buffer.len();
         let (mut messages, mut traces, mut ring) = (Vec::new(), Vec::new(), None);
         while let Some(size) = frame::size(&buffer) {
             if size > peers.options.frame_bytes_max {
                 let limit_bytes = peers.options.frame_bytes_max;
-                if peers.may_complain(sender.addr.ip(), "frame too long") {
+                if peers.may_log(sender.addr.ip(), "frame too long") {
                     warn!(peer = %sender, size_bytes = size, limit_bytes, "peer sent an oversized frame");
                 }
                 return Ok(());
@@ -196,7 +207,7 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
             peers.traffic().frame_received(size + frame::HEAD_BYTES);
             let bytes = buffer.split_to(size).freeze();
             let decoded_bytes_max = peers.options.decoded_bytes_max;
-            match convert_at_once(size, move || frame::take(bytes, decoded_bytes_max)).await {
+            match run_blocking_if_large(size, move || frame::decode(bytes, decoded_bytes_max)).await {
                 Ok(taken) => {
                     if taken.unknown > 0 {
                         let unknown = taken.unknown;
@@ -212,7 +223,7 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
                     }
                 }
                 Err(e) => {
-                    if peers.may_complain(sender.addr.ip(), "unreadable") {
+                    if peers.may_log(sender.addr.ip(), "unreadable") {
                         warn!(peer = %sender, "peer sent a malformed frame: {e}");
                     }
                     return Ok(());
@@ -220,30 +231,30 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
             }
             if is_large(size) {
                 // The remainder would otherwise keep the whole large allocation alive.
-                (turn, buffer) = (None, BytesMut::from(&buffer[..]));
+                (frame_permit, buffer) = (None, BytesMut::from(&buffer[..]));
             }
         }
         if !messages.is_empty() {
-            hear(PeerInput::Messages { from: sender, ring, messages, traces });
+            on_input(PeerInput::Messages { from: sender, ring, messages, traces });
             heard = Instant::now();
-        } else if buffer.len() > READ_BYTES_MIN && heard.elapsed() > HEARD_INTERVAL {
+        } else if buffer.len() > READ_BYTES_MIN && heard.elapsed() > ACTIVITY_INTERVAL {
             // The peer's pings are queued behind the large message.
             heard = Instant::now();
-            hear(PeerInput::Heard(sender));
+            on_input(PeerInput::Activity(sender));
         }
-        if came >= READ_BYTES_MIN {
+        if buffered_bytes >= READ_BYTES_MIN {
             // More data is probably waiting. Yield, so that other connections are not starved.
             tokio::task::yield_now().await;
         }
         let size = frame::size(&buffer).unwrap_or(0);
-        if is_large(size) && turn.is_none() {
-            turn = Some(in_turn(size, sender, peers, hear).await);
+        if is_large(size) && frame_permit.is_none() {
+            frame_permit = Some(reserve_frame(size, sender, peers, on_input).await);
         }
         rewind(&mut buffer);
         // Reserve once: a growing buffer briefly exists twice. Untouched pages use no memory.
         buffer.reserve((size + frame::HEAD_BYTES).saturating_sub(buffer.len()).max(READ_BYTES_MIN));
         let read = stream.read_buf(&mut buffer);
-        let read = if turn.is_some() { timeout(SILENCE_MAX, read).await? } else { read.await };
+        let read = if frame_permit.is_some() { timeout(SILENCE_MAX, read).await? } else { read.await };
         if read? == 0 {
             return Ok(());
         }
@@ -251,13 +262,18 @@ async fn frames(mut stream: Stream, sender: NodeRef, peers: &Peers, hear: &Hear)
 }
 
 /// Waits for memory for a large frame. The sender is reported as active meanwhile, since it has started sending.
-async fn in_turn<'a>(size: usize, sender: NodeRef, peers: &'a Peers, hear: &Hear) -> Turn<'a> {
+async fn reserve_frame<'a>(
+    size: usize,
+    sender: NodeRef,
+    peers: &'a Peers,
+    on_input: &PeerInputHandler,
+) -> FramePermit<'a> {
     // The frame exists twice while it is decoded.
-    let mut turn = core::pin::pin!(peers.coming.take(2 * size));
+    let mut frame_permit = core::pin::pin!(peers.inbound.acquire(2 * size));
     loop {
         tokio::select! {
-            turn = &mut turn => return turn,
-            () = sleep(HEARD_INTERVAL) => hear(PeerInput::Heard(sender)),
+            frame_permit = &mut frame_permit => return frame_permit,
+            () = sleep(ACTIVITY_INTERVAL) => on_input(PeerInput::Activity(sender)),
         }
     }
 }

@@ -8,7 +8,7 @@
 //! Invariants:
 //! 1. A connection in use has carried a full-size packet in each direction.
 
-use super::handshake::greet;
+use super::handshake::perform_handshake;
 use super::{PeerError, Peers};
 use core::time::Duration;
 use proto::peer::{Hello, PROTOCOL_MAX, PROTOCOL_MIN};
@@ -17,7 +17,7 @@ use socket2::SockRef;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tls::Stream;
+use tls::MaybeTlsStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
@@ -27,23 +27,23 @@ use tracing::debug;
 /// Caps the probe size on networks with a larger MTU, such as the loopback interface.
 pub(super) const PACKET_BYTES_MAX: usize = 9000;
 /// MTUs to try if full-size packets are lost: those of common tunnels, and smaller ones.
-const SIZES: [u16; 10] = [1500, 1450, 1420, 1380, 1280, 1000, 900, 700, 576, 400];
+const MTU_CANDIDATES: [u16; 10] = [1500, 1450, 1420, 1380, 1280, 1000, 900, 700, 576, 400];
 /// Timeout for the probe's echo. It allows for one random packet loss.
 const PACKET_WAIT: Duration = Duration::from_millis(600);
 /// After the first successful probe, how long to wait for one with a larger size.
 const LARGER_WAIT: Duration = Duration::from_millis(100);
 /// How often a restricted path is checked for full-size packets again.
-const WIDER_INTERVAL: Duration = Duration::from_secs(30);
+const MTU_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection that has completed its handshake.
 #[derive(Debug)]
-pub(super) struct Connection {
-    pub(super) stream: Stream,
+pub(super) struct PeerConnection {
+    pub(super) stream: MaybeTlsStream,
     pub(super) peer: NodeRef,
     /// The payload of a full-size packet.
     pub(super) packet_bytes: usize,
     /// The largest packet size that passes, if the path drops full-size packets.
-    pub(super) narrow: Option<u16>,
+    pub(super) mtu_limit: Option<u16>,
 }
 
 /// IP and TCP header bytes, without options.
@@ -56,23 +56,23 @@ pub(super) async fn connect(
     addr: SocketAddr,
     peers: &Arc<Peers>,
     expected: NodeId,
-    narrow: Option<u16>,
-) -> Result<Connection, PeerError> {
-    if narrow.is_some()
-        && let Ok(connection) = attempt(addr, peers, expected, narrow).await
+    mtu_limit: Option<u16>,
+) -> Result<PeerConnection, PeerError> {
+    if mtu_limit.is_some()
+        && let Ok(connection) = attempt(addr, peers, expected, mtu_limit).await
     {
         return Ok(connection);
     }
     match attempt(addr, peers, expected, None).await {
-        Err(PeerError::Packets { .. }) => widest(addr, peers, expected).await,
+        Err(PeerError::Packets { .. }) => probe_mtu(addr, peers, expected).await,
         other => other,
     }
 }
 
 /// Waits until full-size packets reach a peer whose path was restricted.
-pub(super) async fn until_wider(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) {
+pub(super) async fn wait_for_full_mtu(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) {
     loop {
-        sleep(WIDER_INTERVAL).await;
+        sleep(MTU_RECHECK_INTERVAL).await;
         if attempt(addr, peers, expected, None).await.is_ok() {
             return;
         }
@@ -80,13 +80,17 @@ pub(super) async fn until_wider(addr: SocketAddr, peers: &Arc<Peers>, expected: 
 }
 
 /// Probes all candidate MTUs in parallel, and returns the connection with the largest.
-async fn widest(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) -> Result<Connection, PeerError> {
+async fn probe_mtu(
+    addr: SocketAddr,
+    peers: &Arc<Peers>,
+    expected: NodeId,
+) -> Result<PeerConnection, PeerError> {
     let mut tries = JoinSet::new();
-    for size in core::iter::once(None).chain(SIZES.map(Some)) {
+    for size in core::iter::once(None).chain(MTU_CANDIDATES.map(Some)) {
         let peers = Arc::clone(peers);
         tries.spawn_local(async move { attempt(addr, &peers, expected, size).await });
     }
-    let mut best: Result<Connection, PeerError> = Err(PeerError::Packets { addr, passing: None });
+    let mut best: Result<PeerConnection, PeerError> = Err(PeerError::Packets { addr, passing: None });
     let mut until = Instant::now() + peers.options.handshake_timeout;
     loop {
         let tried = tokio::select! {
@@ -98,7 +102,7 @@ async fn widest(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) -> Resul
         if best.is_err() {
             until = until.min(Instant::now() + LARGER_WAIT);
         }
-        let size = |c: &Connection| c.narrow.unwrap_or(u16::MAX);
+        let size = |c: &PeerConnection| c.mtu_limit.unwrap_or(u16::MAX);
         if best.as_ref().map_or(0, size) < size(&connection) {
             best = Ok(connection);
         }
@@ -106,10 +110,10 @@ async fn widest(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) -> Resul
 }
 
 /// Opens and configures a TCP connection.
-async fn socket(addr: SocketAddr, peers: &Peers, narrow: Option<u16>) -> Result<TcpStream, PeerError> {
+async fn socket(addr: SocketAddr, peers: &Peers, mtu_limit: Option<u16>) -> Result<TcpStream, PeerError> {
     let options = &peers.options;
     let failed = |cause: String| PeerError::Connect { addr, cause };
-    let stream = timeout(options.connect_timeout, open(addr, narrow))
+    let stream = timeout(options.connect_timeout, open(addr, mtu_limit))
         .await
         .map_err(|_| failed(format!("no answer within {} ms", options.connect_timeout.as_millis())))?
         .map_err(|e| failed(e.to_string()))?;
@@ -123,18 +127,18 @@ async fn socket(addr: SocketAddr, peers: &Peers, narrow: Option<u16>) -> Result<
 }
 
 /// Performs the TLS handshake if TLS is configured. During a migration to TLS, the peer may not support it.
-async fn secured(
+async fn connect_tls(
     socket_there: TcpStream,
     addr: SocketAddr,
     peers: &Peers,
-    narrow: Option<u16>,
-) -> Result<Stream, PeerError> {
-    let Some(secure) = peers.secure() else { return Ok(Stream::Plain(socket_there)) };
+    mtu_limit: Option<u16>,
+) -> Result<MaybeTlsStream, PeerError> {
+    let Some(secure) = peers.secure() else { return Ok(MaybeTlsStream::Plain(socket_there)) };
     let cause = match timeout(peers.options.handshake_timeout, secure.connect(addr, socket_there)).await {
         Ok(Ok(stream)) => return Ok(stream),
         Ok(Err(e)) if tls::is_plain(&e) => {
             if secure.accepts_plain() {
-                return socket(addr, peers, narrow).await.map(Stream::Plain);
+                return socket(addr, peers, mtu_limit).await.map(MaybeTlsStream::Plain);
             }
             tls::Error::NoTls
         }
@@ -148,14 +152,14 @@ async fn attempt(
     addr: SocketAddr,
     peers: &Peers,
     expected: NodeId,
-    narrow: Option<u16>,
-) -> Result<Connection, PeerError> {
+    mtu_limit: Option<u16>,
+) -> Result<PeerConnection, PeerError> {
     let options = &peers.options;
-    let stream = socket(addr, peers, narrow).await?;
+    let stream = socket(addr, peers, mtu_limit).await?;
     // If the MSS is unavailable, the probe is empty and tests nothing.
     let segment = SockRef::from(&stream).tcp_mss().unwrap_or(0);
     let packet_bytes = usize::try_from(segment).unwrap_or(0).min(PACKET_BYTES_MAX);
-    let mut stream = secured(stream, addr, peers, narrow).await?;
+    let mut stream = connect_tls(stream, addr, peers, mtu_limit).await?;
     let hello = Hello {
         protocol: (PROTOCOL_MIN, PROTOCOL_MAX),
         ring: peers.ring(),
@@ -163,7 +167,9 @@ async fn attempt(
         expected,
         packet_bytes: u32::try_from(packet_bytes).unwrap_or(0),
     };
-    let greeting = timeout(options.handshake_timeout, greet(&mut stream, &hello, addr, peers.secure())).await;
+    let greeting =
+        timeout(options.handshake_timeout, perform_handshake(&mut stream, &hello, addr, peers.secure()))
+            .await;
     let welcome = greeting.map_err(|_| {
         let cause = format!("no response within {} ms", options.handshake_timeout.as_millis());
         PeerError::Silent { addr, cause }
@@ -171,31 +177,31 @@ async fn attempt(
     if welcome.sender.id == peers.me.id && addr != peers.me.addr {
         return Err(PeerError::Refused { addr, why: "it is this node itself" });
     }
-    match timeout(PACKET_WAIT, send_and_take(&mut stream, packet_bytes)).await {
+    match timeout(PACKET_WAIT, send_mtu_probe(&mut stream, packet_bytes)).await {
         Ok(Ok(())) => {}
         Ok(Err(e)) => return Err(PeerError::Silent { addr, cause: e.to_string() }),
         Err(_) => return Err(PeerError::Packets { addr, passing: None }),
     }
-    Ok(Connection { stream, peer: NodeRef { id: welcome.sender.id, addr }, packet_bytes, narrow })
+    Ok(PeerConnection { stream, peer: NodeRef { id: welcome.sender.id, addr }, packet_bytes, mtu_limit })
 }
 
 /// Connects, clamping the MSS in both directions if `mtu_limit` is set.
-async fn open(addr: SocketAddr, narrow: Option<u16>) -> io::Result<TcpStream> {
+async fn open(addr: SocketAddr, mtu_limit: Option<u16>) -> io::Result<TcpStream> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if let Some(size) = narrow {
+    if let Some(size) = mtu_limit {
         SockRef::from(&socket).set_tcp_mss(u32::from(size - head_bytes(addr)))?;
     }
     socket.connect(addr).await
 }
 
-async fn send_and_take(stream: &mut Stream, packet_bytes: usize) -> io::Result<()> {
+async fn send_mtu_probe(stream: &mut MaybeTlsStream, packet_bytes: usize) -> io::Result<()> {
     let mut packet = vec![0u8; packet_bytes];
     stream.write_all(&packet).await?;
     stream.read_exact(&mut packet).await.map(|_| ())
 }
 
 /// Echoes the probe that [`send_mtu_probe`] sends.
-pub(super) async fn take_and_send(stream: &mut Stream, packet_bytes: u32) -> io::Result<()> {
+pub(super) async fn echo_mtu_probe(stream: &mut MaybeTlsStream, packet_bytes: u32) -> io::Result<()> {
     let size = usize::try_from(packet_bytes).unwrap_or(usize::MAX);
     if size > PACKET_BYTES_MAX {
         return Err(io::Error::other("oversized MTU probe"));

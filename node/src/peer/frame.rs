@@ -7,7 +7,9 @@ use crate::buffer::rewind;
 use bytes::{BufMut, Bytes, BytesMut};
 use dht::counters::MessageKind;
 use dht::{Message, Trace};
-use proto::peer::{Taken, WireError, put_padding, put_ring, put_traced_message, take_frame_within};
+use proto::peer::{
+    DecodedFrame, PeerWireError, decode_frame_within, put_padding, put_ring, put_traced_message,
+};
 use ring::NodeRef;
 use tracing::warn;
 
@@ -18,7 +20,7 @@ const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
 /// Frames that are being assembled for one write.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(super) struct FrameBuffer {
     buffer: BytesMut,
     /// The offset of the unfinished frame.
     open: Option<usize>,
@@ -26,7 +28,7 @@ pub(super) struct Frames {
     messages: usize,
 }
 
-impl Frames {
+impl FrameBuffer {
     pub(super) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
@@ -65,7 +67,7 @@ impl Frames {
     }
 
     /// Pads the pending bytes to a full-size packet.
-    pub(super) fn fill_packet(&mut self, packet_bytes: usize) {
+    pub(super) fn pad_to_packet(&mut self, packet_bytes: usize) {
         let lacking = packet_bytes.saturating_sub(self.buffer.len());
         if self.open.is_some() {
             put_padding(&mut self.buffer, lacking);
@@ -91,7 +93,7 @@ impl Frames {
     }
 
     /// Finishes the open frame and returns the buffer. The caller advances it past the bytes it writes.
-    pub(super) fn ended(&mut self) -> &mut BytesMut {
+    pub(super) fn finish(&mut self) -> &mut BytesMut {
         self.end();
         &mut self.buffer
     }
@@ -116,8 +118,8 @@ pub(super) fn size(buffer: &[u8]) -> Option<usize> {
 }
 
 /// Decodes a frame without its length prefix.
-pub(super) fn take(frame: Bytes, decoded_bytes_max: usize) -> Result<Taken, WireError> {
-    take_frame_within(frame, decoded_bytes_max)
+pub(super) fn decode(frame: Bytes, decoded_bytes_max: usize) -> Result<DecodedFrame, PeerWireError> {
+    decode_frame_within(frame, decoded_bytes_max)
 }
 
 #[cfg(test)]
@@ -128,10 +130,10 @@ mod tests {
     #[test]
     fn the_memory_of_a_long_frame_is_given_back_once_it_is_written() {
         for (bytes, is_kept) in [(100 << 10, true), (8 << 20, false)] {
-            let mut frames = Frames::default();
+            let mut frames = FrameBuffer::default();
             frames.reserve(bytes);
-            frames.ended().put_bytes(7, bytes);
-            frames.ended().advance(bytes);
+            frames.finish().put_bytes(7, bytes);
+            frames.finish().advance(bytes);
             frames.clear();
             assert_eq!(frames.buffer.try_reclaim(bytes), is_kept);
         }

@@ -1,8 +1,8 @@
 //! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
 
-use crate::secure::Secure;
+use crate::secure::NodeTls;
 use bytes::Bytes;
-use proto::peer::{Hello, PROTOCOL_MAX, PROTOCOL_MIN, Refusal, Welcome, WireError};
+use proto::peer::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, PeerWireError, Welcome};
 use ring::NodeId;
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A handshake message is a few dozen bytes, so anything longer than this is invalid.
-const GREETING_BYTES_MAX: usize = 4096;
+const HANDSHAKE_BYTES_MAX: usize = 4096;
 /// How many bytes of a foreign protocol are shown in errors.
 const SHOWN_BYTES_MAX: usize = 64;
 
@@ -54,7 +54,7 @@ pub enum PeerError {
         /// The peer's overlay address.
         addr: SocketAddr,
         /// The decoding error.
-        cause: WireError,
+        cause: PeerWireError,
     },
     /// No common protocol version.
     #[error(
@@ -158,23 +158,23 @@ impl PeerError {
 
 /// Why a handshake message could not be read.
 #[derive(Debug)]
-pub(super) enum GreetingError {
+pub(super) enum HandshakeError {
     /// The connection broke.
     Io(io::Error),
     /// The other side speaks another protocol. Holds the first bytes that it sent.
     Foreign(Vec<u8>),
     /// The magic bytes were right, but the rest is invalid.
-    Malformed(WireError),
+    Malformed(PeerWireError),
 }
 
-impl From<io::Error> for GreetingError {
-    fn from(e: io::Error) -> GreetingError {
-        GreetingError::Io(e)
+impl From<io::Error> for HandshakeError {
+    fn from(e: io::Error) -> HandshakeError {
+        HandshakeError::Io(e)
     }
 }
 
 /// Formats foreign bytes as one escaped line.
-pub(super) fn shown(bytes: &[u8]) -> String {
+pub(super) fn preview(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "nothing".to_owned();
     }
@@ -182,7 +182,7 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 }
 
 /// Sends a handshake message.
-pub(super) async fn write_greeting(stream: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::Result<()> {
+pub(super) async fn write_handshake(stream: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::Result<()> {
     let size = u32::try_from(body.len()).map_err(io::Error::other)?;
     let mut out = Vec::with_capacity(body.len() + 12);
     out.extend_from_slice(&Hello::MAGIC);
@@ -192,7 +192,7 @@ pub(super) async fn write_greeting(stream: &mut (impl AsyncWrite + Unpin), body:
 }
 
 /// Reads a handshake message and returns its body, without the magic bytes and the length.
-pub(super) async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, GreetingError> {
+pub(super) async fn read_handshake(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, HandshakeError> {
     let mut head = Vec::with_capacity(SHOWN_BYTES_MAX);
     // Fail at the first wrong byte: another protocol may never send eight.
     while head.len() < Hello::MAGIC.len() {
@@ -207,8 +207,8 @@ pub(super) async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> Resu
     let mut size = [0u8; 4];
     stream.read_exact(&mut size).await?;
     let size = usize::try_from(u32::from_le_bytes(size)).unwrap_or(usize::MAX);
-    if size > GREETING_BYTES_MAX {
-        return Err(GreetingError::Malformed(WireError::OutOfRange("greeting")));
+    if size > HANDSHAKE_BYTES_MAX {
+        return Err(HandshakeError::Malformed(PeerWireError::OutOfRange("greeting")));
     }
     let mut body = vec![0u8; size];
     stream.read_exact(&mut body).await?;
@@ -216,50 +216,52 @@ pub(super) async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> Resu
 }
 
 /// Reads a little more of a foreign protocol for the error message. A TLS client sends no more until answered.
-async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> GreetingError {
+async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> HandshakeError {
     if head.first() == Some(&tls::FIRST_BYTE) {
-        return GreetingError::Foreign(head);
+        return HandshakeError::Foreign(head);
     }
     let mut more = [0u8; SHOWN_BYTES_MAX];
     let wait = core::time::Duration::from_millis(50);
     if let Ok(Ok(n)) = tokio::time::timeout(wait, stream.read(&mut more)).await {
         head.extend_from_slice(&more[..n]);
     }
-    GreetingError::Foreign(head)
+    HandshakeError::Foreign(head)
 }
 
 /// Performs the connecting side of the handshake, and returns the peer's response.
-pub(super) async fn greet(
+pub(super) async fn perform_handshake(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &Hello,
     addr: SocketAddr,
-    secure: Option<&Arc<Secure>>,
+    secure: Option<&Arc<NodeTls>>,
 ) -> Result<Welcome, PeerError> {
     // A rejected client certificate is reported only after the TLS handshake.
     let silent = |e: io::Error| match secure.and_then(|s| s.explain(&e)) {
         Some(cause) => PeerError::Security { addr, cause },
         None => PeerError::Silent { addr, cause: e.to_string() },
     };
-    write_greeting(stream, &hello.encode()).await.map_err(silent)?;
-    let body = read_greeting(stream).await.map_err(|e| match e {
-        GreetingError::Io(e) => silent(e),
-        GreetingError::Foreign(said) if said.is_empty() => {
+    write_handshake(stream, &hello.encode()).await.map_err(silent)?;
+    let body = read_handshake(stream).await.map_err(|e| match e {
+        HandshakeError::Io(e) => silent(e),
+        HandshakeError::Foreign(received) if received.is_empty() => {
             PeerError::Silent { addr, cause: "it closed the connection".to_owned() }
         }
-        GreetingError::Foreign(said) if ONLY_TLS.starts_with(&said) => {
+        HandshakeError::Foreign(received) if ONLY_TLS.starts_with(&received) => {
             PeerError::Security { addr, cause: tls::Error::OnlyTls }
         }
-        GreetingError::Foreign(said) => PeerError::NotKvnode { addr, answered: shown(&said) },
-        GreetingError::Malformed(cause) => PeerError::Malformed { addr, cause },
+        HandshakeError::Foreign(received) => PeerError::NotKvnode { addr, answered: preview(&received) },
+        HandshakeError::Malformed(cause) => PeerError::Malformed { addr, cause },
     })?;
     let welcome = Welcome::decode(body).map_err(|cause| PeerError::Malformed { addr, cause })?;
-    match welcome.answer {
+    match welcome.result {
         Ok(_) => Ok(welcome),
-        Err(Refusal::Version) => Err(PeerError::Version { addr, theirs: welcome.protocol }),
-        Err(Refusal::WrongNode) => {
+        Err(HandshakeRejection::Version) => Err(PeerError::Version { addr, theirs: welcome.protocol }),
+        Err(HandshakeRejection::WrongNode) => {
             Err(PeerError::WrongNode { addr, expected: hello.expected, real: welcome.sender.id })
         }
-        Err(Refusal::Malformed) => Err(PeerError::Refused { addr, why: "it could not parse the handshake" }),
-        Err(Refusal::Busy) => Err(PeerError::Refused { addr, why: "it has too many connections" }),
+        Err(HandshakeRejection::Malformed) => {
+            Err(PeerError::Refused { addr, why: "it could not parse the handshake" })
+        }
+        Err(HandshakeRejection::Busy) => Err(PeerError::Refused { addr, why: "it has too many connections" }),
     }
 }

@@ -4,10 +4,10 @@
 //! and written directly. The task writes what the socket does not accept immediately. It also handles large
 //! messages, which are encoded on another thread.
 
-use super::connect::{Connection, connect, until_wider};
-use super::frame::Frames;
+use super::connect::{PeerConnection, connect, wait_for_full_mtu};
+use super::frame::FrameBuffer;
 use super::writer::{Writer, split};
-use super::{Hear, PeerError, PeerInput, Peers};
+use super::{PeerError, PeerInput, PeerInputHandler, Peers};
 use crate::offload;
 use crate::task;
 use bytes::Buf;
@@ -36,7 +36,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// A queued message and its recipient.
 #[derive(Debug)]
-struct Item {
+struct QueuedMessage {
     to: NodeId,
     size: usize,
     message: Message,
@@ -45,36 +45,36 @@ struct Item {
 
 /// An established connection. All its unwritten messages are in `frames`.
 #[derive(Debug)]
-struct Open {
+struct OpenConnection {
     peer: NodeRef,
     writer: Writer,
-    frames: Frames,
+    frames: FrameBuffer,
     has_sent: bool,
     /// The payload of a full-size packet, and when the last one was written.
     packet_bytes: usize,
     packet_at: Instant,
 }
 
-impl Open {
+impl OpenConnection {
     /// Pads the pending write to a full-size packet if none was sent recently.
-    fn fill_packet(&mut self) {
+    fn pad_if_due(&mut self) {
         let is_full = self.frames.len() >= self.packet_bytes;
         if is_full || self.packet_at.elapsed() >= FULL_PACKET_INTERVAL {
             self.packet_at = Instant::now();
             if !is_full {
-                self.frames.fill_packet(self.packet_bytes);
+                self.frames.pad_to_packet(self.packet_bytes);
             }
         }
     }
 }
 
 #[derive(Debug, Default)]
-struct State {
-    queue: VecDeque<Item>,
+struct LinkState {
+    queue: VecDeque<QueuedMessage>,
     /// The estimated size of the queue.
     bytes: usize,
     /// The connection, while its task has nothing to do.
-    open: Option<Open>,
+    open: Option<OpenConnection>,
     is_staged: bool,
     is_closed: bool,
 }
@@ -83,14 +83,14 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Link {
     addr: SocketAddr,
-    state: RefCell<State>,
+    state: RefCell<LinkState>,
     wake: Notify,
 }
 
 /// Starts a link. Its task connects on demand, and exits after the idle timeout.
-pub(super) fn start(addr: SocketAddr, peers: &Arc<Peers>, hear: &Hear) -> Rc<Link> {
+pub(super) fn start(addr: SocketAddr, peers: &Arc<Peers>, on_input: &PeerInputHandler) -> Rc<Link> {
     let link = Rc::new(Link { addr, state: RefCell::default(), wake: Notify::new() });
-    task::spawn_local(run(Rc::clone(&link), Arc::clone(peers), Rc::clone(hear)));
+    task::spawn_local(run(Rc::clone(&link), Arc::clone(peers), Rc::clone(on_input)));
     link
 }
 
@@ -110,15 +110,15 @@ impl Link {
             }
             _ => {
                 state.bytes += size;
-                state.queue.push_back(Item { to, size, message, trace });
-                self.drop_some(state, peers);
+                state.queue.push_back(QueuedMessage { to, size, message, trace });
+                self.shed_load(state, peers);
             }
         }
         !core::mem::replace(&mut state.is_staged, true)
     }
 
     /// Trims an overfull queue, large messages first, so that a few values cannot displace control traffic.
-    fn drop_some(&self, state: &mut State, peers: &Peers) {
+    fn shed_load(&self, state: &mut LinkState, peers: &Peers) {
         while state.bytes > peers.options.queue_bytes_max && state.queue.len() > 1 {
             let long = state.queue.iter().position(|i| offload::is_large(i.size));
             let Some(dropped) = state.queue.remove(long.unwrap_or(0)) else { break };
@@ -137,8 +137,8 @@ impl Link {
             && !open.frames.is_empty()
         {
             open.has_sent = true;
-            open.fill_packet();
-            let bytes = open.frames.ended();
+            open.pad_if_due();
+            let bytes = open.frames.finish();
             // The task detects a broken connection.
             let written = open.writer.try_write(bytes).unwrap_or(0);
             bytes.advance(written);
@@ -204,7 +204,7 @@ impl Link {
     }
 
     /// Dequeues about `bytes_max` of messages for `peer`. Also returns the next recipient if it is another node.
-    fn take(&self, peer: NodeId, bytes_max: usize) -> (Vec<Item>, Option<NodeId>) {
+    fn take(&self, peer: NodeId, bytes_max: usize) -> (Vec<QueuedMessage>, Option<NodeId>) {
         let state = &mut *self.state.borrow_mut();
         let (mut taken, mut size) = (Vec::new(), 0);
         while let Some(first) = state.queue.front() {
@@ -224,7 +224,7 @@ impl Link {
 }
 
 /// How a connection ended.
-enum End {
+enum DisconnectReason {
     /// It broke.
     Broken(String),
     /// The idle timeout expired, or the link was closed.
@@ -232,41 +232,42 @@ enum End {
     /// A message waits for another process at this address.
     OtherReceiver,
     /// Full-size packets pass again.
-    Wider,
+    MtuRestored,
 }
 
-async fn run(link: Rc<Link>, peers: Arc<Peers>, hear: Hear) {
+async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
     let options = &peers.options;
     let mut backoff = options.backoff_min;
     let mut failing_since: Option<Instant> = None;
     let mut gone: VecDeque<NodeId> = VecDeque::new();
-    let (mut narrow, mut is_wider) = (None, false);
+    let (mut mtu_limit, mut is_mtu_restored) = (None, false);
     while let Some(expected) = link.next_receiver(options.idle_after).await {
         if gone.contains(&expected) {
             let dropped = link.retain(&peers, |id| !gone.contains(&id));
-            lost(&link, &hear, &dropped);
+            notify_lost(&link, &on_input, &dropped);
             continue;
         }
-        let before = narrow.filter(|_| !core::mem::take(&mut is_wider));
+        let before = mtu_limit.filter(|_| !core::mem::take(&mut is_mtu_restored));
         match connect(link.addr, &peers, expected, before).await {
             Ok(connection) => {
                 let (since, peer) = (Instant::now(), connection.peer);
                 failing_since = None;
-                if core::mem::replace(&mut narrow, connection.narrow) != connection.narrow {
-                    hear(PeerInput::PacketSize(peer, narrow));
+                if core::mem::replace(&mut mtu_limit, connection.mtu_limit) != connection.mtu_limit {
+                    on_input(PeerInput::PacketSize(peer, mtu_limit));
                 }
-                if narrow.is_some() {
-                    report(&link, &peers, &PeerError::Packets { addr: link.addr, passing: narrow });
-                } else if peers.note(link.addr, None) && peers.may_complain(link.addr.ip(), "reachable again")
+                if mtu_limit.is_some() {
+                    report(&link, &peers, &PeerError::Packets { addr: link.addr, passing: mtu_limit });
+                } else if peers.record_problem(link.addr, None)
+                    && peers.may_log(link.addr.ip(), "reachable again")
                 {
                     info!(peer = %peer, "peer is reachable again");
                 }
-                match write_all_messages(&link, &peers, &hear, connection, &gone).await {
-                    End::Idle | End::OtherReceiver => {}
-                    End::Wider => is_wider = true,
-                    End::Broken(cause) => {
+                match write_all_messages(&link, &peers, &on_input, connection, &gone).await {
+                    DisconnectReason::Idle | DisconnectReason::OtherReceiver => {}
+                    DisconnectReason::MtuRestored => is_mtu_restored = true,
+                    DisconnectReason::Broken(cause) => {
                         debug!(peer = %peer, cause, "connection lost");
-                        lost(&link, &hear, &[peer.id]);
+                        notify_lost(&link, &on_input, &[peer.id]);
                         // Keep backing off if connections break right after they open.
                         if since.elapsed() > STABLE_AFTER {
                             backoff = options.backoff_min;
@@ -286,10 +287,10 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, hear: Hear) {
                     while gone.len() > GONE_MAX {
                         gone.pop_front();
                     }
-                    lost(&link, &hear, &dropped);
+                    notify_lost(&link, &on_input, &dropped);
                     continue;
                 }
-                lost(&link, &hear, &[expected]);
+                notify_lost(&link, &on_input, &[expected]);
                 let since = *failing_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > options.unreachable_after {
                     link.retain(&peers, |_| false);
@@ -303,7 +304,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, hear: Hear) {
 
 /// Logs a problem with an address if it has changed, at most once a minute per kind.
 fn report(link: &Link, peers: &Peers, problem: &PeerError) {
-    if !peers.note(link.addr, Some(problem)) || !peers.may_complain(link.addr.ip(), problem.kind()) {
+    if !peers.record_problem(link.addr, Some(problem)) || !peers.may_log(link.addr.ip(), problem.kind()) {
         return;
     }
     match problem {
@@ -319,9 +320,9 @@ fn report(link: &Link, peers: &Peers, problem: &PeerError) {
 }
 
 /// Reports the lost connection to the core. Messages sent to an address alone have no node to report.
-fn lost(link: &Link, hear: &Hear, ids: &[NodeId]) {
+fn notify_lost(link: &Link, on_input: &PeerInputHandler, ids: &[NodeId]) {
     for id in ids.iter().filter(|id| **id != NodeId::ANY) {
-        hear(PeerInput::Lost(NodeRef { id: *id, addr: link.addr }));
+        on_input(PeerInput::Lost(NodeRef { id: *id, addr: link.addr }));
     }
 }
 
@@ -336,85 +337,93 @@ fn jittered(pause: Duration) -> Duration {
 async fn write_all_messages(
     link: &Link,
     peers: &Arc<Peers>,
-    hear: &Hear,
-    connection: Connection,
+    on_input: &PeerInputHandler,
+    connection: PeerConnection,
     gone: &VecDeque<NodeId>,
-) -> End {
+) -> DisconnectReason {
     let options = &peers.options;
-    let Connection { stream, peer, packet_bytes, narrow } = connection;
+    let PeerConnection { stream, peer, packet_bytes, mtu_limit } = connection;
     let (mut reader, writer) = split(stream);
     let ended = wait_for_end(&mut reader);
     let idle = sleep(options.idle_after);
     let wider = async {
-        match narrow {
-            Some(_) => until_wider(link.addr, peers, peer.id).await,
+        match mtu_limit {
+            Some(_) => wait_for_full_mtu(link.addr, peers, peer.id).await,
             None => pending().await,
         }
     };
     tokio::pin!(ended, idle, wider);
     let packet_at = Instant::now();
-    let mut open = Open { peer, writer, frames: Frames::default(), has_sent: false, packet_bytes, packet_at };
+    let mut open = OpenConnection {
+        peer,
+        writer,
+        frames: FrameBuffer::default(),
+        has_sent: false,
+        packet_bytes,
+        packet_at,
+    };
     loop {
         let (items, other) = link.take(peer.id, options.batch_bytes_max);
         if !items.is_empty() || !open.frames.is_empty() || open.writer.has_unsent() {
             let size = items.iter().map(|i| i.size).sum();
             let waiting = open.frames.messages() + items.len();
-            let turn =
-                async { if offload::is_large(size) { Some(peers.going.take(size).await) } else { None } };
-            let turn = tokio::select! {
-                turn = turn => turn,
+            let frame_permit = async {
+                if offload::is_large(size) { Some(peers.outbound.acquire(size).await) } else { None }
+            };
+            let frame_permit = tokio::select! {
+                frame_permit = frame_permit => frame_permit,
                 cause = &mut ended => {
                     peers.sub_waiting(waiting);
-                    return End::Broken(cause);
+                    return DisconnectReason::Broken(cause);
                 }
             };
             open.frames = encoded(open.frames, items, size, peers, peer).await;
             open.has_sent = true;
             let written = tokio::select! {
-                done = open.writer.write_all(open.frames.ended()) => done.map_err(|e| e.to_string()),
+                done = open.writer.write_all(open.frames.finish()) => done.map_err(|e| e.to_string()),
                 cause = &mut ended => Err(cause),
             };
             peers.sub_waiting(open.frames.clear());
-            drop(turn);
+            drop(frame_permit);
             if let Err(cause) = written {
-                return End::Broken(cause);
+                return DisconnectReason::Broken(cause);
             }
             continue;
         }
         if other.is_some_and(|id| gone.contains(&id)) {
             // Members occasionally still address a dead process. Keep the connection to its successor.
             let dropped = link.retain(peers, |id| !gone.contains(&id));
-            lost(link, hear, &dropped);
+            notify_lost(link, on_input, &dropped);
             continue;
         }
         if other.is_some() {
-            return End::OtherReceiver;
+            return DisconnectReason::OtherReceiver;
         }
         if link.is_closed() {
-            return End::Idle;
+            return DisconnectReason::Idle;
         }
         link.state.borrow_mut().open = Some(open);
-        let (mut cause, mut is_idle, mut is_wider) = (None, false, false);
+        let (mut cause, mut is_idle, mut is_mtu_restored) = (None, false, false);
         tokio::select! {
             () = link.wake.notified() => {}
-            () = &mut wider => is_wider = true,
+            () = &mut wider => is_mtu_restored = true,
             end = &mut ended => cause = Some(end),
             () = &mut idle => is_idle = true,
         }
         // Only this task ever takes the connection.
-        let Some(back) = link.state.borrow_mut().open.take() else { return End::Idle };
+        let Some(back) = link.state.borrow_mut().open.take() else { return DisconnectReason::Idle };
         open = back;
         if let Some(cause) = cause {
             peers.sub_waiting(open.frames.messages());
-            return End::Broken(cause);
+            return DisconnectReason::Broken(cause);
         }
-        if is_wider {
+        if is_mtu_restored {
             peers.sub_waiting(open.frames.messages());
-            return End::Wider;
+            return DisconnectReason::MtuRestored;
         }
         if is_idle {
             if !open.has_sent {
-                return End::Idle;
+                return DisconnectReason::Idle;
             }
             open.has_sent = false;
             idle.as_mut().reset(Instant::now() + options.idle_after);
@@ -424,12 +433,12 @@ async fn write_all_messages(
 
 /// Appends `items` to `frames`, on a blocking thread if they are large.
 async fn encoded(
-    mut frames: Frames,
-    items: Vec<Item>,
+    mut frames: FrameBuffer,
+    items: Vec<QueuedMessage>,
     size: usize,
     peers: &Arc<Peers>,
     peer: NodeRef,
-) -> Frames {
+) -> FrameBuffer {
     let peers = Arc::clone(peers);
     if offload::is_large(size) {
         frames.reserve(size);
@@ -438,7 +447,7 @@ async fn encoded(
         items.iter().for_each(|i| frames.put(&i.message, i.trace, &peers, peer));
         frames
     };
-    offload::convert_at_once(size, encode).await
+    offload::run_blocking_if_large(size, encode).await
 }
 
 /// The peer sends nothing after the handshake. Reading only detects that the connection has closed.

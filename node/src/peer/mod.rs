@@ -19,17 +19,17 @@
 mod accept;
 mod connect;
 mod frame;
+mod frame_budget;
 mod handshake;
 mod link;
 mod transport;
-mod frame_budget;
 mod writer;
 
 pub use accept::serve_peers;
 pub use handshake::{PACKETS_FIX, PeerError};
 pub use transport::{Peers, Transport};
 
-use crate::secure::Secure;
+use crate::secure::NodeTls;
 use core::time::Duration;
 use dht::{Message, Trace};
 use ring::{NodeRef, RingId};
@@ -54,7 +54,7 @@ pub enum PeerInput {
         traces: Vec<(usize, Trace)>,
     },
     /// A large message from this node is arriving, so it is alive.
-    Heard(NodeRef),
+    Activity(NodeRef),
     /// The connection to a node broke or could not be made.
     Lost(NodeRef),
     /// The largest packet size that reaches this node has changed; `None` if there is no restriction.
@@ -62,7 +62,7 @@ pub enum PeerInput {
 }
 
 /// Receives the transport's input, on the transport's thread.
-pub type Hear = Rc<dyn Fn(PeerInput)>;
+pub type PeerInputHandler = Rc<dyn Fn(PeerInput)>;
 
 /// The transport's limits and timeouts.
 #[derive(Clone, Debug)]
@@ -76,9 +76,9 @@ pub struct PeerOptions {
     /// The size limit of one peer's send queue.
     pub queue_bytes_max: usize,
     /// The total size of large frames being read at once.
-    pub coming_bytes_max: usize,
+    pub inbound_bytes_max: usize,
     /// The total size of large frames being written at once.
-    pub going_bytes_max: usize,
+    pub outbound_bytes_max: usize,
     /// The TCP connect timeout.
     pub connect_timeout: Duration,
     /// The handshake timeout.
@@ -96,7 +96,7 @@ pub struct PeerOptions {
     /// Incoming connections open at once.
     pub connections_max: usize,
     /// The TLS configuration; `None` for plaintext.
-    pub secure: Option<Arc<Secure>>,
+    pub secure: Option<Arc<NodeTls>>,
 }
 
 impl Default for PeerOptions {
@@ -106,8 +106,8 @@ impl Default for PeerOptions {
             decoded_bytes_max: usize::MAX,
             batch_bytes_max: 1 << 20,
             queue_bytes_max: 64 << 20,
-            coming_bytes_max: usize::MAX,
-            going_bytes_max: usize::MAX,
+            inbound_bytes_max: usize::MAX,
+            outbound_bytes_max: usize::MAX,
             connect_timeout: Duration::from_millis(500),
             handshake_timeout: Duration::from_secs(2),
             backoff_min: Duration::from_millis(20),
@@ -124,12 +124,12 @@ impl Default for PeerOptions {
 impl PeerOptions {
     /// Scales the limits to a node with this memory limit.
     #[must_use]
-    pub fn within(self, memory_bytes: usize) -> PeerOptions {
+    pub fn for_memory_limit(self, memory_bytes: usize) -> PeerOptions {
         PeerOptions {
             queue_bytes_max: self.queue_bytes_max.min(memory_bytes / 8),
             decoded_bytes_max: (memory_bytes / 2).max(DECODED_BYTES_MIN),
-            coming_bytes_max: memory_bytes / 8,
-            going_bytes_max: memory_bytes / 16,
+            inbound_bytes_max: memory_bytes / 8,
+            outbound_bytes_max: memory_bytes / 16,
             ..self
         }
     }

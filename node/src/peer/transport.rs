@@ -1,10 +1,10 @@
 //! The sending half of the transport, and the state that all peer connections share.
 
+use super::frame_budget::FrameBudget;
 use super::link::{self, Link};
-use super::frame_budget::Turns;
-use super::{Hear, PeerError, PeerOptions};
+use super::{PeerError, PeerInputHandler, PeerOptions};
 use crate::metrics::Traffic;
-use crate::secure::Secure;
+use crate::secure::NodeTls;
 use core::time::Duration;
 use dht::{Message, Trace};
 use parking_lot::Mutex;
@@ -20,9 +20,9 @@ use tokio::time::Instant;
 /// Problems remembered, one per address.
 const PROBLEMS_MAX: usize = 64;
 /// Minimum time between two warnings of one kind about one address.
-const COMPLAINT_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Warnings tracked for rate limiting. Beyond this, the log may repeat itself.
-const COMPLAINTS_MAX: usize = 1024;
+const WARNINGS_TRACKED_MAX: usize = 1024;
 /// Closed links are removed once in this many flushes.
 const FLUSHES_PER_CLEANUP: u32 = 1024;
 
@@ -36,9 +36,9 @@ pub struct Peers {
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
     traffic: Arc<Traffic>,
     /// Memory budgets for large inbound and outbound frames.
-    pub(super) coming: Turns,
-    pub(super) going: Turns,
-    complaints: Mutex<BTreeMap<(IpAddr, &'static str), Instant>>,
+    pub(super) inbound: FrameBudget,
+    pub(super) outbound: FrameBudget,
+    warned_at: Mutex<BTreeMap<(IpAddr, &'static str), Instant>>,
 }
 
 impl Peers {
@@ -47,14 +47,14 @@ impl Peers {
         let traffic: Arc<Traffic> = Arc::default();
         Arc::new(Peers {
             me,
-            coming: Turns::new(options.coming_bytes_max, &traffic.room),
-            going: Turns::new(options.going_bytes_max, &traffic.room),
+            inbound: FrameBudget::new(options.inbound_bytes_max, &traffic.memory_budget),
+            outbound: FrameBudget::new(options.outbound_bytes_max, &traffic.memory_budget),
             options,
             ring: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             problems: Mutex::new(BTreeMap::new()),
             traffic,
-            complaints: Mutex::new(BTreeMap::new()),
+            warned_at: Mutex::new(BTreeMap::new()),
         })
     }
 
@@ -64,7 +64,7 @@ impl Peers {
     }
 
     /// The TLS configuration, if any.
-    pub(crate) fn secure(&self) -> Option<&Arc<Secure>> {
+    pub(crate) fn secure(&self) -> Option<&Arc<NodeTls>> {
         self.options.secure.as_ref()
     }
 
@@ -88,7 +88,7 @@ impl Peers {
     }
 
     /// Records or clears the problem with an address. Returns whether that changed anything.
-    pub(super) fn note(&self, addr: SocketAddr, problem: Option<&PeerError>) -> bool {
+    pub(super) fn record_problem(&self, addr: SocketAddr, problem: Option<&PeerError>) -> bool {
         let mut problems = self.problems.lock();
         match problem {
             None => problems.remove(&addr).is_some(),
@@ -104,19 +104,19 @@ impl Peers {
     }
 
     /// Rate-limits log lines about `ip` to one a minute per kind.
-    pub(super) fn may_complain(&self, ip: IpAddr, kind: &'static str) -> bool {
+    pub(super) fn may_log(&self, ip: IpAddr, kind: &'static str) -> bool {
         let now = Instant::now();
-        let mut complaints = self.complaints.lock();
-        if complaints.get(&(ip, kind)).is_some_and(|last| now.duration_since(*last) < COMPLAINT_PAUSE) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.get(&(ip, kind)).is_some_and(|last| now.duration_since(*last) < WARNING_INTERVAL) {
             return false;
         }
-        if complaints.len() >= COMPLAINTS_MAX {
-            complaints.retain(|_, last| now.duration_since(*last) < COMPLAINT_PAUSE);
-            if complaints.len() >= COMPLAINTS_MAX {
-                complaints.clear();
+        if warned_at.len() >= WARNINGS_TRACKED_MAX {
+            warned_at.retain(|_, last| now.duration_since(*last) < WARNING_INTERVAL);
+            if warned_at.len() >= WARNINGS_TRACKED_MAX {
+                warned_at.clear();
             }
         }
-        complaints.insert((ip, kind), now);
+        warned_at.insert((ip, kind), now);
         true
     }
 
@@ -150,7 +150,7 @@ impl Peers {
 /// [`Transport::flush`].
 pub struct Transport {
     peers: Arc<Peers>,
-    hear: Hear,
+    on_input: PeerInputHandler,
     links: FxHashMap<SocketAddr, Rc<Link>>,
     staged: Vec<Rc<Link>>,
     flushes: u32,
@@ -158,8 +158,8 @@ pub struct Transport {
 
 impl Transport {
     /// A transport without connections. To be used within a local runtime: each peer gets a task.
-    pub fn new(peers: Arc<Peers>, hear: Hear) -> Transport {
-        Transport { peers, hear, links: FxHashMap::default(), staged: Vec::new(), flushes: 0 }
+    pub fn new(peers: Arc<Peers>, on_input: PeerInputHandler) -> Transport {
+        Transport { peers, on_input, links: FxHashMap::default(), staged: Vec::new(), flushes: 0 }
     }
 
     pub(crate) fn me(&self) -> NodeRef {
@@ -182,10 +182,10 @@ impl Transport {
         debug_assert!(to.id != self.peers.me.id, "a node does not send to itself");
         // Only `WhoIsThere` is sent to the node's own address, to check that it is reachable there.
         let is_own = to.id == NodeId::ANY && to.addr == self.peers.me.addr;
-        if is_own && !matches!(message, Message::WhoIsThere { .. }) {
+        if is_own && !matches!(message, Message::IdentityProbe { .. }) {
             return;
         }
-        let begin = || link::start(to.addr, &self.peers, &self.hear);
+        let begin = || link::start(to.addr, &self.peers, &self.on_input);
         let link = self.links.entry(to.addr).or_insert_with(begin);
         if link.is_closed() {
             // The link closed after its idle timeout.
@@ -225,17 +225,17 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[tokio::test(start_paused = true)]
-    async fn a_complaint_is_logged_once_a_minute_for_each_address_and_kind() {
+    async fn a_warning_is_logged_once_a_minute_per_address_and_kind() {
         let me = NodeRef { id: NodeId(1), addr: SocketAddr::from(([127, 0, 0, 1], 1)) };
         let peers = Peers::new(me, PeerOptions::default());
         let (a, b) = (IpAddr::from(Ipv4Addr::new(10, 0, 0, 1)), IpAddr::from(Ipv4Addr::new(10, 0, 0, 2)));
-        assert!(peers.may_complain(a, "foreign") && !peers.may_complain(a, "foreign"));
-        assert!(peers.may_complain(a, "malformed") && peers.may_complain(b, "foreign"));
-        tokio::time::advance(COMPLAINT_PAUSE).await;
-        assert!(peers.may_complain(a, "foreign"));
+        assert!(peers.may_log(a, "foreign") && !peers.may_log(a, "foreign"));
+        assert!(peers.may_log(a, "malformed") && peers.may_log(b, "foreign"));
+        tokio::time::advance(WARNING_INTERVAL).await;
+        assert!(peers.may_log(a, "foreign"));
         for i in 0..3000u32 {
-            assert!(peers.may_complain(IpAddr::from(Ipv4Addr::from(i)), "foreign"));
+            assert!(peers.may_log(IpAddr::from(Ipv4Addr::from(i)), "foreign"));
         }
-        assert!(peers.complaints.lock().len() <= COMPLAINTS_MAX);
+        assert!(peers.warned_at.lock().len() <= WARNINGS_TRACKED_MAX);
     }
 }

@@ -5,7 +5,7 @@
 
 use bytes::Buf;
 use std::io::{self, IoSlice, Write};
-use tls::{Connection, Stream};
+use tls::{Connection, MaybeTlsStream};
 use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
@@ -20,7 +20,7 @@ pub(super) struct Writer {
 }
 
 /// Splits a connection. The peer sends nothing more, so the read half needs no decryption.
-pub(super) fn split(stream: Stream) -> (OwnedReadHalf, Writer) {
+pub(super) fn split(stream: MaybeTlsStream) -> (OwnedReadHalf, Writer) {
     let (socket, session) = stream.into_parts();
     let (reader, socket) = socket.into_split();
     (reader, Writer { socket, session: session.map(Box::new) })
@@ -38,7 +38,7 @@ impl Writer {
         let mut taken = 0;
         loop {
             while session.wants_write() {
-                match session.write_tls(&mut AtOnce(&self.socket)) {
+                match session.write_tls(&mut NonBlockingWriter(&self.socket)) {
                     Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                     Ok(_) => {}
                     Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(taken),
@@ -74,9 +74,9 @@ impl Writer {
 }
 
 /// Adapts the socket's non-blocking writes to [`Write`].
-struct AtOnce<'a>(&'a OwnedWriteHalf);
+struct NonBlockingWriter<'a>(&'a OwnedWriteHalf);
 
-impl Write for AtOnce<'_> {
+impl Write for NonBlockingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }

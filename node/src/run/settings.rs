@@ -1,10 +1,10 @@
 //! The settings of a node process.
 
-use crate::access::Access;
-use crate::config::SettingShown;
-use crate::logging::Tail;
+use crate::access::AccessControl;
+use crate::config::EffectiveSetting;
+use crate::logging::LogTail;
 use crate::peer::PeerOptions;
-use crate::secure::Security;
+use crate::secure::TlsSettings;
 use crate::seeds::HostPort;
 use crate::traces::TraceSettings;
 use core::time::Duration;
@@ -26,7 +26,7 @@ pub enum Listen {
 
 /// The settings of a node process.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct RunSettings {
     /// The overlay address.
     pub listen: Listen,
     /// Join addresses; without any the node creates a ring.
@@ -40,7 +40,7 @@ pub struct Settings {
     /// The address of the DNS server for service discovery, if enabled.
     pub dns_listen: Option<SocketAddr>,
     /// Authentication and authorization for the client port.
-    pub access: Arc<Access>,
+    pub access: Arc<AccessControl>,
     /// A second client address, for etcd clients.
     pub etcd_listen: Option<SocketAddr>,
     /// The collection that the etcd API exposes.
@@ -56,7 +56,7 @@ pub struct Settings {
     /// The peer transport's limits and timeouts.
     pub peers: PeerOptions,
     /// The TLS settings; `None` for plaintext.
-    pub security: Option<Security>,
+    pub security: Option<TlsSettings>,
     /// The maximum number of client connections.
     pub connections_max: usize,
     /// How long joining may take; `None` retries forever.
@@ -66,16 +66,16 @@ pub struct Settings {
     /// Where spans go, if operations are traced.
     pub traces: Option<TraceSettings>,
     /// The settings as displayed to users.
-    pub shown: Vec<SettingShown>,
+    pub shown: Vec<EffectiveSetting>,
     /// The latest lines of the log.
-    pub log: Tail,
+    pub log: LogTail,
     /// Whether the dashboard may start benchmarks.
     pub allows_bench: bool,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for RunSettings {
+    fn default() -> RunSettings {
+        RunSettings {
             listen: Listen::At(SocketAddr::from(([127, 0, 0, 1], crate::seeds::OVERLAY_PORT))),
             join: Vec::new(),
             http_listen: None,
@@ -96,7 +96,7 @@ impl Default for Settings {
             leave_timeout: Duration::from_secs(9),
             traces: None,
             shown: Vec::new(),
-            log: Tail::default(),
+            log: LogTail::default(),
             allows_bench: false,
         }
     }

@@ -7,29 +7,29 @@ use std::sync::Arc;
 use std::task::Wake;
 
 /// A waker that records that it was woken.
-struct Bell {
-    has_rung: AtomicBool,
+struct WakeFlag {
+    was_woken: AtomicBool,
     task: Waker,
 }
 
-impl Wake for Bell {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
-        self.has_rung.store(true, Ordering::Release);
+        self.was_woken.store(true, Ordering::Release);
         self.task.wake_by_ref();
     }
 }
 
 /// Wraps `future` so that it is polled only after it has woken its task. Tokens and timers lock on every poll.
-pub(crate) fn seldom<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
+pub(crate) fn poll_when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
     let mut future = Box::pin(future);
-    let mut bell: Option<Arc<Bell>> = None;
+    let mut flag: Option<Arc<WakeFlag>> = None;
     poll_fn(move |context| {
         let task = context.waker();
-        if bell.as_ref().is_some_and(|b| !b.has_rung.load(Ordering::Acquire) && b.task.will_wake(task)) {
+        if flag.as_ref().is_some_and(|b| !b.was_woken.load(Ordering::Acquire) && b.task.will_wake(task)) {
             return Poll::Pending;
         }
-        let bell = bell.insert(Arc::new(Bell { has_rung: AtomicBool::new(false), task: task.clone() }));
-        future.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(bell))))
+        let flag = flag.insert(Arc::new(WakeFlag { was_woken: AtomicBool::new(false), task: task.clone() }));
+        future.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(flag))))
     })
 }
 
@@ -40,9 +40,9 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn it_is_polled_at_first_when_it_has_woken_and_in_another_task() {
+    fn polls_only_initially_after_a_wake_or_in_another_task() {
         let wakers = RefCell::new(Vec::new());
-        let mut future = seldom(poll_fn(|context| {
+        let mut future = poll_when_woken(poll_fn(|context| {
             wakers.borrow_mut().push(context.waker().clone());
             Poll::<()>::Pending
         }));
@@ -50,11 +50,11 @@ mod tests {
             assert!(future.poll_unpin(&mut Context::from_waker(task)).is_pending());
             wakers.borrow().len()
         };
-        let bell = Arc::new(Bell { has_rung: AtomicBool::new(false), task: Waker::noop().clone() });
-        let task = Waker::from(Arc::clone(&bell));
+        let flag = Arc::new(WakeFlag { was_woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let task = Waker::from(Arc::clone(&flag));
         assert_eq!([polls(&task), polls(&task)], [1, 1]);
         wakers.borrow()[0].wake_by_ref();
-        assert!(bell.has_rung.load(Ordering::Acquire));
+        assert!(flag.was_woken.load(Ordering::Acquire));
         assert_eq!([polls(&task), polls(&task), polls(Waker::noop())], [2, 2, 3]);
     }
 }

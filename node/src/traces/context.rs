@@ -9,7 +9,7 @@ use tonic::metadata::MetadataMap;
 
 /// The client's span that an operation is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Parent {
+pub struct TraceParent {
     /// The trace id and the client's span id.
     pub trace: Trace,
     /// Whether the client set the sampled flag.
@@ -17,16 +17,16 @@ pub struct Parent {
 }
 
 /// The parent span in gRPC metadata, or `None` if the header is missing or invalid.
-pub(crate) fn parent_of(metadata: &MetadataMap) -> Option<Parent> {
+pub(crate) fn parent_from_metadata(metadata: &MetadataMap) -> Option<TraceParent> {
     parse(metadata.get("traceparent")?.to_str().ok()?)
 }
 
 /// The parent span in HTTP headers, or `None` if the header is missing or invalid.
-pub(crate) fn parent_in(headers: &HeaderMap) -> Option<Parent> {
+pub(crate) fn parent_from_headers(headers: &HeaderMap) -> Option<TraceParent> {
     parse(headers.get("traceparent")?.to_str().ok()?)
 }
 
-fn parse(text: &str) -> Option<Parent> {
+fn parse(text: &str) -> Option<TraceParent> {
     let mut parts = text.trim().split('-');
     let (version, id, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
     let hex = |t: &str, n: usize| {
@@ -41,7 +41,7 @@ fn parse(text: &str) -> Option<Parent> {
     let (high, low) = id.split_at_checked(16)?;
     let id = [hex(high, 16)?, hex(low, 16)?];
     let span = NonZeroU64::new(hex(span, 16)?).filter(|_| id != [0, 0])?;
-    Some(Parent { trace: Trace { id, span }, is_sampled: hex(flags, 2)? & 1 == 1 })
+    Some(TraceParent { trace: Trace { id, span }, is_sampled: hex(flags, 2)? & 1 == 1 })
 }
 
 #[cfg(test)]
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parent_is_read_as_the_rules_have_it() {
+    fn traceparent_is_parsed_per_the_specification() {
         let p = parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").expect("the example of W3C");
         assert_eq!(p.trace.id, [0x0af7_6519_16cd_43dd, 0x8448_eb21_1c80_319c]);
         assert_eq!((p.trace.span.get(), p.is_sampled), (0xb7ad_6b71_6920_3331, true));

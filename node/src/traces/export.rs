@@ -4,7 +4,7 @@
 //! 1. One batch is in flight at a time, with a timeout. Spans that the collector does not accept are dropped
 //!    and counted, never retried.
 
-use super::{Offset, Span};
+use super::{FinishedSpan, WallClockOffset};
 use crate::metrics::Traffic;
 use core::time::Duration;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -29,7 +29,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for connecting and for one export call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Export failures are logged at most once in this time.
-const COMPLAINT_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The W3C trace flag "sampled".
 const SAMPLED: u32 = 1;
 
@@ -38,9 +38,9 @@ pub(super) struct Exporter {
     client: TraceServiceClient<Channel>,
     endpoint: String,
     resource: Resource,
-    offset: Offset,
+    offset: WallClockOffset,
     traffic: Arc<Traffic>,
-    complained: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
 fn attribute(key: &str, value: Value) -> KeyValue {
@@ -55,7 +55,7 @@ impl Exporter {
     pub(super) fn new(
         endpoint: &str,
         me: NodeRef,
-        offset: Offset,
+        offset: WallClockOffset,
         traffic: Arc<Traffic>,
     ) -> Result<Exporter, String> {
         let target = Endpoint::from_shared(endpoint.to_owned()).map_err(|e| e.to_string())?;
@@ -75,12 +75,12 @@ impl Exporter {
             resource,
             offset,
             traffic,
-            complained: None,
+            warned_at: None,
         })
     }
 
     /// Exports spans until the channel closes.
-    pub(super) async fn run(mut self, mut spans: mpsc::Receiver<Span>) {
+    pub(super) async fn run(mut self, mut spans: mpsc::Receiver<FinishedSpan>) {
         let mut batch = Vec::new();
         while spans.recv_many(&mut batch, BATCH_MAX).await > 0 {
             if batch.len() < BATCH_MAX {
@@ -95,10 +95,10 @@ impl Exporter {
         }
     }
 
-    async fn send(&mut self, batch: &mut Vec<Span>) {
+    async fn send(&mut self, batch: &mut Vec<FinishedSpan>) {
         let count = u64::try_from(batch.len()).unwrap_or(0);
         let offset = self.offset.now();
-        let spans = batch.drain(..).map(|s| wire(&s, offset)).collect();
+        let spans = batch.drain(..).map(|s| to_otlp(&s, offset)).collect();
         let scope = InstrumentationScope { name: "kvnode".to_owned(), ..InstrumentationScope::default() };
         let scope_spans = vec![ScopeSpans { scope: Some(scope), spans, ..ScopeSpans::default() }];
         let of_node =
@@ -117,8 +117,8 @@ impl Exporter {
             Err(_) => format!("no response within {CALL_TIMEOUT:?}"),
         };
         self.traffic.spans.dropped(count);
-        if self.complained.is_none_or(|at| at.elapsed() >= COMPLAINT_PAUSE) {
-            self.complained = Some(Instant::now());
+        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            self.warned_at = Some(Instant::now());
             let fix = "check --otlp-endpoint; operations are not affected";
             warn!(collector = %self.endpoint, fix, "spans are dropped: export to the collector failed: {cause}");
         }
@@ -131,7 +131,7 @@ fn nanoseconds(at: Time, offset: Duration) -> u64 {
 }
 
 /// Converts a span to its OTLP message.
-fn wire(s: &Span, offset: Duration) -> WireSpan {
+fn to_otlp(s: &FinishedSpan, offset: Duration) -> WireSpan {
     let [high, low] = s.open.trace.id;
     let mut attributes = vec![text("kvnode.outcome", s.outcome)];
     if let Some(from) = s.open.from {

@@ -13,14 +13,14 @@
 mod context;
 mod export;
 
-pub use context::Parent;
-pub(crate) use context::{parent_in, parent_of};
+pub use context::TraceParent;
+pub(crate) use context::{parent_from_headers, parent_from_metadata};
 
 use crate::metrics::{OperationKind, OutcomeKind, Traffic};
 use crate::task;
 use core::num::NonZeroU64;
 use core::time::Duration;
-use dht::message::{Denial, Outcome};
+use dht::message::{AttemptResult, Rejection};
 use dht::{Message, Trace};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::HashMap;
@@ -50,7 +50,7 @@ pub struct TraceSettings {
 
 /// A span that has started but not ended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Open {
+pub(crate) struct OpenSpan {
     trace: Trace,
     parent: Option<NonZeroU64>,
     name: &'static str,
@@ -59,7 +59,7 @@ pub(crate) struct Open {
     began: Time,
 }
 
-impl Open {
+impl OpenSpan {
     /// The trace context for child spans.
     pub(crate) fn trace(&self) -> Trace {
         self.trace
@@ -68,8 +68,8 @@ impl Open {
 
 /// A span that has ended.
 #[derive(Debug)]
-pub(crate) struct Span {
-    open: Open,
+pub(crate) struct FinishedSpan {
+    open: OpenSpan,
     ended: Time,
     outcome: &'static str,
     is_error: bool,
@@ -78,27 +78,27 @@ pub(crate) struct Span {
 /// Begins and ends spans; owned by the event loop.
 #[derive(Debug)]
 pub struct Tracer {
-    queue: mpsc::Sender<Span>,
+    queue: mpsc::Sender<FinishedSpan>,
     traffic: Arc<Traffic>,
     /// A new trace is sampled if a random number does not exceed this.
     threshold: u64,
-    state: u64,
+    rng_state: u64,
     /// Open spans in the partitions that this node leads, by gateway, operation and attempt.
-    at_homes: HashMap<(NodeId, u64, u32), Open>,
+    leader_spans: HashMap<(NodeId, u64, u32), OpenSpan>,
 }
 
 /// The offset from the core's monotonic time to Unix time. It changes when the wall clock is set, and after a
 /// suspend, during which the core's time stands still.
 #[derive(Clone, Copy, Debug)]
-struct Offset {
+struct WallClockOffset {
     /// The core's time at the instant `at`.
     core: Duration,
     at: Instant,
 }
 
-impl Offset {
-    fn new(now: Time) -> Offset {
-        Offset { core: Duration::from_micros(now.0), at: Instant::now() }
+impl WallClockOffset {
+    fn new(now: Time) -> WallClockOffset {
+        WallClockOffset { core: Duration::from_micros(now.0), at: Instant::now() }
     }
 
     /// The current offset.
@@ -129,32 +129,33 @@ impl Tracer {
         traffic: Arc<Traffic>,
     ) -> Result<Tracer, String> {
         let (queue, spans) = mpsc::channel(QUEUE_MAX);
-        let exporter = export::Exporter::new(&settings.endpoint, me, Offset::new(now), Arc::clone(&traffic))?;
+        let exporter =
+            export::Exporter::new(&settings.endpoint, me, WallClockOffset::new(now), Arc::clone(&traffic))?;
         task::spawn(exporter.run(spans));
         let threshold = threshold_of(settings.per_million);
-        Ok(Tracer { queue, traffic, threshold, state: seed, at_homes: HashMap::new() })
+        Ok(Tracer { queue, traffic, threshold, rng_state: seed, leader_spans: HashMap::new() })
     }
 
     /// The next pseudo-random number (SplitMix64).
-    fn draw(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.state;
+    fn next_random(&mut self) -> u64 {
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.rng_state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     }
 
-    fn draw_span(&mut self) -> NonZeroU64 {
-        NonZeroU64::new(self.draw()).unwrap_or(NonZeroU64::MIN)
+    fn new_span_id(&mut self) -> NonZeroU64 {
+        NonZeroU64::new(self.next_random()).unwrap_or(NonZeroU64::MIN)
     }
 
     /// Starts the span of a client operation, or returns `None` if it is not sampled.
     pub(crate) fn begin_operation(
         &mut self,
         kind: OperationKind,
-        parent: Option<Parent>,
+        parent: Option<TraceParent>,
         now: Time,
-    ) -> Option<Open> {
+    ) -> Option<OpenSpan> {
         let name = match kind {
             OperationKind::Get => "kvnode get",
             OperationKind::Change => "kvnode change",
@@ -164,15 +165,15 @@ impl Tracer {
         let (id, parent) = match parent {
             Some(p) if !p.is_sampled => return None,
             Some(p) => (p.trace.id, Some(p.trace.span)),
-            None if self.draw() > self.threshold => return None,
-            None => ([self.draw().max(1), self.draw()], None),
+            None if self.next_random() > self.threshold => return None,
+            None => ([self.next_random().max(1), self.next_random()], None),
         };
-        let trace = Trace { id, span: self.draw_span() };
-        Some(Open { trace, parent, name, from: None, began: now })
+        let trace = Trace { id, span: self.new_span_id() };
+        Some(OpenSpan { trace, parent, name, from: None, began: now })
     }
 
     /// Ends the span of a client operation.
-    pub(crate) fn end_operation(&self, open: Open, outcome: OutcomeKind, now: Time) {
+    pub(crate) fn end_operation(&self, open: OpenSpan, outcome: OutcomeKind, now: Time) {
         let is_error = matches!(outcome, OutcomeKind::NotDone | OutcomeKind::Unknown);
         self.end(open, outcome.name(), is_error, now);
     }
@@ -184,61 +185,61 @@ impl Tracer {
         message: &Message,
         trace: Trace,
         now: Time,
-    ) -> Option<Open> {
+    ) -> Option<OpenSpan> {
         if !message.is_traced() {
             return None;
         }
-        let is_home = matches!(message, Message::Attempt { .. });
-        let name = if is_home { "home" } else { dht::counters::MessageKind::of(message).name() };
-        let open = Open {
-            trace: Trace { id: trace.id, span: self.draw_span() },
+        let is_attempt = matches!(message, Message::Attempt { .. });
+        let name = if is_attempt { "home" } else { dht::counters::MessageKind::of(message).name() };
+        let open = OpenSpan {
+            trace: Trace { id: trace.id, span: self.new_span_id() },
             parent: Some(trace.span),
             name,
             from: Some(from.addr),
             began: now,
         };
         if let Message::Attempt { operation, attempt, .. } = message {
-            if self.at_homes.len() >= OPEN_MAX {
-                self.at_homes.retain(|_, o| now.since(o.began) < OPEN_TIME_MAX);
+            if self.leader_spans.len() >= OPEN_MAX {
+                self.leader_spans.retain(|_, o| now.since(o.began) < OPEN_TIME_MAX);
             }
-            if self.at_homes.len() >= OPEN_MAX {
+            if self.leader_spans.len() >= OPEN_MAX {
                 self.traffic.spans.dropped(1);
             } else {
-                self.at_homes.insert((from.id, *operation, *attempt), open);
+                self.leader_spans.insert((from.id, *operation, *attempt), open);
             }
         }
         Some(open)
     }
 
     /// Ends the span of a handled message. A leader's span (`home`) stays open until it responds.
-    pub(crate) fn end_message(&self, open: Open, now: Time) {
+    pub(crate) fn end_message(&self, open: OpenSpan, now: Time) {
         if open.name != "home" {
             self.end(open, "answered", false, now);
         }
     }
 
     /// Observes an outgoing message: a leader's response ends its span.
-    pub(crate) fn sends(&mut self, to: NodeRef, message: &Message, now: Time) {
-        let Message::Answered { operation, attempt, outcome } = message else { return };
-        let Some(open) = self.at_homes.remove(&(to.id, *operation, *attempt)) else { return };
+    pub(crate) fn on_send(&mut self, to: NodeRef, message: &Message, now: Time) {
+        let Message::AttemptReply { operation, attempt, result: outcome } = message else { return };
+        let Some(open) = self.leader_spans.remove(&(to.id, *operation, *attempt)) else { return };
         let (outcome, is_error) = match outcome {
-            Outcome::Applied(store::Answer::Refused { .. }) => ("refused", false),
-            Outcome::Applied(_)
-            | Outcome::Read { .. }
-            | Outcome::Stands(_)
-            | Outcome::Looked(_)
-            | Outcome::Horizon(_) => ("done", false),
-            Outcome::Denied(Denial::NotLeader(_)) => ("not_home", false),
-            Outcome::Denied(Denial::Locked) => ("locked", false),
-            Outcome::Denied(Denial::Busy) => ("busy", true),
-            Outcome::Denied(Denial::Full) => ("full", true),
-            Outcome::AskAgain => ("unknown", true),
+            AttemptResult::Applied(store::CommandResult::Refused { .. }) => ("refused", false),
+            AttemptResult::Applied(_)
+            | AttemptResult::Read { .. }
+            | AttemptResult::TxnStatus(_)
+            | AttemptResult::Queried(_)
+            | AttemptResult::ReadIndex(_) => ("done", false),
+            AttemptResult::Rejected(Rejection::NotLeader(_)) => ("not_home", false),
+            AttemptResult::Rejected(Rejection::Locked) => ("locked", false),
+            AttemptResult::Rejected(Rejection::Busy) => ("busy", true),
+            AttemptResult::Rejected(Rejection::Full) => ("full", true),
+            AttemptResult::LeadershipLost => ("unknown", true),
         };
         self.end(open, outcome, is_error, now);
     }
 
-    fn end(&self, open: Open, outcome: &'static str, is_error: bool, now: Time) {
-        if self.queue.try_send(Span { open, ended: now, outcome, is_error }).is_err() {
+    fn end(&self, open: OpenSpan, outcome: &'static str, is_error: bool, now: Time) {
+        if self.queue.try_send(FinishedSpan { open, ended: now, outcome, is_error }).is_err() {
             self.traffic.spans.dropped(1);
         }
     }
@@ -248,17 +249,17 @@ impl Tracer {
 mod tests {
     use super::*;
 
-    fn tracer(per_million: u32) -> (Tracer, mpsc::Receiver<Span>) {
+    fn tracer(per_million: u32) -> (Tracer, mpsc::Receiver<FinishedSpan>) {
         let (queue, spans) = mpsc::channel(2);
         let traffic = Arc::new(Traffic::default());
         let threshold = threshold_of(per_million);
-        (Tracer { queue, traffic, threshold, state: 7, at_homes: HashMap::new() }, spans)
+        (Tracer { queue, traffic, threshold, rng_state: 7, leader_spans: HashMap::new() }, spans)
     }
 
     #[test]
-    fn the_client_decides_whether_it_is_traced_and_else_the_ratio_does() {
+    fn the_sampled_flag_overrides_the_ratio() {
         let span = NonZeroU64::MIN;
-        let parent = |is_sampled| Some(Parent { trace: Trace { id: [1, 2], span }, is_sampled });
+        let parent = |is_sampled| Some(TraceParent { trace: Trace { id: [1, 2], span }, is_sampled });
         let begin = |t: &mut Tracer, p| t.begin_operation(OperationKind::Get, p, Time(0));
         let (mut never, _) = tracer(0);
         assert!(begin(&mut never, None).is_none() && begin(&mut never, parent(false)).is_none());
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_dropped_and_counted() {
+    fn queue_overflow_is_dropped_and_counted() {
         let (mut t, mut spans) = tracer(PER_MILLION);
         for _ in 0..5 {
             let open = t.begin_operation(OperationKind::Change, None, Time(0)).expect("traced");

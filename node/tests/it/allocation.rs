@@ -123,10 +123,16 @@ fn logs_values_and_peer_messages_allocate_within_the_bound() {
 /// A message that ends in `txn`, without the head that it has in a frame.
 fn attempt(txn: Txn) -> Vec<u8> {
     let action = store::Action::Edit { collection: store::Key::new(b"c"), edit: store::Edit::Txn(txn) };
-    let work = dht::message::Work::Do(store::Ticket::default(), action);
+    let work = dht::message::PartitionOp::Execute(store::SessionSeq::default(), action);
     let partition = ring::PartitionId(0);
-    let message =
-        dht::Message::Attempt { partition, operation: 0, attempt: 0, waits: false, number: 0, work };
+    let message = dht::Message::Attempt {
+        partition,
+        operation: 0,
+        attempt: 0,
+        waits_for_locks: false,
+        promise_count: 0,
+        op: work,
+    };
     let mut frame = bytes::BytesMut::new();
     put_traced_message(&mut frame, &message, None);
     frame[5..].to_vec()

@@ -87,7 +87,7 @@ pub(crate) fn signal(pid: &str, signal: Signal) {
 pub(crate) fn ring(first: u8) -> (Vec<Node>, String) {
     let nodes: Vec<Node> = (first..first + 3).map(|last| Node::start(last, first, "")).collect();
     wait("the ring is fully replicated", || {
-        let (code, status) = nodes[0].runs(&["status"]);
+        let (code, status) = nodes[0].run_cli(&["status"]);
         code == Some(0) && status.starts_with("3 nodes")
     });
     let endpoints = nodes.iter().map(|node| node.ip.to_string()).collect::<Vec<_>>().join(",");

@@ -5,7 +5,7 @@
     reason = "tests live in real time and fail by panicking"
 )]
 
-use crate::encryption::{Folder, Node, Said, address, curl, run, wait};
+use crate::encryption::{ExitAndOutput, Folder, Node, address, curl, run, wait};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
@@ -36,7 +36,7 @@ fn files(ca: &str, own: &str) -> Vec<String> {
     flags.split(' ').map(str::to_owned).collect()
 }
 
-fn put(folder: &Folder, node: &Node, ca: &str, own: &str) -> Said {
+fn put(folder: &Folder, node: &Node, ca: &str, own: &str) -> ExitAndOutput {
     run(folder.kvnode().args(["--endpoint", &node.endpoint()]).args(files(ca, own)).args(["put", "k", "v"]))
 }
 
@@ -56,12 +56,12 @@ fn start(name: &str, last: u8) -> (Folder, Node) {
     let node = Node::start(&folder, last, last, Some("mutual"));
     wait("it serves", || match put(&folder, &node, "ca", "alice") {
         (Some(0), _) => Ok(()),
-        (_, text) => Err(text + &node.says()),
+        (_, text) => Err(text + &node.read_log()),
     });
     (folder, node)
 }
 
-fn assert_names((exit, text): Said, code: &str, cause: &str) {
+fn assert_names((exit, text): ExitAndOutput, code: &str, cause: &str) {
     assert!(
         exit != Some(0) && text.contains(code) && text.contains(cause),
         "no {code} with {cause:?}: {text}"
@@ -71,7 +71,7 @@ fn assert_names((exit, text): Said, code: &str, cause: &str) {
 fn wait_log(node: &Node, cause: &str) {
     // The log is JSON, which escapes quotes.
     wait(cause, || {
-        Some(node.says().replace('\\', "")).filter(|log| !log.contains(cause)).map_or(Ok(()), Err)
+        Some(node.read_log().replace('\\', "")).filter(|log| !log.contains(cause)).map_or(Ok(()), Err)
     });
 }
 

@@ -7,13 +7,13 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-struct Ran {
+struct CommandOutput {
     code: i32,
     out: String,
     err: String,
 }
 
-async fn kvnode(node: Option<&FakeNode>, env: &[(&str, &str)], args: &[&str], stdin: &[u8]) -> Ran {
+async fn kvnode(node: Option<&FakeNode>, env: &[(&str, &str)], args: &[&str], stdin: &[u8]) -> CommandOutput {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvnode"));
     command.args(args).env_clear().envs(env.iter().copied());
     if let Some(node) = node {
@@ -27,14 +27,14 @@ async fn kvnode(node: Option<&FakeNode>, env: &[(&str, &str)], args: &[&str], st
         child.wait_with_output().unwrap()
     };
     let o = tokio::task::spawn_blocking(run).await.unwrap();
-    Ran {
+    CommandOutput {
         code: o.status.code().unwrap(),
         out: String::from_utf8_lossy(&o.stdout).into_owned(),
         err: String::from_utf8_lossy(&o.stderr).into_owned(),
     }
 }
 
-async fn on(node: &FakeNode, args: &[&str]) -> Ran {
+async fn on(node: &FakeNode, args: &[&str]) -> CommandOutput {
     kvnode(Some(node), &[], args, b"").await
 }
 
@@ -79,7 +79,7 @@ async fn values_have_types() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_text_and_a_number_are_told_apart_and_the_message_says_how() {
+async fn a_string_is_not_a_number_and_the_error_suggests_json() {
     let node = fake_node().await;
     on(&node, &["put", "c", "5"]).await;
     let r = on(&node, &["incr", "c"]).await;
@@ -93,7 +93,7 @@ async fn a_text_and_a_number_are_told_apart_and_the_message_says_how() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_text_from_a_file_can_be_compared_and_keeps_its_bytes() {
+async fn a_value_from_a_file_can_be_compared_and_keeps_its_bytes() {
     let node = fake_node().await;
     let put = async |bytes: &[u8]| kvnode(Some(&node), &[], &["put", "state", "--file", "-"], bytes).await;
     put(b"open").await;
@@ -107,7 +107,7 @@ async fn a_text_from_a_file_can_be_compared_and_keeps_its_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_is_read_as_editors_save_it_and_no_letter_is_replaced() {
+async fn json_files_may_have_a_bom_or_utf16_and_invalid_utf8_is_rejected() {
     let node = fake_node().await;
     let put =
         async |bytes: &[u8]| kvnode(Some(&node), &[], &["put", "j", "--json", "--file", "-"], bytes).await;
@@ -131,7 +131,7 @@ async fn json_is_read_as_editors_save_it_and_no_letter_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactions_tell_missing_keys_from_null_and_take_any_key_and_value() {
+async fn transactions_distinguish_missing_keys_from_null_and_accept_any_key_and_value() {
     let node = fake_node().await;
     on(&node, &["put", "null", "--json", "null"]).await;
     let r = on(&node, &["txn", "get null", "get none"]).await;
@@ -152,7 +152,7 @@ async fn transactions_tell_missing_keys_from_null_and_take_any_key_and_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_that_look_like_flags_and_arguments_that_are_no_text() {
+async fn flag_like_values_are_accepted_and_non_utf8_arguments_are_rejected() {
     use std::os::unix::ffi::OsStrExt;
     let node = fake_node().await;
     assert_eq!(on(&node, &["put", "k", "-h"]).await.code, 0);
@@ -167,7 +167,7 @@ async fn values_that_look_like_flags_and_arguments_that_are_no_text() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn variables_are_read_as_platforms_deliver_them() {
+async fn environment_variables_are_trimmed_and_unquoted() {
     let node = fake_node().await;
     let at = format!("\"{}\" \r", node.addr);
     let env = [("KVNODE_ENDPOINT", at.as_str()), ("KVNODE_TIMEOUT", " 5s\r"), ("KVNODE_OUTPUT", "json ")];
@@ -182,7 +182,7 @@ async fn variables_are_read_as_platforms_deliver_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_may_have_too_little_says_so_at_once() {
+async fn a_server_with_too_low_ulimits_fails_at_startup() {
     for (limit, what) in [("-n 16", "open files"), ("-v 200000", "address space")] {
         let script = format!("ulimit {limit} && exec \"$0\" --listen 127.0.0.1:0 --http-listen 127.0.0.1:0");
         let mut command = Command::new("sh");
@@ -194,7 +194,7 @@ async fn a_server_that_may_have_too_little_says_so_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_last_is_refused_and_usual_names_of_commands_are_taken() {
+async fn zero_durations_are_rejected_and_command_aliases_work() {
     let node = fake_node().await;
     assert_eq!(on(&node, &["set", "k", "v"]).await.code, 0);
     for args in [["put", "k", "w", "--ttl", "0"].as_slice(), &["get", "k", "--timeout", "0s"]] {
@@ -277,7 +277,7 @@ async fn the_ring_is_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_leave_when_they_are_told_to_but_the_last() {
+async fn every_node_but_the_last_can_leave() {
     let ring = crate::common::in_process_ring::ring().await;
     let at = async |i: usize, args: &[&str]| {
         kvnode(None, &[("KVNODE_ENDPOINT", &ring.clients[i])], args, b"").await
@@ -306,7 +306,7 @@ async fn all_nodes_leave_when_they_are_told_to_but_the_last() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_benchmark_counts() {
+async fn the_benchmark_reports_operation_counts() {
     let node = fake_node().await;
     let args = ["bench", "--clients", "4", "--duration", "300ms", "--keys", "50", "-o", "json"];
     let r = on(&node, &args).await;
@@ -318,7 +318,7 @@ async fn the_benchmark_counts() {
 }
 
 #[tokio::test]
-async fn settings_know_where_they_came_from_and_wrong_ones_are_refused() {
+async fn settings_show_their_origin_and_invalid_ones_are_rejected() {
     let env = [("LISTEN_ADDRESS", "10.2.1.4"), ("JOIN_IP", "10.2.1.3")];
     let r = kvnode(None, &env, &["config", "show", "--origin", "--dead-after", "2s"], b"").await;
     assert_eq!(r.code, 0, "{}", r.err);
@@ -338,7 +338,7 @@ async fn settings_know_where_they_came_from_and_wrong_ones_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_endpoint_may_stand_before_the_command_or_after_it() {
+async fn the_endpoint_flag_works_before_or_after_the_command() {
     let node = fake_node().await;
     let at = node.addr.to_string();
     let r = kvnode(None, &[], &["--endpoint", &at, "put", "k", "v"], b"").await;

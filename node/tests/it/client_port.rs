@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::common::{fake_node, fake_node_watched, http_exchange, http_get, thread_time};
+use crate::common::{fake_node, fake_node_profiled, http_exchange, http_get, thread_cpu_time};
 use bytes::Bytes;
 use client::{Client, Data, Value};
 use dht::api::Phase;
@@ -16,7 +16,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 #[tokio::test]
-async fn load_balancers_get_the_status_however_they_ask() {
+async fn load_balancer_probes_work_with_any_method_and_http_version() {
     let node = fake_node().await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     for (request, expected) in [
@@ -40,7 +40,7 @@ async fn load_balancers_get_the_status_however_they_ask() {
 }
 
 #[tokio::test]
-async fn nothing_goes_on_for_a_client_that_has_gone() {
+async fn a_request_is_cancelled_when_its_client_disconnects() {
     let node = fake_node().await;
     let body = r#"{"method":"wait_for_ring_size","params":[999,120000],"id":0}"#;
     let length = body.len();
@@ -54,7 +54,7 @@ async fn nothing_goes_on_for_a_client_that_has_gone() {
 }
 
 #[tokio::test]
-async fn the_health_of_each_service_is_told_as_it_is() {
+async fn grpc_health_is_reported_per_service() {
     let node = fake_node().await;
     let channel = Endpoint::from_shared(format!("http://{}", node.addr)).unwrap().connect().await.unwrap();
     let health = HealthClient::new(channel);
@@ -85,7 +85,7 @@ async fn the_health_of_each_service_is_told_as_it_is() {
 }
 
 #[tokio::test]
-async fn a_client_that_sends_all_before_it_reads_hears_what_was_wrong() {
+async fn a_client_that_sends_its_whole_body_first_still_gets_the_error() {
     let node = fake_node().await;
     let body = vec![b' '; 48 << 20];
     let whole = format!("Content-Length: {}", body.len());
@@ -148,7 +148,7 @@ fn head(stream: u32) -> Vec<u8> {
 
 /// Everything arrives at once, as it does after the client or the server was paused.
 #[tokio::test]
-async fn many_calls_that_are_given_up_at_once_do_not_end_those_of_others() {
+async fn a_burst_of_cancelled_calls_does_not_close_the_connection() {
     let node = fake_node().await;
     let mut s = TcpStream::connect(node.addr).await.unwrap();
     let mut all = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
@@ -175,7 +175,7 @@ async fn many_calls_that_are_given_up_at_once_do_not_end_those_of_others() {
 
 /// A fragmented message is reassembled, and a compressed one is rejected as gRPC specifies.
 #[tokio::test]
-async fn calls_in_unusual_shapes_are_answered() {
+async fn fragmented_messages_are_accepted_and_compressed_ones_rejected() {
     let node = fake_node().await;
     let socket = TcpStream::connect(node.addr).await.unwrap();
     let (calls, connection) = h2::client::handshake(socket).await.unwrap();
@@ -204,13 +204,13 @@ async fn calls_in_unusual_shapes_are_answered() {
 
 /// Measures only the CPU time of the event loop's thread, so a busy machine does not matter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_takes_long_does_not_hold_up_small_writes() {
-    let node = fake_node_watched().await;
+async fn expensive_requests_do_not_block_small_writes() {
+    let node = fake_node_profiled().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     let list = Value::encode(&Data::List(vec![Data::Int(5.into()); 200_000]));
-    let began = thread_time();
+    let began = thread_cpu_time();
     assert!(prost::Message::encoded_len(&value_to_wire(&list)) > 0);
-    let conversion = thread_time() - began;
+    let conversion = thread_cpu_time() - began;
     let long = async {
         for i in 0..3 {
             kv.put("long", list.clone()).await.unwrap();

@@ -20,9 +20,9 @@ const KEYS: u64 = 70;
 const VALUE_BYTES: usize = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_for_everything_or_reads_nothing_costs_bounded_memory() {
+async fn huge_ranges_and_unread_watches_use_bounded_memory() {
     let node = Node::start(110, 110, "");
-    wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
     let kv = Client::connect([format!("{}:8000", node.ip)]).await.unwrap();
     let many = kv.collection("many");
     let mut unread = many.watch(Span::all(), None).await.unwrap();
@@ -88,9 +88,9 @@ async fn watch(channel: &Channel, watchers: usize) -> Streaming<WatchResponse> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcds_watchers_that_read_late_are_told_everything_once_and_hold_up_nobody() {
+async fn slow_etcd_watchers_get_every_event_once_and_block_nobody() {
     let node = Node::start(111, 111, "");
-    wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
     let at = Endpoint::from_shared(format!("http://{}:8000", node.ip)).unwrap();
     let (mut kv, watches) = (KvClient::new(at.connect().await.unwrap()), at.connect().await.unwrap());
     let (mut unread, mut read) = (watch(&watches, WATCHERS).await, watch(&watches, 1).await);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 fn ring(first: u8) -> Vec<Node> {
     let nodes: Vec<Node> = (first..first + 3).map(|last| Node::start(last, first, "")).collect();
-    wait("all are members", || nodes[0].runs(&["status"]).1.starts_with("3 nodes"));
+    wait("all are members", || nodes[0].run_cli(&["status"]).1.starts_with("3 nodes"));
     nodes
 }
 
@@ -27,7 +27,7 @@ fn code(e: &Error) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_on_at_another_node_and_tells_each_revision_once() {
+async fn a_watch_fails_over_and_delivers_each_revision_once() {
     let mut nodes = ring(100);
     let (watcher, writer) = (client(&nodes).await, client(&nodes[1..]).await);
     let all = watcher.collection("jobs");
@@ -80,7 +80,7 @@ async fn a_watch_goes_on_at_another_node_and_tells_each_revision_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ranges_changes_and_what_is_refused() {
+async fn ranges_edits_and_leases_work_and_invalid_ones_are_rejected() {
     let node = [Node::start(104, 104, "")];
     let kv = client(&node).await;
     let c = kv.collection("c");
@@ -129,7 +129,7 @@ async fn ranges_changes_and_what_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_are_held_by_one_and_their_tokens_rise() {
+async fn locks_are_exclusive_and_fencing_tokens_increase() {
     let node = [Node::start(105, 105, "")];
     let (a, b) = (client(&node).await.collection("l"), client(&node).await.collection("l"));
     let ttl = Duration::from_secs(5);
@@ -168,7 +168,7 @@ fn start(node: &Node, args: &[&str]) -> Running {
 }
 
 #[test]
-fn a_lock_is_free_again_when_its_holder_was_killed_and_so_is_the_command() {
+fn killing_a_lock_holder_releases_the_lock_and_stops_its_command() {
     let node = Node::start(106, 106, "");
     let file = std::env::temp_dir().join(format!("kvnode-lock-{}", std::process::id()));
     let script = format!("echo $$ > {0}.new; mv {0}.new {0}; exec sleep 60", file.display());
@@ -183,7 +183,7 @@ fn a_lock_is_free_again_when_its_holder_was_killed_and_so_is_the_command() {
     holder.0.kill().unwrap();
     holder.0.wait().unwrap();
     wait("the command ends with its guard", || !runs());
-    let next = node.runs(&["lock", "job", "--", "/bin/sh", "-c", "test $LOCK_TOKEN -gt 0 && exit 7"]);
+    let next = node.run_cli(&["lock", "job", "--", "/bin/sh", "-c", "test $LOCK_TOKEN -gt 0 && exit 7"]);
     assert_eq!(next.0, Some(7), "its exit code is passed on");
 }
 
@@ -202,10 +202,10 @@ fn a_command_ends_when_its_lock_is_lost() {
 }
 
 #[test]
-fn the_command_line_lists_watches_and_writes_for_a_time() {
+fn the_command_line_lists_watches_and_writes_with_a_ttl() {
     let node = Node::start(108, 108, "");
     let on = |args: &[&str]| {
-        let (code, out) = node.runs(&[args, &["--collection", "c"]].concat());
+        let (code, out) = node.run_cli(&[args, &["--collection", "c"]].concat());
         assert_eq!(code, Some(0), "{args:?}");
         out
     };
@@ -213,11 +213,11 @@ fn the_command_line_lists_watches_and_writes_for_a_time() {
         on(&["put", key, "v"]);
     }
     assert_eq!(on(&["ls", "a/"]), "a/1\na/2\n");
-    assert_eq!(node.runs(&["ls"]), (Some(0), "c\n".to_owned()));
+    assert_eq!(node.run_cli(&["ls"]), (Some(0), "c\n".to_owned()));
     assert_eq!(on(&["ls", "--values", "--limit", "1"]), "a/1\tv\n");
     assert_eq!(on(&["get", "b"]), "v\n");
-    assert_eq!(node.runs(&["get", "b"]).0, Some(3), "it is another key than the one in no collection");
-    assert_eq!(node.runs(&["put", "b", "w", "--collection", "c", "--if-absent"]).0, Some(4));
+    assert_eq!(node.run_cli(&["get", "b"]).0, Some(3), "it is another key than the one in no collection");
+    assert_eq!(node.run_cli(&["put", "b", "w", "--collection", "c", "--if-absent"]).0, Some(4));
     on(&["del", "b"]);
     let told = on(&["watch", "--from", "1", "--revisions", "4"]);
     assert_eq!(told, "put a/1 v\nput a/2 v\nput b v\ndel b\n");
@@ -234,10 +234,10 @@ fn a_service_is_found_while_it_is_healthy_and_its_owner_lives() {
     let healthy =
         start(&node, &["register", "web", "10.9.8.7:80", "--health", &page("/livez"), "--ttl", "2s"]);
     let _ill = start(&node, &["register", "web", "10.9.8.8:80", "--health", &page("/nothing")]);
-    wait("it is found", || node.runs(&["services", "web"]).1 == "web 10.9.8.7:80\n");
+    wait("it is found", || node.run_cli(&["services", "web"]).1 == "web 10.9.8.7:80\n");
     drop(healthy);
-    wait("it is gone with its owner", || node.runs(&["services", "web"]).0 == Some(3));
+    wait("it is gone with its owner", || node.run_cli(&["services", "web"]).0 == Some(3));
     let _run = start(&node, &["register", "job", "10.9.8.7:81", "--", "sleep", "2"]);
-    wait("it is found while its command runs", || node.runs(&["services"]).1 == "job 10.9.8.7:81\n");
-    wait("and not longer", || node.runs(&["services"]).1.is_empty());
+    wait("it is found while its command runs", || node.run_cli(&["services"]).1 == "job 10.9.8.7:81\n");
+    wait("and not longer", || node.run_cli(&["services"]).1.is_empty());
 }

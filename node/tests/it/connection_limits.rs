@@ -13,24 +13,24 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 #[test]
-fn with_few_files_and_many_idle_clients_a_node_stays_a_good_member() {
+fn idle_clients_cannot_exhaust_the_file_descriptors_of_a_node() {
     let first = Node::start(70, 70, "ulimit -n 64;");
     let second = Node::start(71, 70, "");
-    wait("both are members", || second.runs(&["status"]).1.starts_with("2 nodes"));
+    wait("both are members", || second.run_cli(&["status"]).1.starts_with("2 nodes"));
     let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect((first.ip, 8000)).unwrap()).collect();
     // A joining node and active clients must still be able to reach the first node.
     let third = Node::start(72, 70, "");
-    wait("all are members", || third.runs(&["status"]).1.starts_with("3 nodes"));
-    assert_eq!(first.runs(&["put", "k", "v"]).0, Some(0), "{}", first.says());
-    assert_eq!(third.runs(&["get", "k"]), (Some(0), "v\n".to_owned()));
+    wait("all are members", || third.run_cli(&["status"]).1.starts_with("3 nodes"));
+    assert_eq!(first.run_cli(&["put", "k", "v"]).0, Some(0), "{}", first.read_log());
+    assert_eq!(third.run_cli(&["get", "k"]), (Some(0), "v\n".to_owned()));
     drop(idle);
 }
 
 #[test]
-fn clients_that_all_connect_before_any_of_them_speaks_are_served_while_there_are_places() {
+fn clients_that_all_connect_before_sending_are_served_within_the_limit() {
     let node = Node::start(74, 74, "ulimit -n 256;");
     let crowd: Vec<TcpStream> = (0..80).map(|_| TcpStream::connect((node.ip, 8000)).unwrap()).collect();
-    assert!(node.asks("/livez").starts_with("HTTP/1.1 200"));
+    assert!(node.http_get("/livez").starts_with("HTTP/1.1 200"));
     assert!(crowd.into_iter().all(is_served));
 }
 
@@ -40,13 +40,13 @@ fn is_served(mut client: TcpStream) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_that_nobody_takes_have_a_bound_and_others_are_answered() {
+async fn unread_responses_are_bounded_and_other_clients_are_served() {
     let node =
         Node::spawn(73, address(73).to_string(), "", &["--max-memory", "64MiB", "--value-bytes-max", "1MiB"]);
-    wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
     let value = std::env::temp_dir().join(format!("kvnode-value-{}", std::process::id()));
     std::fs::File::create(&value).unwrap().write_all(&vec![b'v'; 1_000_000]).unwrap();
-    assert_eq!(node.runs(&["put", "big", "--file", value.to_str().unwrap()]).0, Some(0));
+    assert_eq!(node.run_cli(&["put", "big", "--file", value.to_str().unwrap()]).0, Some(0));
     std::fs::remove_file(&value).unwrap();
     let before = node.resident_mib();
 
@@ -75,14 +75,14 @@ async fn answers_that_nobody_takes_have_a_bound_and_others_are_answered() {
     let grown = node.resident_mib().saturating_sub(before);
     assert!(refused > 400 && !untaken.is_empty(), "{refused} refused, {} not", untaken.len());
     assert!(grown < 150, "{grown} MiB for one client");
-    assert_eq!(node.runs(&["get", "big"]).0, Some(0), "somebody else");
-    assert_eq!(node.runs(&["put", "small", "v"]).0, Some(0));
+    assert_eq!(node.run_cli(&["get", "big"]).0, Some(0), "somebody else");
+    assert_eq!(node.run_cli(&["put", "small", "v"]).0, Some(0));
     drop(untaken);
     driver.abort();
 }
 
 #[test]
-fn hundreds_may_connect_while_a_node_has_no_time_to_accept_them() {
+fn the_listen_backlog_holds_hundreds_of_connections_while_a_node_is_stalled() {
     let node = Node::start(77, 77, "");
     let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     node.signal("STOP");

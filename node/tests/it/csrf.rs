@@ -13,7 +13,7 @@ const PUT: &str = r#"{"key":"k","value":{"type":"string","text":"v"}}"#;
 const FORM: &str = "type=addkey&key=k&value=v";
 
 /// The mutating routes: path, the content type that regular clients send, and a body.
-const DOORS: [(&str, &str, &str); 6] = [
+const MUTATING_ROUTES: [(&str, &str, &str); 6] = [
     ("/api/tx.yaws", "application/json", WRITE),
     ("/jsonrpc.yaws", "application/x-www-form-urlencoded", WRITE),
     ("/ui/api/put", "application/json", PUT),
@@ -28,10 +28,10 @@ async fn post(node: &FakeNode, path: &str, headers: &str, body: &str) -> String 
 }
 
 #[tokio::test]
-async fn pages_of_others_change_nothing_at_any_door() {
+async fn cross_site_requests_are_rejected_on_every_route() {
     let node = fake_node().await;
     let at = node.addr;
-    for (path, own, body) in DOORS {
+    for (path, own, body) in MUTATING_ROUTES {
         for kind in
             ["text/plain;charset=UTF-8", "application/x-www-form-urlencoded", "multipart/form-data", own]
         {
@@ -60,9 +60,9 @@ async fn pages_of_others_change_nothing_at_any_door() {
 }
 
 #[tokio::test]
-async fn programs_that_are_no_browsers_go_on_at_every_door() {
+async fn non_browser_clients_are_served_on_every_route() {
     let node = fake_node().await;
-    for (i, (path, kind, body)) in (1..).zip(&DOORS[..5]) {
+    for (i, (path, kind, body)) in (1..).zip(&MUTATING_ROUTES[..5]) {
         // Any `Host` is accepted, because DNS rebinding only affects browsers.
         let headers = format!("Host: kv.example\r\nContent-Type: {kind}\r\n");
         let answer = post(&node, path, &headers, body).await;

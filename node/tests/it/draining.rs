@@ -85,7 +85,7 @@ async fn sigterm_sends_goaway_before_any_refusal() {
     node.signal("TERM");
     writer.join().unwrap();
     assert_resumable(watch).await;
-    node.wait_end();
+    node.wait_exit();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,16 +100,16 @@ async fn leave_sends_goaway_and_ends_watches_while_the_port_stays_open() {
         assert!(!exchange(socket, request).contains("Connection: close"));
     }
     let (writer, watch) = (write_until_goaway(node.ip), watch(node.ip).await);
-    assert_eq!(node.runs(&["leave", "--timeout", "60s"]).0, Some(0));
+    assert_eq!(node.run_cli(&["leave", "--timeout", "60s"]).0, Some(0));
     writer.join().unwrap();
     assert_resumable(watch).await;
     for (socket, request) in keep_alive.iter_mut().zip(&requests) {
         assert!(exchange(socket, request).contains("Connection: close"), "{request}");
     }
-    assert!(node.asks("/livez").starts_with("HTTP/1.1 200"));
-    assert!(node.asks("/readyz").starts_with("HTTP/1.1 503"));
-    assert!(node.runs(&["status"]).1.contains("left"));
-    assert_eq!(node.runs(&["leave"]).0, Some(0), "scripts repeat the command");
+    assert!(node.http_get("/livez").starts_with("HTTP/1.1 200"));
+    assert!(node.http_get("/readyz").starts_with("HTTP/1.1 503"));
+    assert!(node.run_cli(&["status"]).1.contains("left"));
+    assert_eq!(node.run_cli(&["leave"]).0, Some(0), "scripts repeat the command");
 }
 
 /// gRPC's C core writes a pong ahead of the requests that it queued before it read the GOAWAY.
@@ -148,13 +148,13 @@ fn an_exiting_node_answers_probes_but_is_not_picked_by_grpc_balancers() {
     // The handover cannot finish while its receiver is paused.
     staying.signal("STOP");
     node.signal("TERM");
-    wait("it is leaving", || node.asks("/readyz").contains("leaving"));
+    wait("it is leaving", || node.http_get("/readyz").contains("leaving"));
     let mut balancer = http2::send(node.ip, &http2::preface());
     while let Some(frame) = http2::read_frame(&mut balancer) {
         assert_ne!(frame.kind, SETTINGS, "a balancer would send calls here");
     }
-    assert!(node.asks("/livez").starts_with("HTTP/1.1 200"));
-    assert!(node.runs(&["status"]).1.contains("leaving"));
+    assert!(node.http_get("/livez").starts_with("HTTP/1.1 200"));
+    assert!(node.run_cli(&["status"]).1.contains("leaving"));
     staying.signal("CONT");
-    node.wait_end();
+    node.wait_exit();
 }

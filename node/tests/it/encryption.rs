@@ -26,9 +26,9 @@ pub(crate) fn address(last: u8) -> String {
 }
 
 /// A program's exit code and its combined stdout and stderr.
-pub(crate) type Said = (Option<i32>, String);
+pub(crate) type ExitAndOutput = (Option<i32>, String);
 
-pub(crate) fn run(command: &mut Command) -> Said {
+pub(crate) fn run(command: &mut Command) -> ExitAndOutput {
     let out = command.stdin(Stdio::null()).output().unwrap();
     (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
@@ -53,7 +53,7 @@ impl Folder {
         folder
     }
 
-    fn certs(&self, args: &[&str]) -> Said {
+    fn certs(&self, args: &[&str]) -> ExitAndOutput {
         run(self.kvnode().arg("certs").args(args))
     }
 
@@ -70,7 +70,7 @@ impl Folder {
     }
 
     /// Runs a command with alice's certificate.
-    pub(crate) fn alice(&self, endpoint: &str, args: &[&str]) -> Said {
+    pub(crate) fn alice(&self, endpoint: &str, args: &[&str]) -> ExitAndOutput {
         let files = ["--ca-file", "ca.pem", "--cert-file", "alice.pem", "--key-file", "alice-key.pem"];
         run(self.kvnode().args(["--endpoint", endpoint, "--timeout", "5s"]).args(files).args(args))
     }
@@ -138,7 +138,7 @@ impl Node {
         Node { child, last, log }
     }
 
-    pub(crate) fn says(&self) -> String {
+    pub(crate) fn read_log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
@@ -147,7 +147,7 @@ impl Node {
     }
 
     /// Runs `get` with neither a token nor a client certificate.
-    fn asked_by_nobody(&self, folder: &Folder) -> Said {
+    fn get_anonymously(&self, folder: &Folder) -> ExitAndOutput {
         let endpoint = format!("https://{}", self.endpoint());
         run(folder.kvnode().args(["--endpoint", &endpoint, "--ca-file", "ca.pem", "get", "k1"]))
     }
@@ -157,7 +157,7 @@ impl Node {
         let pid = self.child.id().to_string();
         assert!(Command::new("kill").args(["-s", "TERM", &pid]).status().unwrap().success());
         let status = self.child.wait().unwrap();
-        assert_eq!(status.code(), Some(0), "{}", self.says());
+        assert_eq!(status.code(), Some(0), "{}", self.read_log());
     }
 }
 
@@ -186,18 +186,18 @@ fn wait_members(folder: &Folder, node: &Node, n: usize, scheme: &str) {
         let endpoint = format!("{scheme}{}", node.endpoint());
         let (_, text) = folder.alice(&endpoint, &["status", "-o", "json"]);
         let is_so = text.contains(&format!("\"members_alive\":{n}")) && text.contains(strength);
-        if is_so { Ok(()) } else { Err(format!("{text}\n{}", node.says())) }
+        if is_so { Ok(()) } else { Err(format!("{text}\n{}", node.read_log())) }
     });
 }
 
 /// curl, with `--cacert` and these arguments.
-pub(crate) fn curl(folder: &Folder, args: &[&str]) -> Said {
+pub(crate) fn curl(folder: &Folder, args: &[&str]) -> ExitAndOutput {
     let mut command = Command::new("curl");
     run(command.current_dir(&folder.0).args(["-sS", "--max-time", "10", "--cacert", "ca.pem"]).args(args))
 }
 
 #[test]
-fn a_ring_with_certificates_serves_every_client_over_tls_and_nobody_without() {
+fn mutual_tls_serves_every_client_and_rejects_those_without_a_certificate() {
     let names: Vec<String> = (2..5).map(address).collect();
     let folder = Folder::of_ring("clients", &names);
     let nodes: Vec<Node> = (2..5).map(|last| Node::start(&folder, last, 2, Some("mutual"))).collect();
@@ -252,7 +252,7 @@ fn a_ring_with_certificates_serves_every_client_over_tls_and_nobody_without() {
 
     // Joining the ring requires a node certificate.
     let plain = Node::start(&folder, 5, 2, None);
-    wait("it is told why", || match plain.says() {
+    wait("it is told why", || match plain.read_log() {
         log if log.contains("speaks only TLS") => Ok(()),
         log => Err(log),
     });
@@ -264,7 +264,7 @@ fn a_ring_with_certificates_serves_every_client_over_tls_and_nobody_without() {
 /// The first rolling restart adds certificates and users, including `anonymous`. The second disables
 /// plaintext. Finally `anonymous` is removed, which leaves only authenticated clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_ring_is_closed_under_load_without_a_failed_call() {
+async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
     let names: Vec<String> = (12..15).map(address).collect();
     let folder = Folder::of_ring("switched", &names);
     let shop = folder.user(&["add", "shop", "--write", "k"]);
@@ -307,7 +307,7 @@ async fn an_open_ring_is_closed_under_load_without_a_failed_call() {
         }
         folder.user(&["remove", "anonymous"]);
         for node in &nodes {
-            wait("nobody is let in without a name", || match node.asked_by_nobody(&folder) {
+            wait("nobody is let in without a name", || match node.get_anonymously(&folder) {
                 (Some(7), text) if text.contains("KV-ACC-002") => Ok(()),
                 (_, text) => Err(text),
             });
@@ -338,7 +338,7 @@ fn renewed_certificates_are_used_without_a_restart() {
     assert!(shown().contains(&format!("CN={}", address(22))), "{}", shown());
     // An invalid certificate file is ignored.
     fs::write(folder.path("node.pem"), "no certificate").unwrap();
-    wait("it says so", || match node.says() {
+    wait("it says so", || match node.read_log() {
         log if log.contains("KV-TLS-009") => Ok(()),
         log => Err(log),
     });
@@ -352,7 +352,7 @@ fn renewed_certificates_are_used_without_a_restart() {
 }
 
 #[test]
-fn the_usual_mistakes_are_told_with_names_and_dates() {
+fn common_certificate_mistakes_are_reported_with_names_and_dates() {
     let folder = Folder::of_ring("mistakes", &[address(32)]);
     let other = Folder::of_ring("others", &[address(32)]);
     folder.issue("expired", [-20, -10]);
@@ -414,7 +414,7 @@ fn the_usual_mistakes_are_told_with_names_and_dates() {
 }
 
 #[test]
-fn keys_are_for_their_owner_and_are_not_replaced_without_a_word() {
+fn private_keys_are_owner_only_and_not_overwritten_without_force() {
     let folder = Folder::new("keys");
     let (code, text) = folder.certs(&["client", "alice"]);
     assert!(code == Some(2) && text.contains("kvnode certs authority"), "{text}");
@@ -446,7 +446,7 @@ fn run_times(node: &Node) -> [u64; 2] {
 }
 
 #[test]
-fn handshakes_are_not_the_work_of_the_event_loop() {
+fn handshakes_run_off_the_event_loop() {
     let folder = Folder::of_ring("handshakes", &[address(76)]);
     let node = Node::start(&folder, 76, 76, Some("mutual"));
     wait_members(&folder, &node, 1, "https://");

@@ -5,7 +5,7 @@
     reason = "tests use real time and fail by panicking"
 )]
 
-use crate::encryption::{Folder, Node, Said, address, curl, run, wait};
+use crate::encryption::{ExitAndOutput, Folder, Node, address, curl, run, wait};
 use client::{Client, Edit, Span, Value};
 use std::io::Write;
 use std::net::TcpStream;
@@ -28,7 +28,7 @@ fn wait_whole(folder: &Folder, endpoint: &str, token: &str) {
     });
 }
 
-fn ask(folder: &Folder, endpoint: &str, token: &str, args: &[&str]) -> Said {
+fn ask(folder: &Folder, endpoint: &str, token: &str, args: &[&str]) -> ExitAndOutput {
     let mut command = folder.kvnode();
     command.args(["--endpoint", endpoint, "--ca-file", "ca.pem", "--timeout", "10s"]);
     run(command.env("KVNODE_TOKEN", token).args(args))
@@ -49,11 +49,11 @@ impl Ring {
     }
 
     /// Runs a command as root against the second node.
-    fn root(&self, args: &[&str]) -> Said {
+    fn root(&self, args: &[&str]) -> ExitAndOutput {
         ask(&self.folder, &format!("https://{}", self.nodes[1].endpoint()), &self.root, args)
     }
 
-    fn alice(&self, args: &[&str]) -> Said {
+    fn alice(&self, args: &[&str]) -> ExitAndOutput {
         self.folder.alice(&format!("https://{}", self.nodes[2].endpoint()), args)
     }
 
@@ -151,7 +151,7 @@ impl Ring {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_client_speaks_tls_and_says_who_it_is() {
+async fn every_client_uses_tls_and_authenticates() {
     let ring = Arc::new(tokio::task::spawn_blocking(|| Ring::start("everybody", 42)).await.unwrap());
     ring.rust_client().await;
     tokio::task::spawn_blocking(move || {
@@ -165,7 +165,7 @@ async fn every_client_speaks_tls_and_says_who_it_is() {
 }
 
 #[test]
-fn handshakes_that_never_end_take_no_place_of_others() {
+fn stalled_handshakes_do_not_use_up_the_connection_limit() {
     let folder = Folder::of_ring("slow", &[address(47)]);
     let node = Node::start_with(&folder, 47, 47, Some("required"), &["--connections-max", "2"]);
     let put = || match folder.alice(&node.endpoint(), &["put", "k", "v"]) {

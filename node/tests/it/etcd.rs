@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn ring(first: u8, count: u8, args: &[&str]) -> Vec<Node> {
     let start = |last| {
         let node = Node::spawn(last, address(first).to_string(), "", args);
-        wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+        wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
         node
     };
     (first..first + count).map(start).collect()

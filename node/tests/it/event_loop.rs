@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 use dht::{Config, DhtNode, Reply, Request};
-use kvnode::event_loop::{Begin, Clock, start};
+use kvnode::event_loop::{Clock, LoopSetup, start};
 use kvnode::handle::NodeHandle;
 use kvnode::peer::{PeerOptions, Peers};
 use ring::{NodeId, NodeRef};
@@ -12,12 +12,12 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 #[tokio::test]
-async fn the_loop_answers_and_ends_when_nobody_can_ask_any_more() {
+async fn the_loop_replies_and_exits_when_the_last_handle_is_dropped() {
     let me = NodeRef { id: NodeId(1), addr: "127.0.0.1:1".parse().unwrap() };
     let (handle, calls) = NodeHandle::channel(4);
     let (events, _announced) = mpsc::channel(4);
     let clock = Clock::start();
-    let mut running = start(Begin {
+    let mut running = start(LoopSetup {
         core: Box::new(DhtNode::new(Config::default(), me, None, 7, clock.now())),
         clock,
         peers: Peers::new(me, PeerOptions::default()),

@@ -3,7 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{
-    DEAD_KEY, LOST_KEY, SHAKY_KEY, SILENT_KEY, fake_node, fake_node_of, fake_node_that_has_stopped,
+    DEAD_KEY, FLAKY_KEY, LOST_KEY, SILENT_KEY, fake_node, fake_node_that_has_stopped,
+    fake_node_with_connection_limit,
 };
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
 use dht::api::Phase;
@@ -41,7 +42,7 @@ async fn http(addr: SocketAddr, method: &str, path: &str) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn what_is_put_is_read_back_and_versions_grow() {
+async fn writes_are_read_back_and_versions_increase() {
     let node = fake_node().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     assert_eq!(kv.get("k").await.unwrap(), None);
@@ -81,7 +82,7 @@ async fn conflicts_are_aborted_with_the_present_state() {
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_is_never_repeated_and_what_was_not_done_is() {
+async fn the_client_retries_unapplied_writes_but_never_unknown_outcomes() {
     let node = fake_node().await;
     let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(1));
     let kv = builder.routes_to_home(false).connect().await.unwrap();
@@ -90,7 +91,7 @@ async fn an_unknown_outcome_is_never_repeated_and_what_was_not_done_is() {
     assert_eq!(node.changes.load(Ordering::SeqCst), 1);
     let e = kv.put(DEAD_KEY, Value::int(1)).await.unwrap_err();
     assert!(matches!(e, Error::Unavailable(_)), "{e:?}");
-    kv.put(SHAKY_KEY, Value::int(1)).await.unwrap();
+    kv.put(FLAKY_KEY, Value::int(1)).await.unwrap();
     let e = kv.put(SILENT_KEY, Value::int(1)).await.unwrap_err();
     assert_eq!(e.outcome(), Outcome::Unknown);
 }
@@ -140,7 +141,7 @@ async fn each_operation_of_a_batch_has_its_own_result() {
 }
 
 #[tokio::test]
-async fn the_values_in_the_answer_to_a_batch_have_a_bound() {
+async fn the_total_value_size_of_a_batch_response_is_bounded() {
     let node = fake_node().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     // The type tag takes one more byte.
@@ -159,7 +160,7 @@ async fn the_values_in_the_answer_to_a_batch_have_a_bound() {
 
 /// Large values are encoded and decoded off the event loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn long_lists_come_back() {
+async fn large_lists_round_trip() {
     let node = fake_node().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     for n in [1, 1000, 100_000, 200_000] {
@@ -170,7 +171,7 @@ async fn long_lists_come_back() {
 }
 
 #[tokio::test]
-async fn wrong_requests_get_clear_errors_and_change_nothing() {
+async fn invalid_requests_get_clear_errors_and_change_nothing() {
     let node = fake_node().await;
     let mut kv = KvClient::new(channel(node.addr).await);
     let put = |key: &str, value| v1::PutRequest { key: key.into(), value, ..Default::default() };
@@ -247,7 +248,7 @@ async fn malformed_grpc_is_refused_with_a_code() {
 }
 
 #[tokio::test]
-async fn pages_answer_and_readiness_follows_the_node() {
+async fn http_endpoints_respond_and_readiness_follows_the_phase() {
     let node = fake_node().await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(http(node.addr, "GET", "/livez").await, (200, "ok\n".to_owned()));
@@ -308,7 +309,7 @@ async fn a_shutdown_lets_open_calls_end() {
 }
 
 #[tokio::test]
-async fn the_deadline_of_a_call_is_kept_and_the_outcome_is_unknown() {
+async fn an_expired_deadline_reports_an_unknown_outcome() {
     let node = fake_node().await;
     // A raw request, because tonic's client would enforce the deadline itself.
     let mut message = vec![0, 0, 0, 0, 8, 10, 6];
@@ -324,15 +325,18 @@ async fn the_deadline_of_a_call_is_kept_and_the_outcome_is_unknown() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_are_told_so_and_make_room_for_others() {
-    let node = fake_node_of(2).await;
+async fn connections_beyond_the_limit_are_rejected_until_one_closes() {
+    let node = fake_node_with_connection_limit(2).await;
     let get = || v1::GetRequest { key: "k".into() };
     let (mut a, b) = (KvClient::new(channel(node.addr).await), channel(node.addr).await);
     let mut c = KvClient::new(channel(node.addr).await);
     assert_eq!(a.get(get()).await.unwrap_err().code(), Code::NotFound);
     let e = c.get(get()).await.unwrap_err();
     assert_eq!((e.code(), fact(&e, "outcome").as_str()), (Code::ResourceExhausted, "not_done"), "{e:?}");
-    assert!(fact(&e, "fix").contains("--connections-max") && e.message().contains("2 client connections"), "{e:?}");
+    assert!(
+        fact(&e, "fix").contains("--connections-max") && e.message().contains("2 client connections"),
+        "{e:?}"
+    );
     assert_eq!(http(node.addr, "GET", "/livez").await.0, 200, "probes are answered all the same");
     // The node cannot call a retried commit "not applied": an earlier attempt may have succeeded.
     for (repeated_commit, expected) in
@@ -353,7 +357,7 @@ async fn connections_beyond_the_limit_are_told_so_and_make_room_for_others() {
 
 /// An earlier attempt may have committed at another node with higher limits.
 #[tokio::test]
-async fn a_repeated_commit_above_the_limits_of_a_node_is_not_called_undone() {
+async fn a_retried_commit_above_the_limits_has_an_unknown_outcome() {
     let node = fake_node().await;
     let mut transactions = TransactionsClient::new(channel(node.addr).await);
     let put = |key_bytes: usize, value_bytes: usize| {
@@ -379,7 +383,7 @@ async fn a_repeated_commit_above_the_limits_of_a_node_is_not_called_undone() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_stopped_does_not_call_a_repeated_commit_undone() {
+async fn a_retried_commit_at_a_stopped_node_has_an_unknown_outcome() {
     let node = fake_node_that_has_stopped().await;
     let mut transactions = TransactionsClient::new(channel(node.addr).await);
     for (repeated_commit, code, outcome) in

@@ -97,14 +97,14 @@ fn the_process_tree_stops_when_the_key_is_deleted_or_the_ring_is_recreated() {
     let node = Node::start(204, 204, "");
     // No renewal is due within this test.
     let mut first = holder(&node, "deleted", "1h");
-    let key = node.runs(&["ls", "deleted/", "--collection", "locks"]).1;
-    assert_eq!(node.runs(&["del", key.trim(), "--collection", "locks"]).0, Some(0));
+    let key = node.run_cli(&["ls", "deleted/", "--collection", "locks"]).1;
+    assert_eq!(node.run_cli(&["del", key.trim(), "--collection", "locks"]).0, Some(0));
     assert_eq!(first.exit_code(), Some(4));
     assert!(!first.file("pids").lines().any(is_alive));
 
     let mut first = holder(&node, "recreated", "1h");
     let mut waiter = successor(&node, "recreated", &first);
-    wait("it queues", || node.runs(&["ls", "recreated/", "--collection", "locks"]).1.lines().count() == 2);
+    wait("it queues", || node.run_cli(&["ls", "recreated/", "--collection", "locks"]).1.lines().count() == 2);
     drop(node);
     let _node = Node::start(204, 204, "");
     assert_eq!(first.exit_code(), Some(4));
@@ -143,7 +143,7 @@ fn assert_failover(endpoints: &str, healthy: &Node, ttl_s: u64, pause: impl FnOn
     let mut holders: Vec<Background> = (0..3).map(lock).collect();
     holders.iter().for_each(|holder| holder.await_output("started"));
     let waiter = lock(0);
-    wait("it queues", || healthy.runs(&["ls", "--collection", "c0"]).1.lines().count() == 2);
+    wait("it queues", || healthy.run_cli(&["ls", "--collection", "c0"]).1.lines().count() == 2);
     pause();
     let newcomer = lock(3);
     std::thread::sleep(Duration::from_secs(ttl_s));

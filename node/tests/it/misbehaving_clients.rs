@@ -17,22 +17,22 @@ use std::time::Duration;
 
 /// Prefixes that the slow clients send byte by byte. Each starts a header that never ends: one in HTTP/1.1
 /// and one in HTTP/2.
-const SLOWLY: [&[u8]; 2] = [
+const SLOW_PREFIXES: [&[u8]; 2] = [
     b"POST /api/tx.yaws HTTP/1.1\r\nX: ",
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\x3e\x80\x01\x04\0\0\0\x01",
 ];
 
 #[test]
-fn whoever_sends_a_byte_now_and_then_makes_place_for_others() {
+fn slowloris_clients_are_evicted_for_others() {
     let node = Node::spawn(120, address(120).to_string(), "", &["--connections-max", "6"]);
-    wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
     let (ip, is_over) = (node.ip, Arc::new(AtomicBool::new(false)));
     let slow: Vec<_> = (0..12)
         .map(|i| {
             let is_over = Arc::clone(&is_over);
             std::thread::spawn(move || {
                 let mut socket = TcpStream::connect((ip, 8000)).unwrap();
-                for byte in SLOWLY[i % 2].iter().chain(std::iter::repeat(&b'x')) {
+                for byte in SLOW_PREFIXES[i % 2].iter().chain(std::iter::repeat(&b'x')) {
                     // An evicted client does not reconnect.
                     if is_over.load(Ordering::Relaxed) || socket.write_all(&[*byte]).is_err() {
                         return;
@@ -43,7 +43,7 @@ fn whoever_sends_a_byte_now_and_then_makes_place_for_others() {
         })
         .collect();
     for n in 0..4 {
-        wait("somebody else is served", || node.runs(&["put", "k", &n.to_string()]).0 == Some(0));
+        wait("somebody else is served", || node.run_cli(&["put", "k", &n.to_string()]).0 == Some(0));
     }
     is_over.store(true, Ordering::Relaxed);
     for one in slow {
@@ -63,7 +63,7 @@ fn put(ip: Ipv4Addr) -> http::Request<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_calls_that_never_end_and_as_many_that_are_taken_back_disturb_nobody() {
+async fn ten_thousand_unfinished_and_cancelled_calls_do_not_affect_others() {
     let node = Node::start(121, 121, "");
     let (ip, before) = (node.ip, node.resident_mib());
     let (mut connections, mut begun) = (Vec::new(), Vec::new());
@@ -79,7 +79,7 @@ async fn ten_thousand_calls_that_never_end_and_as_many_that_are_taken_back_distu
     for (client, _) in &mut connections {
         assert_eq!(delete(client, ip).await, "0");
     }
-    assert_eq!(node.runs(&["put", "k", "v"]).0, Some(0), "somebody else");
+    assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0), "somebody else");
     let grown = node.resident_mib().saturating_sub(before);
     assert!(grown < 150, "{grown} MiB for {} calls", begun.len());
 
@@ -93,7 +93,7 @@ async fn ten_thousand_calls_that_never_end_and_as_many_that_are_taken_back_distu
         let _ = body.send_data(Bytes::from_static(b"\0\0\0\0\x08\n\x01k\x12\x03\n\x01v"), true);
         drop((answer, body));
     }
-    assert_eq!(node.runs(&["get", "k"]), (Some(0), "v\n".to_owned()));
+    assert_eq!(node.run_cli(&["get", "k"]), (Some(0), "v\n".to_owned()));
     assert_eq!(delete(&mut connections[1].0, ip).await, "0", "the same client, by another connection");
 }
 

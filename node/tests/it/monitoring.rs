@@ -56,7 +56,7 @@ async fn every_metric_of_the_registry_is_scraped_and_no_other() {
 }
 
 #[tokio::test]
-async fn old_addresses_redirect_and_foreign_pages_cannot_change_anything() {
+async fn old_urls_redirect_and_cross_site_requests_change_nothing() {
     let node = crate::common::fake_node().await;
     let http = |head: &str, body: &str| {
         let request = format!("{head}\r\nHost: x\r\nConnection: close\r\n\r\n{body}");

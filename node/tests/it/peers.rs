@@ -2,14 +2,16 @@
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "a test fails by panicking")]
 use core::time::Duration;
 use dht::Message;
-use dht::message::Work;
-use kvnode::peer::{Hear, PeerError, PeerInput, PeerOptions, Peers, Transport, serve_peers};
-use proto::peer::{Hello, PROTOCOL_MAX, PROTOCOL_MIN, Refusal, Welcome, put_ring, put_traced_message};
+use dht::message::PartitionOp;
+use kvnode::peer::{PeerError, PeerInput, PeerInputHandler, PeerOptions, Peers, Transport, serve_peers};
+use proto::peer::{
+    HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, put_ring, put_traced_message,
+};
 use ring::{NodeId, NodeRef, PartitionId};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use store::{Action, Change, Condition, Key, Ticket, Value};
+use store::{Action, Change, Condition, Key, SessionSeq, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -32,7 +34,7 @@ async fn node_at(id: u64, at: SocketAddr, options: PeerOptions) -> Node {
     let listener = TcpListener::bind(at).await.unwrap();
     let me = NodeRef { id: NodeId(id), addr: listener.local_addr().unwrap() };
     let (sender, inputs) = mpsc::unbounded_channel();
-    let hear: Hear = Rc::new(move |input| drop(sender.send(input)));
+    let hear: PeerInputHandler = Rc::new(move |input| drop(sender.send(input)));
     let peers = Peers::new(me, options);
     let hearing = tokio::task::spawn_local(serve_peers(listener, Arc::clone(&peers), Rc::clone(&hear)));
     Node { me, transport: Transport::new(Arc::clone(&peers), hear), peers, inputs, hearing }
@@ -46,8 +48,8 @@ fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-fn question(nonce: u64) -> Message {
-    Message::WhoIsThere { nonce }
+fn probe(nonce: u64) -> Message {
+    Message::IdentityProbe { nonce }
 }
 
 fn put(value: Value) -> Message {
@@ -57,9 +59,9 @@ fn put(value: Value) -> Message {
         partition: PartitionId(1),
         operation: 2,
         attempt: 3,
-        waits: true,
-        number: 0,
-        work: Work::Do(Ticket::default(), action),
+        waits_for_locks: true,
+        promise_count: 0,
+        op: PartitionOp::Execute(SessionSeq::default(), action),
     }
 }
 
@@ -79,7 +81,7 @@ impl Node {
         while seen.len() < n {
             if let PeerInput::Messages { messages, .. } = self.input().await {
                 seen.extend(messages.iter().map(|m| match m {
-                    Message::WhoIsThere { nonce } => *nonce,
+                    Message::IdentityProbe { nonce } => *nonce,
                     other => panic!("not a question: {other:?}"),
                 }));
             }
@@ -147,8 +149,8 @@ async fn messages_arrive_in_order_in_both_directions() {
     let n = 20_000u64;
     let sending = async {
         for i in 0..n {
-            a.send(to_b, question(i));
-            b.send(to_a, question(i));
+            a.send(to_b, probe(i));
+            b.send(to_a, probe(i));
             if i % 100 == 0 {
                 tokio::task::yield_now().await;
             }
@@ -164,30 +166,30 @@ async fn messages_arrive_in_order_in_both_directions() {
 #[tokio::test(flavor = "local")]
 async fn a_message_by_address_reaches_whoever_listens_and_names_its_sender() {
     let (mut a, mut b) = (node(1).await, node(2).await);
-    a.send(NodeRef { id: NodeId::ANY, addr: b.me.addr }, question(5));
+    a.send(NodeRef { id: NodeId::ANY, addr: b.me.addr }, probe(5));
     match b.input().await {
-        PeerInput::Messages { from, messages, .. } => assert_eq!((from, messages), (a.me, vec![question(5)])),
+        PeerInput::Messages { from, messages, .. } => assert_eq!((from, messages), (a.me, vec![probe(5)])),
         other => panic!("{other:?}"),
     }
     // A message to the node's own address is dropped.
-    a.send(NodeRef { id: NodeId::ANY, addr: a.me.addr }, question(6));
+    a.send(NodeRef { id: NodeId::ANY, addr: a.me.addr }, probe(6));
     assert!(a.peers.flushed(PATIENCE).await);
 }
 
 #[tokio::test(flavor = "local")]
-async fn a_broken_connection_is_reported_and_made_again() {
+async fn a_broken_connection_is_reported_and_reestablished() {
     let (mut a, mut b) = (node(1).await, node(2).await);
     let listener = TcpListener::bind(loopback()).await.unwrap();
     let at = listener.local_addr().unwrap();
     let through = NodeRef { id: b.me.id, addr: at };
     let first = proxy(listener, b.me.addr);
-    a.send(through, question(1));
+    a.send(through, probe(1));
     assert_eq!(b.nonces(1).await, [1]);
     first.abort();
     assert_eq!(a.lost().await, through);
     let listener = TcpListener::bind(at).await.unwrap();
     let second = proxy(listener, b.me.addr);
-    a.send(through, question(2));
+    a.send(through, probe(2));
     assert_eq!(b.nonces(1).await, [2]);
     second.abort();
 }
@@ -200,21 +202,21 @@ async fn a_restarted_process_gets_nothing_that_was_for_the_old_one() {
     old.hearing.abort();
     assert!(old.hearing.await.is_err());
     let mut new = node_at(3, old_ref.addr, PeerOptions::default()).await;
-    a.send(old_ref, question(1));
-    a.transport.stage(old_ref, question(2));
-    a.send(new.me, question(3));
+    a.send(old_ref, probe(1));
+    a.transport.stage(old_ref, probe(2));
+    a.send(new.me, probe(3));
     assert_eq!(a.lost().await, old_ref);
     assert_eq!(new.nonces(1).await, [3]);
     // The same holds while a connection to the new process is open.
-    a.send(old_ref, question(4));
-    a.send(new.me, question(5));
+    a.send(old_ref, probe(4));
+    a.send(new.me, probe(5));
     assert_eq!(a.lost().await, old_ref);
     assert_eq!(new.nonces(1).await, [5]);
     assert!(a.peers.flushed(PATIENCE).await);
 }
 
 #[tokio::test(flavor = "local")]
-async fn something_else_at_a_peers_address_is_named_with_what_it_answered() {
+async fn a_non_kvnode_server_at_a_peer_address_is_reported_with_its_response() {
     let mut a = node(1).await;
     let listener = TcpListener::bind(loopback()).await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -226,7 +228,7 @@ async fn something_else_at_a_peers_address_is_named_with_what_it_answered() {
             let _ = s.read_to_end(&mut rest).await;
         }
     });
-    a.send(NodeRef { id: NodeId::ANY, addr }, question(1));
+    a.send(NodeRef { id: NodeId::ANY, addr }, probe(1));
     let problem = a.problem().await;
     let answered = "\"SSH-2.0-OpenSSH\\r\\n\"".to_owned();
     assert_eq!(problem, PeerError::NotKvnode { addr, answered });
@@ -234,12 +236,12 @@ async fn something_else_at_a_peers_address_is_named_with_what_it_answered() {
 }
 
 #[tokio::test(flavor = "local")]
-async fn nobody_at_a_peers_address_is_reported_and_what_waits_is_dropped_in_the_end() {
+async fn an_unreachable_peer_is_reported_and_its_queue_is_eventually_dropped() {
     let free = TcpListener::bind(loopback()).await.unwrap().local_addr().unwrap();
     let options = PeerOptions { unreachable_after: Duration::from_millis(100), ..PeerOptions::default() };
     let mut a = node_at(1, loopback(), options).await;
     let nobody = NodeRef { id: NodeId(9), addr: free };
-    a.send(nobody, question(1));
+    a.send(nobody, probe(1));
     assert_eq!(a.lost().await, nobody);
     assert!(matches!(a.problem().await, PeerError::Connect { addr, .. } if addr == free));
     let drain = tokio::spawn(async move { while a.inputs.recv().await.is_some() {} });
@@ -248,7 +250,7 @@ async fn nobody_at_a_peers_address_is_reported_and_what_waits_is_dropped_in_the_
 }
 
 #[tokio::test(flavor = "local")]
-async fn a_browser_on_the_overlay_port_is_told_where_it_is() {
+async fn http_on_the_peer_port_gets_misdirected_request() {
     let a = node(1).await;
     let mut s = TcpStream::connect(a.me.addr).await.unwrap();
     s.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
@@ -261,15 +263,15 @@ async fn a_browser_on_the_overlay_port_is_told_where_it_is() {
 async fn another_protocol_version_is_refused_by_both_sides() {
     let mut a = node(1).await;
     let (_, welcome) = greet_raw(a.me.addr, &hello(0, LATER)).await;
-    assert_eq!(welcome.answer, Err(Refusal::Version));
+    assert_eq!(welcome.result, Err(HandshakeRejection::Version));
     let (_, welcome) = greet_raw(a.me.addr, &hello(0, (PROTOCOL_MIN, LATER.1))).await;
-    assert_eq!(welcome.answer, Ok(PROTOCOL_MAX));
+    assert_eq!(welcome.result, Ok(PROTOCOL_MAX));
 
     let listener = TcpListener::bind(loopback()).await.unwrap();
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move {
         let sender = NodeRef { id: NodeId(5), addr };
-        let later = Welcome { protocol: LATER, ring: None, sender, answer: Err(Refusal::Version) };
+        let later = Welcome { protocol: LATER, ring: None, sender, result: Err(HandshakeRejection::Version) };
         let body = later.encode();
         loop {
             let (mut s, _) = listener.accept().await.unwrap();
@@ -280,19 +282,19 @@ async fn another_protocol_version_is_refused_by_both_sides() {
             let _ = s.read_to_end(&mut rest).await;
         }
     });
-    a.send(NodeRef { id: NodeId(5), addr }, question(1));
+    a.send(NodeRef { id: NodeId(5), addr }, probe(1));
     assert_eq!(a.problem().await, PeerError::Version { addr, theirs: LATER });
 }
 
 #[tokio::test(flavor = "local")]
-async fn a_frame_that_is_too_long_or_cannot_be_read_ends_its_connection_only() {
+async fn an_oversized_or_malformed_frame_closes_only_its_connection() {
     let mut a = node(1).await;
     let mut good = bytes::BytesMut::new();
     put_ring(&mut good, None);
-    put_traced_message(&mut good, &question(8), None);
+    put_traced_message(&mut good, &probe(8), None);
     for bad in [&u32::MAX.to_le_bytes()[..], &[3, 0, 0, 0, 0x0a, 200, 1], &[1, 0, 0, 0, 0x07]] {
         let (mut s, welcome) = greet_raw(a.me.addr, &hello(1, (PROTOCOL_MIN, PROTOCOL_MAX))).await;
-        assert_eq!(welcome.answer, Ok(PROTOCOL_MAX));
+        assert_eq!(welcome.result, Ok(PROTOCOL_MAX));
         s.write_all(&u32::try_from(good.len()).unwrap().to_le_bytes()).await.unwrap();
         s.write_all(&good).await.unwrap();
         assert_eq!(a.nonces(1).await, [8]);
@@ -307,32 +309,32 @@ async fn a_frame_that_is_too_long_or_cannot_be_read_ends_its_connection_only() {
 async fn a_wrong_destination_is_refused_with_the_real_id() {
     let a = node(1).await;
     let (_, welcome) = greet_raw(a.me.addr, &hello(4, (PROTOCOL_MIN, PROTOCOL_MAX))).await;
-    assert_eq!((welcome.answer, welcome.sender), (Err(Refusal::WrongNode), a.me));
+    assert_eq!((welcome.result, welcome.sender), (Err(HandshakeRejection::WrongNode), a.me));
 }
 
 #[tokio::test(flavor = "local")]
 async fn a_message_of_16_mib_arrives() {
     let (mut a, mut b) = (node(1).await, node(2).await);
     let big = put(Value::bytes(&vec![7u8; 16 << 20]));
-    a.transport.stage(b.me, question(1));
+    a.transport.stage(b.me, probe(1));
     a.transport.stage(b.me, big.clone());
-    a.send(b.me, question(2));
+    a.send(b.me, probe(2));
     let mut got = Vec::new();
     while got.len() < 3 {
         if let PeerInput::Messages { messages, .. } = b.input().await {
             got.extend(messages);
         }
     }
-    assert!(got == [question(1), big, question(2)]);
+    assert!(got == [probe(1), big, probe(2)]);
 }
 
 #[tokio::test(flavor = "local")]
-async fn a_message_longer_than_a_frame_is_left_out() {
+async fn a_message_larger_than_a_frame_is_dropped() {
     let options = PeerOptions { frame_bytes_max: 1000, ..PeerOptions::default() };
     let (mut a, mut b) = (node_at(1, loopback(), options).await, node(2).await);
-    a.transport.stage(b.me, question(1));
+    a.transport.stage(b.me, probe(1));
     a.transport.stage(b.me, put(Value::bytes(&[7u8; 2000])));
-    a.send(b.me, question(2));
+    a.send(b.me, probe(2));
     assert_eq!(b.nonces(2).await, [1, 2]);
 }
 
@@ -342,7 +344,7 @@ async fn a_full_queue_drops_its_oldest() {
     let (mut a, mut b) = (node_at(1, loopback(), options).await, node(2).await);
     // No await in this loop, so that nothing is written in between.
     for i in 0..1000 {
-        a.transport.stage(b.me, question(i));
+        a.transport.stage(b.me, probe(i));
     }
     a.transport.flush();
     let first = b.nonces(1).await;
@@ -351,11 +353,11 @@ async fn a_full_queue_drops_its_oldest() {
 }
 
 #[tokio::test(flavor = "local")]
-async fn an_idle_connection_is_closed_and_made_again_when_needed() {
+async fn an_idle_connection_is_closed_and_reopened_on_demand() {
     let options = PeerOptions { idle_after: Duration::from_millis(30), ..PeerOptions::default() };
     let (mut a, mut b) = (node_at(1, loopback(), options).await, node(2).await);
     for i in 0..3 {
-        a.send(b.me, question(i));
+        a.send(b.me, probe(i));
         assert_eq!(b.nonces(1).await, [i]);
         sleep(Duration::from_millis(150)).await;
     }

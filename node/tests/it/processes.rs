@@ -37,7 +37,7 @@ impl Node {
     /// Starts a node and waits until it is ready. The shell runs `before` first, then execs the node.
     pub(crate) fn start(last: u8, join: u8, before: &str) -> Node {
         let node = Node::spawn(last, address(join).to_string(), before, &[]);
-        wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+        wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
         node
     }
 
@@ -61,7 +61,7 @@ impl Node {
         Node { child: command.spawn().unwrap(), ip, log }
     }
 
-    pub(crate) fn asks(&self, path: &str) -> String {
+    pub(crate) fn http_get(&self, path: &str) -> String {
         let mut answer = String::new();
         if let Ok(mut stream) = TcpStream::connect((self.ip, 8000)) {
             let _ = write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
@@ -84,15 +84,15 @@ impl Node {
     }
 
     /// Waits until the process exits.
-    pub(crate) fn wait_end(mut self) {
+    pub(crate) fn wait_exit(mut self) {
         wait("it ends", || self.child.try_wait().unwrap().is_some());
     }
 
-    pub(crate) fn says(&self) -> String {
+    pub(crate) fn read_log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    pub(crate) fn runs(&self, args: &[&str]) -> (Option<i32>, String) {
+    pub(crate) fn run_cli(&self, args: &[&str]) -> (Option<i32>, String) {
         let out = kvnode().args(args).env("KVNODE_ENDPOINT", self.ip.to_string()).output().unwrap();
         (out.status.code(), String::from_utf8_lossy(&out.stdout).into_owned())
     }
@@ -115,12 +115,12 @@ pub(crate) fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_closed_terminal_ends_a_node_that_hands_over_first_and_other_signals_end_nothing() {
+fn sighup_causes_a_graceful_leave_and_user_signals_are_ignored() {
     let first = Node::start(2, 2, "");
     let mut second = Node::start(3, 2, "");
-    wait("both are members", || first.runs(&["status"]).1.starts_with("2 nodes"));
+    wait("both are members", || first.run_cli(&["status"]).1.starts_with("2 nodes"));
     for key in 0..20 {
-        assert_eq!(first.runs(&["put", &format!("k{key}"), "v"]).0, Some(0));
+        assert_eq!(first.run_cli(&["put", &format!("k{key}"), "v"]).0, Some(0));
     }
     for name in ["USR1", "USR2"] {
         second.signal(name);
@@ -134,10 +134,10 @@ fn a_closed_terminal_ends_a_node_that_hands_over_first_and_other_signals_end_not
         ended = second.child.try_wait().unwrap();
         ended.is_some()
     });
-    assert_eq!(ended.unwrap().code(), Some(0), "{}", second.says());
-    assert!(second.says().contains("left the ring\""), "{}", second.says());
+    assert_eq!(ended.unwrap().code(), Some(0), "{}", second.read_log());
+    assert!(second.read_log().contains("left the ring\""), "{}", second.read_log());
     for key in 0..20 {
-        assert_eq!(first.runs(&["get", &format!("k{key}")]), (Some(0), "v\n".to_owned()));
+        assert_eq!(first.run_cli(&["get", &format!("k{key}")]), (Some(0), "v\n".to_owned()));
     }
 }
 
@@ -147,11 +147,11 @@ fn a_closed_terminal_ends_a_node_that_hands_over_first_and_other_signals_end_not
 fn either_node_of_a_ring_of_two_can_be_killed_and_started_again_at_its_address() {
     let first = Node::start(9, 9, "");
     let second = Node::start(10, 9, "");
-    wait("both are members", || first.runs(&["status"]).1.starts_with("2 nodes"));
-    assert_eq!(first.runs(&["put", "k", "v"]).0, Some(0));
+    wait("both are members", || first.run_cli(&["status"]).1.starts_with("2 nodes"));
+    assert_eq!(first.run_cli(&["put", "k", "v"]).0, Some(0));
     let serves = |node: &Node| {
-        wait("the other one serves", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
-        assert_eq!(node.runs(&["get", "k"]).1, "v\n", "{}", node.says());
+        wait("the other one serves", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+        assert_eq!(node.run_cli(&["get", "k"]).1, "v\n", "{}", node.read_log());
     };
     drop(second);
     let second = Node::start(10, 9, "");
@@ -184,17 +184,17 @@ fn nodes_meet_at_the_addresses_that_they_advertise() {
     let (public, first) = (address(20), Node::published(7, 20, 20));
     pass_on((public, 24195), (first.ip, 14195));
     pass_on((public, 28000), (first.ip, 8000));
-    wait("it is ready", || first.asks("/readyz").starts_with("HTTP/1.1 200"));
+    wait("it is ready", || first.http_get("/readyz").starts_with("HTTP/1.1 200"));
     let second = Node::published(8, 21, 20);
     pass_on((address(21), 24195), (second.ip, 14195));
     pass_on((address(21), 28000), (second.ip, 8000));
-    wait("both are members", || first.runs(&["status"]).1.starts_with("2 nodes"));
-    let members = first.runs(&["members"]).1;
+    wait("both are members", || first.run_cli(&["status"]).1.starts_with("2 nodes"));
+    let members = first.run_cli(&["members"]).1;
     for told in [format!("{public}:24195"), format!("{public}:28000"), format!("{}:28000", address(21))] {
         assert!(members.contains(&told), "{told}: {members}");
     }
-    assert_eq!(second.runs(&["put", "k", "v"]).0, Some(0));
-    assert_eq!(first.runs(&["get", "k"]).1, "v\n");
+    assert_eq!(second.run_cli(&["put", "k", "v"]).0, Some(0));
+    assert_eq!(first.run_cli(&["get", "k"]).1, "v\n");
 }
 
 #[test]
@@ -202,28 +202,28 @@ fn nohup_keeps_a_node_and_a_ring_of_one_ends_without_a_warning() {
     let mut node = Node::start(4, 4, "trap '' HUP;");
     node.signal("HUP");
     std::thread::sleep(Duration::from_millis(500));
-    assert!(node.child.try_wait().unwrap().is_none(), "{}", node.says());
+    assert!(node.child.try_wait().unwrap().is_none(), "{}", node.read_log());
     node.signal("TERM");
     assert_eq!(node.child.wait().unwrap().code(), Some(0));
-    let said = node.says();
+    let said = node.read_log();
     assert!(said.contains("the last node of its ring has ended") && !said.contains("WARN"), "{said}");
 }
 
 #[test]
-fn a_node_without_files_to_open_says_so_a_few_times_and_serves_again_after() {
+fn running_out_of_file_descriptors_logs_few_lines_and_the_node_recovers() {
     let node = Node::start(5, 5, "ulimit -n 32;");
-    let before = node.says().lines().count();
+    let before = node.read_log().lines().count();
     let clients: Vec<TcpStream> = (0..100).filter_map(|_| TcpStream::connect((node.ip, 8000)).ok()).collect();
     std::thread::sleep(Duration::from_secs(3));
-    let said = node.says();
+    let said = node.read_log();
     let lines = said.lines().count() - before;
     assert!((1..=20).contains(&lines), "{lines} lines: {said}");
     drop(clients);
-    wait("it is ready again", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+    wait("it is ready again", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
 }
 
 #[test]
-fn an_exit_code_is_that_of_what_was_done_whoever_takes_the_output() {
+fn exit_codes_reflect_the_operation_even_if_output_fails() {
     let node = Node::start(6, 6, "");
     let full = || Stdio::from(File::options().write(true).open("/dev/full").unwrap());
     let closed = || Stdio::from(std::io::pipe().unwrap().1);
@@ -252,11 +252,11 @@ fn an_exit_code_is_that_of_what_was_done_whoever_takes_the_output() {
     assert_eq!(run(&["incr", "n"], full(), full()), Some(0));
     assert_eq!(run(&["get", "a"], full(), Stdio::null()), Some(1));
     assert_eq!(run(&["get", "a"], closed(), Stdio::null()), Some(0));
-    assert_eq!(node.runs(&["get", "a"]), (Some(0), "c\n".to_owned()));
+    assert_eq!(node.run_cli(&["get", "a"]), (Some(0), "c\n".to_owned()));
 }
 
 #[test]
-fn a_log_that_nobody_takes_holds_up_no_write() {
+fn a_blocked_log_does_not_block_writes() {
     let (mut log, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
     log.set_nonblocking(true).unwrap();
     while log.write(b".").is_ok() {}
@@ -265,11 +265,11 @@ fn a_log_that_nobody_takes_holds_up_no_write() {
     command.args(["--listen", &ip.to_string(), "--join", &ip.to_string(), "--log", "debug"]);
     let child = command.stdout(Stdio::null()).stderr(std::os::fd::OwnedFd::from(log)).spawn().unwrap();
     let node = Node { child, ip, log: PathBuf::new() };
-    wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
     // The event loop logs this connection before it responds.
     let mut stranger = TcpStream::connect((ip, 14195)).unwrap();
     stranger.set_read_timeout(Some(PATIENCE)).unwrap();
     stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     stranger.read_exact(&mut [0]).unwrap();
-    assert_eq!(node.runs(&["put", "k", "v"]).0, Some(0));
+    assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0));
 }

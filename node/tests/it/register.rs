@@ -18,7 +18,7 @@ fn register(node: &Node, args: &[&str]) -> Background {
 }
 
 fn is_registered(node: &Node) -> bool {
-    node.runs(&["services"]).1 == "web 10.9.8.7:80\n"
+    node.run_cli(&["services"]).1 == "web 10.9.8.7:80\n"
 }
 
 #[test]
@@ -62,10 +62,10 @@ fn the_entry_is_restored_after_a_deletion_a_change_and_an_outage() {
     // No renewal is due within this test.
     let mut service = register(&node, &["--ttl", "1h", "--", "sleep", "100"]);
     wait("it is registered", || is_registered(&node));
-    let entry = |node: &Node| node.runs(&["get", KEY, "--collection", "services"]).1;
+    let entry = |node: &Node| node.run_cli(&["get", KEY, "--collection", "services"]).1;
     let original = entry(&node);
     for change in [&["del", KEY][..], &["put", KEY, "other"]] {
-        assert_eq!(node.runs(&[change, &["--collection", "services"]].concat()).0, Some(0));
+        assert_eq!(node.run_cli(&[change, &["--collection", "services"]].concat()).0, Some(0));
         wait("it is restored", || entry(&node) == original);
     }
     drop(node);
@@ -73,8 +73,8 @@ fn the_entry_is_restored_after_a_deletion_a_change_and_an_outage() {
     wait("it is registered in the new ring", || is_registered(&node));
 
     // The same value without the lease would outlive the service.
-    assert_eq!(node.runs(&["put", KEY, "--json", &original, "--collection", "services"]).0, Some(0));
-    let listing = || node.runs(&["ls", "--collection", "services", "-o", "json"]).1;
+    assert_eq!(node.run_cli(&["put", KEY, "--json", &original, "--collection", "services"]).0, Some(0));
+    let listing = || node.run_cli(&["ls", "--collection", "services", "-o", "json"]).1;
     wait("it has its lease again", || {
         serde_json::from_str::<serde_json::Value>(&listing()).unwrap()["items"][0]["lease"] != 0
     });
@@ -90,7 +90,7 @@ fn two_processes_share_an_entry_without_rewriting_it() {
     wait("it is registered", || is_registered(&node));
     let mut second = register(&node, &[]);
     second.await_output("registered");
-    let listing = || node.runs(&["ls", "--collection", "services", "-o", "json"]).1;
+    let listing = || node.run_cli(&["ls", "--collection", "services", "-o", "json"]).1;
     let before = listing();
     std::thread::sleep(Duration::from_millis(1500));
     assert_eq!(listing(), before);

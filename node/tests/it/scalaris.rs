@@ -8,10 +8,12 @@
 )]
 
 use crate::common::in_process_ring::ring_with;
-use crate::common::{DEAD_KEY, FLEETING_KEY, FakeNode, LOST_KEY, fake_node, fake_node_here, serve_failing};
+use crate::common::{
+    DEAD_KEY, FakeNode, LOST_KEY, VANISHING_KEY, fake_node, fake_node_on_local_runtime, serve_failing,
+};
 use dht::Failure;
 use dht::api::Phase;
-use kvnode::run::Settings;
+use kvnode::run::RunSettings;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use std::cell::RefCell;
@@ -239,7 +241,7 @@ async fn server(answer: Option<Failure>) -> SocketAddr {
 
 /// Covers single operations, transactions and `req_list_commit_each`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_failure_has_its_answer() {
+async fn each_failure_maps_to_its_response() {
     let waited = Duration::from_secs(3);
     let (timeout, abort) =
         (r#"{"status":"fail","reason":"timeout"}"#, r#"{"status":"fail","reason":"abort","keys":["k"]}"#);
@@ -294,7 +296,7 @@ async fn each_failure_has_its_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_for_the_size_of_a_ring_is_told_in_time_that_nobody_knows() {
+async fn get_ring_size_fails_in_time_if_the_core_never_replies() {
     let addr = server(None).await;
     let ask = move || Socket::open(addr).result("/jsonrpc.yaws", "get_ring_size", "[100]");
     assert_eq!(tokio::task::spawn_blocking(ask).await.unwrap(), "\"failed\"");
@@ -303,7 +305,8 @@ async fn who_asks_for_the_size_of_a_ring_is_told_in_time_that_nobody_knows() {
 /// The nodes forward calls to each other. The third node's body limit is too small for any call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_processes_answer_for_the_ring() {
-    let ring = ring_with(|i, s| Settings { jsonrpc_bytes_max: if i == 3 { 10 } else { 1 << 20 }, ..s }).await;
+    let ring =
+        ring_with(|i, s| RunSettings { jsonrpc_bytes_max: if i == 3 { 10 } else { 1 << 20 }, ..s }).await;
     let addrs: Vec<SocketAddr> = ring.clients.iter().map(|c| c.parse().unwrap()).collect();
     let check = move || {
         let mut first = Socket::open(addrs[0]);
@@ -375,7 +378,7 @@ async fn three_processes_answer_for_the_ring() {
 
 /// Uses paused time.
 #[tokio::test(start_paused = true)]
-async fn a_batch_ends_in_time_and_what_had_not_begun_is_not_done() {
+async fn a_batch_times_out_and_its_remaining_calls_are_not_applied() {
     let node = fake_node().await;
     let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     let wait = r#"{"method":"wait_for_ring_size","params":[9,999999999],"id":1}"#;
@@ -400,8 +403,8 @@ async fn a_batch_ends_in_time_and_what_had_not_begun_is_not_done() {
 /// Scalaris' clients keep their connection open, and the Python 3 client fails if the server has closed it
 /// in the meantime. Uses paused time.
 #[tokio::test(flavor = "local", start_paused = true)]
-async fn a_client_may_be_silent_for_minutes_between_two_calls() {
-    let node = fake_node_here().await;
+async fn a_connection_may_be_idle_for_minutes_between_calls() {
+    let node = fake_node_on_local_runtime().await;
     let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     for (silence, method) in
         [(0, "nop"), (9, "nop"), (31, "read"), (240, "nop"), (400, "read"), (400, "read")]
@@ -426,8 +429,8 @@ async fn a_client_may_be_silent_for_minutes_between_two_calls() {
 
 /// Uses paused time.
 #[tokio::test(flavor = "local", start_paused = true)]
-async fn a_body_that_does_not_come_is_not_waited_for() {
-    let node = fake_node_here().await;
+async fn an_incomplete_body_times_out() {
+    let node = fake_node_on_local_runtime().await;
     let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     stream.write_all(b"POST /api/tx.yaws HTTP/1.1\r\nContent-Length: 50\r\n\r\n{").await.unwrap();
     let mut answer = Vec::new();

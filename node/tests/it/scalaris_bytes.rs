@@ -211,7 +211,7 @@ fn fuzz(addr: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_bytes_come_are_answered_by_a_line_of_json() {
+async fn mutated_requests_get_one_line_of_json() {
     let node = fake_node().await;
     let given = std::env::var("KVNODE_FUZZ_ADDR").ok();
     let addr = given.map_or(node.addr, |a| a.parse().unwrap());

@@ -33,7 +33,7 @@ fn write_until(ip: Ipv4Addr, is_over: &AtomicBool) -> (u32, Vec<String>) {
 }
 
 #[test]
-fn whoever_connects_while_a_node_ends_is_answered() {
+fn every_connection_accepted_during_shutdown_gets_a_response() {
     for last in 130..134 {
         let node = Node::start(last, last, "");
         let (ip, is_over) = (node.ip, Arc::new(AtomicBool::new(false)));
@@ -45,7 +45,7 @@ fn whoever_connects_while_a_node_ends_is_answered() {
             .collect();
         std::thread::sleep(Duration::from_millis(200));
         node.signal("TERM");
-        node.wait_end();
+        node.wait_exit();
         is_over.store(true, Ordering::Relaxed);
         for client in clients {
             let (answered, in_doubt) = client.join().unwrap();

@@ -5,7 +5,7 @@
 use crate::common::http_get;
 use crate::common::in_process_ring::ring_with;
 use client::{Client, Value};
-use kvnode::run::Settings;
+use kvnode::run::RunSettings;
 use kvnode::traces::{PER_MILLION, TraceSettings};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
@@ -62,9 +62,9 @@ async fn collector() -> (SocketAddr, Spans) {
     (addr, spans)
 }
 
-fn traced(settings: Settings, collector: SocketAddr) -> Settings {
+fn traced(settings: RunSettings, collector: SocketAddr) -> RunSettings {
     let endpoint = format!("http://{collector}");
-    Settings { traces: Some(TraceSettings { endpoint, per_million: PER_MILLION }), ..settings }
+    RunSettings { traces: Some(TraceSettings { endpoint, per_million: PER_MILLION }), ..settings }
 }
 
 async fn channel(at: &str) -> Channel {
@@ -185,7 +185,7 @@ async fn dropped(at: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_collector_that_is_dead_or_does_not_answer_is_nobody_s_trouble() {
+async fn a_dead_or_unresponsive_collector_does_not_affect_requests() {
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     // This collector accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();

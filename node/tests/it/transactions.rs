@@ -41,7 +41,7 @@ fn fact(status: &Status, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_goes_from_node_to_node_and_commits_once() {
+async fn a_transaction_log_works_at_any_node_and_commits_once() {
     let ring = ring().await;
     let kv = Client::connect(ring.clients.clone()).await.unwrap();
     let mut at = Vec::new();
@@ -83,7 +83,7 @@ async fn a_log_goes_from_node_to_node_and_commits_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_operation_keeps_all_from_being_committed() {
+async fn a_failed_operation_aborts_the_transaction() {
     let ring = ring().await;
     let kv = Client::connect(ring.clients.clone()).await.unwrap();
     kv.put("text", Value::string("x")).await.unwrap();
@@ -116,7 +116,7 @@ fn name(i: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn money_moves_and_is_never_made() {
+async fn concurrent_transfers_preserve_the_total() {
     const ACCOUNTS: u64 = 20;
     const TRANSFERS: u64 = 25;
     let ring = ring().await;

@@ -15,7 +15,7 @@ use std::time::Duration;
 const WRITE: &str = r#"{"method":"write","params":["w/1",{"type":"as_is","value":"v"}],"id":0}"#;
 
 /// A node, its users file, and the tokens of its users.
-struct Closed {
+struct NodeWithUsers {
     node: Node,
     file: PathBuf,
     root: String,
@@ -29,8 +29,8 @@ fn run(args: &[&str], env: &[(&str, &str)]) -> (Option<i32>, String) {
     (out.status.code(), String::from_utf8(text).unwrap().trim_end().to_owned())
 }
 
-impl Closed {
-    fn start(last: u8) -> Closed {
+impl NodeWithUsers {
+    fn start(last: u8) -> NodeWithUsers {
         let file = std::env::temp_dir().join(format!("kvnode-users-{}-{last}.toml", std::process::id()));
         let path = file.to_str().unwrap().to_owned();
         let user = |args: &[&str]| {
@@ -42,8 +42,8 @@ impl Closed {
         let shop = user(&["add", "shop", "--read", "r/", "--write", "w/"]);
         assert!(!fs::read_to_string(&file).unwrap().contains(&shop), "only its hash is kept");
         let node = Node::spawn(last, address(last).to_string(), "", &["--users", &path]);
-        wait("the node is ready", || node.asks("/readyz").starts_with("HTTP/1.1 200"));
-        Closed { node, file, root, shop }
+        wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+        NodeWithUsers { node, file, root, shop }
     }
 
     fn user(&self, args: &[&str]) -> (Option<i32>, String) {
@@ -65,15 +65,15 @@ impl Closed {
     }
 }
 
-impl Drop for Closed {
+impl Drop for NodeWithUsers {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.file);
     }
 }
 
 #[test]
-fn each_client_does_what_its_token_may_and_a_refusal_names_the_right_and_no_key_that_is_there() {
-    let ring = Closed::start(60);
+fn permissions_are_enforced_and_a_denial_does_not_reveal_whether_a_key_exists() {
+    let ring = NodeWithUsers::start(60);
     assert_eq!(ring.client(&ring.root, &["put", "x/there", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.root, &["put", "r/1", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.shop, &["get", "r/1"]), (Some(0), "v".to_owned()));
@@ -103,8 +103,8 @@ fn each_client_does_what_its_token_may_and_a_refusal_names_the_right_and_no_key_
 }
 
 #[test]
-fn http_is_asked_for_a_name_too_but_for_health_and_metrics() {
-    let ring = Closed::start(61);
+fn http_requires_authentication_except_for_health_and_metrics() {
+    let ring = NodeWithUsers::start(61);
     let bearer = format!("Authorization: Bearer {}\r\n", ring.shop);
     let basic = {
         use base64::Engine;
@@ -163,8 +163,8 @@ fn wait_page_told(node: &Node, headers: &str, sentence: &str) {
 }
 
 #[test]
-fn status_dashboard_and_log_say_to_whom_a_node_is_open() {
-    let (closed, open) = (Closed::start(150), Node::start(151, 151, ""));
+fn status_dashboard_and_log_report_who_has_access() {
+    let (closed, open) = (NodeWithUsers::start(150), Node::start(151, 151, ""));
     let bearer = format!("Authorization: Bearer {}\r\n", closed.root);
     for (sentence, node, headers, status) in [
         (
@@ -173,22 +173,17 @@ fn status_dashboard_and_log_say_to_whom_a_node_is_open() {
             &*bearer,
             closed.client(&closed.root, &["status"]).1,
         ),
-        (
-            "authentication is off: any local client has full access",
-            &open,
-            "",
-            open.runs(&["status"]).1,
-        ),
+        ("authentication is off: any local client has full access", &open, "", open.run_cli(&["status"]).1),
     ] {
         assert!(status.contains(sentence), "{status}");
-        assert!(node.says().contains(sentence), "{}", node.says());
+        assert!(node.read_log().contains(sentence), "{}", node.read_log());
         wait_page_told(node, headers, sentence);
     }
 }
 
 #[test]
-fn a_login_is_for_the_nodes_own_pages_and_what_administers_is_logged() {
-    let ring = Closed::start(62);
+fn the_login_cookie_is_same_site_and_admin_calls_are_logged() {
+    let ring = NodeWithUsers::start(62);
     let answer = ring.http("POST /ui/api/login", &format!("Authorization: Bearer {}\r\n", ring.root), "");
     let cookie = answer.lines().find_map(|l| l.strip_prefix("Set-Cookie: ")).unwrap();
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
@@ -200,19 +195,21 @@ fn a_login_is_for_the_nodes_own_pages_and_what_administers_is_logged() {
     assert!(ring.http("POST /ui/api/put", &foreign, put).starts_with("HTTP/1.1 403"));
     let end = r#"{"method":"shutdown_nodes","params":[0],"id":0}"#;
     assert!(ring.http("POST /api/vm.yaws", &cookie, end).starts_with("HTTP/1.1 200"));
-    wait("it is logged", || ring.node.says().lines().any(|l| l.contains("root") && l.contains("stop nodes")));
+    wait("it is logged", || {
+        ring.node.read_log().lines().any(|l| l.contains("root") && l.contains("stop nodes"))
+    });
 }
 
 #[test]
-fn a_new_users_file_holds_at_once_and_a_broken_one_changes_nothing() {
-    let ring = Closed::start(63);
+fn the_users_file_is_reloaded_and_an_invalid_one_is_ignored() {
+    let ring = NodeWithUsers::start(63);
     let may_read = || ring.client(&ring.shop, &["get", "x"]).0 == Some(3);
     assert!(!may_read());
     assert_eq!(ring.user(&["set", "shop", "--read", ""]).0, Some(0));
     wait("it may read more", may_read);
     let good = fs::read(&ring.file).unwrap();
     fs::write(&ring.file, "[users.shop]\nraed = [\"\"]\n").unwrap();
-    wait("it is said", || ring.node.says().contains("the previous version stays in force"));
+    wait("it is said", || ring.node.read_log().contains("the previous version stays in force"));
     assert!(may_read());
     fs::write(&ring.file, good).unwrap();
     assert_eq!(ring.user(&["remove", "shop"]).0, Some(0));

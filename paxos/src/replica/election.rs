@@ -1,10 +1,10 @@
 //! Leader election (Paxos phase 1): a candidate collects promises and recovers possibly decided entries.
 
-use super::leader::{Follower, Leader};
-use super::{Event, Outbox, Replica, Role, Wait, ends_membership};
-use crate::entry::{Ballot, Command, Entry, Index};
-use crate::message::Body;
-use crate::process::Process;
+use super::leader::{FollowerProgress, Leader};
+use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role, ends_membership};
+use crate::entry::{Ballot, Entry, EntryPayload, Index};
+use crate::message::PaxosBody;
+use crate::process::ProcessState;
 use ring::{NodeId, NodeRef};
 use std::sync::Arc;
 
@@ -35,49 +35,49 @@ pub(super) struct Candidate<C> {
 
 impl<C> Replica<C> {
     /// Starts an election with a new ballot, unless this replica is the leader or not a member.
-    pub fn elect(&mut self, process: &mut Process, out: &mut Outbox<C>) {
+    pub fn campaign(&mut self, process: &mut ProcessState, out: &mut Outbox<C>) {
         if !self.is_member(process) || self.is_leader() {
             return;
         }
         let ballot = Ballot { round: self.round + 1, node: process.me.id };
         self.promise(process, ballot);
         self.role = Role::Candidate(Box::new(Candidate { ballot, promises: Vec::new() }));
-        self.canvass(process, out);
-        self.try_to_win(process, out);
+        self.send_prepares(process, out);
+        self.try_become_leader(process, out);
     }
 
     /// Sends `Prepare` to the members that have not promised yet.
-    pub fn canvass(&self, process: &Process, out: &mut Outbox<C>) {
+    pub fn send_prepares(&self, process: &ProcessState, out: &mut Outbox<C>) {
         let Role::Candidate(c) = &self.role else { return };
         let is_open = |n: &&NodeRef| n.id != process.me.id && c.promises.iter().all(|p| p.0.id != n.id);
         for to in self.members.nodes.iter().filter(is_open) {
-            self.send(*to, Body::Prepare { ballot: c.ballot, chosen: self.chosen }, out);
+            self.send(*to, PaxosBody::Prepare { ballot: c.ballot, chosen: self.chosen }, out);
         }
     }
 
     pub(super) fn on_prepare(
         &mut self,
-        process: &mut Process,
+        process: &mut ProcessState,
         from: NodeRef,
         ballot: Ballot,
         chosen: Index,
         out: &mut Outbox<C>,
     ) {
         if ballot < self.promised || ballot.node != from.id {
-            return self.send(from, Body::Refused { ballot, promised: self.promised }, out);
+            return self.send(from, PaxosBody::Nack { ballot, promised: self.promised }, out);
         }
         if ballot > self.promised {
             self.promise(process, ballot);
-            self.step_back(Wait::Random, out);
+            self.step_down(ElectionDelay::Random, out);
         }
-        let after = chosen.max(self.log.cut());
-        let entries = self.log.from(after + 1).map(|a| (a.ballot, Arc::clone(&a.entry))).collect();
-        self.send(from, Body::Promise { ballot, chosen: self.chosen, after, entries }, out);
+        let after = chosen.max(self.log.truncated());
+        let entries = self.log.iter_from(after + 1).map(|a| (a.ballot, Arc::clone(&a.entry))).collect();
+        self.send(from, PaxosBody::Promise { ballot, chosen: self.chosen, after, entries }, out);
     }
 
     pub(super) fn on_promise(
         &mut self,
-        process: &Process,
+        process: &ProcessState,
         from: NodeRef,
         ballot: Ballot,
         promise: Promise<C>,
@@ -89,15 +89,15 @@ impl<C> Replica<C> {
         }
         if promise.after > self.chosen {
             // The acceptor has truncated decided entries that this candidate lacks.
-            self.step_back(Wait::Random, out);
-            out.events.push(Event::Lacks(from));
+            self.step_down(ElectionDelay::Random, out);
+            out.events.push(ReplicaEvent::NeedsSnapshot(from));
             return;
         }
         c.promises.push((from, promise));
-        self.try_to_win(process, out);
+        self.try_become_leader(process, out);
     }
 
-    pub(super) fn on_refused(&mut self, ballot: Ballot, promised: Ballot, out: &mut Outbox<C>) {
+    pub(super) fn on_nack(&mut self, ballot: Ballot, promised: Ballot, out: &mut Outbox<C>) {
         let own = match &self.role {
             Role::Candidate(c) => c.ballot,
             Role::Leader(l) => l.ballot,
@@ -105,61 +105,69 @@ impl<C> Replica<C> {
         };
         if own == ballot && promised > own {
             self.round = self.round.max(promised.round);
-            self.step_back(Wait::Random, out);
+            self.step_down(ElectionDelay::Random, out);
         }
     }
 
-    pub(super) fn try_to_win(&mut self, process: &Process, out: &mut Outbox<C>) {
+    pub(super) fn try_become_leader(&mut self, process: &ProcessState, out: &mut Outbox<C>) {
         let Role::Candidate(c) = &self.role else { return };
         let me = process.me.id;
-        if !self.is_enough(process, |id| id == me || c.promises.iter().any(|p| p.0.id == id)) {
+        if !self.has_quorum(process, |id| id == me || c.promises.iter().any(|p| p.0.id == id)) {
             return;
         }
         let Role::Candidate(c) = std::mem::replace(&mut self.role, Role::Follower { leader: None }) else {
             return;
         };
-        let (taken, has_ended) = self.may_be_decided(&c.promises);
-        self.log.truncate(self.chosen);
+        let (recovered, has_ended) = self.recover_entries(&c.promises);
+        self.log.truncate_suffix(self.chosen);
         let mut index = self.chosen;
-        for entry in taken {
+        for entry in recovered {
             index += 1;
             self.log.put(index, c.ballot, entry);
         }
-        let mut own = Index::MAX;
+        let mut first_index = Index::MAX;
         if !has_ended {
-            own = index + 1;
-            self.log.put(own, c.ballot, Arc::new(Entry { by: c.ballot, command: Command::Lead }));
+            first_index = index + 1;
+            self.log.put(
+                first_index,
+                c.ballot,
+                Arc::new(Entry { created_by: c.ballot, command: EntryPayload::NewLeader }),
+            );
         }
-        self.followed = self.log.last();
+        self.accepted_up_to = self.log.last();
         let follower = |node: &NodeRef| {
-            let told = c.promises.iter().find(|p| p.0.id == node.id).map(|p| p.1.chosen);
-            Follower::new(*node, told.unwrap_or(self.chosen).clamp(self.log.cut(), self.followed))
+            let reported = c.promises.iter().find(|p| p.0.id == node.id).map(|p| p.1.chosen);
+            FollowerProgress::new(
+                *node,
+                reported.unwrap_or(self.chosen).clamp(self.log.truncated(), self.accepted_up_to),
+            )
         };
         let followers = self.members.nodes.iter().filter(|n| n.id != me).map(follower).collect();
-        self.role = Role::Leader(Box::new(Leader::new(process.me, c.ballot, own, has_ended, followers)));
+        self.role =
+            Role::Leader(Box::new(Leader::new(process.me, c.ballot, first_index, has_ended, followers)));
         self.replicate(process, out);
         self.decide(process, out);
     }
 
     /// The entries after `chosen` that may be decided: for each index, the one with the highest ballot. Stops
     /// at the first gap or at an entry that ends the membership. The flag is true in the latter case.
-    fn may_be_decided(&self, promises: &[(NodeRef, Promise<C>)]) -> (Vec<Arc<Entry<C>>>, bool) {
-        let mut taken = Vec::new();
+    fn recover_entries(&self, promises: &[(NodeRef, Promise<C>)]) -> (Vec<Arc<Entry<C>>>, bool) {
+        let mut recovered = Vec::new();
         let mut led_by = self.led_by;
         let mut index = self.chosen;
         loop {
             index += 1;
             let own = self.log.get(index).map(|a| (a.ballot, &a.entry));
-            let told = promises.iter().filter_map(|p| p.1.get(index));
-            let Some((_, entry)) = own.into_iter().chain(told).max_by_key(|(b, _)| *b) else {
-                return (taken, false);
+            let reported = promises.iter().filter_map(|p| p.1.get(index));
+            let Some((_, entry)) = own.into_iter().chain(reported).max_by_key(|(b, _)| *b) else {
+                return (recovered, false);
             };
-            taken.push(Arc::clone(entry));
+            recovered.push(Arc::clone(entry));
             if ends_membership(entry, led_by) {
-                return (taken, true);
+                return (recovered, true);
             }
-            if matches!(entry.command, Command::Lead) {
-                led_by = entry.by;
+            if matches!(entry.command, EntryPayload::NewLeader) {
+                led_by = entry.created_by;
             }
         }
     }

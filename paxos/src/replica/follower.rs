@@ -1,16 +1,16 @@
 //! The follower role: accepting the leader's proposals, catching up, and truncating the log.
 
-use super::{Event, Outbox, Replica, Role, Wait};
+use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
 use crate::entry::{Ballot, Entry, Index, Membership};
-use crate::message::Body;
-use crate::process::Process;
+use crate::message::PaxosBody;
+use crate::process::ProcessState;
 use ring::NodeRef;
 use std::sync::Arc;
 
 /// Maximum number of entries in one catch-up response.
-const CATCH_UP_MAX: usize = 512;
+const CATCH_UP_ENTRIES_MAX: usize = 512;
 /// Maximum number of decided entries retained for lagging members. One that lags further gets a snapshot.
-const KEPT_MAX: u64 = 8192;
+const RETAINED_ENTRIES_MAX: u64 = 8192;
 
 /// The fields of an `Accept` message.
 pub(super) struct Accept<C> {
@@ -18,21 +18,21 @@ pub(super) struct Accept<C> {
     pub(super) after: Index,
     pub(super) entries: Vec<Arc<Entry<C>>>,
     pub(super) chosen: Index,
-    pub(super) everywhere: Index,
-    pub(super) question: u64,
+    pub(super) chosen_by_all: Index,
+    pub(super) check_id: u64,
 }
 
 impl<C> Replica<C> {
     pub(super) fn on_accept(
         &mut self,
-        process: &mut Process,
+        process: &mut ProcessState,
         from: NodeRef,
         accept: Accept<C>,
         out: &mut Outbox<C>,
     ) {
-        let Accept { ballot, after, entries, chosen, everywhere, question } = accept;
+        let Accept { ballot, after, entries, chosen, chosen_by_all, check_id } = accept;
         if ballot < self.promised || ballot.node != from.id {
-            let refused = Body::Refused { ballot, promised: self.promised };
+            let refused = PaxosBody::Nack { ballot, promised: self.promised };
             return self.send(from, refused, out);
         }
         if ballot > self.promised {
@@ -40,12 +40,12 @@ impl<C> Replica<C> {
         }
         if self.leader() != Some(from) {
             self.role = Role::Follower { leader: Some(from) };
-            self.newcomers = Vec::new();
-            out.events.push(Event::Follows(from));
+            self.learners = Vec::new();
+            out.events.push(ReplicaEvent::Follows(from));
         }
         let membership = self.members.index;
-        let is_missing = after > self.followed;
-        if !is_missing {
+        let has_gap = after > self.accepted_up_to;
+        if !has_gap {
             let mut index = after;
             for entry in entries {
                 index += 1;
@@ -53,61 +53,78 @@ impl<C> Replica<C> {
                     self.log.put(index, ballot, entry);
                 }
             }
-            self.followed = self.followed.max(index);
+            self.accepted_up_to = self.accepted_up_to.max(index);
         }
-        let up_to = self.followed;
+        let up_to = self.accepted_up_to;
         // With a quorum of two, the leader's vote and this one decide the entries.
         let decided = if self.members.quorum() <= 2 { up_to } else { chosen.min(up_to) };
         self.advance(decided, out);
-        let number = process.number(from.id);
-        let body = Body::Accepted { ballot, up_to, chosen: self.chosen, is_missing, number, question };
-        out.messages.push((from, crate::Message { membership, body }));
-        self.everywhere = self.everywhere.max(everywhere);
-        self.cut();
+        let promise_count = process.promise_count(from.id);
+        let body =
+            PaxosBody::Accepted { ballot, up_to, chosen: self.chosen, has_gap, promise_count, check_id };
+        out.messages.push((from, crate::PaxosMessage { membership, body }));
+        self.chosen_by_all = self.chosen_by_all.max(chosen_by_all);
+        self.truncate_unneeded();
     }
 
     /// Truncates the delivered entries that no member or learner needs, and those beyond the retention limit.
-    pub(super) fn cut(&mut self) {
-        let too_old = self.handed.saturating_sub(KEPT_MAX);
-        self.log.cut_to(self.everywhere.min(self.needed()).max(too_old).min(self.handed));
+    pub(super) fn truncate_unneeded(&mut self) {
+        let too_old = self.delivered.saturating_sub(RETAINED_ENTRIES_MAX);
+        self.log.truncate_prefix(
+            self.chosen_by_all.min(self.learner_index_min()).max(too_old).min(self.delivered),
+        );
     }
 
     /// The index up to which all learners have the log.
-    pub(super) fn needed(&self) -> Index {
-        self.newcomers.iter().map(|n| n.index).min().unwrap_or(Index::MAX)
+    pub(super) fn learner_index_min(&self) -> Index {
+        self.learners.iter().map(|n| n.index).min().unwrap_or(Index::MAX)
     }
 
     /// Frees memory by truncating the log to `retained` decided entries, plus those that learners need.
     /// A member that lags further gets a snapshot.
-    pub fn shorten(&mut self, kept: u64) {
-        self.log.cut_to(self.handed.saturating_sub(kept).min(self.needed()));
+    pub fn truncate_log(&mut self, retained: u64) {
+        self.log.truncate_prefix(self.delivered.saturating_sub(retained).min(self.learner_index_min()));
     }
 
     /// Handles a catch-up request from a replica that lags or is not a member.
-    pub(super) fn on_ask(&mut self, from: NodeRef, membership: Index, chosen: Index, out: &mut Outbox<C>) {
+    pub(super) fn on_catch_up_request(
+        &mut self,
+        from: NodeRef,
+        membership: Index,
+        chosen: Index,
+        out: &mut Outbox<C>,
+    ) {
         // A learner looks like a removed member. Only the leader can tell them apart.
-        let is_newcomer = self.note_newcomer(from.id, chosen);
+        let is_learner = self.update_learner(from.id, chosen);
         let is_known_out = membership < self.members.index || self.is_leader();
         // A node in an undecided reconfiguration may become a member, no matter who sent its snapshot.
-        let is_named = self.is_named(from.id);
-        let is_out = !self.members.contains(from.id) && !is_newcomer && !is_named && is_known_out;
+        let is_proposed = self.is_proposed_member(from.id);
+        let is_out = !self.members.contains(from.id) && !is_learner && !is_proposed && is_known_out;
         if is_out && self.chosen > self.members.index {
-            return self.send(from, Body::Over { members: self.members.clone() }, out);
+            return self.send(from, PaxosBody::Removed { members: self.members.clone() }, out);
         }
         if chosen > self.chosen {
             // A removed member may be the only replica that can bring the new members up to date.
-            return self.ask(from, out);
+            return self.request_catch_up(from, out);
         }
         if chosen == self.chosen {
             return;
         }
-        if chosen < self.log.cut() {
-            return self.send(from, Body::Ahead { chosen: self.chosen, cut: self.log.cut() }, out);
+        if chosen < self.log.truncated() {
+            return self.send(
+                from,
+                PaxosBody::CatchUpHint { chosen: self.chosen, truncated: self.log.truncated() },
+                out,
+            );
         }
         let left = usize::try_from(self.chosen - chosen).unwrap_or(usize::MAX);
-        let entries =
-            self.log.from(chosen + 1).take(left.min(CATCH_UP_MAX)).map(|a| Arc::clone(&a.entry)).collect();
-        self.send(from, Body::Decided { after: chosen, entries, chosen: self.chosen }, out);
+        let entries = self
+            .log
+            .iter_from(chosen + 1)
+            .take(left.min(CATCH_UP_ENTRIES_MAX))
+            .map(|a| Arc::clone(&a.entry))
+            .collect();
+        self.send(from, PaxosBody::Decided { after: chosen, entries, chosen: self.chosen }, out);
     }
 
     /// Learns decided entries from any replica.
@@ -120,7 +137,7 @@ impl<C> Replica<C> {
         out: &mut Outbox<C>,
     ) {
         if after > self.chosen {
-            return self.send(from, Body::Ask { chosen: self.chosen }, out);
+            return self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
         }
         let mut index = after;
         for entry in entries {
@@ -130,34 +147,41 @@ impl<C> Replica<C> {
             }
             // A ballot creates at most one entry per index. If the decided entry differs from this
             // leader's, another leader has superseded it.
-            if self.is_leader() && self.log.get(index).is_none_or(|a| a.entry.by != entry.by) {
-                self.step_back(Wait::Random, out);
+            if self.is_leader() && self.log.get(index).is_none_or(|a| a.entry.created_by != entry.created_by)
+            {
+                self.step_down(ElectionDelay::Random, out);
             }
             let ballot = self.promised;
             self.log.put(index, ballot, entry);
             self.advance(index, out);
         }
         if chosen > self.chosen && index == self.chosen {
-            self.send(from, Body::Ask { chosen: self.chosen }, out);
+            self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
         }
     }
 
     /// Catches up with a replica that is ahead, from its log or from a snapshot.
-    pub(super) fn on_ahead(&mut self, from: NodeRef, chosen: Index, cut: Index, out: &mut Outbox<C>) {
+    pub(super) fn on_catch_up_hint(
+        &mut self,
+        from: NodeRef,
+        chosen: Index,
+        truncated: Index,
+        out: &mut Outbox<C>,
+    ) {
         if chosen <= self.chosen {
             return;
         }
-        if cut > self.chosen {
-            out.events.push(Event::Lacks(from));
+        if truncated > self.chosen {
+            out.events.push(ReplicaEvent::NeedsSnapshot(from));
         } else {
-            self.send(from, Body::Ask { chosen: self.chosen }, out);
+            self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
         }
     }
 
     /// Handles the notice that a membership has decided an entry without this replica.
-    pub(super) fn on_over(
+    pub(super) fn on_removed(
         &mut self,
-        process: &Process,
+        process: &ProcessState,
         from: NodeRef,
         members: Membership,
         out: &mut Outbox<C>,
@@ -167,28 +191,28 @@ impl<C> Replica<C> {
             return;
         }
         if members.contains(process.me.id) {
-            self.send(from, Body::Ask { chosen: self.chosen }, out);
+            self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
         } else {
-            out.events.push(Event::Over(members));
+            out.events.push(ReplicaEvent::Removed(members));
         }
     }
 
     /// Becomes a follower without a leader.
-    pub(super) fn step_back(&mut self, wait: Wait, out: &mut Outbox<C>) {
+    pub(super) fn step_down(&mut self, wait: ElectionDelay, out: &mut Outbox<C>) {
         self.role = Role::Follower { leader: None };
-        out.events.push(Event::Leaderless(wait));
+        out.events.push(ReplicaEvent::Leaderless(wait));
     }
 
     /// Called when the failure detector suspects the leader. A follower then needs an election.
-    pub fn lose_leader(&mut self, out: &mut Outbox<C>) {
+    pub fn suspect_leader(&mut self, out: &mut Outbox<C>) {
         if let Role::Follower { leader: Some(_) } = self.role {
-            self.step_back(Wait::UnlessFirst, out);
+            self.step_down(ElectionDelay::RandomUnlessFirst, out);
         }
     }
 
     /// Asks `node` for newer decided entries. A replica that was removed, or has had no leader for a long
     /// time, asks the members and the nodes of the target placement.
-    pub fn ask(&self, node: NodeRef, out: &mut Outbox<C>) {
-        self.send(node, Body::Ask { chosen: self.chosen }, out);
+    pub fn request_catch_up(&self, node: NodeRef, out: &mut Outbox<C>) {
+        self.send(node, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
     }
 }

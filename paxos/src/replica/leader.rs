@@ -1,9 +1,9 @@
 //! The leader role (Paxos phase 2): proposing, replicating, deciding, and confirming leadership for reads.
 
 use super::{Outbox, Replica, Role};
-use crate::entry::{Ballot, Command, Entry, Index};
-use crate::message::{Body, Message};
-use crate::process::Process;
+use crate::entry::{Ballot, Entry, EntryPayload, Index};
+use crate::message::{PaxosBody, PaxosMessage};
+use crate::process::ProcessState;
 use ring::{NodeId, NodeRef};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use std::sync::Arc;
 const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
 
 /// The fields of an `Accepted` message, without the ballot.
-pub(super) struct Vote {
+pub(super) struct AcceptedVote {
     pub(super) up_to: Index,
     pub(super) chosen: Index,
-    pub(super) is_missing: bool,
-    pub(super) number: u64,
-    pub(super) question: u64,
+    pub(super) has_gap: bool,
+    pub(super) promise_count: u64,
+    pub(super) check_id: u64,
 }
 
 /// The leader's view of one follower's progress.
 #[derive(Clone, Debug)]
-pub(super) struct Follower {
+pub(super) struct FollowerProgress {
     pub(super) node: NodeRef,
     /// The highest index sent.
     sent: Index,
@@ -31,52 +31,52 @@ pub(super) struct Follower {
     /// The highest index that the follower knows to be decided.
     chosen: Index,
     /// The `chosen_by_all` value last sent.
-    told: Index,
+    sent_chosen_by_all: Index,
     /// The promise count in the follower's latest vote under this ballot.
-    number: Option<u64>,
+    promise_count: Option<u64>,
     /// The highest leadership check id echoed by its votes in this partition.
-    question: u64,
+    check_id: u64,
     /// `sent` and `up_to` at the previous tick.
-    looked: (Index, Index),
+    progress_at_last_tick: (Index, Index),
     /// The index of the last reported gap, and how often it was reported.
-    missed: (Index, u32),
+    gap_reports: (Index, u32),
     /// Whether replication is paused because the follower did not respond. Its next vote resumes it.
-    is_silent: bool,
+    is_paused: bool,
 }
 
-impl Follower {
-    pub(super) fn new(node: NodeRef, chosen: Index) -> Follower {
-        Follower {
+impl FollowerProgress {
+    pub(super) fn new(node: NodeRef, chosen: Index) -> FollowerProgress {
+        FollowerProgress {
             node,
             sent: chosen,
             up_to: 0,
             chosen: 0,
-            told: 0,
-            number: None,
-            question: 0,
-            looked: (0, 0),
-            missed: (0, 0),
-            is_silent: false,
+            sent_chosen_by_all: 0,
+            promise_count: None,
+            check_id: 0,
+            progress_at_last_tick: (0, 0),
+            gap_reports: (0, 0),
+            is_paused: false,
         }
     }
 
     /// Counts a gap report and returns whether to retransmit: on the first report, then with exponential
     /// backoff. Every `Accept` in flight reports the same gap, but a retransmission can be lost too.
-    fn misses(&mut self, up_to: Index) -> bool {
-        let times = if self.missed.0 == up_to { self.missed.1 + 1 } else { 1 };
-        self.missed = (up_to, times);
+    fn on_gap_report(&mut self, up_to: Index) -> bool {
+        let times = if self.gap_reports.0 == up_to { self.gap_reports.1 + 1 } else { 1 };
+        self.gap_reports = (up_to, times);
         times.is_power_of_two()
     }
 
     /// Whether the follower still followed this leader after leadership check `check_id` started.
-    fn confirms(&self, process: &Process, question: u64) -> bool {
-        self.number
-            .is_some_and(|n| self.question >= question || process.still_follows(self.node.id, n, question))
+    fn confirms(&self, process: &ProcessState, check_id: u64) -> bool {
+        self.promise_count
+            .is_some_and(|n| self.check_id >= check_id || process.still_follows(self.node.id, n, check_id))
     }
 }
 
 /// Every read scans the followers, so two are stored inline.
-type Followers = SmallVec<[Follower; 2]>;
+type Followers = SmallVec<[FollowerProgress; 2]>;
 
 /// The state of a leader.
 #[derive(Clone, Debug)]
@@ -85,9 +85,9 @@ pub(super) struct Leader {
     pub(super) ballot: Ballot,
     /// The index of this leader's `NewLeader` entry. It may serve once that is decided. `Index::MAX` if the
     /// recovered entries already end the membership.
-    pub(super) own: Index,
+    pub(super) first_index: Index,
     /// Whether the last entry is a reconfiguration. Nothing is proposed after it.
-    pub(super) has_ended: bool,
+    pub(super) is_sealed: bool,
     pub(super) followers: Followers,
 }
 
@@ -95,80 +95,83 @@ impl Leader {
     pub(super) fn new(
         me: NodeRef,
         ballot: Ballot,
-        own: Index,
-        has_ended: bool,
+        first_index: Index,
+        is_sealed: bool,
         followers: Followers,
     ) -> Leader {
-        Leader { me, ballot, own, has_ended, followers }
+        Leader { me, ballot, first_index, is_sealed, followers }
     }
 }
 
 /// The fields shared by all `Accept` messages sent together.
 #[derive(Clone, Copy)]
-struct Head {
+struct AcceptHeader {
     membership: Index,
     ballot: Ballot,
     chosen: Index,
-    everywhere: Index,
-    question: u64,
+    chosen_by_all: Index,
+    check_id: u64,
 }
 
-impl Head {
-    fn accept<C>(self, after: Index, entries: Vec<Arc<Entry<C>>>) -> Message<C> {
-        let Head { membership, ballot, chosen, everywhere, question } = self;
-        Message { membership, body: Body::Accept { ballot, after, entries, chosen, everywhere, question } }
+impl AcceptHeader {
+    fn accept<C>(self, after: Index, entries: Vec<Arc<Entry<C>>>) -> PaxosMessage<C> {
+        let AcceptHeader { membership, ballot, chosen, chosen_by_all, check_id } = self;
+        PaxosMessage {
+            membership,
+            body: PaxosBody::Accept { ballot, after, entries, chosen, chosen_by_all, check_id },
+        }
     }
 }
 
 impl<C> Replica<C> {
-    fn head(&self, process: &Process) -> Head {
-        Head {
+    fn accept_header(&self, process: &ProcessState) -> AcceptHeader {
+        AcceptHeader {
             membership: self.members.index,
             ballot: self.promised,
             chosen: self.chosen,
-            everywhere: self.everywhere,
-            question: process.question(),
+            chosen_by_all: self.chosen_by_all,
+            check_id: process.check_id(),
         }
     }
 
     /// Appends a command, which [`Replica::replicate`] then sends. Returns `None`, and has no effect, if
     /// this replica is not the leader or has already proposed a reconfiguration.
     pub fn propose(&mut self, command: C) -> Option<Index> {
-        self.append(Command::Apply(command))
+        self.append(EntryPayload::Apply(command))
     }
 
-    pub(super) fn append(&mut self, command: Command<C>) -> Option<Index> {
+    pub(super) fn append(&mut self, command: EntryPayload<C>) -> Option<Index> {
         let Role::Leader(l) = &self.role else { return None };
-        if l.has_ended {
+        if l.is_sealed {
             return None;
         }
         let index = self.log.last() + 1;
-        self.log.put(index, l.ballot, Arc::new(Entry { by: l.ballot, command }));
-        self.followed = index;
+        self.log.put(index, l.ballot, Arc::new(Entry { created_by: l.ballot, command }));
+        self.accepted_up_to = index;
         Some(index)
     }
 
     /// Whether this replica is the leader and its `NewLeader` entry is decided.
-    pub fn serves(&self) -> bool {
-        matches!(&self.role, Role::Leader(l) if l.own <= self.chosen)
+    pub fn is_serving(&self) -> bool {
+        matches!(&self.role, Role::Leader(l) if l.first_index <= self.chosen)
     }
 
     /// Sends each follower the entries proposed since the last call. Decides them if no other vote is needed.
-    pub fn replicate(&mut self, process: &Process, out: &mut Outbox<C>) {
-        let head = self.head(process);
+    pub fn replicate(&mut self, process: &ProcessState, out: &mut Outbox<C>) {
+        let header = self.accept_header(process);
         let Role::Leader(l) = &mut self.role else { return };
         let last = self.log.last();
         let mut is_alone = true;
         for f in l.followers.iter_mut().filter(|f| !process.is_dead(f.node.id)) {
             is_alone = false;
-            while f.sent < last && !f.is_silent {
+            while f.sent < last && !f.is_paused {
                 // A follower that lacks truncated entries reports a gap, and then gets a snapshot.
-                let after = f.sent.max(self.log.cut());
-                let entries = self.log.from(after + 1).take(ENTRIES_PER_ACCEPT_MAX);
+                let after = f.sent.max(self.log.truncated());
+                let entries = self.log.iter_from(after + 1).take(ENTRIES_PER_ACCEPT_MAX);
                 let entries: Vec<_> = entries.map(|a| Arc::clone(&a.entry)).collect();
                 f.sent = after + u64::try_from(entries.len()).unwrap_or(0);
-                f.told = head.everywhere;
-                out.messages.push((f.node, head.accept(after, entries)));
+                f.sent_chosen_by_all = header.chosen_by_all;
+                out.messages.push((f.node, header.accept(after, entries)));
             }
         }
         if is_alone {
@@ -178,48 +181,48 @@ impl<C> Replica<C> {
 
     /// Periodic work: retries unanswered messages, and tells followers about decisions that they have not
     /// seen. Returns whether the caller must tick again after a delay.
-    pub fn tend(&mut self, process: &Process, out: &mut Outbox<C>) -> bool {
-        self.canvass(process, out);
+    pub fn tick(&mut self, process: &ProcessState, out: &mut Outbox<C>) -> bool {
+        self.send_prepares(process, out);
         // A new proof of death may have lowered the number of votes needed.
-        self.try_to_win(process, out);
+        self.try_become_leader(process, out);
         self.decide(process, out);
         // A learner that held back truncation may have been removed.
-        self.note_everywhere(process);
-        let mut is_open = self.serves() && self.tell_former(out);
-        let head = self.head(process);
+        self.update_chosen_by_all(process);
+        let mut has_pending_work = self.is_serving() && self.notify_removed(out);
+        let header = self.accept_header(process);
         let Role::Leader(l) = &mut self.role else { return self.is_candidate() };
         let last = self.log.last();
         for f in l.followers.iter_mut().filter(|f| !process.is_dead(f.node.id)) {
-            let lacks = f.up_to < last;
-            if !lacks && f.chosen >= self.chosen && f.told >= head.everywhere {
+            let is_behind = f.up_to < last;
+            if !is_behind && f.chosen >= self.chosen && f.sent_chosen_by_all >= header.chosen_by_all {
                 continue;
             }
-            is_open = true;
+            has_pending_work = true;
             // Probe only a follower without progress since the last tick. Normal traffic updates the rest.
-            if std::mem::replace(&mut f.looked, (f.sent, f.up_to)) == (f.sent, f.up_to) {
-                f.is_silent = lacks;
-                f.told = head.everywhere;
-                out.messages.push((f.node, head.accept(last, Vec::new())));
+            if std::mem::replace(&mut f.progress_at_last_tick, (f.sent, f.up_to)) == (f.sent, f.up_to) {
+                f.is_paused = is_behind;
+                f.sent_chosen_by_all = header.chosen_by_all;
+                out.messages.push((f.node, header.accept(last, Vec::new())));
             }
         }
-        is_open
+        has_pending_work
     }
 
     /// Sends empty `Accept`s, so that followers vote with their current promise count and check id.
-    pub fn ask_for_votes(&mut self, process: &Process, out: &mut Outbox<C>) {
-        let head = self.head(process);
+    pub fn send_empty_accepts(&mut self, process: &ProcessState, out: &mut Outbox<C>) {
+        let header = self.accept_header(process);
         let Role::Leader(l) = &self.role else { return };
         for f in l.followers.iter().filter(|f| !process.is_dead(f.node.id)) {
-            out.messages.push((f.node, head.accept(f.sent, Vec::new())));
+            out.messages.push((f.node, header.accept(f.sent, Vec::new())));
         }
     }
 
     pub(super) fn on_accepted(
         &mut self,
-        process: &Process,
+        process: &ProcessState,
         from: NodeRef,
         ballot: Ballot,
-        vote: &Vote,
+        vote: &AcceptedVote,
         out: &mut Outbox<C>,
     ) {
         let Role::Leader(l) = &mut self.role else { return };
@@ -228,37 +231,46 @@ impl<C> Replica<C> {
         }
         let last = self.log.last();
         let Some(f) = l.followers.iter_mut().find(|f| f.node.id == from.id) else { return };
-        let is_news = vote.up_to > f.up_to;
+        let has_advanced = vote.up_to > f.up_to;
         f.up_to = f.up_to.max(vote.up_to.min(last));
         f.chosen = f.chosen.max(vote.chosen);
-        f.question = f.question.max(vote.question);
-        f.number = f.number.max(Some(vote.number));
-        let is_back = std::mem::take(&mut f.is_silent);
-        if vote.is_missing && vote.up_to < self.log.cut() {
-            self.send(from, Body::Ahead { chosen: self.chosen, cut: self.log.cut() }, out);
-        } else if vote.is_missing && f.misses(vote.up_to) || is_back {
+        f.check_id = f.check_id.max(vote.check_id);
+        f.promise_count = f.promise_count.max(Some(vote.promise_count));
+        let was_paused = std::mem::take(&mut f.is_paused);
+        if vote.has_gap && vote.up_to < self.log.truncated() {
+            self.send(
+                from,
+                PaxosBody::CatchUpHint { chosen: self.chosen, truncated: self.log.truncated() },
+                out,
+            );
+        } else if vote.has_gap && f.on_gap_report(vote.up_to) || was_paused {
             f.sent = f.up_to;
             self.replicate(process, out);
         }
-        if is_news {
+        if has_advanced {
             self.decide(process, out);
         }
-        self.note_everywhere(process);
+        self.update_chosen_by_all(process);
     }
 
     /// Advances the index that all live members know to be decided and all learners have, then truncates.
-    fn note_everywhere(&mut self, process: &Process) {
+    fn update_chosen_by_all(&mut self, process: &ProcessState) {
         let Role::Leader(l) = &self.role else { return };
         let living = l.followers.iter().filter(|f| !process.is_dead(f.node.id));
-        let known = living.map(|f| f.chosen).min().unwrap_or(self.chosen).min(self.chosen).min(self.needed());
-        if known > self.everywhere {
-            self.everywhere = known;
-            self.cut();
+        let known = living
+            .map(|f| f.chosen)
+            .min()
+            .unwrap_or(self.chosen)
+            .min(self.chosen)
+            .min(self.learner_index_min());
+        if known > self.chosen_by_all {
+            self.chosen_by_all = known;
+            self.truncate_unneeded();
         }
     }
 
     /// Advances `chosen` to the highest index that a quorum has accepted.
-    pub(super) fn decide(&mut self, process: &Process, out: &mut Outbox<C>) {
+    pub(super) fn decide(&mut self, process: &ProcessState, out: &mut Outbox<C>) {
         let Role::Leader(l) = &self.role else { return };
         let last = self.log.last();
         if self.chosen >= last {
@@ -274,38 +286,40 @@ impl<C> Replica<C> {
         // The new `chosen` can only be an index at which some member's vote ends.
         let mut to = self.chosen;
         for end in self.members.nodes.iter().map(|n| up_to(n.id)) {
-            if end > to && self.is_enough(process, |id| up_to(id) >= end) {
+            if end > to && self.has_quorum(process, |id| up_to(id) >= end) {
                 to = end;
             }
         }
         if to > self.chosen {
             self.advance(to, out);
-            self.note_everywhere(process);
+            self.update_chosen_by_all(process);
         }
     }
 
     /// Whether a quorum has confirmed this leader since leadership check `check_id` started. If so, the
     /// state machine is at least as recent as that check.
-    pub fn is_confirmed(&self, process: &Process, question: u64) -> bool {
+    pub fn is_confirmed(&self, process: &ProcessState, check_id: u64) -> bool {
         let Role::Leader(l) = &self.role else { return false };
-        let confirms = |id| l.followers.iter().any(|f| f.node.id == id && f.confirms(process, question));
-        l.own <= self.chosen && self.is_enough(process, |id| id == process.me.id || confirms(id))
+        let confirms = |id| l.followers.iter().any(|f| f.node.id == id && f.confirms(process, check_id));
+        l.first_index <= self.chosen && self.has_quorum(process, |id| id == process.me.id || confirms(id))
     }
 
     /// Whether a read request from the member `reader` confirms this leader by itself. Its `promise_count`
     /// shows whether it followed any other node when it sent the request.
-    pub fn is_confirmed_by(&self, process: &Process, asker: NodeId, number: u64) -> bool {
+    pub fn is_confirmed_by(&self, process: &ProcessState, reader: NodeId, promise_count: u64) -> bool {
         let Role::Leader(l) = &self.role else { return false };
-        let follows =
-            |id| id == asker && l.followers.iter().any(|f| f.node.id == id && f.number == Some(number));
-        let are_two_enough = self.members.quorum() <= 2 && follows(asker);
-        l.own <= self.chosen
-            && (are_two_enough || self.is_enough(process, |id| id == process.me.id || follows(id)))
+        let follows = |id| {
+            id == reader
+                && l.followers.iter().any(|f| f.node.id == id && f.promise_count == Some(promise_count))
+        };
+        let are_two_enough = self.members.quorum() <= 2 && follows(reader);
+        l.first_index <= self.chosen
+            && (are_two_enough || self.has_quorum(process, |id| id == process.me.id || follows(id)))
     }
 
     /// The highest index sent to any follower. A follower may learn that it is decided before the leader
     /// does, so a read that starts now must wait for this index.
-    pub fn sent(&self) -> Index {
+    pub fn highest_sent(&self) -> Index {
         let Role::Leader(l) = &self.role else { return self.chosen };
         l.followers.iter().map(|f| f.sent).fold(self.chosen, Index::max)
     }
@@ -314,28 +328,29 @@ impl<C> Replica<C> {
     /// vote and the leader's form a quorum.
     pub fn is_learnt_by(&self, id: NodeId, index: Index) -> bool {
         let Role::Leader(l) = &self.role else { return false };
-        let gets = |f: &Follower| f.node.id == id && f.sent >= index && !f.is_silent;
+        let gets = |f: &FollowerProgress| f.node.id == id && f.sent >= index && !f.is_paused;
         self.members.quorum() <= 2 && l.followers.iter().any(gets)
     }
 
     /// Whether a leadership check would fail even if every peer replied, because the promise counts in the
     /// last votes are missing or outdated. See [`Replica::send_empty_accepts`].
-    pub fn needs_votes(&self, process: &Process) -> bool {
+    pub fn needs_fresh_votes(&self, process: &ProcessState) -> bool {
         let Role::Leader(l) = &self.role else { return false };
-        !self.is_enough(process, |id| {
+        !self.has_quorum(process, |id| {
             id == process.me.id
-                || l.followers
-                    .iter()
-                    .any(|f| f.node.id == id && f.number.is_some_and(|n| process.is_known(id, n)))
+                || l.followers.iter().any(|f| {
+                    f.node.id == id
+                        && f.promise_count.is_some_and(|n| process.is_promise_count_current(id, n))
+                })
         })
     }
 
     /// Asks member `to` to take over, if it has accepted all decided entries. Returns whether it was asked.
-    pub fn hand_over(&self, to: NodeId, out: &mut Outbox<C>) -> bool {
+    pub fn transfer_leadership(&self, to: NodeId, out: &mut Outbox<C>) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         match l.followers.iter().find(|f| f.node.id == to && f.up_to >= self.chosen) {
-            Some(f) if l.own <= self.chosen && !l.has_ended => {
-                self.send(f.node, Body::TakeOver, out);
+            Some(f) if l.first_index <= self.chosen && !l.is_sealed => {
+                self.send(f.node, PaxosBody::TransferLeadership, out);
                 true
             }
             Some(_) | None => false,

@@ -20,25 +20,25 @@ mod follower;
 mod leader;
 mod reconfiguration;
 
-use crate::entry::{Ballot, Command, Entry, Index, Membership};
+use crate::entry::{Ballot, Entry, EntryPayload, Index, Membership};
 use crate::log::Log;
-use crate::message::{Body, Message};
-use crate::process::Process;
+use crate::message::{PaxosBody, PaxosMessage};
+use crate::process::ProcessState;
 use election::Candidate;
 use leader::Leader;
-use reconfiguration::Newcomer;
+use reconfiguration::Learner;
 use ring::{NodeId, NodeRef};
 use std::sync::Arc;
 
-pub use reconfiguration::Refusal;
+pub use reconfiguration::ReconfigError;
 
 /// Collects a replica's outgoing messages and events. One outbox is reused for many replicas.
 #[derive(Debug)]
 pub struct Outbox<C> {
     /// Messages to send, each with its receiver.
-    pub messages: Vec<(NodeRef, Message<C>)>,
+    pub messages: Vec<(NodeRef, PaxosMessage<C>)>,
     /// Events for the caller to handle.
-    pub events: Vec<Event>,
+    pub events: Vec<ReplicaEvent>,
 }
 
 impl<C> Default for Outbox<C> {
@@ -49,28 +49,28 @@ impl<C> Default for Outbox<C> {
 
 /// A change in a replica's state that the caller must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum ReplicaEvent {
     /// The replica is the leader and its `NewLeader` entry is decided, so it may serve requests.
     Elected,
     /// The replica has started to follow this leader.
     Follows(NodeRef),
     /// The replica has no leader. It should campaign after this delay, unless a leader appears first.
-    Leaderless(Wait),
+    Leaderless(ElectionDelay),
     /// The membership changed.
-    Members,
+    MembershipChanged,
     /// The replica lacks entries that this node has truncated, and needs a snapshot from it.
-    Lacks(NodeRef),
+    NeedsSnapshot(NodeRef),
     /// The replica was removed and this membership has decided an entry. The caller should drop the replica.
-    Over(Membership),
+    Removed(Membership),
 }
 
 /// How long a replica without a leader waits before it campaigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub enum ElectionDelay {
     /// No delay: the replica was the leader until now and is up to date.
     None,
     /// No delay for the first live member in slot order, and a random delay for the others.
-    UnlessFirst,
+    RandomUnlessFirst,
     /// A random delay: another replica is campaigning, or this one is behind.
     Random,
 }
@@ -84,7 +84,7 @@ enum Role<C> {
 
 /// The log's part of a snapshot. It is transferred together with the state machine's data.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Snapshot {
+pub struct LogSnapshot {
     /// The last index included in the snapshot.
     pub index: Index,
     /// The membership at that index.
@@ -121,10 +121,10 @@ pub struct Snapshot {
 pub struct Replica<C> {
     members: Membership,
     /// Members that the last reconfiguration removed and that are still being notified of it.
-    former: Vec<NodeRef>,
-    former_told: u32,
+    removed: Vec<NodeRef>,
+    removal_notice_ticks: u32,
     /// Future members, for which the log is retained.
-    newcomers: Vec<Newcomer>,
+    learners: Vec<Learner>,
     /// The ballot of the last decided [`EntryPayload::NewLeader`].
     led_by: Ballot,
     promised: Ballot,
@@ -132,39 +132,39 @@ pub struct Replica<C> {
     round: u64,
     chosen: Index,
     /// All entries after `chosen` up to this index were accepted under `promised`.
-    followed: Index,
+    accepted_up_to: Index,
     /// The last index delivered to the state machine.
-    handed: Index,
+    delivered: Index,
     /// The ballot of the last delivered [`EntryPayload::NewLeader`].
-    handed_led_by: Ballot,
+    delivered_led_by: Ballot,
     /// Every member knows that the entries up to this index are decided.
-    everywhere: Index,
+    chosen_by_all: Index,
     log: Log<C>,
     role: Role<C>,
 }
 
 impl<C> Replica<C> {
     /// Creates the initial replica of a new partition, with an empty log. Each initial member does so once.
-    pub fn found(nodes: Vec<NodeRef>) -> Replica<C> {
+    pub fn bootstrap(nodes: Vec<NodeRef>) -> Replica<C> {
         let members = Membership { index: 0, nodes };
-        Replica::filled(Snapshot { index: 0, members, led_by: Ballot::default() })
+        Replica::from_snapshot(LogSnapshot { index: 0, members, led_by: Ballot::default() })
     }
 
     /// Creates a replica from a snapshot.
-    pub fn filled(snapshot: Snapshot) -> Replica<C> {
+    pub fn from_snapshot(snapshot: LogSnapshot) -> Replica<C> {
         Replica {
             members: snapshot.members,
-            former: Vec::new(),
-            former_told: 0,
-            newcomers: Vec::new(),
+            removed: Vec::new(),
+            removal_notice_ticks: 0,
+            learners: Vec::new(),
             led_by: snapshot.led_by,
             promised: Ballot::default(),
             round: 0,
             chosen: snapshot.index,
-            followed: snapshot.index,
-            handed: snapshot.index,
-            handed_led_by: snapshot.led_by,
-            everywhere: 0,
+            accepted_up_to: snapshot.index,
+            delivered: snapshot.index,
+            delivered_led_by: snapshot.led_by,
+            chosen_by_all: 0,
             log: Log::new(snapshot.index),
             role: Role::Follower { leader: None },
         }
@@ -173,41 +173,42 @@ impl<C> Replica<C> {
     /// Skips ahead to a snapshot from a replica that has truncated the entries that this one lacks. Keeps
     /// the promise and, within the same membership, the entries accepted after the snapshot. Returns false
     /// if the snapshot is not newer than `chosen`.
-    pub fn refill(&mut self, snapshot: Snapshot, out: &mut Outbox<C>) -> bool {
+    pub fn install_snapshot(&mut self, snapshot: LogSnapshot, out: &mut Outbox<C>) -> bool {
         if snapshot.index <= self.chosen {
             return false;
         }
-        let is_same = snapshot.members.index == self.members.index;
+        let is_same_membership = snapshot.members.index == self.members.index;
         let last = self.log.last();
-        if is_same && last > snapshot.index {
-            self.log.cut_to(snapshot.index);
+        if is_same_membership && last > snapshot.index {
+            self.log.truncate_prefix(snapshot.index);
         } else {
             self.log = Log::new(snapshot.index);
         }
         self.chosen = snapshot.index;
-        (self.handed, self.handed_led_by) = (snapshot.index, snapshot.led_by);
+        (self.delivered, self.delivered_led_by) = (snapshot.index, snapshot.led_by);
         // Entries after the snapshot are still reported with their own ballots. Under the current ballot
         // they may follow a gap.
-        self.followed = if is_same { self.followed.max(snapshot.index) } else { snapshot.index };
+        self.accepted_up_to =
+            if is_same_membership { self.accepted_up_to.max(snapshot.index) } else { snapshot.index };
         // Learners with an older snapshot need entries that are now truncated.
-        self.newcomers.retain(|n| n.index >= snapshot.index);
+        self.learners.retain(|n| n.index >= snapshot.index);
         self.members = snapshot.members;
         self.led_by = snapshot.led_by;
-        if !is_same || !matches!(self.role, Role::Follower { .. }) {
+        if !is_same_membership || !matches!(self.role, Role::Follower { .. }) {
             self.role = Role::Follower { leader: None };
-            out.events.push(Event::Leaderless(Wait::Random));
+            out.events.push(ReplicaEvent::Leaderless(ElectionDelay::Random));
         }
-        if !is_same {
-            self.former = Vec::new();
-            out.events.push(Event::Members);
+        if !is_same_membership {
+            self.removed = Vec::new();
+            out.events.push(ReplicaEvent::MembershipChanged);
         }
         true
     }
 
     /// The log's part of a snapshot at the last delivered entry. Panics if a decided entry is undelivered.
-    pub fn snapshot(&self) -> Snapshot {
-        assert!(self.handed == self.chosen, "all chosen entries are delivered before a snapshot");
-        Snapshot { index: self.chosen, members: self.members.clone(), led_by: self.led_by }
+    pub fn snapshot(&self) -> LogSnapshot {
+        assert!(self.delivered == self.chosen, "all chosen entries are delivered before a snapshot");
+        LogSnapshot { index: self.chosen, members: self.members.clone(), led_by: self.led_by }
     }
 
     /// The current membership.
@@ -231,13 +232,13 @@ impl<C> Replica<C> {
     }
 
     /// The number of entries held in memory.
-    pub fn kept(&self) -> u64 {
-        self.log.last() - self.log.cut()
+    pub fn retained_entries(&self) -> u64 {
+        self.log.last() - self.log.truncated()
     }
 
     /// How up to date the log is, for forced recovery. Of two replicas of a membership that has lost its
     /// quorum, the one with the greater value has every entry that the other may know to be decided.
-    pub fn newest(&self) -> (Ballot, Index) {
+    pub fn recency(&self) -> (Ballot, Index) {
         let last = self.log.get(self.log.last()).map_or(self.led_by, |a| a.ballot);
         (last.max(self.led_by), self.log.last())
     }
@@ -245,7 +246,7 @@ impl<C> Replica<C> {
     /// The entries that are accepted but not known to be decided. They may have been acknowledged, so forced
     /// recovery keeps them.
     pub fn undecided(&self) -> impl Iterator<Item = (Index, &Entry<C>)> {
-        (self.chosen + 1..).zip(self.log.from(self.chosen + 1).map(|a| &*a.entry))
+        (self.chosen + 1..).zip(self.log.iter_from(self.chosen + 1).map(|a| &*a.entry))
     }
 
     /// The known leader, which may be this node.
@@ -268,93 +269,112 @@ impl<C> Replica<C> {
     }
 
     /// Whether this node is a member.
-    pub fn is_member(&self, process: &Process) -> bool {
+    pub fn is_member(&self, process: &ProcessState) -> bool {
         self.members.contains(process.me.id)
     }
 
     /// Delivers the next decided entry to the state machine. Each entry is delivered once, in order.
     pub fn next_decided(&mut self) -> Option<(Index, Arc<Entry<C>>)> {
-        if self.handed >= self.chosen {
-            self.cut();
+        if self.delivered >= self.chosen {
+            self.truncate_unneeded();
             return None;
         }
-        self.handed += 1;
-        let accepted = self.log.get(self.handed).expect("chosen entries are retained until delivered");
-        if matches!(accepted.entry.command, Command::Lead) {
-            self.handed_led_by = accepted.entry.by;
+        self.delivered += 1;
+        let accepted = self.log.get(self.delivered).expect("chosen entries are retained until delivered");
+        if matches!(accepted.entry.command, EntryPayload::NewLeader) {
+            self.delivered_led_by = accepted.entry.created_by;
         }
-        Some((self.handed, Arc::clone(&accepted.entry)))
+        Some((self.delivered, Arc::clone(&accepted.entry)))
     }
 
     /// Whether `entry`, the last one delivered, follows another leader's [`EntryPayload::NewLeader`] and must
     /// be skipped. An election recovered such an entry from a deposed leader: it was never acknowledged, and
     /// the reason for proposing it may no longer hold. All replicas return the same result.
     pub fn is_stale(&self, entry: &Entry<C>) -> bool {
-        entry.by != self.handed_led_by
+        entry.created_by != self.delivered_led_by
     }
 
     /// Handles a message from another replica of this partition.
-    pub fn handle(&mut self, process: &mut Process, from: NodeRef, message: Message<C>, out: &mut Outbox<C>) {
-        let Message { membership, body } = message;
-        let is_same = membership == self.members.index;
+    pub fn handle(
+        &mut self,
+        process: &mut ProcessState,
+        from: NodeRef,
+        message: PaxosMessage<C>,
+        out: &mut Outbox<C>,
+    ) {
+        let PaxosMessage { membership, body } = message;
+        let is_same_membership = membership == self.members.index;
         match body {
-            Body::Ask { chosen } => self.on_ask(from, membership, chosen, out),
-            Body::Decided { after, entries, chosen } => {
+            PaxosBody::CatchUpRequest { chosen } => self.on_catch_up_request(from, membership, chosen, out),
+            PaxosBody::Decided { after, entries, chosen } => {
                 self.on_decided(from, after, entries, chosen, out);
             }
-            Body::Ahead { chosen, cut } => self.on_ahead(from, chosen, cut, out),
-            Body::Over { members } => self.on_over(process, from, members, out),
-            Body::Prepare { .. } | Body::Accept { .. } | Body::TakeOver if !is_same => {
+            PaxosBody::CatchUpHint { chosen, truncated } => {
+                self.on_catch_up_hint(from, chosen, truncated, out)
+            }
+            PaxosBody::Removed { members } => self.on_removed(process, from, members, out),
+            PaxosBody::Prepare { .. } | PaxosBody::Accept { .. } | PaxosBody::TransferLeadership
+                if !is_same_membership =>
+            {
                 if membership > self.members.index {
-                    self.send(from, Body::Ask { chosen: self.chosen }, out);
+                    self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
                 } else {
-                    self.send(from, Body::Ahead { chosen: self.chosen, cut: self.log.cut() }, out);
+                    self.send(
+                        from,
+                        PaxosBody::CatchUpHint { chosen: self.chosen, truncated: self.log.truncated() },
+                        out,
+                    );
                 }
             }
-            Body::Accepted { is_missing: true, .. } if membership < self.members.index => {
+            PaxosBody::Accepted { has_gap: true, .. } if membership < self.members.index => {
                 // The sender missed the end of its membership, and will get no more `Accept`s in it.
-                self.send(from, Body::Ahead { chosen: self.chosen, cut: self.log.cut() }, out);
+                self.send(
+                    from,
+                    PaxosBody::CatchUpHint { chosen: self.chosen, truncated: self.log.truncated() },
+                    out,
+                );
             }
-            Body::Promise { .. } | Body::Refused { .. } | Body::Accepted { .. } if !is_same => {}
-            Body::Prepare { .. } | Body::Accept { .. } | Body::TakeOver
+            PaxosBody::Promise { .. } | PaxosBody::Nack { .. } | PaxosBody::Accepted { .. }
+                if !is_same_membership => {}
+            PaxosBody::Prepare { .. } | PaxosBody::Accept { .. } | PaxosBody::TransferLeadership
                 if !self.is_member(process) || !self.members.contains(from.id) => {}
-            Body::Prepare { ballot, chosen } => self.on_prepare(process, from, ballot, chosen, out),
-            Body::Promise { ballot, chosen, after, entries } => {
+            PaxosBody::Prepare { ballot, chosen } => self.on_prepare(process, from, ballot, chosen, out),
+            PaxosBody::Promise { ballot, chosen, after, entries } => {
                 self.on_promise(process, from, ballot, election::Promise { chosen, after, entries }, out);
             }
-            Body::Refused { ballot, promised } => self.on_refused(ballot, promised, out),
-            Body::Accept { ballot, after, entries, chosen, everywhere, question } => {
-                let accept = follower::Accept { ballot, after, entries, chosen, everywhere, question };
+            PaxosBody::Nack { ballot, promised } => self.on_nack(ballot, promised, out),
+            PaxosBody::Accept { ballot, after, entries, chosen, chosen_by_all, check_id } => {
+                let accept = follower::Accept { ballot, after, entries, chosen, chosen_by_all, check_id };
                 self.on_accept(process, from, accept, out);
             }
-            Body::Accepted { ballot, up_to, chosen, is_missing, number, question } => {
-                let vote = leader::Vote { up_to, chosen, is_missing, number, question };
+            PaxosBody::Accepted { ballot, up_to, chosen, has_gap, promise_count, check_id } => {
+                let vote = leader::AcceptedVote { up_to, chosen, has_gap, promise_count, check_id };
                 self.on_accepted(process, from, ballot, &vote, out);
             }
-            Body::TakeOver if self.leader() == Some(from) => {
+            PaxosBody::TransferLeadership if self.leader() == Some(from) => {
                 // Step down first, so that a retry is scheduled in case this election fails.
-                self.step_back(Wait::Random, out);
-                self.elect(process, out);
+                self.step_down(ElectionDelay::Random, out);
+                self.campaign(process, out);
             }
-            Body::TakeOver => {}
+            PaxosBody::TransferLeadership => {}
         }
     }
 
-    fn send(&self, to: NodeRef, body: Body<C>, out: &mut Outbox<C>) {
-        out.messages.push((to, Message { membership: self.members.index, body }));
+    fn send(&self, to: NodeRef, body: PaxosBody<C>, out: &mut Outbox<C>) {
+        out.messages.push((to, PaxosMessage { membership: self.members.index, body }));
     }
 
     /// Promises `ballot`, which must be higher than the current promise.
-    fn promise(&mut self, process: &mut Process, ballot: Ballot) {
-        process.leave(self.promised.node);
+    fn promise(&mut self, process: &mut ProcessState, ballot: Ballot) {
+        process.bump_promise_count(self.promised.node);
         self.promised = ballot;
         self.round = self.round.max(ballot.round);
-        self.followed = self.chosen;
+        self.accepted_up_to = self.chosen;
     }
 
     /// Whether the members for which `has` holds are a majority, or are all that remain while fewer than a
     /// majority are proved dead.
-    fn is_enough(&self, process: &Process, has: impl Fn(NodeId) -> bool) -> bool {
+    fn has_quorum(&self, process: &ProcessState, has: impl Fn(NodeId) -> bool) -> bool {
         let quorum = self.members.quorum();
         let (mut votes, mut dead, mut missing) = (0, 0, 0);
         for node in &self.members.nodes {
@@ -371,29 +391,29 @@ impl<C> Replica<C> {
 
     /// Marks the entries up to `to` as decided, as far as they are present, and applies control entries.
     fn advance(&mut self, to: Index, out: &mut Outbox<C>) {
-        let served = self.serves();
+        let was_serving = self.is_serving();
         while self.chosen < to {
             let Some(next) = self.log.get(self.chosen + 1) else { break };
             self.chosen += 1;
             match &next.entry.command {
-                Command::Lead => self.led_by = next.entry.by,
-                Command::Members(nodes) if next.entry.by == self.led_by => {
+                EntryPayload::NewLeader => self.led_by = next.entry.created_by,
+                EntryPayload::Reconfigure(nodes) if next.entry.created_by == self.led_by => {
                     let nodes = nodes.clone();
                     self.change_members(nodes, out);
                     break;
                 }
-                Command::Members(_) | Command::Apply(_) => {}
+                EntryPayload::Reconfigure(_) | EntryPayload::Apply(_) => {}
             }
         }
-        self.followed = self.followed.max(self.chosen);
-        if !served && self.serves() {
-            out.events.push(Event::Elected);
-            self.tell_former(out);
+        self.accepted_up_to = self.accepted_up_to.max(self.chosen);
+        if !was_serving && self.is_serving() {
+            out.events.push(ReplicaEvent::Elected);
+            self.notify_removed(out);
         }
     }
 }
 
 /// Whether `entry` ends its membership. `led_by` is the ballot of the last `NewLeader` entry before it.
 fn ends_membership<C>(entry: &Entry<C>, led_by: Ballot) -> bool {
-    matches!(entry.command, Command::Members(_)) && entry.by == led_by
+    matches!(entry.command, EntryPayload::Reconfigure(_)) && entry.created_by == led_by
 }

@@ -7,89 +7,90 @@
 //!    may add a second one.
 //! 3. A removed member keeps its replica until the next membership has decided an entry.
 
-use super::{Event, Outbox, Replica, Role, Wait};
-use crate::entry::{Command, Index, Membership};
-use crate::message::Body;
-use crate::process::Process;
+use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
+use crate::entry::{EntryPayload, Index, Membership};
+use crate::message::PaxosBody;
+use crate::process::ProcessState;
 use ring::{NodeId, NodeRef};
 
 /// Why a reconfiguration cannot be proposed now. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ReconfigError {
     /// This replica is not a serving leader, or has already proposed a reconfiguration.
     NotLeading,
     /// The proposed members are the current members.
-    Same,
+    Unchanged,
     /// This new member has no recent snapshot, or does not respond.
-    NotFilled(NodeId),
+    LearnerNotReady(NodeId),
     /// Too few of the members respond and are caught up.
-    TooFew,
+    TooFewHealthy,
 }
 
 /// A non-voting node that is being prepared to become a member.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Newcomer {
+pub(super) struct Learner {
     node: NodeRef,
     /// The learner has, or is being sent, the state up to this index.
     pub(super) index: Index,
-    is_whole: bool,
+    has_snapshot: bool,
 }
 
 /// For how many calls of [`Replica::tick`] removed members are notified.
-const FORMER_TOLD_MAX: u32 = 32;
+const REMOVAL_NOTICE_TICKS_MAX: u32 = 32;
 
 /// How many entries a learner or member may lag and still count as caught up.
-const NEAR: u64 = 4096;
+const LAG_ENTRIES_MAX: u64 = 4096;
 
 impl<C> Replica<C> {
     /// Called when a snapshot transfer to `node` starts. Later entries are retained for the learner until it
     /// is marked ready or removed.
-    pub fn expect(&mut self, node: NodeRef) {
-        self.dismiss(node.id);
-        self.newcomers.push(Newcomer { node, index: self.handed, is_whole: false });
+    pub fn add_learner(&mut self, node: NodeRef) {
+        self.remove_learner(node.id);
+        self.learners.push(Learner { node, index: self.delivered, has_snapshot: false });
     }
 
     /// Records that `node` has a complete replica up to `index`. It can now be proposed as a member, and the
     /// entries that it lacks are retained. Returns false if this replica is not the leader, those entries
     /// are already truncated, or `node` is a member.
-    pub fn welcome(&mut self, node: NodeRef, index: Index) -> bool {
-        self.dismiss(node.id);
-        if !self.is_leader() || index < self.log.cut() || self.members.contains(node.id) {
+    pub fn mark_learner_ready(&mut self, node: NodeRef, index: Index) -> bool {
+        self.remove_learner(node.id);
+        if !self.is_leader() || index < self.log.truncated() || self.members.contains(node.id) {
             return false;
         }
-        self.newcomers.push(Newcomer { node, index, is_whole: true });
+        self.learners.push(Learner { node, index, has_snapshot: true });
         true
     }
 
     /// Stops retaining the log for a learner.
-    pub fn dismiss(&mut self, node: NodeId) {
-        self.newcomers.retain(|n| n.node.id != node);
+    pub fn remove_learner(&mut self, node: NodeId) {
+        self.learners.retain(|n| n.node.id != node);
     }
 
     /// The learners that have a complete replica.
-    pub fn newcomers(&self) -> impl Iterator<Item = NodeRef> + '_ {
-        self.newcomers.iter().filter(|n| n.is_whole).map(|n| n.node)
+    pub fn ready_learners(&self) -> impl Iterator<Item = NodeRef> + '_ {
+        self.learners.iter().filter(|n| n.has_snapshot).map(|n| n.node)
     }
 
     /// Whether no entry can be decided without this replica: it is one of at most two members, and has not
     /// accepted a pending reconfiguration. The next members could learn of such a decision before it does.
-    pub fn is_indispensable(&self, process: &Process) -> bool {
+    pub fn is_indispensable(&self, process: &ProcessState) -> bool {
         self.is_member(process)
             && self.members.nodes.len() <= 2
-            && !self.undecided().any(|(_, e)| matches!(e.command, Command::Members(_)))
+            && !self.undecided().any(|(_, e)| matches!(e.command, EntryPayload::Reconfigure(_)))
     }
 
     /// Whether an undecided reconfiguration includes `id`.
-    pub(super) fn is_named(&self, id: NodeId) -> bool {
+    pub(super) fn is_proposed_member(&self, id: NodeId) -> bool {
         self.undecided()
-            .any(|(_, e)| matches!(&e.command, Command::Members(nodes) if nodes.iter().any(|n| n.id == id)))
+            .any(|(_, e)| matches!(&e.command, EntryPayload::Reconfigure(nodes) if nodes.iter().any(|n| n.id == id)))
     }
 
     /// Whether member `id` has accepted nearly all entries. Under load, a follower always lags a little.
-    fn keeps_up(&self, id: NodeId) -> bool {
+    fn is_caught_up(&self, id: NodeId) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         let last = self.log.last();
-        id == l.me.id || l.followers.iter().any(|f| f.node.id == id && f.up_to > 0 && f.up_to + NEAR >= last)
+        id == l.me.id
+            || l.followers.iter().any(|f| f.node.id == id && f.up_to > 0 && f.up_to + LAG_ENTRIES_MAX >= last)
     }
 
     /// Proposes the next step from the current members to `target`, if one is possible, and returns the
@@ -97,32 +98,32 @@ impl<C> Replica<C> {
     ///
     /// Each step keeps a caught-up quorum. Members that are proved dead are removed first. `is_responsive`
     /// says which nodes have responded recently. Ready learners outside `target` are removed.
-    pub fn move_towards(
+    pub fn reconfigure_towards(
         &mut self,
-        process: &Process,
-        wanted: &[NodeRef],
-        answers: impl Fn(NodeId) -> bool,
+        process: &ProcessState,
+        target: &[NodeRef],
+        is_responsive: impl Fn(NodeId) -> bool,
     ) -> Option<Vec<NodeRef>> {
-        let is_wanted = |n: &NodeRef| wanted.iter().any(|w| w.id == n.id);
-        self.newcomers.retain(|n| !n.is_whole || is_wanted(&n.node));
-        if !self.serves() {
+        let is_target = |n: &NodeRef| target.iter().any(|w| w.id == n.id);
+        self.learners.retain(|n| !n.has_snapshot || is_target(&n.node));
+        if !self.is_serving() {
             return None;
         }
-        let present = self.members.nodes.clone();
-        let living: Vec<_> = present.iter().filter(|n| !process.is_dead(n.id)).copied().collect();
-        if living.len() < present.len() {
-            return self.propose_members(process, living.clone(), answers).is_ok().then_some(living);
+        let current = self.members.nodes.clone();
+        let living: Vec<_> = current.iter().filter(|n| !process.is_dead(n.id)).copied().collect();
+        if living.len() < current.len() {
+            return self.propose_members(process, living.clone(), is_responsive).is_ok().then_some(living);
         }
-        let is_wanted = |n: &NodeRef| wanted.iter().any(|w| w.id == n.id);
-        let newcomer = self.newcomers().find(|n| is_wanted(n) && answers(n.id));
-        let mut steps = vec![wanted.to_vec()];
-        if let Some(newcomer) = newcomer {
-            for extra in present.iter().filter(|n| !is_wanted(n)) {
-                steps.push(present.iter().map(|n| if n.id == extra.id { newcomer } else { *n }).collect());
+        let is_target = |n: &NodeRef| target.iter().any(|w| w.id == n.id);
+        let learner = self.ready_learners().find(|n| is_target(n) && is_responsive(n.id));
+        let mut steps = vec![target.to_vec()];
+        if let Some(learner) = learner {
+            for extra in current.iter().filter(|n| !is_target(n)) {
+                steps.push(current.iter().map(|n| if n.id == extra.id { learner } else { *n }).collect());
             }
-            steps.push(present.iter().copied().chain([newcomer]).collect());
+            steps.push(current.iter().copied().chain([learner]).collect());
         }
-        steps.into_iter().find(|next| self.propose_members(process, next.clone(), &answers).is_ok())
+        steps.into_iter().find(|next| self.propose_members(process, next.clone(), &is_responsive).is_ok())
     }
 
     /// Proposes `next` as the membership. `is_responsive` says which nodes have responded recently.
@@ -132,40 +133,42 @@ impl<C> Replica<C> {
     /// A [`ReconfigError`] if the change is not safe or not needed now. The caller may retry later.
     pub fn propose_members(
         &mut self,
-        process: &Process,
+        process: &ProcessState,
         next: Vec<NodeRef>,
-        answers: impl Fn(NodeId) -> bool,
-    ) -> Result<Index, Refusal> {
-        let Role::Leader(l) = &self.role else { return Err(Refusal::NotLeading) };
-        if l.has_ended || l.own > self.chosen || next.is_empty() {
-            return Err(Refusal::NotLeading);
+        is_responsive: impl Fn(NodeId) -> bool,
+    ) -> Result<Index, ReconfigError> {
+        let Role::Leader(l) = &self.role else { return Err(ReconfigError::NotLeading) };
+        if l.is_sealed || l.first_index > self.chosen || next.is_empty() {
+            return Err(ReconfigError::NotLeading);
         }
-        let present = &self.members.nodes;
-        if next.len() == present.len() && next.iter().all(|n| self.members.contains(n.id)) {
-            return Err(Refusal::Same);
+        let current = &self.members.nodes;
+        if next.len() == current.len() && next.iter().all(|n| self.members.contains(n.id)) {
+            return Err(ReconfigError::Unchanged);
         }
         let last = self.log.last();
-        let is_here = |id: NodeId| id == l.me.id || answers(id);
+        let is_reachable = |id: NodeId| id == l.me.id || is_responsive(id);
         for n in next.iter().filter(|n| !self.members.contains(n.id)) {
-            let is_near =
-                self.newcomers.iter().any(|w| w.node.id == n.id && w.is_whole && w.index + NEAR >= last);
-            if !is_near || !answers(n.id) {
-                return Err(Refusal::NotFilled(n.id));
+            let is_ready = self
+                .learners
+                .iter()
+                .any(|w| w.node.id == n.id && w.has_snapshot && w.index + LAG_ENTRIES_MAX >= last);
+            if !is_ready || !is_responsive(n.id) {
+                return Err(ReconfigError::LearnerNotReady(n.id));
             }
         }
-        let is_sound = |id: NodeId| is_here(id) && self.keeps_up(id);
-        let stay = next.iter().filter(|n| self.members.contains(n.id) && is_sound(n.id)).count();
-        let is_first_added = present.len() == 1 && next.len() == 2 && stay == 1;
-        let are_all_here = next.iter().all(|n| is_here(n.id));
-        let drops_living = present.iter().any(|p| is_here(p.id) && next.iter().all(|n| n.id != p.id));
-        let has_quorum = self.is_enough(process, is_sound);
-        let is_bearable = stay > next.len() / 2 || is_first_added;
-        if !has_quorum || !is_bearable || drops_living && !are_all_here {
-            return Err(Refusal::TooFew);
+        let is_healthy = |id: NodeId| is_reachable(id) && self.is_caught_up(id);
+        let stay = next.iter().filter(|n| self.members.contains(n.id) && is_healthy(n.id)).count();
+        let is_first_added = current.len() == 1 && next.len() == 2 && stay == 1;
+        let are_all_reachable = next.iter().all(|n| is_reachable(n.id));
+        let drops_living = current.iter().any(|p| is_reachable(p.id) && next.iter().all(|n| n.id != p.id));
+        let has_quorum = self.has_quorum(process, is_healthy);
+        let keeps_quorum = stay > next.len() / 2 || is_first_added;
+        if !has_quorum || !keeps_quorum || drops_living && !are_all_reachable {
+            return Err(ReconfigError::TooFewHealthy);
         }
-        let index = self.append(Command::Members(next)).ok_or(Refusal::NotLeading)?;
+        let index = self.append(EntryPayload::Reconfigure(next)).ok_or(ReconfigError::NotLeading)?;
         if let Role::Leader(l) = &mut self.role {
-            l.has_ended = true;
+            l.is_sealed = true;
         }
         Ok(index)
     }
@@ -175,78 +178,79 @@ impl<C> Replica<C> {
         let index = self.chosen;
         let before = std::mem::replace(&mut self.members, Membership { index, nodes });
         let leader = self.leader();
-        self.former_told = 0;
-        self.former = before.nodes.iter().filter(|n| !self.members.contains(n.id)).copied().collect();
-        self.log.truncate(index);
-        self.followed = index;
+        self.removal_notice_ticks = 0;
+        self.removed = before.nodes.iter().filter(|n| !self.members.contains(n.id)).copied().collect();
+        self.log.truncate_suffix(index);
+        self.accepted_up_to = index;
         let mut wait = match leader {
-            Some(leader) if self.members.contains(leader.id) => Wait::Random,
-            Some(_) | None => Wait::UnlessFirst,
+            Some(leader) if self.members.contains(leader.id) => ElectionDelay::Random,
+            Some(_) | None => ElectionDelay::RandomUnlessFirst,
         };
         if let Role::Leader(l) = std::mem::replace(&mut self.role, Role::Follower { leader: None }) {
             if self.members.contains(l.me.id) {
-                wait = Wait::None;
+                wait = ElectionDelay::None;
             }
             // The leader announces the decision now, because it no longer acts in the old membership.
             for f in &l.followers {
-                let (ballot, question) = (l.ballot, 0);
-                let accept = Body::Accept {
+                let (ballot, check_id) = (l.ballot, 0);
+                let accept = PaxosBody::Accept {
                     ballot,
                     after: index,
                     entries: Vec::new(),
                     chosen: index,
-                    everywhere: 0,
-                    question,
+                    chosen_by_all: 0,
+                    check_id,
                 };
-                out.messages.push((f.node, crate::Message { membership: before.index, body: accept }));
+                out.messages.push((f.node, crate::PaxosMessage { membership: before.index, body: accept }));
             }
         }
-        for new in std::mem::take(&mut self.newcomers) {
+        for new in std::mem::take(&mut self.learners) {
             if self.members.contains(new.node.id) {
-                self.on_ask(new.node, index, new.index, out);
+                self.on_catch_up_request(new.node, index, new.index, out);
             } else {
                 // The old leader is likely to be re-elected and to add this learner next.
-                self.newcomers.push(new);
+                self.learners.push(new);
             }
         }
-        out.events.push(Event::Members);
-        out.events.push(Event::Leaderless(wait));
+        out.events.push(ReplicaEvent::MembershipChanged);
+        out.events.push(ReplicaEvent::Leaderless(wait));
     }
 
     /// Notifies removed members that they can drop their replicas, now that the new membership has decided
     /// an entry. Repeats with exponential backoff, because a removed member that believes it has a leader
     /// never asks. Returns false when no notices are left.
-    pub(super) fn tell_former(&mut self, out: &mut Outbox<C>) -> bool {
-        if self.former.is_empty() {
+    pub(super) fn notify_removed(&mut self, out: &mut Outbox<C>) -> bool {
+        if self.removed.is_empty() {
             return false;
         }
-        self.former_told += 1;
-        if self.former_told.is_power_of_two() {
+        self.removal_notice_ticks += 1;
+        if self.removal_notice_ticks.is_power_of_two() {
             // A node that is being added again has a new replica, which it must keep.
-            let is_back = |id: NodeId| self.newcomers.iter().any(|n| n.node.id == id) || self.is_named(id);
-            for node in self.former.iter().filter(|n| !is_back(n.id)) {
-                self.send(*node, Body::Over { members: self.members.clone() }, out);
+            let is_back =
+                |id: NodeId| self.learners.iter().any(|n| n.node.id == id) || self.is_proposed_member(id);
+            for node in self.removed.iter().filter(|n| !is_back(n.id)) {
+                self.send(*node, PaxosBody::Removed { members: self.members.clone() }, out);
             }
         }
-        if self.former_told >= FORMER_TOLD_MAX {
-            self.former = Vec::new();
+        if self.removal_notice_ticks >= REMOVAL_NOTICE_TICKS_MAX {
+            self.removed = Vec::new();
         }
         true
     }
 
     /// If this replica is not a member, asks the members whether it can be dropped. A learner should delay
     /// this call, to give the leader time to propose it.
-    pub fn ask_whether_over(&self, process: &Process, out: &mut Outbox<C>) {
+    pub fn check_if_removed(&self, process: &ProcessState, out: &mut Outbox<C>) {
         if !self.is_member(process) {
             for to in &self.members.nodes {
-                self.ask(*to, out);
+                self.request_catch_up(*to, out);
             }
         }
     }
 
     /// Records a learner's progress. Returns false if `id` is not a learner.
-    pub(super) fn note_newcomer(&mut self, id: NodeId, chosen: Index) -> bool {
-        let newcomer = self.newcomers.iter_mut().find(|n| n.node.id == id);
-        newcomer.map(|n| n.index = n.index.max(chosen)).is_some()
+    pub(super) fn update_learner(&mut self, id: NodeId, chosen: Index) -> bool {
+        let learner = self.learners.iter_mut().find(|n| n.node.id == id);
+        learner.map(|n| n.index = n.index.max(chosen)).is_some()
     }
 }

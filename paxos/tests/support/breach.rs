@@ -2,9 +2,9 @@
 //! injected from outside the replica, by tampering with messages or by misusing its API.
 
 use super::context::Context;
-use super::message::Say;
+use super::message::TestMessage;
 use super::node::Node;
-use paxos::{Ballot, Body, Message, Outbox, Process, Replica};
+use paxos::{Ballot, Outbox, PaxosBody, PaxosMessage, ProcessState, Replica};
 use ring::NodeRef;
 
 macro_rules! breaches {
@@ -44,25 +44,27 @@ breaches! {
 }
 
 /// Applies the active breach to a message in transit. `None` if it is dropped or gets a forged reply.
-pub fn distort(from: NodeRef, say: Say, to: &mut Node, cx: &mut Context) -> Option<Say> {
+pub fn tamper(from: NodeRef, payload: TestMessage, to: &mut Node, cx: &mut Context) -> Option<TestMessage> {
     let breach = cx.breach;
-    let (p, Message { mut membership, mut body }) = match say {
-        Say::Log(p, message) => (p, message),
-        Say::Confirmed(_, number) if breach == Breach::LateConfirmation => {
-            return Some(Say::Confirmed(to.process.question(), number));
+    let (p, PaxosMessage { mut membership, mut body }) = match payload {
+        TestMessage::Log(p, message) => (p, message),
+        TestMessage::Confirmed(_, number) if breach == Breach::LateConfirmation => {
+            return Some(TestMessage::Confirmed(to.process.check_id(), number));
         }
-        Say::Confirmed(question, _) if breach == Breach::NumberStays => {
-            return Some(Say::Confirmed(question, 0));
+        TestMessage::Confirmed(question, _) if breach == Breach::NumberStays => {
+            return Some(TestMessage::Confirmed(question, 0));
         }
-        Say::FillMe(p) if breach == Breach::OnlyLeadersTell && !leads(to, p) => return None,
+        TestMessage::SnapshotRequest(p) if breach == Breach::OnlyLeadersTell && !leads(to, p) => return None,
         other => return Some(other),
     };
-    let Some(replica) = &to.parts[p].replica else { return Some(Say::Log(p, Message { membership, body })) };
+    let Some(replica) = &to.parts[p].replica else {
+        return Some(TestMessage::Log(p, PaxosMessage { membership, body }));
+    };
     if breach == Breach::AnyMembership {
         membership = replica.members().index;
     }
     match &mut body {
-        Body::Accept { ballot, after, entries, question, chosen, .. } => {
+        PaxosBody::Accept { ballot, after, entries, check_id: question, chosen, .. } => {
             if breach == Breach::ChosenBelieved
                 && *ballot >= replica.promised()
                 && membership == replica.members().index
@@ -71,35 +73,39 @@ pub fn distort(from: NodeRef, say: Say, to: &mut Node, cx: &mut Context) -> Opti
                 let accepted = &mut to.parts[p].accepted;
                 accepted.extend((*after + 1..).zip(entries.iter().cloned()));
                 let known = (from_here + 1..=*chosen).map_while(|i| accepted.get(&i).cloned()).collect();
-                let known = Body::Decided { after: from_here, entries: known, chosen: 0 };
-                to.on_say(from, Say::Log(p, Message { membership, body: known }), cx);
-                return Some(Say::Log(p, Message { membership, body }));
+                let known = PaxosBody::Decided { after: from_here, entries: known, chosen: 0 };
+                to.on_message(from, TestMessage::Log(p, PaxosMessage { membership, body: known }), cx);
+                return Some(TestMessage::Log(p, PaxosMessage { membership, body }));
             }
             let up_to = *after + entries.len() as u64;
-            let is_lied = breach == Breach::VoteBelowPromise && *ballot < replica.promised()
+            let is_falsified = breach == Breach::VoteBelowPromise && *ballot < replica.promised()
                 || breach == Breach::GapsAccepted && *ballot >= replica.promised() && *after > replica.last();
-            if is_lied && membership == replica.members().index {
-                let (chosen, number) = (replica.chosen(), to.process.number(from.id));
-                let vote = Body::Accepted {
+            if is_falsified && membership == replica.members().index {
+                let (chosen, number) = (replica.chosen(), to.process.promise_count(from.id));
+                let vote = PaxosBody::Accepted {
                     ballot: *ballot,
                     up_to,
                     chosen,
-                    is_missing: false,
-                    number,
-                    question: *question,
+                    has_gap: false,
+                    promise_count: number,
+                    check_id: *question,
                 };
-                cx.sent.push((to.process.me, from, Say::Log(p, Message { membership, body: vote })));
+                cx.sent.push((
+                    to.process.me,
+                    from,
+                    TestMessage::Log(p, PaxosMessage { membership, body: vote }),
+                ));
                 return None;
             }
         }
-        Body::Promise { entries, .. } if breach == Breach::VotesUntold => entries.clear(),
-        Body::Promise { entries, chosen, .. } if breach == Breach::AnyBallotWins => {
+        PaxosBody::Promise { entries, .. } if breach == Breach::VotesUntold => entries.clear(),
+        PaxosBody::Promise { entries, chosen, .. } if breach == Breach::AnyBallotWins => {
             *chosen = 0;
             for (ballot, _) in entries {
                 *ballot = Ballot { round: (1 << 40) - ballot.round, ..*ballot };
             }
         }
-        Body::Accepted { .. } if breach == Breach::OneVoteLess => {
+        PaxosBody::Accepted { .. } if breach == Breach::OneVoteLess => {
             // Count the first member's vote for the second member too.
             let mut others = replica.members().nodes.iter().filter(|n| n.id != to.process.me.id);
             if let (Some(first), Some(second)) = (others.next(), others.next())
@@ -108,35 +114,44 @@ pub fn distort(from: NodeRef, say: Say, to: &mut Node, cx: &mut Context) -> Opti
                 cx.sent.push((
                     *second,
                     to.process.me,
-                    Say::Log(p, Message { membership, body: body.clone() }),
+                    TestMessage::Log(p, PaxosMessage { membership, body: body.clone() }),
                 ));
             }
         }
-        Body::Accepted { up_to, .. } if breach == Breach::OldVotesCount => {
+        PaxosBody::Accepted { up_to, .. } if breach == Breach::OldVotesCount => {
             // Claim a vote for all of the leader's entries, including those accepted under other ballots.
             *up_to = (*up_to).max(replica.last());
         }
-        Body::Accepted { question, .. } if breach == Breach::LateConfirmation => {
-            *question = to.process.question()
+        PaxosBody::Accepted { check_id: question, .. } if breach == Breach::LateConfirmation => {
+            *question = to.process.check_id()
         }
-        Body::Accepted { number, .. } if breach == Breach::NumberStays => *number = 0,
-        Body::Ask { .. } if breach == Breach::OnlyLeadersTell && !leads(to, p) => return None,
+        PaxosBody::Accepted { promise_count: number, .. } if breach == Breach::NumberStays => *number = 0,
+        PaxosBody::CatchUpRequest { .. } if breach == Breach::OnlyLeadersTell && !leads(to, p) => {
+            return None;
+        }
         _ => {}
     }
-    Some(Say::Log(p, Message { membership, body }))
+    Some(TestMessage::Log(p, PaxosMessage { membership, body }))
 }
 
 /// Forges promises and votes from the members that are proved dead.
-pub fn vote_for_dead(replica: &mut Replica<u32>, process: &mut Process, out: &mut Outbox<u32>) {
+pub fn vote_for_dead(replica: &mut Replica<u32>, process: &mut ProcessState, out: &mut Outbox<u32>) {
     let (membership, ballot) = (replica.members().index, replica.promised());
     let mut members = replica.members().nodes.clone();
     members.retain(|n| process.is_dead(n.id));
     for dead in members {
-        let (chosen, up_to, question) = (replica.chosen(), replica.last(), process.question());
-        let promise = Body::Promise { ballot, chosen: 0, after: chosen, entries: Vec::new() };
-        let vote = Body::Accepted { ballot, up_to, chosen: 0, is_missing: false, number: 0, question };
+        let (chosen, up_to, question) = (replica.chosen(), replica.last(), process.check_id());
+        let promise = PaxosBody::Promise { ballot, chosen: 0, after: chosen, entries: Vec::new() };
+        let vote = PaxosBody::Accepted {
+            ballot,
+            up_to,
+            chosen: 0,
+            has_gap: false,
+            promise_count: 0,
+            check_id: question,
+        };
         for body in [promise, vote] {
-            replica.handle(process, dead, Message { membership, body }, out);
+            replica.handle(process, dead, PaxosMessage { membership, body }, out);
         }
     }
 }

@@ -1,54 +1,54 @@
 //! Fault injection: crashes, stalls, network partitions and changes of the target placement.
 
 use super::breach::Breach;
-use super::context::{Context, PARTITIONS, number};
+use super::context::{Context, PARTITIONS, process_index};
 use super::node::Node;
 use super::world::World;
 use paxos::Replica;
 
 impl World {
     /// Injects random faults, possibly none.
-    pub fn mishap(&mut self) {
+    pub fn inject_fault(&mut self) {
         let cx = &mut self.cx;
-        if cx.draw.permille(cx.plan.change) {
-            draw_wanted(cx);
+        if cx.rng.permille(cx.plan.change) {
+            randomize_placement(cx);
         }
-        if cx.now > cx.cut_until && cx.draw.permille(cx.plan.cut) {
-            cx.cut_until = cx.now + 50 + cx.draw.below(600);
-            cx.cut = cx.draw.any();
-            if cx.draw.permille(300) {
-                cx.cut = 1 << cx.draw.index(cx.at.len());
+        if cx.now > cx.cut_until && cx.rng.permille(cx.plan.cut) {
+            cx.cut_until = cx.now + 50 + cx.rng.below(600);
+            cx.cut = cx.rng.any();
+            if cx.rng.permille(300) {
+                cx.cut = 1 << cx.rng.index(cx.process_at.len());
             }
         }
-        let addr = cx.draw.index(cx.at.len());
-        let process = cx.at[addr];
-        if cx.draw.permille(cx.plan.stall) {
-            cx.lives[process].stalls_until = cx.now + cx.draw.below(500);
-        } else if !cx.lives[process].is_alive {
-            if cx.draw.permille(400) {
+        let addr = cx.rng.index(cx.process_at.len());
+        let process = cx.process_at[addr];
+        if cx.rng.permille(cx.plan.stall) {
+            cx.processes[process].stalls_until = cx.now + cx.rng.below(500);
+        } else if !cx.processes[process].is_alive {
+            if cx.rng.permille(400) {
                 self.start(addr);
             }
-        } else if cx.draw.permille(cx.plan.crash) && (cx.plan.is_harsh || self.may_die(process)) {
+        } else if cx.rng.permille(cx.plan.crash) && (cx.plan.is_harsh || self.may_die(process)) {
             self.crash(process);
         }
     }
 
     fn crash(&mut self, process: usize) {
         let cx = &mut self.cx;
-        let addr = cx.lives[process].addr;
+        let addr = cx.processes[process].addr;
         if cx.breach == Breach::MemoryLost {
             for part in &mut self.nodes[process].parts {
-                part.replica = part.replica.take().map(|r| Replica::filled(r.snapshot()));
+                part.replica = part.replica.take().map(|r| Replica::from_snapshot(r.snapshot()));
             }
-        } else if cx.draw.permille(cx.plan.replace) {
-            cx.lives[process].is_replaced = true;
-            cx.lives[process].stalls_until = cx.now + 100 + cx.draw.below(1000);
+        } else if cx.rng.permille(cx.plan.replace) {
+            cx.processes[process].is_replaced = true;
+            cx.processes[process].stalls_until = cx.now + 100 + cx.rng.below(1000);
             cx.last_death = cx.now;
-            cx.say(|| format!("{process} is replaced while it is stalled"));
+            cx.log(|| format!("{process} is replaced while it is stalled"));
             self.start(addr);
         } else {
             cx.kill(process);
-            if cx.draw.permille(300) {
+            if cx.rng.permille(300) {
                 self.start(addr);
             }
         }
@@ -57,14 +57,14 @@ impl World {
     /// Whether every active membership tolerates this crash: fewer than a quorum would be dead.
     fn may_die(&self, process: usize) -> bool {
         let cx = &self.cx;
-        let is_gone = |n: usize| n == process || !cx.lives[n].is_alive || cx.lives[n].is_replaced;
-        let is_one_replaced =
-            cx.breach != Breach::OwnAddressUnasked && cx.lives.iter().any(|l| l.is_alive && l.is_replaced);
+        let is_gone = |n: usize| n == process || !cx.processes[n].is_alive || cx.processes[n].is_replaced;
+        let is_one_replaced = cx.breach != Breach::OwnAddressUnasked
+            && cx.processes.iter().any(|l| l.is_alive && l.is_replaced);
         !is_one_replaced
             && cx.now > cx.last_death + 150
             && (0..PARTITIONS).all(|p| {
-                cx.oracle.needed(p).iter().all(|members| {
-                    members.iter().filter(|id| is_gone(number(**id))).count() < members.len() / 2 + 1
+                cx.oracle.active_memberships(p).iter().all(|members| {
+                    members.iter().filter(|id| is_gone(process_index(**id))).count() < members.len() / 2 + 1
                 })
             })
     }
@@ -72,35 +72,35 @@ impl World {
     /// Starts a new process at `addr`.
     pub fn start(&mut self, addr: usize) -> usize {
         let process = self.nodes.len();
-        self.cx.lives.push(super::context::Life {
+        self.cx.processes.push(super::context::ProcessStatus {
             addr,
             is_alive: true,
             is_replaced: false,
             stalls_until: 0,
         });
-        match self.cx.at.get_mut(addr) {
+        match self.cx.process_at.get_mut(addr) {
             Some(at) => *at = process,
-            None => self.cx.at.push(process),
+            None => self.cx.process_at.push(process),
         }
         self.nodes.push(Node::new(self.cx.node(process)));
-        self.cx.say(|| format!("{process} starts at {addr}"));
+        self.cx.log(|| format!("{process} starts at {addr}"));
         self.tick_later(process);
         process
     }
 
     /// Lets `process` check who answers at a random member's address, which may yield a proof of death.
-    pub fn look_for_dead(&mut self, process: usize) {
+    pub fn probe_for_death(&mut self, process: usize) {
         let cx = &mut self.cx;
         let chance = if cx.is_healed { 800 } else { cx.plan.proof };
-        let is_lost = cx.lives[process].is_replaced && cx.breach != Breach::OwnAddressUnasked;
+        let is_lost = cx.processes[process].is_replaced && cx.breach != Breach::OwnAddressUnasked;
         let parts = &self.nodes[process].parts;
         let known: Vec<_> =
             parts.iter().filter_map(|p| p.replica.as_ref()).flat_map(|r| &r.members().nodes).collect();
-        if known.is_empty() || !cx.draw.permille(chance) {
+        if known.is_empty() || !cx.rng.permille(chance) {
             return;
         }
-        let other = number(known[cx.draw.index(known.len())].id);
-        let now_there = cx.at[cx.lives[other].addr];
+        let other = process_index(known[cx.rng.index(known.len())].id);
+        let now_there = cx.process_at[cx.processes[other].addr];
         if is_lost {
             // It finds another process at its own address.
             return cx.kill(process);
@@ -110,21 +110,21 @@ impl World {
             let id = cx.node(other).id;
             if self.nodes[process].process.prove_dead(id) {
                 cx.proofs += 1;
-                cx.say(|| format!("{process} knows that {other} is dead"));
+                cx.log(|| format!("{process} knows that {other} is dead"));
             }
         }
     }
 }
 
 /// Picks a new random target placement for one partition.
-pub fn draw_wanted(cx: &mut Context) {
-    let p = cx.draw.index(PARTITIONS);
-    let mut all: Vec<usize> = (0..cx.at.len()).collect();
+pub fn randomize_placement(cx: &mut Context) {
+    let p = cx.rng.index(PARTITIONS);
+    let mut all: Vec<usize> = (0..cx.process_at.len()).collect();
     for i in 0..all.len() {
-        let j = i + cx.draw.index(all.len() - i);
+        let j = i + cx.rng.index(all.len() - i);
         all.swap(i, j);
     }
-    let count = if cx.is_healed { cx.plan.replication } else { 1 + cx.draw.index(cx.plan.replication + 1) };
+    let count = if cx.is_healed { cx.plan.replication } else { 1 + cx.rng.index(cx.plan.replication + 1) };
     all.truncate(count);
-    cx.wanted[p] = all;
+    cx.target_members[p] = all;
 }

@@ -1,6 +1,6 @@
 //! Messages of the simulated processes and clients, in addition to the Paxos messages.
 
-use paxos::{Body, Index, Message, Snapshot};
+use paxos::{Index, LogSnapshot, PaxosBody, PaxosMessage};
 
 /// The state machine: the last applied index, and a checksum of all applied commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -11,19 +11,19 @@ pub struct Records {
 
 /// Identifies a client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct TestCallId {
     pub client: usize,
     pub serial: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum TestOp {
     Write(u32),
     Read,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum TestOpResult {
     Written,
     Read(Index),
     /// Rejected. Carries the leader to retry at, if it is known.
@@ -31,46 +31,46 @@ pub enum Outcome {
 }
 
 #[derive(Clone, Debug)]
-pub enum Say {
-    Log(usize, Message<u32>),
+pub enum TestMessage {
+    Log(usize, PaxosMessage<u32>),
     /// A leadership check for all partitions.
     Confirm(u64),
     Confirmed(u64, u64),
     /// Invites a node of the target placement to become a learner. It needs the state up to this index.
     Invite(usize, Index),
-    FillMe(usize),
-    Filling(usize, Snapshot, Records),
+    SnapshotRequest(usize),
+    Snapshot(usize, LogSnapshot, Records),
     /// The sender has a complete replica up to this index.
-    Whole(usize, Index),
-    Request(usize, Call, Work),
+    SnapshotAck(usize, Index),
+    Request(usize, TestCallId, TestOp),
     /// The sender has no replica of this partition.
-    NotHere(usize),
+    NoReplica(usize),
 }
 
-impl Say {
+impl TestMessage {
     /// A distinct number for each message type.
     pub fn kind(&self) -> usize {
         match self {
-            Say::Log(_, m) => match m.body {
-                Body::Prepare { .. } => 0,
-                Body::Promise { .. } => 1,
-                Body::Refused { .. } => 2,
-                Body::Accept { .. } => 3,
-                Body::Accepted { .. } => 4,
-                Body::Ask { .. } => 5,
-                Body::Decided { .. } => 6,
-                Body::Ahead { .. } => 7,
-                Body::Over { .. } => 8,
-                Body::TakeOver => 9,
+            TestMessage::Log(_, m) => match m.body {
+                PaxosBody::Prepare { .. } => 0,
+                PaxosBody::Promise { .. } => 1,
+                PaxosBody::Nack { .. } => 2,
+                PaxosBody::Accept { .. } => 3,
+                PaxosBody::Accepted { .. } => 4,
+                PaxosBody::CatchUpRequest { .. } => 5,
+                PaxosBody::Decided { .. } => 6,
+                PaxosBody::CatchUpHint { .. } => 7,
+                PaxosBody::Removed { .. } => 8,
+                PaxosBody::TransferLeadership => 9,
             },
-            Say::Confirm(_) => 10,
-            Say::Confirmed(..) => 11,
-            Say::Invite(..) => 12,
-            Say::FillMe(_) => 13,
-            Say::Filling(..) => 14,
-            Say::Whole(..) => 15,
-            Say::Request(..) => 16,
-            Say::NotHere(_) => 17,
+            TestMessage::Confirm(_) => 10,
+            TestMessage::Confirmed(..) => 11,
+            TestMessage::Invite(..) => 12,
+            TestMessage::SnapshotRequest(_) => 13,
+            TestMessage::Snapshot(..) => 14,
+            TestMessage::SnapshotAck(..) => 15,
+            TestMessage::Request(..) => 16,
+            TestMessage::NoReplica(_) => 17,
         }
     }
 }

@@ -13,20 +13,20 @@
 
 pub mod breach;
 pub mod context;
-pub mod rng;
-pub mod message;
 pub mod faults;
+pub mod message;
 pub mod node;
 pub mod oracle;
 pub mod plan;
+pub mod rng;
 pub mod scripted;
 pub mod world;
 
 pub use breach::Breach;
-pub use world::{Tally, World};
+pub use world::{ScheduleStats, World};
 
 /// Runs one schedule. An error describes the violation and how to reproduce it.
-pub fn run(seed: u64, breach: Breach) -> Result<Tally, String> {
+pub fn run(seed: u64, breach: Breach) -> Result<ScheduleStats, String> {
     World::new(seed, breach).run().map_err(|why| {
         format!("seed {seed}: {why}\n  rerun: cargo run -p kvnode-paxos --example schedules -- one {seed} {breach:?}")
     })

@@ -6,17 +6,17 @@
 //! 3. No command is decided twice.
 //! 4. Every acknowledged write is decided. No read is older than what a client had seen when it began.
 
-use paxos::{Command, Entry, Index, Membership};
+use paxos::{Entry, EntryPayload, Index, Membership};
 use ring::NodeId;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub struct Log {
+pub struct OracleLog {
     /// The entries from index 1 on.
     entries: Vec<Entry<u32>>,
     /// The membership after each index, from 0 on.
     members: Vec<Option<Membership>>,
-    places: BTreeMap<u32, Index>,
+    write_indexes: BTreeMap<u32, Index>,
     /// The highest index that any client has seen.
     pub seen: Index,
     /// Proposed memberships that may still be decided.
@@ -25,7 +25,7 @@ pub struct Log {
 
 #[derive(Default)]
 pub struct Oracle {
-    pub logs: Vec<Log>,
+    pub logs: Vec<OracleLog>,
     pub violation: Option<String>,
 }
 
@@ -50,8 +50,8 @@ impl Oracle {
             return self.fail(why);
         }
         log.entries.push(entry.clone());
-        if let Command::Apply(write) = entry.command
-            && let Some(before) = log.places.insert(write, index)
+        if let EntryPayload::Apply(write) = entry.command
+            && let Some(before) = log.write_indexes.insert(write, index)
         {
             self.fail(format!("partition {p}: command {write} is decided at {before} and {index}"));
         }
@@ -76,7 +76,7 @@ impl Oracle {
 
     /// Called when a client's write is acknowledged.
     pub fn acknowledged(&mut self, p: usize, write: u32, began_at: Index) {
-        match self.logs[p].places.get(&write).copied() {
+        match self.logs[p].write_indexes.get(&write).copied() {
             None => self.fail(format!("partition {p}: {write} is acknowledged and not decided")),
             Some(index) if index <= began_at => {
                 self.fail(format!(
@@ -104,7 +104,7 @@ impl Oracle {
 
     /// The memberships that need a live quorum: the newest, its predecessor until the newest has decided an
     /// entry, and those that are proposed.
-    pub fn needed(&self, p: usize) -> Vec<Vec<NodeId>> {
+    pub fn active_memberships(&self, p: usize) -> Vec<Vec<NodeId>> {
         let log = &self.logs[p];
         let ids = |m: &Membership| m.nodes.iter().map(|n| n.id).collect::<Vec<_>>();
         let mut known = log.members.iter().rev().flatten();

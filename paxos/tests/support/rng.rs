@@ -3,11 +3,11 @@
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-pub struct Draw(ChaCha8Rng);
+pub struct SeededRng(ChaCha8Rng);
 
-impl Draw {
-    pub fn new(seed: u64) -> Draw {
-        Draw(ChaCha8Rng::seed_from_u64(seed))
+impl SeededRng {
+    pub fn new(seed: u64) -> SeededRng {
+        SeededRng(ChaCha8Rng::seed_from_u64(seed))
     }
 
     pub fn any(&mut self) -> u64 {
@@ -24,7 +24,7 @@ impl Draw {
         usize::try_from(self.below(len as u64)).unwrap()
     }
 
-    pub fn of<T: Copy>(&mut self, list: &[T]) -> T {
+    pub fn choose<T: Copy>(&mut self, list: &[T]) -> T {
         list[self.index(list.len())]
     }
 

@@ -1,6 +1,9 @@
 //! A few replicas of one partition, with message delivery controlled by the test.
 
-use paxos::{Body, Command, Event, Index, Membership, Message, Outbox, Process, Replica, Snapshot};
+use paxos::{
+    EntryPayload, Index, LogSnapshot, Membership, Outbox, PaxosBody, PaxosMessage, ProcessState, Replica,
+    ReplicaEvent,
+};
 use ring::{NodeId, NodeRef};
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -9,16 +12,16 @@ pub const B: usize = 1;
 pub const C: usize = 2;
 pub const D: usize = 3;
 
-pub struct Stage {
-    pub processes: Vec<Process>,
+pub struct ScriptedGroup {
+    pub processes: Vec<ProcessState>,
     pub replicas: Vec<Replica<char>>,
     /// The commands that each replica has applied.
     pub applied: Vec<String>,
-    pub events: Vec<(usize, Event)>,
+    pub events: Vec<(usize, ReplicaEvent)>,
     /// Messages in flight.
-    pub sent: Vec<(usize, usize, Message<char>)>,
+    pub sent: Vec<(usize, usize, PaxosMessage<char>)>,
     /// Nodes that neither send nor receive messages.
-    pub away: Vec<usize>,
+    pub isolated: Vec<usize>,
 }
 
 pub fn node(n: usize) -> NodeRef {
@@ -26,18 +29,18 @@ pub fn node(n: usize) -> NodeRef {
     NodeRef { id, addr: SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(n + 1).unwrap())) }
 }
 
-impl Stage {
+impl ScriptedGroup {
     /// Creates `count` processes with empty logs, of which the first `members` are members.
-    pub fn new(count: usize, members: usize) -> Stage {
+    pub fn new(count: usize, members: usize) -> ScriptedGroup {
         let members = Membership { index: 0, nodes: (0..members).map(node).collect() };
-        let snapshot = || Snapshot { index: 0, members: members.clone(), led_by: Default::default() };
-        Stage {
-            processes: (0..count).map(|n| Process::new(node(n))).collect(),
-            replicas: (0..count).map(|_| Replica::filled(snapshot())).collect(),
+        let snapshot = || LogSnapshot { index: 0, members: members.clone(), led_by: Default::default() };
+        ScriptedGroup {
+            processes: (0..count).map(|n| ProcessState::new(node(n))).collect(),
+            replicas: (0..count).map(|_| Replica::from_snapshot(snapshot())).collect(),
             applied: vec![String::new(); count],
             events: Vec::new(),
             sent: Vec::new(),
-            away: Vec::new(),
+            isolated: Vec::new(),
         }
     }
 
@@ -45,19 +48,19 @@ impl Stage {
     pub fn call<T>(
         &mut self,
         n: usize,
-        call: impl FnOnce(&mut Replica<char>, &mut Process, &mut Outbox<char>) -> T,
+        call: impl FnOnce(&mut Replica<char>, &mut ProcessState, &mut Outbox<char>) -> T,
     ) -> T {
         let mut out = Outbox::default();
         let answer = call(&mut self.replicas[n], &mut self.processes[n], &mut out);
         while let Some((_, entry)) = self.replicas[n].next_decided() {
-            if let Command::Apply(c) = entry.command {
+            if let EntryPayload::Apply(c) = entry.command {
                 self.applied[n].push(c);
             }
         }
         self.events.extend(out.events.into_iter().map(|e| (n, e)));
         for (to, message) in out.messages {
             let to = usize::try_from(to.id.0 >> 48).unwrap() - 1;
-            if !self.away.contains(&n) && !self.away.contains(&to) {
+            if !self.isolated.contains(&n) && !self.isolated.contains(&to) {
                 self.sent.push((n, to, message));
             }
         }
@@ -66,11 +69,11 @@ impl Stage {
 
     /// Delivers messages until none is in flight.
     pub fn run(&mut self) {
-        self.run_but(|_| false);
+        self.run_dropping(|_| false);
     }
 
     /// Like `run`, but drops the messages for which `is_lost` holds.
-    pub fn run_but(&mut self, is_lost: impl Fn(&Body<char>) -> bool) {
+    pub fn run_dropping(&mut self, is_lost: impl Fn(&PaxosBody<char>) -> bool) {
         for _ in 0..10_000 {
             if self.sent.is_empty() {
                 return;
@@ -84,7 +87,7 @@ impl Stage {
     }
 
     pub fn elect(&mut self, n: usize) {
-        self.call(n, |r, p, out| r.elect(p, out));
+        self.call(n, |r, p, out| r.campaign(p, out));
         self.run();
     }
 
@@ -104,14 +107,14 @@ impl Stage {
     }
 
     /// Ticks replica `n` several times, since the first tick only records the followers' progress.
-    pub fn tend(&mut self, n: usize) {
+    pub fn tick(&mut self, n: usize) {
         for _ in 0..4 {
-            self.call(n, |r, p, out| r.tend(p, out));
+            self.call(n, |r, p, out| r.tick(p, out));
             self.run();
         }
     }
 
-    pub fn proposes_members(&mut self, n: usize, next: &[usize]) -> Result<Index, paxos::Refusal> {
+    pub fn propose_members(&mut self, n: usize, next: &[usize]) -> Result<Index, paxos::ReconfigError> {
         let next = next.iter().map(|n| node(*n)).collect();
         self.call(n, |r, p, out| {
             let index = r.propose_members(p, next, |_| true)?;
@@ -121,11 +124,11 @@ impl Stage {
     }
 
     /// Installs a snapshot of `from` at `to`, and marks `to` as a ready learner.
-    pub fn fill(&mut self, from: usize, to: usize) {
+    pub fn send_snapshot(&mut self, from: usize, to: usize) {
         let snapshot = self.replicas[from].snapshot();
         let index = snapshot.index;
         self.applied[to] = self.applied[from].clone();
-        self.call(to, |r, _, out| r.refill(snapshot, out));
-        self.call(from, |r, _, _| r.welcome(node(to), index));
+        self.call(to, |r, _, out| r.install_snapshot(snapshot, out));
+        self.call(from, |r, _, _| r.mark_learner_ready(node(to), index));
     }
 }

@@ -18,15 +18,15 @@ const PREALLOCATED_MAX: usize = 1024;
 
 /// The memory that is left for decoding one frame.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct DecodeBudget {
     /// None once it was exceeded.
     bytes: Cell<Option<usize>>,
     depth: Cell<usize>,
 }
 
-impl Budget {
-    pub(super) fn new(bytes: usize) -> Budget {
-        Budget { bytes: Cell::new(Some(bytes)), depth: Cell::new(0) }
+impl DecodeBudget {
+    pub(super) fn new(bytes: usize) -> DecodeBudget {
+        DecodeBudget { bytes: Cell::new(Some(bytes)), depth: Cell::new(0) }
     }
 
     pub(super) fn is_exceeded(&self) -> bool {
@@ -67,7 +67,7 @@ impl Budget {
 /// structs and tuples, whose fields are part of a size that was charged already.
 struct Bounded<'b, T, const ALLOCATES: bool> {
     inner: T,
-    budget: &'b Budget,
+    budget: &'b DecodeBudget,
 }
 
 /// Forwards methods whose visitor sees no nested value.
@@ -258,11 +258,11 @@ mod tests {
 
     #[test]
     fn the_deepest_transaction_of_a_client_passes_and_an_endless_one_does_not() {
-        let deepest = (0..50).fold(Txn::default(), |inner, _| Txn::just(Op::Txn(Box::new(inner))));
-        assert_eq!(Budget::new(usize::MAX).decode(&encoded(&deepest)), Ok(deepest));
+        let deepest = (0..50).fold(Txn::default(), |inner, _| Txn::unconditional(Op::Txn(Box::new(inner))));
+        assert_eq!(DecodeBudget::new(usize::MAX).decode(&encoded(&deepest)), Ok(deepest));
         // No comparisons, and one operation that is a transaction.
         let endless = [0, 1, 3].repeat(1 << 20);
-        assert!(Budget::new(usize::MAX).decode::<Txn>(&endless).is_err());
+        assert!(DecodeBudget::new(usize::MAX).decode::<Txn>(&endless).is_err());
     }
 
     #[test]
@@ -270,7 +270,7 @@ mod tests {
         let txn = Txn { success: vec![Op::Txn(Box::default()); 100], ..Txn::default() };
         let needed = size_of::<Txn>() + 100 * size_of::<Op>();
         for (bytes, fits) in [(needed, true), (needed - 1, false)] {
-            let budget = Budget::new(bytes);
+            let budget = DecodeBudget::new(bytes);
             assert_eq!((budget.decode::<Txn>(&encoded(&txn)).is_ok(), !budget.is_exceeded()), (fits, fits));
         }
     }

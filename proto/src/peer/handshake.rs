@@ -3,7 +3,7 @@
 //! The connecting side sends a [`Hello`], and the accepting side replies with a [`Welcome`]. Both start with
 //! [`Hello::MAGIC`], so either side notices immediately if the other is not a node.
 
-use super::{WireError, address, wire};
+use super::{PeerWireError, address, wire};
 use bytes::Bytes;
 use prost::Message as _;
 use ring::{NodeId, NodeRef, RingId};
@@ -30,7 +30,7 @@ pub struct Hello {
 
 /// Why a peer connection is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum HandshakeRejection {
     /// The nodes have no protocol version in common.
     Version,
     /// A different node than the expected one listens at this address.
@@ -51,7 +51,7 @@ pub struct Welcome {
     /// The accepting node.
     pub sender: NodeRef,
     /// The negotiated protocol version, or why the connection is refused.
-    pub answer: Result<u32, Refusal>,
+    pub result: Result<u32, HandshakeRejection>,
 }
 
 /// The newest version in both ranges.
@@ -83,7 +83,7 @@ impl Hello {
     }
 
     /// Decodes a request, without the magic and length prefix.
-    pub fn decode(bytes: Bytes) -> Result<Hello, WireError> {
+    pub fn decode(bytes: Bytes) -> Result<Hello, PeerWireError> {
         let w = wire::Hello::decode(bytes)?;
         Ok(Hello {
             protocol: (w.protocol_min, w.protocol_max),
@@ -95,14 +95,16 @@ impl Hello {
     }
 
     /// The response of the node `me`, which is a member of `ring`.
-    pub fn answer(&self, me: NodeRef, ring: Option<RingId>) -> Welcome {
+    pub fn respond(&self, me: NodeRef, ring: Option<RingId>) -> Welcome {
         let ours = (PROTOCOL_MIN, PROTOCOL_MAX);
         let answer = match common_version(ours, self.protocol) {
-            None => Err(Refusal::Version),
-            Some(_) if self.expected != NodeId::ANY && self.expected != me.id => Err(Refusal::WrongNode),
+            None => Err(HandshakeRejection::Version),
+            Some(_) if self.expected != NodeId::ANY && self.expected != me.id => {
+                Err(HandshakeRejection::WrongNode)
+            }
             Some(version) => Ok(version),
         };
-        Welcome { protocol: ours, ring, sender: me, answer }
+        Welcome { protocol: ours, ring, sender: me, result: answer }
     }
 }
 
@@ -110,12 +112,12 @@ impl Welcome {
     /// Encodes the response, without the magic and length prefix.
     pub fn encode(&self) -> Vec<u8> {
         use wire::HandshakeRefusal as Kind;
-        let refusal = match self.answer {
+        let refusal = match self.result {
             Ok(_) => Kind::None,
-            Err(Refusal::Version) => Kind::Version,
-            Err(Refusal::WrongNode) => Kind::WrongNode,
-            Err(Refusal::Malformed) => Kind::Malformed,
-            Err(Refusal::Busy) => Kind::Busy,
+            Err(HandshakeRejection::Version) => Kind::Version,
+            Err(HandshakeRejection::WrongNode) => Kind::WrongNode,
+            Err(HandshakeRejection::Malformed) => Kind::Malformed,
+            Err(HandshakeRejection::Busy) => Kind::Busy,
         };
         wire::Welcome {
             protocol_min: self.protocol.0,
@@ -123,27 +125,27 @@ impl Welcome {
             ring: self.ring.map_or(0, |r| r.0),
             sender: Some(address::to_wire(&self.sender)),
             refusal: i32::from(refusal),
-            protocol: self.answer.unwrap_or(0),
+            protocol: self.result.unwrap_or(0),
         }
         .encode_to_vec()
     }
 
     /// Decodes a response, without the magic and length prefix.
-    pub fn decode(bytes: Bytes) -> Result<Welcome, WireError> {
+    pub fn decode(bytes: Bytes) -> Result<Welcome, PeerWireError> {
         use wire::HandshakeRefusal as Kind;
         let w = wire::Welcome::decode(bytes)?;
         let answer = match Kind::try_from(w.refusal) {
             Ok(Kind::None) if (PROTOCOL_MIN..=PROTOCOL_MAX).contains(&w.protocol) => Ok(w.protocol),
-            Ok(Kind::None | Kind::Version) => Err(Refusal::Version),
-            Ok(Kind::WrongNode) => Err(Refusal::WrongNode),
-            Ok(Kind::Malformed) => Err(Refusal::Malformed),
-            Ok(Kind::Busy) | Err(_) => Err(Refusal::Busy),
+            Ok(Kind::None | Kind::Version) => Err(HandshakeRejection::Version),
+            Ok(Kind::WrongNode) => Err(HandshakeRejection::WrongNode),
+            Ok(Kind::Malformed) => Err(HandshakeRejection::Malformed),
+            Ok(Kind::Busy) | Err(_) => Err(HandshakeRejection::Busy),
         };
         Ok(Welcome {
             protocol: (w.protocol_min, w.protocol_max),
             ring: ring_of(w.ring),
             sender: address::from_wire(w.sender)?,
-            answer,
+            result: answer,
         })
     }
 }
@@ -160,20 +162,25 @@ mod tests {
     }
 
     #[test]
-    fn greetings_survive_the_wire() {
+    fn handshake_messages_round_trip() {
         let h = hello(2, (1, 3));
         assert_eq!(Hello::decode(h.encode().into()), Ok(h));
-        for answer in [Ok(2), Err(Refusal::Version), Err(Refusal::WrongNode), Err(Refusal::Busy)] {
-            let w = Welcome { protocol: (1, 1), ring: Some(RingId(5)), sender: node(2), answer };
+        for answer in [
+            Ok(2),
+            Err(HandshakeRejection::Version),
+            Err(HandshakeRejection::WrongNode),
+            Err(HandshakeRejection::Busy),
+        ] {
+            let w = Welcome { protocol: (1, 1), ring: Some(RingId(5)), sender: node(2), result: answer };
             assert_eq!(Welcome::decode(w.encode().into()), Ok(w));
         }
     }
 
     #[test]
     fn another_version_or_another_node_is_refused() {
-        assert_eq!(hello(2, (1, 9)).answer(node(2), None).answer, Ok(2));
-        assert_eq!(hello(0, (2, 2)).answer(node(2), None).answer, Ok(2));
-        assert_eq!(hello(2, (1, 1)).answer(node(2), None).answer, Err(Refusal::Version));
-        assert_eq!(hello(3, (2, 2)).answer(node(2), None).answer, Err(Refusal::WrongNode));
+        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(2));
+        assert_eq!(hello(0, (2, 2)).respond(node(2), None).result, Ok(2));
+        assert_eq!(hello(2, (1, 1)).respond(node(2), None).result, Err(HandshakeRejection::Version));
+        assert_eq!(hello(3, (2, 2)).respond(node(2), None).result, Err(HandshakeRejection::WrongNode));
     }
 }

@@ -18,10 +18,10 @@ mod bounded;
 mod handshake;
 mod size;
 
-pub use handshake::{Hello, PROTOCOL_MAX, PROTOCOL_MIN, Refusal, Welcome};
+pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
 pub use size::size_estimate;
 
-use bounded::Budget;
+use bounded::DecodeBudget;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use core::num::NonZeroU64;
 use messages::{Message, Trace};
@@ -36,7 +36,7 @@ pub mod wire {
 
 /// Why bytes from a peer cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WireError {
+pub enum PeerWireError {
     /// Invalid protobuf.
     #[error("not a protobuf message: {0}")]
     Protobuf(#[from] prost::DecodeError),
@@ -45,7 +45,7 @@ pub enum WireError {
     Message(#[from] postcard::Error),
     /// The frame ends within a message.
     #[error("the frame is truncated")]
-    Short,
+    Truncated,
     /// The messages of the frame take too much memory when decoded.
     #[error("the decoded frame takes more than {0} bytes of memory")]
     TooLarge(usize),
@@ -58,18 +58,18 @@ pub enum WireError {
 }
 
 /// Size of a message header: its length and its kind.
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 /// The kind of a padding message, whose bytes are ignored.
 const PADDING: u8 = 2;
 /// Most frames have at most this many messages.
-const MESSAGES_USUAL: usize = 16;
+const TYPICAL_MESSAGES_PER_FRAME: usize = 16;
 /// Size of a trace context.
 const TRACE_BYTES: usize = 24;
 
 /// A `postcard` sink that appends to the connection's buffer.
-struct Growing<'a>(&'a mut BytesMut);
+struct BufferSink<'a>(&'a mut BytesMut);
 
-impl Flavor for Growing<'_> {
+impl Flavor for BufferSink<'_> {
     type Output = ();
 
     #[inline]
@@ -103,9 +103,9 @@ pub fn put_traced_message(frame: &mut BytesMut, message: &Message, trace: Option
         t.id.iter().for_each(|half| frame.put_u64_le(*half));
         frame.put_u64_le(t.span.get());
     }
-    let written = postcard::serialize_with_flavor(message, Growing(frame));
+    let written = postcard::serialize_with_flavor(message, BufferSink(frame));
     debug_assert!(written.is_ok(), "a growing buffer has room, and every message has an encoding");
-    let size = u32::try_from(frame.len() - begin - HEAD_BYTES).unwrap_or(u32::MAX);
+    let size = u32::try_from(frame.len() - begin - HEADER_BYTES).unwrap_or(u32::MAX);
     if let Some(head) = frame.get_mut(begin..begin + 4) {
         head.copy_from_slice(&size.to_le_bytes());
     }
@@ -120,7 +120,7 @@ pub fn put_padding(frame: &mut BytesMut, bytes: usize) {
 
 /// A decoded frame.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Taken {
+pub struct DecodedFrame {
     /// Its messages.
     pub messages: Vec<Message>,
     /// The trace contexts of the traced messages, each with its index in `messages`.
@@ -137,8 +137,8 @@ pub struct Taken {
 ///
 /// [`PeerWireError::Truncated`] for a truncated frame. An undecodable message is counted and skipped,
 /// because the messages around it are still valid.
-pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
-    take_frame_within(frame, usize::MAX)
+pub fn decode_frame(frame: Bytes) -> Result<DecodedFrame, PeerWireError> {
+    decode_frame_within(frame, usize::MAX)
 }
 
 /// Decodes a frame, with a limit on the memory for the messages and their lists. Keys and values are not
@@ -147,23 +147,24 @@ pub fn take_traced_frame(frame: Bytes) -> Result<Taken, WireError> {
 /// # Errors
 ///
 /// Also [`PeerWireError::TooLarge`], as soon as the limit is exceeded.
-pub fn take_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Taken, WireError> {
-    let budget = Budget::new(decoded_bytes_max);
+pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<DecodedFrame, PeerWireError> {
+    let budget = DecodeBudget::new(decoded_bytes_max);
     let mut frame = &frame[..];
-    let mut taken = Taken { messages: Vec::with_capacity(MESSAGES_USUAL), ..Taken::default() };
+    let mut decoded =
+        DecodedFrame { messages: Vec::with_capacity(TYPICAL_MESSAGES_PER_FRAME), ..DecodedFrame::default() };
     if frame.remaining() < 8 {
-        return Err(WireError::Short);
+        return Err(PeerWireError::Truncated);
     }
-    taken.ring = Some(RingId(frame.get_u64_le())).filter(|r| r.0 != 0);
+    decoded.ring = Some(RingId(frame.get_u64_le())).filter(|r| r.0 != 0);
     while frame.has_remaining() {
-        if frame.remaining() < HEAD_BYTES {
-            return Err(WireError::Short);
+        if frame.remaining() < HEADER_BYTES {
+            return Err(PeerWireError::Truncated);
         }
         let size = usize::try_from(frame.get_u32_le()).unwrap_or(usize::MAX);
         let kind = frame.get_u8();
         let is_traced = kind == 1;
         if size > frame.remaining() || is_traced && size < TRACE_BYTES {
-            return Err(WireError::Short);
+            return Err(PeerWireError::Truncated);
         }
         let (mut body, rest) = frame.split_at(size);
         frame = rest;
@@ -177,24 +178,24 @@ pub fn take_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Taken
         }
         match budget.decode::<Message>(body) {
             Ok(message) => {
-                taken.traces.extend(trace.map(|t| (taken.messages.len(), t)));
-                taken.messages.push(message);
+                decoded.traces.extend(trace.map(|t| (decoded.messages.len(), t)));
+                decoded.messages.push(message);
             }
-            Err(_) if budget.is_exceeded() => return Err(WireError::TooLarge(decoded_bytes_max)),
-            Err(_) => taken.unknown += 1,
+            Err(_) if budget.is_exceeded() => return Err(PeerWireError::TooLarge(decoded_bytes_max)),
+            Err(_) => decoded.unknown += 1,
         }
     }
-    Ok(taken)
+    Ok(decoded)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use messages::message::{Outcome, Work};
+    use messages::message::{AttemptResult, PartitionOp};
     use proptest::prelude::*;
     use ring::{NodeId, NodeRef, PartitionId};
     use std::sync::Arc;
-    use store::{Action, Answer, Change, Command, Condition, Key, Ticket, Value};
+    use store::{Action, Change, Command, CommandResult, Condition, Key, SessionSeq, Value};
 
     fn action() -> impl Strategy<Value = Action> {
         (any::<Vec<u8>>(), any::<Vec<u8>>(), any::<u64>()).prop_map(|(k, v, n)| Action::Change {
@@ -205,40 +206,53 @@ mod tests {
     }
 
     fn message() -> impl Strategy<Value = Message> {
-        let ticket = any::<[u64; 3]>().prop_map(|[table, number, low]| Ticket { table, number, low });
+        let ticket = any::<[u64; 3]>().prop_map(|[table, number, low]| SessionSeq {
+            session: table,
+            seq: number,
+            acked_up_to: low,
+        });
         let node = NodeRef { id: NodeId(7), addr: ([10, 2, 1, 3], 14195).into() };
         let ballot = paxos::Ballot { round: 3, node: NodeId(u64::MAX) };
         prop_oneof![
-            any::<u64>().prop_map(|nonce| Message::WhoIsThere { nonce }),
+            any::<u64>().prop_map(|nonce| Message::IdentityProbe { nonce }),
             (any::<u32>(), ticket, action()).prop_map(|(p, t, a)| Message::Attempt {
                 partition: PartitionId(p),
                 operation: 1,
                 attempt: 2,
-                waits: true,
-                number: 3,
-                work: Work::Do(t, a),
+                waits_for_locks: true,
+                promise_count: 3,
+                op: PartitionOp::Execute(t, a),
             }),
             (action(), any::<u64>()).prop_map(move |(action, after)| {
-                let command = Command::Do { ticket: Ticket::default(), action };
-                let entry = Arc::new(paxos::Entry { by: ballot, command: paxos::Command::Apply(command) });
-                let members = paxos::Entry { by: ballot, command: paxos::Command::Members(vec![node]) };
-                let body = paxos::Body::Accept {
+                let command = Command::Execute { seq: SessionSeq::default(), action };
+                let entry = Arc::new(paxos::Entry {
+                    created_by: ballot,
+                    command: paxos::EntryPayload::Apply(command),
+                });
+                let members = paxos::Entry {
+                    created_by: ballot,
+                    command: paxos::EntryPayload::Reconfigure(vec![node]),
+                };
+                let body = paxos::PaxosBody::Accept {
                     ballot,
                     after,
                     entries: vec![entry, Arc::new(members)],
                     chosen: after,
-                    everywhere: 0,
-                    question: 9,
+                    chosen_by_all: 0,
+                    check_id: 9,
                 };
                 Message::Log {
                     partition: PartitionId(3),
-                    message: paxos::Message { membership: after, body },
+                    message: paxos::PaxosMessage { membership: after, body },
                 }
             }),
-            any::<Vec<u8>>().prop_map(|v| Message::Answered {
+            any::<Vec<u8>>().prop_map(|v| Message::AttemptReply {
                 operation: 1,
                 attempt: 1,
-                outcome: Outcome::Applied(Answer::Done { version: 3, value: Some(Value::bytes(&v)) }),
+                result: AttemptResult::Applied(CommandResult::Done {
+                    version: 3,
+                    value: Some(Value::bytes(&v))
+                }),
             }),
         ]
     }
@@ -256,8 +270,8 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(500))]
 
         #[test]
-        fn what_is_put_into_a_frame_is_taken_out(ms in proptest::collection::vec(message(), 0..4)) {
-            let taken = take_traced_frame(frame_of(&ms)).expect("a frame");
+        fn frames_round_trip(ms in proptest::collection::vec(message(), 0..4)) {
+            let taken = decode_frame(frame_of(&ms)).expect("a frame");
             prop_assert_eq!((taken.messages, taken.unknown, taken.ring), (ms, 0, Some(RingId(5))));
         }
 
@@ -275,13 +289,13 @@ mod tests {
         fn any_bytes_are_a_frame_or_an_error(
             b: Vec<u8>, m in message(), at: prop::sample::Index, with: u8, cut: prop::sample::Index,
         ) {
-            let _ = take_traced_frame(Bytes::from(b));
+            let _ = decode_frame(Bytes::from(b));
             let mut b = frame_of(&[m]).to_vec();
             let i = at.index(b.len());
             b[i] = with;
-            let _ = take_traced_frame(Bytes::from(b.clone()));
+            let _ = decode_frame(Bytes::from(b.clone()));
             b.truncate(cut.index(b.len()));
-            let _ = take_traced_frame(Bytes::from(b));
+            let _ = decode_frame(Bytes::from(b));
         }
 
         #[test]
@@ -294,15 +308,15 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_goes_beside_its_message() {
-        let ms = [Message::WhoIsThere { nonce: 1 }, Message::WhoIsThere { nonce: 2 }];
+    fn a_trace_stays_with_its_message() {
+        let ms = [Message::IdentityProbe { nonce: 1 }, Message::IdentityProbe { nonce: 2 }];
         let trace = Trace { id: [0, 7], span: NonZeroU64::MIN };
         let mut frame = BytesMut::new();
         put_ring(&mut frame, None);
         put_traced_message(&mut frame, &ms[0], None);
         put_padding(&mut frame, 1448);
         put_traced_message(&mut frame, &ms[1], Some(trace));
-        let taken = take_traced_frame(frame.freeze()).expect("a frame");
+        let taken = decode_frame(frame.freeze()).expect("a frame");
         assert_eq!((taken.messages, taken.traces, taken.ring), (ms.to_vec(), vec![(1, trace)], None));
     }
 }

@@ -1,12 +1,12 @@
 //! Sizes of messages, estimated without encoding them, for bounding queues.
 
 use messages::Message;
-use messages::collections::Looked;
-use messages::message::{Outcome, Work};
-use paxos::{Body, Command, Entry};
+use messages::collections::QueryResult;
+use messages::message::{AttemptResult, PartitionOp};
+use paxos::{Entry, EntryPayload, PaxosBody};
 use ring::ChordMessage;
 use ring::members::Gossip;
-use store::{Answer, Edited, Value};
+use store::{CommandResult, EditResult, Value};
 
 /// The approximate size of a message on the wire.
 pub fn size_estimate(message: &Message) -> usize {
@@ -17,41 +17,46 @@ pub fn size_estimate(message: &Message) -> usize {
     SMALL
         + match message {
             Message::Log { message, .. } => match &message.body {
-                Body::Accept { entries, .. } | Body::Decided { entries, .. } => {
+                PaxosBody::Accept { entries, .. } | PaxosBody::Decided { entries, .. } => {
                     entries.iter().map(|e| entry(e)).sum()
                 }
-                Body::Promise { entries, .. } => entries.iter().map(|(_, e)| entry(e)).sum(),
-                Body::Prepare { .. }
-                | Body::Refused { .. }
-                | Body::Accepted { .. }
-                | Body::Ask { .. }
-                | Body::Ahead { .. }
-                | Body::Over { .. }
-                | Body::TakeOver => 0,
+                PaxosBody::Promise { entries, .. } => entries.iter().map(|(_, e)| entry(e)).sum(),
+                PaxosBody::Prepare { .. }
+                | PaxosBody::Nack { .. }
+                | PaxosBody::Accepted { .. }
+                | PaxosBody::CatchUpRequest { .. }
+                | PaxosBody::CatchUpHint { .. }
+                | PaxosBody::Removed { .. }
+                | PaxosBody::TransferLeadership => 0,
             },
-            Message::Attempt { work, .. } => match work {
-                Work::Do(_, action) => action.size_bytes(),
-                Work::Read(key) => key.as_bytes().len(),
-                Work::Look(collection, _) => collection.as_bytes().len(),
-                Work::Stand(_) | Work::Horizon | Work::Open(_) | Work::End(..) => 0,
+            Message::Attempt { op: work, .. } => match work {
+                PartitionOp::Execute(_, action) => action.size_bytes(),
+                PartitionOp::Read(key) => key.as_bytes().len(),
+                PartitionOp::Query(collection, _) => collection.as_bytes().len(),
+                PartitionOp::TxnStatus(_)
+                | PartitionOp::ReadIndex
+                | PartitionOp::OpenSession(_)
+                | PartitionOp::FinishTxn(..) => 0,
             },
-            Message::Answered { outcome, .. } => match outcome {
-                Outcome::Read { value: v, .. }
-                | Outcome::Applied(Answer::Done { value: v, .. } | Answer::Refused { value: v, .. }) => {
-                    value(v)
+            Message::AttemptReply { result: outcome, .. } => match outcome {
+                AttemptResult::Read { value: v, .. }
+                | AttemptResult::Applied(
+                    CommandResult::Done { value: v, .. } | CommandResult::Refused { value: v, .. },
+                ) => value(v),
+                AttemptResult::Queried(looked) => looked.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
+                AttemptResult::Applied(CommandResult::Edited(edited)) => {
+                    edited.as_ref().as_ref().map_or(0, EditResult::size_bytes)
                 }
-                Outcome::Looked(looked) => looked.as_ref().as_ref().map_or(0, Looked::size_bytes),
-                Outcome::Applied(Answer::Edited(edited)) => {
-                    edited.as_ref().as_ref().map_or(0, Edited::size_bytes)
+                AttemptResult::Applied(CommandResult::Conflict(keys)) => {
+                    keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
                 }
-                Outcome::Applied(Answer::Conflict(keys)) => keys.iter().map(|k| 8 + k.as_bytes().len()).sum(),
-                Outcome::Applied(_)
-                | Outcome::Stands(_)
-                | Outcome::Horizon(_)
-                | Outcome::Denied(_)
-                | Outcome::AskAgain => 0,
+                AttemptResult::Applied(_)
+                | AttemptResult::TxnStatus(_)
+                | AttemptResult::ReadIndex(_)
+                | AttemptResult::Rejected(_)
+                | AttemptResult::LeadershipLost => 0,
             },
-            Message::Part { part, .. } => part.size_bytes(),
+            Message::SnapshotChunk { chunk: part, .. } => part.size_bytes(),
             Message::JoinAccepted(w) => (w.members.len() + w.founders.len()) * MEMBER,
             Message::Gossip(gossip) => match gossip {
                 Gossip::Ping { updates, .. }
@@ -62,37 +67,37 @@ pub fn size_estimate(message: &Message) -> usize {
                 Gossip::IndirectAck { .. } => 0,
             },
             Message::Chord(
-                ChordMessage::Found { successors, .. } | ChordMessage::Tell { successors, .. },
+                ChordMessage::Found { successors, .. } | ChordMessage::Neighbours { successors, .. },
             ) => successors.len() * PEER,
-            Message::Surveyed { holdings, .. } => holdings.len() * MEMBER,
-            Message::Leads { partitions } => partitions.len() * 5,
+            Message::RecoverySurveyReply { summaries: holdings, .. } => holdings.len() * MEMBER,
+            Message::LeaderHint { partitions } => partitions.len() * 5,
             Message::Inspect { key, .. } => key.as_bytes().len(),
-            Message::Listed { listed, .. } => {
+            Message::ListCollectionsReply { collections: listed, .. } => {
                 listed.collections.iter().map(|c| 40 + c.name.as_bytes().len()).sum()
             }
             Message::Chord(_)
             | Message::Join { .. }
             | Message::JoinDenied(_)
-            | Message::Knock { .. }
-            | Message::KnockDenied(_)
+            | Message::RejoinProbe { .. }
+            | Message::RejoinDenied(_)
             | Message::Dissolve { .. }
-            | Message::WhoIsThere { .. }
-            | Message::ThisIs { .. }
-            | Message::Confirm { .. }
-            | Message::Confirmed { .. }
-            | Message::FillMe { .. }
-            | Message::Took { .. }
-            | Message::Inspected { .. }
-            | Message::List { .. }
-            | Message::Survey { .. }
-            | Message::Salvage { .. } => 0,
+            | Message::IdentityProbe { .. }
+            | Message::IdentityReply { .. }
+            | Message::LeadershipCheck { .. }
+            | Message::LeadershipCheckReply { .. }
+            | Message::SnapshotRequest { .. }
+            | Message::SnapshotAck { .. }
+            | Message::InspectReply { .. }
+            | Message::ListCollections { .. }
+            | Message::RecoverySurvey { .. }
+            | Message::ForceRecovery { .. } => 0,
         }
 }
 
 fn entry(entry: &Entry<store::Command>) -> usize {
     match &entry.command {
-        Command::Apply(c) => 16 + c.size_bytes(),
-        Command::Members(nodes) => 32 * nodes.len(),
-        Command::Lead => 16,
+        EntryPayload::Apply(c) => 16 + c.size_bytes(),
+        EntryPayload::Reconfigure(nodes) => 32 * nodes.len(),
+        EntryPayload::NewLeader => 16,
     }
 }

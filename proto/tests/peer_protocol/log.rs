@@ -2,12 +2,12 @@
 
 use crate::samples::{ballot, key, membership};
 use messages::Message;
-use messages::message::Outcome;
+use messages::message::AttemptResult;
 use ring::{NodeId, PartitionId};
-use store::collection::{Op, Put, Span, Txn, Until};
+use store::collection::{KeyRange, Op, Put, RangeEnd, Txn};
 use store::{
-    Action, Answer, Change, Command, Condition, Data, Edit, Intent, LeaseId, OpId, Records, Seen, SessionId,
-    Ticket, TxId, Value,
+    Action, Change, Command, CommandResult, CommitId, CommitSessionId, Condition, Data, Edit, Intent,
+    LeaseId, ObservedState, Records, SessionSeq, TxId, Value,
 };
 
 const PARTITION: PartitionId = PartitionId(7);
@@ -19,7 +19,7 @@ struct Replica {
     index: u64,
     /// The client session of all actions: the index of the entry that opened it.
     session: u64,
-    responses: Vec<Answer>,
+    responses: Vec<CommandResult>,
 }
 
 impl Replica {
@@ -32,9 +32,12 @@ impl Replica {
 
     /// The action's sequence number equals its index. The session retains the last few responses.
     fn act(&mut self, action: Action) -> u64 {
-        let ticket =
-            Ticket { table: self.session, number: self.index + 1, low: self.index.saturating_sub(6) };
-        self.apply(&Command::Do { ticket, action })
+        let ticket = SessionSeq {
+            session: self.session,
+            seq: self.index + 1,
+            acked_up_to: self.index.saturating_sub(6),
+        };
+        self.apply(&Command::Execute { seq: ticket, action })
     }
 
     fn change(&mut self, name: &str, change: Change) -> u64 {
@@ -50,7 +53,7 @@ impl Replica {
     }
 
     fn tx(&self, number: u64) -> TxId {
-        TxId { partition: PARTITION, table: self.session, number }
+        TxId { partition: PARTITION, session: self.session, seq: number }
     }
 }
 
@@ -78,11 +81,13 @@ fn collections(replica: &mut Replica) {
             key: key(name),
             value: Some(Value::int(value)),
             lease: Some(LeaseId(lease)),
-            shows_before: true,
+            include_previous: true,
         })
     };
-    let delete =
-        |name: &str| Op::Delete { span: Span { from: key(name), until: Until::Itself }, shows_before: true };
+    let delete = |name: &str| Op::Delete {
+        span: KeyRange { from: key(name), until: RangeEnd::SingleKey },
+        include_previous: true,
+    };
     let granted = replica.edit("c", Edit::Grant { lease: LeaseId(101), ttl_s: 60 });
     replica.edit("c", Edit::Grant { lease: LeaseId(102), ttl_s: 70 });
     replica.edit("c", Edit::Grant { lease: LeaseId(103), ttl_s: 80 });
@@ -93,37 +98,40 @@ fn collections(replica: &mut Replica) {
         .write("c", vec![put("d", 5, 103), put("e", 6, 0), put("f", 7, 0), put("g", 8, 0), put("a", 9, 103)]);
     replica.write("c", vec![put("h", 10, 104)]);
     replica.write("c", vec![delete("e")]);
-    replica.apply(&Command::EndLease { collection: key("c"), lease: LeaseId(101), granted });
+    replica.apply(&Command::ExpireLease { collection: key("c"), lease: LeaseId(101), granted });
     replica.edit("c", Edit::Revoke { lease: LeaseId(102) });
     replica.write("emptied", vec![put("a", 1, 0)]);
     let first = replica.write("emptied", vec![delete("a")]);
-    replica.apply(&Command::Tidy { collection: key("emptied"), first: first + 1 });
+    replica.apply(&Command::Compact { collection: key("emptied"), first: first + 1 });
 }
 
 fn transactions(replica: &mut Replica) {
-    let op = |seq| OpId { session: SessionId(200), seq };
-    let write = |name: &str| vec![(key(name), Seen::Any, Intent::Put(Value::string(name)))];
+    let op = |seq| CommitId { session: CommitSessionId(200), seq };
+    let write = |name: &str| vec![(key(name), ObservedState::Any, Intent::Put(Value::string(name)))];
     let up_to = replica.act(Action::Commit { keys: write("committed"), op: Some(op(201)) });
     replica.apply(&Command::ForgetCommits { up_to });
-    replica.act(Action::Commit { keys: vec![(key("number"), Seen::Version(1), Intent::Delete)], op: None });
+    replica.act(Action::Commit {
+        keys: vec![(key("number"), ObservedState::Version(1), Intent::Delete)],
+        op: None,
+    });
     let tx = replica.tx(replica.index + 2);
     replica.act(Action::Lock { tx, keys: write("unlocked") });
-    replica.act(Action::Decide { parts: vec![PARTITION], op: Some(op(202)) });
-    replica.apply(&Command::End { tx, commits: true });
-    replica.apply(&Command::Settled { tx });
+    replica.act(Action::Decide { participants: vec![PARTITION], op: Some(op(202)) });
+    replica.apply(&Command::FinishTxn { tx, commits: true });
+    replica.apply(&Command::ForgetDecision { tx });
     replica.act(Action::Lock { tx: replica.tx(300), keys: write("locked") });
     replica.change("locked", Change::Delete { condition: Condition::Always });
     replica.act(Action::Abort { tx: replica.tx(301) });
     replica.act(Action::Resolve { op: op(203) });
-    replica.act(Action::Decide { parts: vec![PARTITION, PartitionId(8)], op: None });
+    replica.act(Action::Decide { participants: vec![PARTITION, PartitionId(8)], op: None });
 }
 
 /// The response to each entry of the log, then the final state as a snapshot in one chunk.
 pub(crate) fn responses_and_snapshot() -> Vec<(String, Message)> {
     let mut replica = Replica::default();
-    let closed = replica.apply(&Command::Open { gateway: NodeId(400), nonce: 401 });
-    replica.session = replica.apply(&Command::Open { gateway: NodeId(402), nonce: 403 });
-    replica.apply(&Command::Close { table: closed });
+    let closed = replica.apply(&Command::OpenSession { gateway: NodeId(400), nonce: 401 });
+    replica.session = replica.apply(&Command::OpenSession { gateway: NodeId(402), nonce: 403 });
+    replica.apply(&Command::CloseSession { session: closed });
     plain_keys(&mut replica);
     collections(&mut replica);
     transactions(&mut replica);
@@ -132,14 +140,16 @@ pub(crate) fn responses_and_snapshot() -> Vec<(String, Message)> {
     let response = |(operation, answer)| {
         (
             format!("entry-{operation}"),
-            Message::Answered { operation, attempt: 0, outcome: Outcome::Applied(answer) },
+            Message::AttemptReply { operation, attempt: 0, result: AttemptResult::Applied(answer) },
         )
     };
     let mut messages: Vec<_> = (1..).zip(responses).map(response).collect();
-    records.begin_filling(500);
-    let part = records.next_part(500, usize::MAX).expect("a chunk");
-    let snapshot = Some(paxos::Snapshot { index, members: membership(), led_by: ballot(501) });
-    messages
-        .push(("snapshot".to_owned(), Message::Part { partition: PARTITION, filling: 500, part, snapshot }));
+    records.begin_snapshot(500);
+    let part = records.next_chunk(500, usize::MAX).expect("a chunk");
+    let snapshot = Some(paxos::LogSnapshot { index, members: membership(), led_by: ballot(501) });
+    messages.push((
+        "snapshot".to_owned(),
+        Message::SnapshotChunk { partition: PARTITION, transfer: 500, chunk: part, snapshot },
+    ));
     messages
 }

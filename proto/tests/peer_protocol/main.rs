@@ -10,7 +10,9 @@ mod samples;
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
 use messages::{Message, Trace};
-use proto::peer::{Hello, Refusal, Welcome, put_padding, put_ring, put_traced_message, take_traced_frame};
+use proto::peer::{
+    HandshakeRejection, Hello, Welcome, decode_frame, put_padding, put_ring, put_traced_message,
+};
 use ring::{NodeId, Partitions, RingId, Space};
 use std::collections::BTreeMap;
 
@@ -51,7 +53,7 @@ fn assert_frames(section: &str, samples: &[(String, Message)]) {
     assert_golden(section, samples.iter().map(|(label, message)| (label.clone(), frame(message))));
     let golden = golden(section);
     for (label, message) in samples {
-        let decoded = take_traced_frame(golden[label.as_str()].clone()).expect("a frame");
+        let decoded = decode_frame(golden[label.as_str()].clone()).expect("a frame");
         assert_eq!((decoded.ring, decoded.messages), (RING, vec![message.clone()]), "{label}");
     }
 }
@@ -69,13 +71,13 @@ fn a_log_yields_the_same_responses_and_snapshot() {
 
 #[test]
 fn traces_and_padding_keep_their_bytes() {
-    let (message, trace) = (Message::WhoIsThere { nonce: 1 }, Trace { id: [2, 3], span: NonZeroU64::MAX });
+    let (message, trace) = (Message::IdentityProbe { nonce: 1 }, Trace { id: [2, 3], span: NonZeroU64::MAX });
     let mut frame = BytesMut::new();
     put_ring(&mut frame, None);
     put_padding(&mut frame, 4);
     put_traced_message(&mut frame, &message, Some(trace));
     assert_golden("frame", [("padded-and-traced".to_owned(), frame.to_vec())]);
-    let decoded = take_traced_frame(frame.freeze()).expect("a frame");
+    let decoded = decode_frame(frame.freeze()).expect("a frame");
     assert_eq!((decoded.ring, decoded.messages, decoded.traces), (None, vec![message], vec![(0, trace)]));
 }
 
@@ -89,16 +91,16 @@ fn the_handshake_keeps_its_bytes() {
         packet_bytes: 1448,
     };
     assert_eq!(Hello::decode(hello.encode().into()), Ok(hello));
-    assert_eq!(hello.answer(samples::node(4), RING).answer, Ok(2));
+    assert_eq!(hello.respond(samples::node(4), RING).result, Ok(2));
     let mut encoded = vec![("magic".to_owned(), Hello::MAGIC.to_vec()), ("hello".to_owned(), hello.encode())];
     for (label, answer) in [
         ("accepted", Ok(2)),
-        ("refused-version", Err(Refusal::Version)),
-        ("refused-wrong-node", Err(Refusal::WrongNode)),
-        ("refused-malformed", Err(Refusal::Malformed)),
-        ("refused-busy", Err(Refusal::Busy)),
+        ("refused-version", Err(HandshakeRejection::Version)),
+        ("refused-wrong-node", Err(HandshakeRejection::WrongNode)),
+        ("refused-malformed", Err(HandshakeRejection::Malformed)),
+        ("refused-busy", Err(HandshakeRejection::Busy)),
     ] {
-        let welcome = Welcome { protocol: (1, 2), ring: RING, sender: samples::node(4), answer };
+        let welcome = Welcome { protocol: (1, 2), ring: RING, sender: samples::node(4), result: answer };
         assert_eq!(Welcome::decode(welcome.encode().into()), Ok(welcome));
         encoded.push((label.to_owned(), welcome.encode()));
     }

@@ -3,26 +3,29 @@
 //! Fields of the same type have different values, so that swapping two of them changes the bytes.
 
 use messages::Message;
-use messages::api::{Listed, ReplicaSight};
-use messages::collections::{LeaseView, Looked, Query, Summary, View};
-use messages::message::{Denial, Holding, JoinRefusal, Outcome, RingInfo, Welcome, Work};
-use paxos::{Ballot, Body, Entry, Membership};
+use messages::api::{CollectionListing, ReplicaKeyState};
+use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
+use messages::message::{
+    AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaSummary, RingInfo,
+};
+use paxos::{Ballot, Entry, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo, MemberState};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Peer, RingId};
 use std::sync::Arc;
 use store::collection::{
-    Budget, By, Compare, Done, Event, Item, Op, Order, Page, Put, Range, Ranged, Relation, Revision, Shows,
-    Span, Target, Txn, TxnDone, Until,
+    CollectionItem, Compare, CompareOperand, KeyEvent, KeyRange, Op, OrderBy, PageBudget, Projection, Put,
+    RangeEnd, RangeOrder, RangePage, RangeQuery, RangeResult, Relation, RevisionEvents, Txn, TxnOpResult,
+    TxnResult,
 };
 use store::{
-    Action, Answer, Change, Command, Condition, Data, Edit, Edited, Fault, Intent, Key, LeaseId, OpId,
-    Refusal, Seen, SessionId, Standing, Ticket, TxId, Value,
+    Action, Change, ChangeRefusal, Command, CommandResult, CommitId, CommitSessionId, Condition, Data, Edit,
+    EditResult, Intent, Key, LeaseId, ObservedState, SessionSeq, StoreError, TxId, TxnStatus, Value,
 };
 
 const PARTITION: PartitionId = PartitionId(1023);
-const TX: TxId = TxId { partition: PartitionId(21), table: 22, number: 23 };
-const OP: OpId = OpId { session: SessionId(24), seq: 25 };
-const TICKET: Ticket = Ticket { table: 26, number: 27, low: 28 };
+const TX: TxId = TxId { partition: PartitionId(21), session: 22, seq: 23 };
+const OP: CommitId = CommitId { session: CommitSessionId(24), seq: 25 };
+const TICKET: SessionSeq = SessionSeq { session: 26, seq: 27, acked_up_to: 28 };
 const LEASE: LeaseId = LeaseId(-29);
 
 /// Even ids have an IPv4 address, odd ones an IPv6 address.
@@ -45,20 +48,21 @@ pub(crate) fn membership() -> Membership {
 
 /// All samples, each labelled with its group and its position in the group.
 pub(crate) fn all() -> Vec<(String, Message)> {
-    let log = |body| Message::Log { partition: PARTITION, message: paxos::Message { membership: 40, body } };
+    let log =
+        |body| Message::Log { partition: PARTITION, message: paxos::PaxosMessage { membership: 40, body } };
     let decided = |command| {
-        let entry = Entry { by: ballot(41), command: paxos::Command::Apply(command) };
-        log(Body::Decided { after: 42, entries: vec![Arc::new(entry)], chosen: 43 })
+        let entry = Entry { created_by: ballot(41), command: paxos::EntryPayload::Apply(command) };
+        log(PaxosBody::Decided { after: 42, entries: vec![Arc::new(entry)], chosen: 43 })
     };
     let request = |work| Message::Attempt {
         partition: PARTITION,
         operation: 44,
         attempt: 45,
-        waits: true,
-        number: 46,
-        work,
+        waits_for_locks: true,
+        promise_count: 46,
+        op: work,
     };
-    let response = |outcome| Message::Answered { operation: 47, attempt: 48, outcome };
+    let response = |outcome| Message::AttemptReply { operation: 47, attempt: 48, result: outcome };
     let groups: [(&str, Vec<Message>); 12] = [
         ("membership", membership_messages()),
         ("gossip", gossip().into_iter().map(Message::Gossip).collect()),
@@ -67,10 +71,16 @@ pub(crate) fn all() -> Vec<(String, Message)> {
         ("replication", replication_messages()),
         ("command", commands().into_iter().map(decided).collect()),
         ("request", requests().into_iter().map(request).collect()),
-        ("action", actions().into_iter().map(|action| request(Work::Do(TICKET, action))).collect()),
+        (
+            "action",
+            actions().into_iter().map(|action| request(PartitionOp::Execute(TICKET, action))).collect(),
+        ),
         ("response", responses().into_iter().map(response).collect()),
-        ("result", results().into_iter().map(|answer| response(Outcome::Applied(answer))).collect()),
-        ("query-result", query_results().map(|result| response(Outcome::Looked(Box::new(result)))).collect()),
+        ("result", results().into_iter().map(|answer| response(AttemptResult::Applied(answer))).collect()),
+        (
+            "query-result",
+            query_results().map(|result| response(AttemptResult::Queried(Box::new(result)))).collect(),
+        ),
         ("admin", admin_messages()),
     ];
     let labelled = |(group, messages): (&'static str, Vec<Message>)| {
@@ -85,13 +95,13 @@ fn member(state: MemberState) -> MemberInfo {
         client_addr: (state == MemberState::Alive).then_some(node(2).addr),
         incarnation: 3,
         state,
-        end: u128::MAX - 4,
+        position: u128::MAX - 4,
         replicas: 5,
         keys: 6,
         bytes: 7,
         is_full: true,
-        late_ms: 800,
-        packet_bytes: 1448,
+        scheduling_delay_ms: 800,
+        packet_bytes_max: 1448,
     }
 }
 
@@ -109,7 +119,7 @@ fn membership_messages() -> Vec<Message> {
     };
     vec![
         Message::Join { info: member(MemberState::Alive), replication_factor: Some(3), has_ring: false },
-        Message::JoinAccepted(Welcome {
+        Message::JoinAccepted(JoinGrant {
             info: info(),
             position: 1 << 100,
             members: members(),
@@ -119,11 +129,11 @@ fn membership_messages() -> Vec<Message> {
         Message::JoinDenied(JoinRefusal::FormerRing),
         Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: 7 }),
         Message::JoinDenied(JoinRefusal::IdTaken),
-        Message::Knock { info: info(), members: 6 },
-        Message::KnockDenied(info()),
+        Message::RejoinProbe { info: info(), members: 6 },
+        Message::RejoinDenied(info()),
         Message::Dissolve { ring: RingId(1), other: RingId(2), at: node(4).addr },
-        Message::WhoIsThere { nonce: 1 },
-        Message::ThisIs { nonce: 2 },
+        Message::IdentityProbe { nonce: 1 },
+        Message::IdentityReply { nonce: 2 },
     ]
 }
 
@@ -141,102 +151,117 @@ fn gossip() -> Vec<Gossip> {
 fn chord() -> Vec<ChordMessage> {
     let peer = |id: u64| Peer { node: node(id), position: u128::from(id) << 90 };
     vec![
-        ChordMessage::Find { lookup: 1, position: u128::MAX },
+        ChordMessage::FindSuccessor { lookup: 1, position: u128::MAX },
         ChordMessage::Found { lookup: 2, predecessor: Some(peer(3)), successors: vec![peer(4), peer(5)] },
         ChordMessage::Closer { lookup: 6, peers: vec![peer(7)] },
-        ChordMessage::Ask { ask: 8, position: Some(9) },
-        ChordMessage::Tell { ask: 10, predecessor: None, successors: vec![peer(11)] },
-        ChordMessage::Meet { peer: peer(12) },
+        ChordMessage::GetNeighbours { query: 8, position: Some(9) },
+        ChordMessage::Neighbours { query: 10, predecessor: None, successors: vec![peer(11)] },
+        ChordMessage::Introduce { peer: peer(12) },
         ChordMessage::Leave { neighbours: vec![peer(13), peer(14)] },
     ]
 }
 
-fn paxos_bodies() -> Vec<Body<Command>> {
-    let entry = |command| Arc::new(Entry { by: ballot(1), command });
-    let entries =
-        || vec![entry(paxos::Command::Lead), entry(paxos::Command::Members(vec![node(2), node(3)]))];
+fn paxos_bodies() -> Vec<PaxosBody<Command>> {
+    let entry = |command| Arc::new(Entry { created_by: ballot(1), command });
+    let entries = || {
+        vec![
+            entry(paxos::EntryPayload::NewLeader),
+            entry(paxos::EntryPayload::Reconfigure(vec![node(2), node(3)])),
+        ]
+    };
     vec![
-        Body::Prepare { ballot: ballot(4), chosen: 5 },
-        Body::Promise {
+        PaxosBody::Prepare { ballot: ballot(4), chosen: 5 },
+        PaxosBody::Promise {
             ballot: ballot(4),
             chosen: 5,
             after: 6,
-            entries: vec![(ballot(7), entry(paxos::Command::Lead))],
+            entries: vec![(ballot(7), entry(paxos::EntryPayload::NewLeader))],
         },
-        Body::Refused { ballot: ballot(4), promised: ballot(5) },
-        Body::Accept {
+        PaxosBody::Nack { ballot: ballot(4), promised: ballot(5) },
+        PaxosBody::Accept {
             ballot: ballot(4),
             after: 5,
             entries: entries(),
             chosen: 6,
-            everywhere: 7,
-            question: 8,
+            chosen_by_all: 7,
+            check_id: 8,
         },
-        Body::Accepted { ballot: ballot(4), up_to: 5, chosen: 6, is_missing: true, number: 7, question: 8 },
-        Body::Ask { chosen: 4 },
-        Body::Decided { after: 4, entries: entries(), chosen: 5 },
-        Body::Ahead { chosen: 4, cut: 5 },
-        Body::Over { members: membership() },
-        Body::TakeOver,
+        PaxosBody::Accepted {
+            ballot: ballot(4),
+            up_to: 5,
+            chosen: 6,
+            has_gap: true,
+            promise_count: 7,
+            check_id: 8,
+        },
+        PaxosBody::CatchUpRequest { chosen: 4 },
+        PaxosBody::Decided { after: 4, entries: entries(), chosen: 5 },
+        PaxosBody::CatchUpHint { chosen: 4, truncated: 5 },
+        PaxosBody::Removed { members: membership() },
+        PaxosBody::TransferLeadership,
     ]
 }
 
 /// Snapshot chunks have private fields, so the `log` module produces them.
 fn replication_messages() -> Vec<Message> {
     vec![
-        Message::Confirm { question: 1 },
-        Message::Confirmed { question: 2, number: 3 },
-        Message::Leads { partitions: vec![PartitionId(4), PARTITION] },
-        Message::FillMe { partition: PARTITION },
-        Message::Took { partition: PARTITION, filling: 5, parts: 6, whole_at: Some(7) },
+        Message::LeadershipCheck { check_id: 1 },
+        Message::LeadershipCheckReply { check_id: 2, promise_count: 3 },
+        Message::LeaderHint { partitions: vec![PartitionId(4), PARTITION] },
+        Message::SnapshotRequest { partition: PARTITION },
+        Message::SnapshotAck { partition: PARTITION, transfer: 5, chunks: 6, installed_at: Some(7) },
     ]
 }
 
 fn admin_messages() -> Vec<Message> {
-    let inspected = |sight| Message::Inspected { inspection: 2, sight };
-    let summary = Summary { name: key("c"), revision: 6, keys: 7, leases: 8, bytes: 9 };
-    let holding = Holding { partition: PARTITION, members: membership(), newest: (ballot(12), 13), keys: 14 };
+    let inspected = |sight| Message::InspectReply { inspection: 2, state: sight };
+    let summary = CollectionSummary { name: key("c"), revision: 6, keys: 7, leases: 8, bytes: 9 };
+    let holding =
+        ReplicaSummary { partition: PARTITION, members: membership(), recency: (ballot(12), 13), keys: 14 };
     vec![
         Message::Inspect { inspection: 2, key: key("k") },
-        inspected(ReplicaSight::Silent),
-        inspected(ReplicaSight::Refused),
-        inspected(ReplicaSight::Nothing),
-        inspected(ReplicaSight::Record { version: 3, applied: 4 }),
-        Message::List { listing: 5 },
-        Message::Listed { listing: 5, listed: Listed { collections: vec![summary], is_whole: false } },
-        Message::Survey { survey: 11 },
-        Message::Surveyed { survey: 11, holdings: vec![holding], is_last: false },
-        Message::Salvage { partition: PARTITION, lost: 15, begin: 1 << 52 },
+        inspected(ReplicaKeyState::NoResponse),
+        inspected(ReplicaKeyState::NotMember),
+        inspected(ReplicaKeyState::Absent),
+        inspected(ReplicaKeyState::Record { version: 3, applied: 4 }),
+        Message::ListCollections { listing: 5 },
+        Message::ListCollectionsReply {
+            listing: 5,
+            collections: CollectionListing { collections: vec![summary], is_complete: false },
+        },
+        Message::RecoverySurvey { survey: 11 },
+        Message::RecoverySurveyReply { survey: 11, summaries: vec![holding], is_last: false },
+        Message::ForceRecovery { partition: PARTITION, lost_membership: 15, start_index: 1 << 52 },
     ]
 }
 
 fn commands() -> Vec<Command> {
     vec![
-        Command::Open { gateway: NodeId(1), nonce: 2 },
-        Command::Close { table: 3 },
-        Command::Do { ticket: TICKET, action: Action::Resolve { op: OP } },
-        Command::End { tx: TX, commits: true },
-        Command::Settled { tx: TX },
+        Command::OpenSession { gateway: NodeId(1), nonce: 2 },
+        Command::CloseSession { session: 3 },
+        Command::Execute { seq: TICKET, action: Action::Resolve { op: OP } },
+        Command::FinishTxn { tx: TX, commits: true },
+        Command::ForgetDecision { tx: TX },
         Command::ForgetCommits { up_to: 4 },
         Command::Expire { keys: vec![(key("k"), 5)] },
-        Command::EndLease { collection: key("c"), lease: LEASE, granted: 6 },
-        Command::Tidy { collection: key("c"), first: 7 },
+        Command::ExpireLease { collection: key("c"), lease: LEASE, granted: 6 },
+        Command::Compact { collection: key("c"), first: 7 },
     ]
 }
 
-fn requests() -> Vec<Work> {
-    let query = |query| Work::Look(key("c"), query);
+fn requests() -> Vec<PartitionOp> {
+    let query = |query| PartitionOp::Query(key("c"), query);
     vec![
-        Work::Read(key("a key that is too long to be stored inline")),
-        Work::Stand(TX),
-        query(Query::Page(range(By::Key, Shows::All), Budget { keys_max: 1, bytes_max: 2 })),
-        query(Query::Changes { after: 3, shows_before: true }),
+        PartitionOp::Read(key("a key that is too long to be stored inline")),
+        PartitionOp::TxnStatus(TX),
+        query(Query::Page(range(OrderBy::Key, Projection::All), PageBudget { keys_max: 1, bytes_max: 2 })),
+        query(Query::Changes { after: 3, include_previous: true }),
         query(Query::Leases),
         query(Query::Lease(LEASE)),
         query(Query::Renew(vec![LEASE, LeaseId(4)])),
-        Work::Horizon,
-        Work::Open(5),
-        Work::End(TX, true),
+        PartitionOp::ReadIndex,
+        PartitionOp::OpenSession(5),
+        PartitionOp::FinishTxn(TX, true),
     ]
 }
 
@@ -261,9 +286,9 @@ fn actions() -> Vec<Action> {
     let edit = |edit| Action::Edit { collection: key("c"), edit };
     let keys = || {
         vec![
-            (key("a"), Seen::Absent(7), Intent::Put(Value::int(8))),
-            (key("b"), Seen::Version(9), Intent::Keep),
-            (key("c"), Seen::Any, Intent::Delete),
+            (key("a"), ObservedState::Absent(7), Intent::Put(Value::int(8))),
+            (key("b"), ObservedState::Version(9), Intent::Keep),
+            (key("c"), ObservedState::Any, Intent::Delete),
         ]
     };
     vec![
@@ -279,95 +304,105 @@ fn actions() -> Vec<Action> {
         edit(Edit::Compact { revision: 11 }),
         Action::Commit { keys: keys(), op: Some(OP) },
         Action::Lock { tx: TX, keys: keys() },
-        Action::Decide { parts: vec![PartitionId(12), PARTITION], op: None },
+        Action::Decide { participants: vec![PartitionId(12), PARTITION], op: None },
         Action::Abort { tx: TX },
         Action::Resolve { op: OP },
     ]
 }
 
-fn span(until: Until) -> Span {
-    Span { from: key("from"), until }
+fn span(until: RangeEnd) -> KeyRange {
+    KeyRange { from: key("from"), until }
 }
 
-fn range(by: By, shows: Shows) -> Range {
-    Range {
-        span: span(Until::Before(key("until"))),
+fn range(by: OrderBy, shows: Projection) -> RangeQuery {
+    RangeQuery {
+        span: span(RangeEnd::Before(key("until"))),
         revision: 11,
         limit: 12,
-        order: Order { by, is_descending: true },
-        shows,
-        created: (13, 14),
-        changed: (15, 16),
+        order: RangeOrder { by, is_descending: true },
+        projection: shows,
+        create_revision: (13, 14),
+        mod_revision: (15, 16),
     }
 }
 
 fn txn() -> Txn {
-    let compare = |relation, target| Compare { span: span(Until::Itself), relation, target };
-    let put = Put { key: key("k"), value: Some(Value::int(6)), lease: Some(LEASE), shows_before: false };
-    let delete = Op::Delete { span: span(Until::End), shows_before: true };
+    let compare = |relation, target| Compare { span: span(RangeEnd::SingleKey), relation, target };
+    let put = Put { key: key("k"), value: Some(Value::int(6)), lease: Some(LEASE), include_previous: false };
+    let delete = Op::Delete { span: span(RangeEnd::Unbounded), include_previous: true };
     Txn {
         compares: vec![
-            compare(Relation::Equal, Target::Value(Value::int(1))),
-            compare(Relation::NotEqual, Target::Puts(2)),
-            compare(Relation::Greater, Target::Created(-3)),
-            compare(Relation::Less, Target::Changed(4)),
-            compare(Relation::Equal, Target::Lease(5)),
+            compare(Relation::Equal, CompareOperand::Value(Value::int(1))),
+            compare(Relation::NotEqual, CompareOperand::Version(2)),
+            compare(Relation::Greater, CompareOperand::CreateRevision(-3)),
+            compare(Relation::Less, CompareOperand::ModRevision(4)),
+            compare(Relation::Equal, CompareOperand::Lease(5)),
         ],
         success: vec![
             Op::Put(put),
             Op::Txn(Box::new(Txn { compares: Vec::new(), success: vec![delete], failure: Vec::new() })),
         ],
         failure: vec![
-            Op::Range(range(By::Puts, Shows::All)),
-            Op::Range(range(By::Created, Shows::Keys)),
-            Op::Range(range(By::Changed, Shows::Count)),
-            Op::Range(range(By::Value, Shows::Keys)),
+            Op::Range(range(OrderBy::Version, Projection::All)),
+            Op::Range(range(OrderBy::CreateRevision, Projection::Keys)),
+            Op::Range(range(OrderBy::ModRevision, Projection::Count)),
+            Op::Range(range(OrderBy::Value, Projection::Keys)),
         ],
     }
 }
 
-fn responses() -> Vec<Outcome> {
+fn responses() -> Vec<AttemptResult> {
     vec![
-        Outcome::Read { version: 2, value: Some(Value::int(3)) },
-        Outcome::Stands(Standing::Committed),
-        Outcome::Stands(Standing::Aborted),
-        Outcome::Stands(Standing::Pending),
-        Outcome::Horizon(4),
-        Outcome::Denied(Denial::NotLeader(Some(node(6)))),
-        Outcome::Denied(Denial::Full),
-        Outcome::Denied(Denial::Busy),
-        Outcome::Denied(Denial::Locked),
-        Outcome::AskAgain,
+        AttemptResult::Read { version: 2, value: Some(Value::int(3)) },
+        AttemptResult::TxnStatus(TxnStatus::Committed),
+        AttemptResult::TxnStatus(TxnStatus::Aborted),
+        AttemptResult::TxnStatus(TxnStatus::Pending),
+        AttemptResult::ReadIndex(4),
+        AttemptResult::Rejected(Rejection::NotLeader(Some(node(6)))),
+        AttemptResult::Rejected(Rejection::Full),
+        AttemptResult::Rejected(Rejection::Busy),
+        AttemptResult::Rejected(Rejection::Locked),
+        AttemptResult::LeadershipLost,
     ]
 }
 
-fn item(name: &str) -> Item {
-    Item { key: key(name), value: Some(Value::int(51)), created: 52, changed: 53, puts: 54, lease: LEASE }
+fn item(name: &str) -> CollectionItem {
+    CollectionItem {
+        key: key(name),
+        value: Some(Value::int(51)),
+        create_revision: 52,
+        mod_revision: 53,
+        version: 54,
+        lease: LEASE,
+    }
 }
 
-fn results() -> Vec<Answer> {
-    let refused = |refusal| Answer::Refused { refusal, version: 2, value: None };
+fn results() -> Vec<CommandResult> {
+    let refused = |refusal| CommandResult::Refused { refusal, version: 2, value: None };
     let results = vec![
-        Done::Range(Ranged { items: vec![item("a")], count: 6, is_more: true, revision: 7 }),
-        Done::Put { before: Some(item("b")) },
-        Done::Deleted { count: 8, before: vec![item("c")] },
-        Done::Txn(TxnDone { succeeded: false, results: vec![Done::Put { before: None }] }),
+        TxnOpResult::Range(RangeResult { items: vec![item("a")], count: 6, has_more: true, revision: 7 }),
+        TxnOpResult::Put { previous: Some(item("b")) },
+        TxnOpResult::Deleted { count: 8, previous: vec![item("c")] },
+        TxnOpResult::Txn(TxnResult { succeeded: false, results: vec![TxnOpResult::Put { previous: None }] }),
     ];
     let mut answers = vec![
-        Answer::Done { version: 2, value: Some(Value::int(3)) },
-        refused(Refusal::NotFound),
-        refused(Refusal::Exists),
-        refused(Refusal::VersionDiffers),
-        refused(Refusal::ValueDiffers),
-        refused(Refusal::TooLarge { size_bytes: 4, limit_bytes: 5 }),
-        refused(Refusal::Locked),
-        Answer::Edited(Box::new(Ok(Edited { revision: 9, txn: Some(TxnDone { succeeded: true, results }) }))),
-        Answer::Edited(Box::new(Err(Fault::NoLease))),
-        Answer::Conflict(vec![key("a"), key("b")]),
-        Answer::Locked(TX),
-        Answer::Aborted,
-        Answer::Committed,
-        Answer::Closed,
+        CommandResult::Done { version: 2, value: Some(Value::int(3)) },
+        refused(ChangeRefusal::NotFound),
+        refused(ChangeRefusal::Exists),
+        refused(ChangeRefusal::VersionDiffers),
+        refused(ChangeRefusal::ValueDiffers),
+        refused(ChangeRefusal::TooLarge { size_bytes: 4, limit_bytes: 5 }),
+        refused(ChangeRefusal::Locked),
+        CommandResult::Edited(Box::new(Ok(EditResult {
+            revision: 9,
+            txn: Some(TxnResult { succeeded: true, results }),
+        }))),
+        CommandResult::Edited(Box::new(Err(StoreError::LeaseNotFound))),
+        CommandResult::Conflict(vec![key("a"), key("b")]),
+        CommandResult::Locked(TX),
+        CommandResult::Aborted,
+        CommandResult::Committed,
+        CommandResult::Closed,
     ];
     // Type names travel as numbers.
     let type_names = [
@@ -377,26 +412,35 @@ fn results() -> Vec<Answer> {
         ("object", "list"),
         ("unknown", "integer or double"),
     ];
-    answers.extend(type_names.map(|(found, needed)| refused(Refusal::WrongType { found, needed })));
+    answers.extend(type_names.map(|(found, needed)| refused(ChangeRefusal::WrongType { found, needed })));
     answers
 }
 
-fn query_results() -> impl Iterator<Item = Result<Looked, Fault>> {
-    let revision = Revision { revision: 6, events: vec![Event { now: item("a"), before: Some(item("b")) }] };
+fn query_results() -> impl Iterator<Item = Result<QueryResult, StoreError>> {
+    let revision = RevisionEvents {
+        revision: 6,
+        events: vec![KeyEvent { current: item("a"), previous: Some(item("b")) }],
+    };
     let views = [
-        View::Page(Page { items: vec![item("a")], count: 2, matches: 3, next: Some(key("b")), revision: 4 }),
-        View::Changes { revisions: vec![revision], up_to: 7 },
-        View::Leases(vec![LEASE]),
-        View::Lease(Some(LeaseView { ttl_s: 8, left_ms: 9, keys: vec![key("a")] })),
-        View::Renewed(vec![(LEASE, Some(10)), (LeaseId(11), None)]),
+        QueryData::Page(RangePage {
+            items: vec![item("a")],
+            count: 2,
+            matches: 3,
+            next: Some(key("b")),
+            revision: 4,
+        }),
+        QueryData::Changes { revisions: vec![revision], up_to: 7 },
+        QueryData::Leases(vec![LEASE]),
+        QueryData::Lease(Some(LeaseView { ttl_s: 8, remaining_ms: 9, keys: vec![key("a")] })),
+        QueryData::Renewed(vec![(LEASE, Some(10)), (LeaseId(11), None)]),
     ];
     let faults = [
-        Fault::Compacted(12),
-        Fault::Future(13),
-        Fault::NoLease,
-        Fault::LeaseExists,
-        Fault::NoKey,
-        Fault::TooMuch,
+        StoreError::Compacted(12),
+        StoreError::FutureRevision(13),
+        StoreError::LeaseNotFound,
+        StoreError::LeaseExists,
+        StoreError::KeyNotFound,
+        StoreError::TooLarge,
     ];
-    views.into_iter().map(|view| Ok(Looked { revision: 14, view })).chain(faults.map(Err))
+    views.into_iter().map(|view| Ok(QueryResult { revision: 14, data: view })).chain(faults.map(Err))
 }

@@ -4,31 +4,31 @@ use crate::time::Time;
 use core::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(super) struct Pace {
+pub(super) struct BackoffTimer {
     min: Duration,
     max: Duration,
     interval: Duration,
-    at: Time,
+    deadline: Time,
 }
 
-impl Pace {
-    pub(super) fn new(min: Duration, max: Duration, now: Time) -> Pace {
-        Pace { min, max: max.max(min), interval: min, at: now + min }
+impl BackoffTimer {
+    pub(super) fn new(min: Duration, max: Duration, now: Time) -> BackoffTimer {
+        BackoffTimer { min, max: max.max(min), interval: min, deadline: now + min }
     }
 
-    pub(super) fn at(&self) -> Time {
-        self.at
+    pub(super) fn deadline(&self) -> Time {
+        self.deadline
     }
 
     /// Doubles the interval up to the maximum and schedules the next run, up to a quarter early (jitter).
-    pub(super) fn slow_down(&mut self, now: Time, chance: u32) {
+    pub(super) fn back_off(&mut self, now: Time, jitter: u32) {
         self.interval = (self.interval * 2).min(self.max);
-        self.at = now + (self.interval - self.interval / 4096 * (chance % 1024));
+        self.deadline = now + (self.interval - self.interval / 4096 * (jitter % 1024));
     }
 
     /// Returns to the minimum interval after a change.
-    pub(super) fn hurry(&mut self, now: Time) {
+    pub(super) fn reset(&mut self, now: Time) {
         self.interval = self.min / 2;
-        self.at = self.at.min(now + self.min);
+        self.deadline = self.deadline.min(now + self.min);
     }
 }

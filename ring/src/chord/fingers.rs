@@ -8,16 +8,16 @@ use crate::space::Position;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-pub(super) struct Fingers {
+pub(super) struct FingerTable {
     me: Position,
     table: BTreeMap<u32, Peer>,
     /// The finger fixed last. The one below it is fixed next.
     next: u32,
 }
 
-impl Fingers {
-    pub(super) fn new(me: Position) -> Fingers {
-        Fingers { me, table: BTreeMap::new(), next: u128::BITS }
+impl FingerTable {
+    pub(super) fn new(me: Position) -> FingerTable {
+        FingerTable { me, table: BTreeMap::new(), next: u128::BITS }
     }
 
     /// All fingers, nearest first. One node may appear several times.
@@ -45,7 +45,7 @@ impl Fingers {
 
     /// The next finger to fix, farthest first. Returns `None` once at the end of each round, and then drops
     /// the fingers within `reach`, the distance that the successor list covers.
-    pub(super) fn turn(&mut self, reach: u128) -> Option<u32> {
+    pub(super) fn next_to_fix(&mut self, reach: u128) -> Option<u32> {
         match self.next.checked_sub(1) {
             Some(finger) if 1 << finger > reach => {
                 self.next = finger;

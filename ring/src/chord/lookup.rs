@@ -17,55 +17,55 @@ use std::collections::BTreeMap;
 
 /// Why a lookup was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum LookupPurpose {
     /// The caller requested it with `Chord::lookup`.
     Caller,
     /// It fixes this finger.
     Finger(u32),
     /// A self-lookup: this node looks up its own position, to learn how other nodes see the ring there.
-    Place,
+    OwnPosition,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Lookup {
     pub(super) position: Position,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: LookupPurpose,
     pub(super) hops: u32,
-    asks: u32,
+    queries: u32,
     /// The node to query first, regardless of its position.
     via: Option<NodeRef>,
     /// The node that was queried first.
     pub(super) first: NodeId,
     /// Nodes that have not been queried yet.
     candidates: Vec<Peer>,
-    asked: Vec<NodeId>,
-    open: Option<(NodeRef, Time)>,
+    queried: Vec<NodeId>,
+    in_flight: Option<(NodeRef, Time)>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Lookups {
     open: BTreeMap<u64, Lookup>,
     last: u64,
-    answer_wait: Duration,
-    asks_max: u32,
+    reply_timeout: Duration,
+    queries_max: u32,
 }
 
 impl Lookups {
-    pub(super) fn new(answer_wait: Duration, asks_max: u32) -> Lookups {
-        Lookups { open: BTreeMap::new(), last: 0, answer_wait, asks_max }
+    pub(super) fn new(reply_timeout: Duration, queries_max: u32) -> Lookups {
+        Lookups { open: BTreeMap::new(), last: 0, reply_timeout, queries_max }
     }
 
     /// Allocates a new lookup id.
-    pub(super) fn number(&mut self) -> u64 {
+    pub(super) fn next_id(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
     pub(super) fn start(
         &mut self,
-        number: u64,
+        id: u64,
         position: Position,
-        purpose: Purpose,
+        purpose: LookupPurpose,
         via: Option<NodeRef>,
         candidates: Vec<Peer>,
     ) {
@@ -73,14 +73,14 @@ impl Lookups {
             position,
             purpose,
             hops: 0,
-            asks: 0,
+            queries: 0,
             first: NodeId::ANY,
             via,
             candidates,
-            asked: Vec::new(),
-            open: None,
+            queried: Vec::new(),
+            in_flight: None,
         };
-        self.open.insert(number, lookup);
+        self.open.insert(id, lookup);
     }
 
     pub(super) fn count(&self) -> usize {
@@ -88,63 +88,64 @@ impl Lookups {
     }
 
     /// The number of self-lookups in progress.
-    pub(super) fn count_places(&self) -> usize {
-        self.open.values().filter(|l| l.purpose == Purpose::Place).count()
+    pub(super) fn count_self_lookups(&self) -> usize {
+        self.open.values().filter(|l| l.purpose == LookupPurpose::OwnPosition).count()
     }
 
     /// Picks the next node to query. `None` means that the lookup has failed.
-    pub(super) fn next(&mut self, now: Time, number: u64) -> Option<NodeRef> {
-        let (wait, asks_max) = (self.answer_wait, self.asks_max);
-        let lookup = self.open.get_mut(&number)?;
-        if lookup.asks == asks_max {
+    pub(super) fn next(&mut self, now: Time, id: u64) -> Option<NodeRef> {
+        let (wait, queries_max) = (self.reply_timeout, self.queries_max);
+        let lookup = self.open.get_mut(&id)?;
+        if lookup.queries == queries_max {
             return None;
         }
         let node = lookup.via.take().or_else(|| lookup.nearest())?;
-        lookup.first = if lookup.asks == 0 { node.id } else { lookup.first };
-        lookup.asks += 1;
-        lookup.asked.push(node.id);
-        lookup.open = Some((node, now + wait));
+        lookup.first = if lookup.queries == 0 { node.id } else { lookup.first };
+        lookup.queries += 1;
+        lookup.queried.push(node.id);
+        lookup.in_flight = Some((node, now + wait));
         Some(node)
     }
 
     /// Adds the candidates from a `Closer` reply. Returns whether to send the next query now.
-    pub(super) fn closer(&mut self, from: NodeRef, number: u64, peers: &[Peer]) -> bool {
-        let Some(lookup) = self.open.get_mut(&number) else { return false };
+    pub(super) fn on_closer(&mut self, from: NodeRef, id: u64, peers: &[Peer]) -> bool {
+        let Some(lookup) = self.open.get_mut(&id) else { return false };
         lookup.candidates.extend(peers.iter().take(CANDIDATES_MAX));
         // A late reply still provides candidates, but the next query has already been sent.
-        let is_open = lookup.open.is_some_and(|(node, _)| node.addr == from.addr);
+        let is_open = lookup.in_flight.is_some_and(|(node, _)| node.addr == from.addr);
         if is_open {
             lookup.hops += 1;
-            lookup.open = None;
+            lookup.in_flight = None;
         }
         is_open
     }
 
-    pub(super) fn position(&self, number: u64) -> Option<Position> {
-        self.open.get(&number).map(|l| l.position)
+    pub(super) fn position(&self, id: u64) -> Option<Position> {
+        self.open.get(&id).map(|l| l.position)
     }
 
     /// Whether a self-lookup is waiting for a reply from `node`.
-    pub(super) fn is_asking(&self, node: NodeRef) -> bool {
-        let is_open =
-            |l: &Lookup| l.purpose == Purpose::Place && l.open.is_some_and(|(n, _)| n.addr == node.addr);
+    pub(super) fn is_self_lookup_waiting_for(&self, node: NodeRef) -> bool {
+        let is_open = |l: &Lookup| {
+            l.purpose == LookupPurpose::OwnPosition && l.in_flight.is_some_and(|(n, _)| n.addr == node.addr)
+        };
         self.open.values().any(is_open)
     }
 
-    pub(super) fn finish(&mut self, number: u64) -> Option<Lookup> {
-        self.open.remove(&number)
+    pub(super) fn finish(&mut self, id: u64) -> Option<Lookup> {
+        self.open.remove(&id)
     }
 
     /// The id of a lookup whose query has timed out, and the node that did not reply.
     pub(super) fn expired(&mut self, now: Time) -> Option<(u64, NodeRef)> {
-        self.open.iter_mut().find_map(|(number, lookup)| {
-            let (node, _) = lookup.open.take_if(|(_, until)| *until <= now)?;
-            Some((*number, node))
+        self.open.iter_mut().find_map(|(id, lookup)| {
+            let (node, _) = lookup.in_flight.take_if(|(_, until)| *until <= now)?;
+            Some((*id, node))
         })
     }
 
     pub(super) fn next_timeout(&self) -> Option<Time> {
-        self.open.values().filter_map(|l| l.open).map(|(_, until)| until).min()
+        self.open.values().filter_map(|l| l.in_flight).map(|(_, until)| until).min()
     }
 }
 
@@ -154,7 +155,7 @@ const CANDIDATES_MAX: usize = 16;
 impl Lookup {
     /// Removes and returns the candidate that most closely precedes the position.
     fn nearest(&mut self) -> Option<NodeRef> {
-        self.candidates.retain(|c| !self.asked.contains(&c.node.id));
+        self.candidates.retain(|c| !self.queried.contains(&c.node.id));
         self.candidates.sort_unstable_by_key(|c| c.rank_from(self.position));
         self.candidates.dedup();
         let surplus = self.candidates.len().saturating_sub(CANDIDATES_MAX);

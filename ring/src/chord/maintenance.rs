@@ -2,7 +2,7 @@
 //!
 //! Source: Zave 2017, section 4; Stoica et al. 2001, section 4.4; Shafaat, Ghodsi, Haridi 2009.
 
-use super::{Chord, ChordMessage, ChordOutput, PLACES_MAX, Peer, Phase, Purpose};
+use super::{Chord, ChordMessage, ChordOutput, ChordPhase, LookupPurpose, Peer, SELF_LOOKUPS_MAX};
 use crate::ident::{NodeId, NodeRef};
 use crate::space::Position;
 use crate::time::Time;
@@ -10,12 +10,12 @@ use rand_core::RngCore;
 
 impl Chord {
     /// Starts a self-lookup through the next join host, unless that host is one of the successors.
-    pub(super) fn ask_next_host(&mut self, now: Time) {
+    pub(super) fn try_next_host(&mut self, now: Time) {
         self.hosts.rotate_left(self.hosts.len().min(1));
         if let Some(host) = self.hosts.front().copied()
             && !self.successors().iter().any(|p| p.node.addr == host.addr)
         {
-            self.find_place(now, Some(host));
+            self.start_self_lookup(now, Some(host));
         }
     }
 
@@ -29,96 +29,104 @@ impl Chord {
     /// Queries the first successor for its neighbours, and also the predecessor if it has long been silent.
     pub(super) fn on_stabilise(&mut self, now: Time) {
         if !self.is_member() {
-            self.ask_next_host(now);
+            self.try_next_host(now);
             return;
         }
         match self.neighbours.first() {
-            Some(first) => self.ask(now, first),
-            None if self.neighbours.is_whole() => {}
+            Some(first) => self.query_neighbours(now, first),
+            None if self.neighbours.covers_ring() => {}
             None => self.seek_successor(now),
         }
         let silence = self.config.interval_max + self.config.interval_min;
         if let Some(predecessor) = self.predecessor()
             && now.since(self.predecessor_heard) > silence
         {
-            self.ask(now, predecessor);
+            self.query_neighbours(now, predecessor);
         }
     }
 
     /// Looks for a successor through the predecessor or a finger, after the whole successor list has failed.
     fn seek_successor(&mut self, now: Time) {
         match self.predecessor().or_else(|| self.fingers.iter().next()) {
-            Some(known) => self.find_place(now, Some(known.node)),
+            Some(known) => self.start_self_lookup(now, Some(known.node)),
             None => self.neighbours.set_alone(),
         }
     }
 
     /// Fixes one finger. After each round, starts self-lookups through a lost peer and a distant node.
-    pub(super) fn on_renew(&mut self, now: Time) {
+    pub(super) fn fix_fingers(&mut self, now: Time) {
         if !self.is_member() {
             return;
         }
-        let is_whole = self.neighbours.is_whole();
-        let last = self.successors().last().filter(|_| !is_whole);
+        let covers_ring = self.neighbours.covers_ring();
+        let last = self.successors().last().filter(|_| !covers_ring);
         let reach = last.map_or(u128::MAX, |last| last.position.wrapping_sub(self.me.position));
-        if let Some(finger) = self.fingers.turn(reach) {
+        if let Some(finger) = self.fingers.next_to_fix(reach) {
             // In a stable ring the current finger confirms itself in one hop.
             let via = self.fingers.get(finger).map(|p| p.node);
-            let lookup = self.lookups.number();
-            self.start_lookup(now, lookup, self.fingers.start(finger), Purpose::Finger(finger), via);
+            let lookup = self.lookups.next_id();
+            self.start_lookup(now, lookup, self.fingers.start(finger), LookupPurpose::Finger(finger), via);
             return;
         }
         if let Some(lost) = self.lost.pop_front() {
             self.lost.push_back(lost);
-            self.find_place(now, Some(lost.node));
+            self.start_self_lookup(now, Some(lost.node));
         }
-        if is_whole {
-            self.ask_next_host(now);
+        if covers_ring {
+            self.try_next_host(now);
             return;
         }
         let fingers: Vec<Peer> = self.fingers.iter().collect();
         let nth = usize::try_from(self.rng.next_u32()).unwrap_or(0).checked_rem(fingers.len());
         if let Some(far) = nth.and_then(|nth| fingers.get(nth)) {
-            self.find_place(now, Some(far.node));
+            self.start_self_lookup(now, Some(far.node));
         }
     }
 
     /// Looks up this node's own position, as seen by `via` and the nodes that it refers to.
-    pub(super) fn find_place(&mut self, now: Time, via: Option<NodeRef>) {
-        if self.lookups.count_places() < PLACES_MAX && !via.is_some_and(|v| self.lookups.is_asking(v)) {
-            let lookup = self.lookups.number();
-            self.start_lookup(now, lookup, self.me.position, Purpose::Place, via);
+    pub(super) fn start_self_lookup(&mut self, now: Time, via: Option<NodeRef>) {
+        if self.lookups.count_self_lookups() < SELF_LOOKUPS_MAX
+            && !via.is_some_and(|v| self.lookups.is_self_lookup_waiting_for(v))
+        {
+            let lookup = self.lookups.next_id();
+            self.start_lookup(now, lookup, self.me.position, LookupPurpose::OwnPosition, via);
         }
     }
 
     /// Handles the result of a self-lookup: this node's predecessor and successor in another node's view.
-    pub(super) fn on_place(&mut self, now: Time, before: Option<Peer>, next: Option<Peer>) {
+    pub(super) fn on_self_lookup_done(&mut self, now: Time, before: Option<Peer>, next: Option<Peer>) {
         let Some(next) = next else { return };
-        if self.neighbours.is_next(&next) {
-            self.consider(now, next);
+        if self.neighbours.is_best_successor(&next) {
+            self.consider_neighbour(now, next);
         } else {
             // That view lacks the current successor, so the ring may be split. Start a merge from `next`.
-            self.send(next.node, ChordMessage::Meet { peer: self.me });
+            self.send(next.node, ChordMessage::Introduce { peer: self.me });
         }
         if let Some(before) = before.filter(|_| self.is_member()) {
-            self.consider(now, before);
+            self.consider_neighbour(now, before);
         }
     }
 
     /// Queries `peer` if it may be a closer neighbour than the current ones.
-    pub(super) fn consider(&mut self, now: Time, peer: Peer) {
-        let is_next = self.neighbours.first() != Some(peer) && self.neighbours.is_next(&peer);
-        if is_next || self.neighbours.is_closer_before(&peer) {
-            self.ask(now, peer);
+    pub(super) fn consider_neighbour(&mut self, now: Time, peer: Peer) {
+        let is_next = self.neighbours.first() != Some(peer) && self.neighbours.is_best_successor(&peer);
+        if is_next || self.neighbours.is_closer_predecessor(&peer) {
+            self.query_neighbours(now, peer);
         }
     }
 
-    pub(super) fn on_ask(&mut self, now: Time, from: NodeRef, ask: u64, position: Option<Position>) {
+    pub(super) fn on_get_neighbours(
+        &mut self,
+        now: Time,
+        from: NodeRef,
+        query: u64,
+        position: Option<Position>,
+    ) {
         if !self.is_member() {
             return;
         }
         // Reply before adopting the sender, so that it learns the previous predecessor.
-        self.tell(from, ask);
+        self.send_neighbours(from, query);
         let Some(position) = position else { return };
         let peer = Peer { node: from, position };
         if self.predecessor().is_some() && self.neighbours.rectify(peer) {
@@ -128,17 +136,17 @@ impl Chord {
             Some(predecessor) if predecessor == peer => self.predecessor_heard = now,
             // The sender takes this node for its successor, so the nodes between them may be dead.
             Some(predecessor) if now.since(self.predecessor_heard) > self.config.interval_min * 2 => {
-                self.ask(now, predecessor);
+                self.query_neighbours(now, predecessor);
             }
             _ => {}
         }
-        self.consider(now, peer);
+        self.consider_neighbour(now, peer);
     }
 
     /// Handles a peer's neighbours. The peer is alive, so it is adopted if it is the closest on either side.
-    pub(super) fn on_tell(&mut self, now: Time, peer: Peer, before: Option<Peer>, after: &[Peer]) {
+    pub(super) fn on_neighbours(&mut self, now: Time, peer: Peer, before: Option<Peer>, after: &[Peer]) {
         let first = self.neighbours.first();
-        if self.neighbours.is_next(&peer) {
+        if self.neighbours.is_best_successor(&peer) {
             if self.neighbours.adopt(peer, after) {
                 self.is_list_changed = true;
                 self.on_change(now);
@@ -146,18 +154,19 @@ impl Chord {
             if let Some(old) = first
                 && !self.successors().contains(&old)
             {
-                self.send(old.node, ChordMessage::Meet { peer });
+                self.send(old.node, ChordMessage::Introduce { peer });
             }
         }
         if !self.is_member() {
-            self.phase = Phase::Member;
-            self.stabilise.hurry(now);
-            self.ask(now, peer);
+            self.phase = ChordPhase::Member;
+            self.stabilise_timer.reset(now);
+            self.query_neighbours(now, peer);
         }
         // Any of the peer's successors that lies before this node would be a closer predecessor.
-        let between = after.iter().take_while(|p| p.node.id != self.me.node.id && peer.passes(p, &self.me));
+        let between =
+            after.iter().take_while(|p| p.node.id != self.me.node.id && peer.is_between(p, &self.me));
         match between.last().copied() {
-            Some(closest) => self.consider(now, closest),
+            Some(closest) => self.consider_neighbour(now, closest),
             None if self.neighbours.rectify(peer) => self.on_change(now),
             None => {}
         }
@@ -165,7 +174,7 @@ impl Chord {
             self.predecessor_heard = now;
         }
         if let Some(before) = before {
-            self.consider(now, before);
+            self.consider_neighbour(now, before);
         }
     }
 
@@ -183,7 +192,7 @@ impl Chord {
         }
         if self.neighbours.first() != first {
             match self.neighbours.first() {
-                Some(next) => self.ask(now, next),
+                Some(next) => self.query_neighbours(now, next),
                 None => self.seek_successor(now),
             }
         }
@@ -191,35 +200,35 @@ impl Chord {
 
     pub(super) fn on_change(&mut self, now: Time) {
         self.is_changed = true;
-        self.stabilise.hurry(now);
+        self.stabilise_timer.reset(now);
     }
 
     /// Reports changes once per input: to the caller, and to the predecessor, whose list extends this one.
     pub(super) fn after_input(&mut self) {
         if core::mem::take(&mut self.is_changed) {
-            self.outputs.push_back(ChordOutput::Neighbours);
+            self.outputs.push_back(ChordOutput::NeighboursChanged);
         }
         if core::mem::take(&mut self.is_list_changed)
             && let Some(predecessor) = self.predecessor().filter(|_| self.is_member())
         {
-            self.tell(predecessor.node, 0);
+            self.send_neighbours(predecessor.node, 0);
         }
     }
 
-    fn tell(&mut self, to: NodeRef, ask: u64) {
+    fn send_neighbours(&mut self, to: NodeRef, query: u64) {
         let (predecessor, successors) = (self.predecessor(), self.successors().to_vec());
-        self.send(to, ChordMessage::Tell { ask, predecessor, successors });
+        self.send(to, ChordMessage::Neighbours { query, predecessor, successors });
     }
 
-    fn ask(&mut self, now: Time, peer: Peer) {
-        if let Some(ask) = self.asks.start(now, peer) {
-            self.send_ask(peer, ask);
+    fn query_neighbours(&mut self, now: Time, peer: Peer) {
+        if let Some(query) = self.queries.start(now, peer) {
+            self.send_get_neighbours(peer, query);
         }
     }
 
-    pub(super) fn send_ask(&mut self, peer: Peer, ask: u64) {
+    pub(super) fn send_get_neighbours(&mut self, peer: Peer, query: u64) {
         let position = self.is_member().then_some(self.me.position);
-        self.send(peer.node, ChordMessage::Ask { ask, position });
+        self.send(peer.node, ChordMessage::GetNeighbours { query, position });
     }
 
     pub(super) fn send(&mut self, to: NodeRef, message: ChordMessage) {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChordMessage {
     /// Asks for the successors of `position`. Answered by `Found` or `Closer`.
-    Find {
+    FindSuccessor {
         /// The sender's lookup id.
         lookup: u64,
         /// The position to look up.
@@ -32,23 +32,23 @@ pub enum ChordMessage {
         peers: Vec<Peer>,
     },
     /// Asks for the receiver's neighbours (`stabilize`). With a position, it also acts as Chord's `notify`.
-    Ask {
+    GetNeighbours {
         /// The sender's query id, never zero.
-        ask: u64,
+        query: u64,
         /// The sender's position, or `None` while it is joining.
         position: Option<Position>,
     },
     /// The sender's predecessor and successor list.
-    Tell {
+    Neighbours {
         /// The query id from the request, or zero for an unsolicited update after the list changed.
-        ask: u64,
+        query: u64,
         /// The sender's predecessor.
         predecessor: Option<Peer>,
         /// The sender's successors, clockwise.
         successors: Vec<Peer>,
     },
     /// Introduces a nearby node that may not know the receiver, so that split rings merge.
-    Meet {
+    Introduce {
         /// The sender's new successor if the receiver is its former one, or else the sender itself.
         peer: Peer,
     },
@@ -81,5 +81,5 @@ pub enum ChordOutput {
         lookup: u64,
     },
     /// The predecessor or the successor list changed.
-    Neighbours,
+    NeighboursChanged,
 }

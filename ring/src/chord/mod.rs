@@ -21,17 +21,17 @@
 //! Source: Stoica et al. 2001, Chord; Zave 2017, Reasoning about Identifier Spaces: How to Make Chord Correct;
 //! Shafaat, Ghodsi, Haridi 2009, Dealing with network partitions in structured overlay networks (merging).
 
-mod queries;
+mod backoff;
 mod fingers;
 mod lookup;
+mod maintenance;
 mod message;
 mod neighbours;
-mod backoff;
 mod peer;
+mod queries;
 mod route;
 #[cfg(test)]
 mod tests;
-mod maintenance;
 
 pub use message::{ChordMessage, ChordOutput};
 pub use peer::Peer;
@@ -39,12 +39,12 @@ pub use peer::Peer;
 use crate::ident::{NodeId, NodeRef};
 use crate::space::Position;
 use crate::time::Time;
-use queries::{Asks, Expired};
+use backoff::BackoffTimer;
 use core::time::Duration;
-use fingers::Fingers;
-use lookup::{Lookups, Purpose};
-use neighbours::{Around, Neighbours};
-use backoff::Pace;
+use fingers::FingerTable;
+use lookup::{LookupPurpose, Lookups};
+use neighbours::{Neighbours, PositionNeighbours};
+use queries::{NeighbourQueries, QueryTimeout};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use std::collections::VecDeque;
@@ -59,11 +59,11 @@ pub struct ChordConfig {
     /// The same interval while the ring is stable.
     pub interval_max: Duration,
     /// How long to wait for a reply.
-    pub answer_wait: Duration,
+    pub reply_timeout: Duration,
     /// The number of unanswered queries after which a neighbour is considered dead.
     pub tries_max: u32,
     /// Maximum number of nodes queried in one lookup.
-    pub lookup_asks_max: u32,
+    pub lookup_queries_max: u32,
     /// The number of concurrent lookups at which the caller's new ones fail.
     pub lookups_max: usize,
 }
@@ -74,9 +74,9 @@ impl Default for ChordConfig {
             successors: 14,
             interval_min: Duration::from_millis(500),
             interval_max: Duration::from_secs(8),
-            answer_wait: Duration::from_millis(400),
+            reply_timeout: Duration::from_millis(400),
             tries_max: 3,
-            lookup_asks_max: 48,
+            lookup_queries_max: 48,
             lookups_max: 4096,
         }
     }
@@ -85,10 +85,10 @@ impl Default for ChordConfig {
 /// Maximum number of nodes in a `Closer` reply: enough to route around a few dead ones.
 const CLOSER_MAX: usize = 4;
 /// Maximum number of concurrent self-lookups.
-const PLACES_MAX: usize = 8;
+const SELF_LOOKUPS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ChordPhase {
     /// Looking up its own position through a host.
     Joining,
     Member,
@@ -101,17 +101,17 @@ pub struct Chord {
     config: ChordConfig,
     me: Peer,
     rng: ChaCha8Rng,
-    phase: Phase,
+    phase: ChordPhase,
     /// The hosts that this node joins through, queried round-robin.
     hosts: VecDeque<NodeRef>,
     neighbours: Neighbours,
     /// When the last message from the predecessor arrived.
     predecessor_heard: Time,
-    fingers: Fingers,
-    asks: Asks,
+    fingers: FingerTable,
+    queries: NeighbourQueries,
     lookups: Lookups,
-    stabilise: Pace,
-    renew: Pace,
+    stabilise_timer: BackoffTimer,
+    fix_fingers_timer: BackoffTimer,
     /// Peers that stopped responding. One of them may lead to a partitioned-off part of the ring.
     lost: VecDeque<Peer>,
     /// Whether the current input changed the neighbours, and whether it changed the successor list.
@@ -126,15 +126,15 @@ impl Chord {
         Chord {
             me,
             rng: ChaCha8Rng::seed_from_u64(seed),
-            phase: Phase::Member,
+            phase: ChordPhase::Member,
             hosts: VecDeque::new(),
             neighbours: Neighbours::new(me, config.successors),
             predecessor_heard: now,
-            fingers: Fingers::new(me.position),
-            asks: Asks::new(config.answer_wait, config.tries_max),
-            lookups: Lookups::new(config.answer_wait, config.lookup_asks_max),
-            stabilise: Pace::new(config.interval_min, config.interval_max, now),
-            renew: Pace::new(config.interval_min, config.interval_max, now),
+            fingers: FingerTable::new(me.position),
+            queries: NeighbourQueries::new(config.reply_timeout, config.tries_max),
+            lookups: Lookups::new(config.reply_timeout, config.lookup_queries_max),
+            stabilise_timer: BackoffTimer::new(config.interval_min, config.interval_max, now),
+            fix_fingers_timer: BackoffTimer::new(config.interval_min, config.interval_max, now),
             lost: VecDeque::new(),
             is_changed: false,
             is_list_changed: false,
@@ -145,26 +145,26 @@ impl Chord {
 
     /// Joins the ring through any of `hosts`, whose ids need not be known. Retries until it succeeds.
     pub fn join(&mut self, now: Time, hosts: &[NodeRef]) {
-        self.phase = Phase::Joining;
+        self.phase = ChordPhase::Joining;
         self.hosts = hosts.iter().copied().filter(|h| h.addr != self.me.node.addr).collect();
-        self.ask_next_host(now);
+        self.try_next_host(now);
     }
 
     /// Leaves the ring and notifies the neighbours. Afterwards the node sends nothing and ignores messages.
     pub fn leave(&mut self) {
         let around = [self.neighbours.predecessor(), self.neighbours.first()];
         let neighbours: Vec<Peer> = around.into_iter().flatten().collect();
-        if self.phase == Phase::Member {
+        if self.phase == ChordPhase::Member {
             for peer in &neighbours {
                 self.send(peer.node, ChordMessage::Leave { neighbours: neighbours.clone() });
             }
         }
-        self.phase = Phase::Gone;
+        self.phase = ChordPhase::Gone;
     }
 
     /// Whether this node is a member of a ring, possibly the only one.
     pub fn is_member(&self) -> bool {
-        self.phase == Phase::Member
+        self.phase == ChordPhase::Member
     }
 
     /// This node and its position.
@@ -189,20 +189,20 @@ impl Chord {
 
     /// Starts a lookup of the successors of `position`. The returned id appears in `Found` or `Failed`.
     pub fn lookup(&mut self, now: Time, position: Position) -> u64 {
-        let lookup = self.lookups.number();
+        let lookup = self.lookups.next_id();
         if !self.is_member() || self.lookups.count() >= self.config.lookups_max {
             self.outputs.push_back(ChordOutput::Failed { lookup });
-        } else if let Some(Around { successors, .. }) = self.neighbours.around(position) {
+        } else if let Some(PositionNeighbours { successors, .. }) = self.neighbours.around(position) {
             self.outputs.push_back(ChordOutput::Found { lookup, position, successors, hops: 0 });
         } else {
-            self.start_lookup(now, lookup, position, Purpose::Caller, None);
+            self.start_lookup(now, lookup, position, LookupPurpose::Caller, None);
         }
         lookup
     }
 
     /// Called when the failure detector declares `node` dead.
     pub fn peer_lost(&mut self, now: Time, node: NodeId) {
-        self.asks.drop(node);
+        self.queries.cancel(node);
         self.forget(now, node, true);
         self.after_input();
     }
@@ -212,44 +212,48 @@ impl Chord {
         let known = self.neighbours.successors().iter().copied().chain(self.fingers.iter()).chain([self.me]);
         let is_known = known.map(|p| p.node.id).any(|id| id == peer.node.id);
         if self.is_member() && !is_known {
-            self.find_place(now, Some(peer.node));
+            self.start_self_lookup(now, Some(peer.node));
         }
     }
 
     /// Handles a message from a peer. No message content causes a panic.
     pub fn handle_message(&mut self, now: Time, from: NodeRef, message: ChordMessage) {
-        if self.phase == Phase::Gone || from.id == self.me.node.id {
+        if self.phase == ChordPhase::Gone || from.id == self.me.node.id {
             return;
         }
         if self.lost.iter().any(|p| p.node.id == from.id) {
-            self.find_place(now, Some(from));
+            self.start_self_lookup(now, Some(from));
         }
         match message {
-            ChordMessage::Find { lookup, position } => self.on_find(from, lookup, position),
+            ChordMessage::FindSuccessor { lookup, position } => {
+                self.on_find_successor(from, lookup, position)
+            }
             ChordMessage::Found { lookup, predecessor, successors } => {
                 self.on_found(now, lookup, predecessor, successors);
             }
             ChordMessage::Closer { lookup, peers } => {
-                if self.lookups.closer(from, lookup, &peers) {
-                    self.go_on(now, lookup);
+                if self.lookups.on_closer(from, lookup, &peers) {
+                    self.continue_lookup(now, lookup);
                 }
             }
-            ChordMessage::Ask { ask, position } => self.on_ask(now, from, ask, position),
-            ChordMessage::Tell { ask, predecessor, successors } => {
-                let first = self.neighbours.first().filter(|s| ask == 0 && s.node.id == from.id);
-                if let Some(peer) = first.or_else(|| self.asks.finish(from.id, ask)) {
-                    self.on_tell(now, peer, predecessor, &successors);
+            ChordMessage::GetNeighbours { query, position } => {
+                self.on_get_neighbours(now, from, query, position)
+            }
+            ChordMessage::Neighbours { query, predecessor, successors } => {
+                let first = self.neighbours.first().filter(|s| query == 0 && s.node.id == from.id);
+                if let Some(peer) = first.or_else(|| self.queries.finish(from.id, query)) {
+                    self.on_neighbours(now, peer, predecessor, &successors);
                 }
             }
-            ChordMessage::Meet { peer } => {
+            ChordMessage::Introduce { peer } => {
                 if self.predecessor() != Some(peer) {
-                    self.find_place(now, Some(peer.node));
+                    self.start_self_lookup(now, Some(peer.node));
                 }
             }
             ChordMessage::Leave { neighbours } => {
                 self.forget(now, from.id, false);
                 for peer in neighbours.iter().take(2) {
-                    self.consider(now, *peer);
+                    self.consider_neighbour(now, *peer);
                 }
             }
         }
@@ -258,41 +262,45 @@ impl Chord {
 
     /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Time) {
-        if self.phase == Phase::Gone {
+        if self.phase == ChordPhase::Gone {
             return;
         }
-        while let Some(expired) = self.asks.expired(now) {
+        while let Some(expired) = self.queries.expired(now) {
             match expired {
-                Expired::Again(peer, ask) => self.send_ask(peer, ask),
-                Expired::Silent(peer) => self.forget(now, peer.node.id, true),
+                QueryTimeout::Retry(peer, query) => self.send_get_neighbours(peer, query),
+                QueryTimeout::GaveUp(peer) => self.forget(now, peer.node.id, true),
             }
         }
         while let Some((lookup, silent)) = self.lookups.expired(now) {
             if let Some(finger) = self.fingers.remove(silent.id) {
                 self.remember_lost(finger);
             }
-            self.go_on(now, lookup);
+            self.continue_lookup(now, lookup);
         }
-        if self.stabilise.at() <= now {
-            let chance = self.rng.next_u32();
-            self.stabilise.slow_down(now, chance);
+        if self.stabilise_timer.deadline() <= now {
+            let jitter = self.rng.next_u32();
+            self.stabilise_timer.back_off(now, jitter);
             self.on_stabilise(now);
         }
-        if self.renew.at() <= now {
-            let chance = self.rng.next_u32();
-            self.renew.slow_down(now, chance);
-            self.on_renew(now);
+        if self.fix_fingers_timer.deadline() <= now {
+            let jitter = self.rng.next_u32();
+            self.fix_fingers_timer.back_off(now, jitter);
+            self.fix_fingers(now);
         }
         self.after_input();
     }
 
     /// When to call `handle_timeout` next.
     pub fn next_timeout(&self) -> Option<Time> {
-        if self.phase == Phase::Gone {
+        if self.phase == ChordPhase::Gone {
             return None;
         }
-        let waits = [self.asks.next_timeout(), self.lookups.next_timeout()];
-        waits.into_iter().flatten().chain([self.stabilise.at(), self.renew.at()]).min()
+        let waits = [self.queries.next_timeout(), self.lookups.next_timeout()];
+        waits
+            .into_iter()
+            .flatten()
+            .chain([self.stabilise_timer.deadline(), self.fix_fingers_timer.deadline()])
+            .min()
     }
 
     /// The next output for the caller, in order.

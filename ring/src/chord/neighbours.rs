@@ -17,18 +17,18 @@ pub(super) struct Neighbours {
     predecessor: Option<Peer>,
     successors: Vec<Peer>,
     /// Whether the list wraps around the ring and so contains all other nodes.
-    is_whole: bool,
+    covers_ring: bool,
 }
 
 /// The nodes around a position.
-pub(super) struct Around {
+pub(super) struct PositionNeighbours {
     pub(super) predecessor: Option<Peer>,
     pub(super) successors: Vec<Peer>,
 }
 
 impl Neighbours {
     pub(super) fn new(me: Peer, length: usize) -> Neighbours {
-        Neighbours { me, length: length.max(1), predecessor: None, successors: Vec::new(), is_whole: true }
+        Neighbours { me, length: length.max(1), predecessor: None, successors: Vec::new(), covers_ring: true }
     }
 
     pub(super) fn predecessor(&self) -> Option<Peer> {
@@ -40,13 +40,13 @@ impl Neighbours {
     }
 
     /// Whether the successors are all other nodes of the ring.
-    pub(super) fn is_whole(&self) -> bool {
-        self.is_whole
+    pub(super) fn covers_ring(&self) -> bool {
+        self.covers_ring
     }
 
     /// Marks this node as the only one in the ring, if it has no successors.
     pub(super) fn set_alone(&mut self) {
-        self.is_whole = self.successors.is_empty();
+        self.covers_ring = self.successors.is_empty();
     }
 
     pub(super) fn first(&self) -> Option<Peer> {
@@ -54,14 +54,14 @@ impl Neighbours {
     }
 
     /// Whether `peer` is, or should be, the first successor.
-    pub(super) fn is_next(&self, peer: &Peer) -> bool {
-        let is_first = |s: Peer| s.node.id == peer.node.id || self.me.passes(peer, &s);
+    pub(super) fn is_best_successor(&self, peer: &Peer) -> bool {
+        let is_first = |s: Peer| s.node.id == peer.node.id || self.me.is_between(peer, &s);
         peer.node.id != self.me.node.id && self.first().is_none_or(is_first)
     }
 
     /// Whether `peer` should replace the current predecessor.
-    pub(super) fn is_closer_before(&self, peer: &Peer) -> bool {
-        peer.node.id != self.me.node.id && self.predecessor.is_none_or(|p| p.passes(peer, &self.me))
+    pub(super) fn is_closer_predecessor(&self, peer: &Peer) -> bool {
+        peer.node.id != self.me.node.id && self.predecessor.is_none_or(|p| p.is_between(peer, &self.me))
     }
 
     /// Makes `first` the first successor, followed by its list `rest`. Returns whether the list changed.
@@ -77,7 +77,7 @@ impl Neighbours {
             last = rank;
             successors.push(*peer);
         }
-        self.is_whole = rest.get(successors.len() - 1).is_some_and(|p| p.node.id == self.me.node.id);
+        self.covers_ring = rest.get(successors.len() - 1).is_some_and(|p| p.node.id == self.me.node.id);
         let is_new = successors != self.successors;
         self.successors = successors;
         is_new
@@ -85,7 +85,7 @@ impl Neighbours {
 
     /// Zave's `rectify`: adopts a live `peer` as predecessor if it is closer. Returns whether it did.
     pub(super) fn rectify(&mut self, peer: Peer) -> bool {
-        let is_closer = self.is_closer_before(&peer);
+        let is_closer = self.is_closer_predecessor(&peer);
         if is_closer {
             self.predecessor = Some(peer);
         }
@@ -102,15 +102,15 @@ impl Neighbours {
     }
 
     /// The predecessor and successors of `position`, if this node knows enough of them.
-    pub(super) fn around(&self, position: Position) -> Option<Around> {
-        if self.is_whole {
+    pub(super) fn around(&self, position: Position) -> Option<PositionNeighbours> {
+        if self.covers_ring {
             let mut all: Vec<Peer> = self.successors.iter().copied().chain([self.me]).collect();
             all.sort_unstable_by_key(|p| p.rank_from(position));
-            return Some(Around { predecessor: all.last().copied(), successors: all });
+            return Some(PositionNeighbours { predecessor: all.last().copied(), successors: all });
         }
         if self.predecessor.is_some_and(|p| self.me.rank_from(position) < p.rank_from(position)) {
             let successors = [self.me].iter().chain(&self.successors).take(self.length).copied().collect();
-            return Some(Around { predecessor: self.predecessor, successors });
+            return Some(PositionNeighbours { predecessor: self.predecessor, successors });
         }
         let chain = [self.me].into_iter().chain(self.successors.iter().copied());
         let (nth, (before, _)) = chain
@@ -119,6 +119,6 @@ impl Neighbours {
             .find(|(_, (before, next))| next.rank_from(position) < before.rank_from(position))?;
         let successors = self.successors.get(nth..).unwrap_or_default().to_vec();
         let is_enough = nth == 0 || successors.len() >= self.length.div_ceil(2);
-        is_enough.then_some(Around { predecessor: Some(before), successors })
+        is_enough.then_some(PositionNeighbours { predecessor: Some(before), successors })
     }
 }

@@ -27,7 +27,7 @@ impl Peer {
     }
 
     /// Whether `between` comes before `to`, going clockwise from this peer.
-    pub(super) fn passes(&self, between: &Peer, to: &Peer) -> bool {
+    pub(super) fn is_between(&self, between: &Peer, to: &Peer) -> bool {
         self.rank(between) < self.rank(to)
     }
 

@@ -6,32 +6,32 @@ use crate::time::Time;
 use core::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(super) struct Asks {
-    open: Vec<Ask>,
+pub(super) struct NeighbourQueries {
+    open: Vec<NeighbourQuery>,
     last: u64,
-    answer_wait: Duration,
+    reply_timeout: Duration,
     tries_max: u32,
 }
 
 #[derive(Clone, Debug)]
-struct Ask {
-    number: u64,
+struct NeighbourQuery {
+    id: u64,
     peer: Peer,
     tries: u32,
-    until: Time,
+    deadline: Time,
 }
 
 /// What to do about a query that has timed out.
-pub(super) enum Expired {
+pub(super) enum QueryTimeout {
     /// Resend the query with this id.
-    Again(Peer, u64),
+    Retry(Peer, u64),
     /// The retries are used up, so the peer is considered dead.
-    Silent(Peer),
+    GaveUp(Peer),
 }
 
-impl Asks {
-    pub(super) fn new(answer_wait: Duration, tries_max: u32) -> Asks {
-        Asks { open: Vec::new(), last: 0, answer_wait, tries_max }
+impl NeighbourQueries {
+    pub(super) fn new(reply_timeout: Duration, tries_max: u32) -> NeighbourQueries {
+        NeighbourQueries { open: Vec::new(), last: 0, reply_timeout, tries_max }
     }
 
     /// Starts a query and returns its id, unless one to this peer is already pending.
@@ -40,33 +40,33 @@ impl Asks {
             return None;
         }
         self.last += 1;
-        self.open.push(Ask { number: self.last, peer, tries: 1, until: now + self.answer_wait });
+        self.open.push(NeighbourQuery { id: self.last, peer, tries: 1, deadline: now + self.reply_timeout });
         Some(self.last)
     }
 
     /// Completes the pending query that this reply matches, if any, and returns its peer.
-    pub(super) fn finish(&mut self, from: NodeId, number: u64) -> Option<Peer> {
-        let nth = self.open.iter().position(|a| a.number == number && a.peer.node.id == from)?;
+    pub(super) fn finish(&mut self, from: NodeId, id: u64) -> Option<Peer> {
+        let nth = self.open.iter().position(|a| a.id == id && a.peer.node.id == from)?;
         Some(self.open.swap_remove(nth).peer)
     }
 
     /// Cancels any pending query to `node`.
-    pub(super) fn drop(&mut self, node: NodeId) {
+    pub(super) fn cancel(&mut self, node: NodeId) {
         self.open.retain(|a| a.peer.node.id != node);
     }
 
-    pub(super) fn expired(&mut self, now: Time) -> Option<Expired> {
-        let nth = self.open.iter().position(|a| a.until <= now)?;
-        let ask = self.open.get_mut(nth)?;
-        if ask.tries >= self.tries_max {
-            return Some(Expired::Silent(self.open.swap_remove(nth).peer));
+    pub(super) fn expired(&mut self, now: Time) -> Option<QueryTimeout> {
+        let nth = self.open.iter().position(|a| a.deadline <= now)?;
+        let query = self.open.get_mut(nth)?;
+        if query.tries >= self.tries_max {
+            return Some(QueryTimeout::GaveUp(self.open.swap_remove(nth).peer));
         }
-        ask.tries += 1;
-        ask.until = now + self.answer_wait;
-        Some(Expired::Again(ask.peer, ask.number))
+        query.tries += 1;
+        query.deadline = now + self.reply_timeout;
+        Some(QueryTimeout::Retry(query.peer, query.id))
     }
 
     pub(super) fn next_timeout(&self) -> Option<Time> {
-        self.open.iter().map(|a| a.until).min()
+        self.open.iter().map(|a| a.deadline).min()
     }
 }

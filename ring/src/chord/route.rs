@@ -2,23 +2,23 @@
 //!
 //! Source: Stoica et al. 2001, section 4.3.
 
-use super::{CLOSER_MAX, Chord, ChordMessage, ChordOutput, Peer, Purpose};
+use super::{CLOSER_MAX, Chord, ChordMessage, ChordOutput, LookupPurpose, Peer};
 use crate::ident::NodeRef;
 use crate::space::Position;
 use crate::time::Time;
 
 impl Chord {
-    pub(super) fn on_find(&mut self, from: NodeRef, lookup: u64, position: Position) {
+    pub(super) fn on_find_successor(&mut self, from: NodeRef, lookup: u64, position: Position) {
         let around = self.is_member().then(|| self.neighbours.around(position)).flatten();
         let answer = match around {
             Some(a) => ChordMessage::Found { lookup, predecessor: a.predecessor, successors: a.successors },
-            None => ChordMessage::Closer { lookup, peers: self.preceding(position) },
+            None => ChordMessage::Closer { lookup, peers: self.closest_preceding(position) },
         };
         self.send(from, answer);
     }
 
     /// The known nodes between this node and `position`, closest to `position` first.
-    fn preceding(&self, position: Position) -> Vec<Peer> {
+    fn closest_preceding(&self, position: Position) -> Vec<Peer> {
         if !self.is_member() {
             return Vec::new();
         }
@@ -36,54 +36,48 @@ impl Chord {
         now: Time,
         lookup: u64,
         position: Position,
-        purpose: Purpose,
+        purpose: LookupPurpose,
         via: Option<NodeRef>,
     ) {
         // A self-lookup through another node may be probing another ring, so it uses no local candidates.
-        let is_elsewhere = purpose == Purpose::Place && via.is_some();
-        let candidates = if is_elsewhere { Vec::new() } else { self.preceding(position) };
+        let is_elsewhere = purpose == LookupPurpose::OwnPosition && via.is_some();
+        let candidates = if is_elsewhere { Vec::new() } else { self.closest_preceding(position) };
         self.lookups.start(lookup, position, purpose, via, candidates);
-        self.go_on(now, lookup);
+        self.continue_lookup(now, lookup);
     }
 
     /// Queries the next node, or fails the lookup.
-    pub(super) fn go_on(&mut self, now: Time, number: u64) {
-        if let Some(node) = self.lookups.next(now, number) {
-            if let Some(position) = self.lookups.position(number) {
-                self.send(node, ChordMessage::Find { lookup: number, position });
+    pub(super) fn continue_lookup(&mut self, now: Time, id: u64) {
+        if let Some(node) = self.lookups.next(now, id) {
+            if let Some(position) = self.lookups.position(id) {
+                self.send(node, ChordMessage::FindSuccessor { lookup: id, position });
             }
-        } else if let Some(lookup) = self.lookups.finish(number)
-            && lookup.purpose == Purpose::Caller
+        } else if let Some(lookup) = self.lookups.finish(id)
+            && lookup.purpose == LookupPurpose::Caller
         {
-            self.outputs.push_back(ChordOutput::Failed { lookup: number });
+            self.outputs.push_back(ChordOutput::Failed { lookup: id });
         }
     }
 
-    pub(super) fn on_found(
-        &mut self,
-        now: Time,
-        number: u64,
-        predecessor: Option<Peer>,
-        successors: Vec<Peer>,
-    ) {
-        let Some(lookup) = self.lookups.finish(number) else { return };
+    pub(super) fn on_found(&mut self, now: Time, id: u64, predecessor: Option<Peer>, successors: Vec<Peer>) {
+        let Some(lookup) = self.lookups.finish(id) else { return };
         match lookup.purpose {
-            Purpose::Caller => {
+            LookupPurpose::Caller => {
                 let (position, hops) = (lookup.position, lookup.hops + 1);
-                self.outputs.push_back(ChordOutput::Found { lookup: number, position, successors, hops });
+                self.outputs.push_back(ChordOutput::Found { lookup: id, position, successors, hops });
             }
-            Purpose::Finger(finger) => {
+            LookupPurpose::Finger(finger) => {
                 if let Some(first) = successors.first().copied()
                     && first != self.me
                     && self.fingers.set(finger, first)
                 {
-                    self.renew.hurry(now);
+                    self.fix_fingers_timer.reset(now);
                 }
             }
-            Purpose::Place => {
+            LookupPurpose::OwnPosition => {
                 self.lost.retain(|p| p.node.id != lookup.first);
                 let next = successors.iter().find(|p| p.node.id != self.me.node.id).copied();
-                self.on_place(now, predecessor, next);
+                self.on_self_lookup_done(now, predecessor, next);
             }
         }
     }

@@ -7,12 +7,12 @@ use super::MemberInfo;
 use crate::ident::NodeRef;
 
 /// A member is slow if its scheduling delay is at least this, and at least `SLOW_FACTOR` times the median.
-const SLOW_MS: u16 = 32;
-const FACTOR: u16 = 4;
+const SLOW_DELAY_MS: u16 = 32;
+const SLOW_FACTOR: u16 = 4;
 
 /// Why a member should not lead: it would slow down every partition that it led.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Weakness {
+pub enum Degradation {
     /// It gets much less CPU time than the other members.
     Slow,
     /// Only packets of up to this many bytes get through between it and most peers.
@@ -20,19 +20,20 @@ pub enum Weakness {
 }
 
 /// The members with a scheduling delay far above the median, or with a packet size limit that most lack.
-pub fn weak<'a>(all: impl Iterator<Item = &'a MemberInfo> + Clone) -> Vec<(NodeRef, Weakness)> {
-    if all.clone().all(|m| m.late_ms < SLOW_MS && m.packet_bytes == 0) {
+pub fn find_degraded<'a>(all: impl Iterator<Item = &'a MemberInfo> + Clone) -> Vec<(NodeRef, Degradation)> {
+    if all.clone().all(|m| m.scheduling_delay_ms < SLOW_DELAY_MS && m.packet_bytes_max == 0) {
         return Vec::new();
     }
-    let mut late: Vec<u16> = all.clone().map(|m| m.late_ms).collect();
-    late.sort_unstable();
-    let usual = late.get(late.len().saturating_sub(1) / 2).copied().unwrap_or(0);
-    let narrow = all.clone().filter(|m| m.packet_bytes > 0).count();
+    let mut delays: Vec<u16> = all.clone().map(|m| m.scheduling_delay_ms).collect();
+    delays.sort_unstable();
+    let median = delays.get(delays.len().saturating_sub(1) / 2).copied().unwrap_or(0);
+    let narrow = all.clone().filter(|m| m.packet_bytes_max > 0).count();
     let why = |m: &MemberInfo| {
-        if m.packet_bytes > 0 && narrow * 2 < late.len() {
-            return Some(Weakness::SmallPackets(m.packet_bytes));
+        if m.packet_bytes_max > 0 && narrow * 2 < delays.len() {
+            return Some(Degradation::SmallPackets(m.packet_bytes_max));
         }
-        (m.late_ms >= SLOW_MS && m.late_ms / FACTOR >= usual).then_some(Weakness::Slow)
+        (m.scheduling_delay_ms >= SLOW_DELAY_MS && m.scheduling_delay_ms / SLOW_FACTOR >= median)
+            .then_some(Degradation::Slow)
     };
     all.filter_map(|m| Some((m.node, why(m)?))).collect()
 }
@@ -44,39 +45,39 @@ mod tests {
     use crate::members::MemberState;
 
     /// The indexes of the degraded members, given each member's delay and packet size limit.
-    fn weak_of(all: &[(u16, u16)]) -> Vec<(u64, Weakness)> {
+    fn degraded_of(all: &[(u16, u16)]) -> Vec<(u64, Degradation)> {
         let of = |(i, (late_ms, packet_bytes)): (u64, &(u16, u16))| MemberInfo {
             node: NodeRef { id: NodeId(i), addr: ([127, 0, 0, 1], 1).into() },
             client_addr: None,
             incarnation: 1,
             state: MemberState::Alive,
-            end: 0,
+            position: 0,
             replicas: 0,
             keys: 0,
             bytes: 0,
             is_full: false,
-            late_ms: *late_ms,
-            packet_bytes: *packet_bytes,
+            scheduling_delay_ms: *late_ms,
+            packet_bytes_max: *packet_bytes,
         };
         let all: Vec<MemberInfo> = (0..).zip(all).map(of).collect();
-        weak(all.iter()).into_iter().map(|(n, why)| (n.id.0, why)).collect()
+        find_degraded(all.iter()).into_iter().map(|(n, why)| (n.id.0, why)).collect()
     }
 
     fn slow_of(late: &[u16]) -> Vec<u64> {
         let all: Vec<(u16, u16)> = late.iter().map(|l| (*l, 0)).collect();
-        weak_of(&all).into_iter().map(|(at, _)| at).collect()
+        degraded_of(&all).into_iter().map(|(at, _)| at).collect()
     }
 
     #[test]
-    fn who_gets_only_small_packets_does_not_lead_unless_nobody_gets_others() {
-        let small = Weakness::SmallPackets(900);
-        assert_eq!(weak_of(&[(0, 0), (0, 900), (0, 0)]), [(1, small)]);
-        assert_eq!(weak_of(&[(0, 900), (64, 900), (0, 0)]), [(1, Weakness::Slow)]);
-        assert_eq!(weak_of(&[(0, 900), (0, 900)]), []);
+    fn a_packet_size_limit_degrades_only_a_minority() {
+        let small = Degradation::SmallPackets(900);
+        assert_eq!(degraded_of(&[(0, 0), (0, 900), (0, 0)]), [(1, small)]);
+        assert_eq!(degraded_of(&[(0, 900), (64, 900), (0, 0)]), [(1, Degradation::Slow)]);
+        assert_eq!(degraded_of(&[(0, 900), (0, 900)]), []);
     }
 
     #[test]
-    fn one_that_is_late_is_slow_and_all_of_a_busy_machine_are_not() {
+    fn a_member_is_slow_only_relative_to_the_median() {
         assert_eq!(slow_of(&[0, 0, 32]), [2]);
         assert_eq!(slow_of(&[0, 0, 16]), []);
         assert_eq!(slow_of(&[32, 64, 64]), []);

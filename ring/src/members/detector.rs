@@ -24,7 +24,7 @@ pub struct DetectorConfig {
     /// Silence after which a suspected member is declared dead.
     pub dead_after: Duration,
     /// One dead member is pinged per interval, so that one that is back learns that it must refute its death.
-    pub knock_interval: Duration,
+    pub dead_probe_interval: Duration,
     /// The interval of anti-entropy with one random member.
     pub digest_interval: Duration,
     /// The number of relays asked for an indirect probe, per direct probe.
@@ -34,7 +34,7 @@ pub struct DetectorConfig {
     /// The number of random members contacted per round while an urgent update is queued.
     pub fanout: usize,
     /// In rings of up to this size, every member is monitored.
-    pub watched_all_max: usize,
+    pub monitor_all_max: usize,
     /// In larger rings, the number of neighbours monitored on each side.
     pub neighbours_per_side: usize,
     /// Maximum number of entries in one reply to a digest.
@@ -54,12 +54,12 @@ impl Default for DetectorConfig {
             ping_interval: Duration::from_millis(250),
             suspect_after: Duration::from_millis(500),
             dead_after: Duration::from_millis(900),
-            knock_interval: Duration::from_millis(200),
+            dead_probe_interval: Duration::from_millis(200),
             digest_interval: Duration::from_secs(1),
             indirect_probes: 2,
             updates_per_message_max: 16,
             fanout: 3,
-            watched_all_max: 12,
+            monitor_all_max: 12,
             neighbours_per_side: 3,
             table_members_max: 256,
             members_max: 4096,
@@ -78,9 +78,9 @@ impl DetectorConfig {
 
 /// The detector's conclusion about a member that is being probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ProbeVerdict {
     /// No conclusion yet.
-    Open,
+    Pending,
     /// The member is suspected.
     Suspected,
     /// The member is declared dead.
@@ -89,53 +89,60 @@ pub(super) enum Verdict {
 
 /// The state of probing a member that has not responded yet.
 #[derive(Clone, Debug)]
-pub(super) struct Pursuit {
+pub(super) struct ProbeState {
     silent_since: Time,
     began: Time,
-    hinted: Option<Time>,
+    disconnected_at: Option<Time>,
     /// Acks for probes below this sequence number are stale.
-    pub(super) probe_first: u64,
+    pub(super) first_probe: u64,
     /// Direct probes sent.
     pub(super) pings: u32,
     /// Indirect probes sent.
-    pub(super) requests: u32,
+    pub(super) indirect_pings: u32,
 }
 
 /// Each death that is refuted only indirectly doubles the death timeout, up to this many times.
-const PATIENCE_MAX: u32 = 6;
+const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
 
-impl Pursuit {
+impl ProbeState {
     /// Starts probing, at the first ping after the last contact at `heard`.
-    pub(super) fn new(config: &DetectorConfig, now: Time, heard: Time, probe_first: u64) -> Pursuit {
+    pub(super) fn new(config: &DetectorConfig, now: Time, heard: Time, first_probe: u64) -> ProbeState {
         let earliest = Time(now.0.saturating_sub(micros(3 * config.step())));
         let silent_since = heard.max(earliest);
-        Pursuit { silent_since, began: now, hinted: None, probe_first, pings: 0, requests: 0 }
+        ProbeState {
+            silent_since,
+            began: now,
+            disconnected_at: None,
+            first_probe,
+            pings: 0,
+            indirect_pings: 0,
+        }
     }
 
     /// Records that the connection broke. Returns false if that was already known.
-    pub(super) fn hint(&mut self, now: Time) -> bool {
-        let is_new = self.hinted.is_none();
-        self.hinted.get_or_insert(now);
+    pub(super) fn on_disconnect(&mut self, now: Time) -> bool {
+        let is_new = self.disconnected_at.is_none();
+        self.disconnected_at.get_or_insert(now);
         is_new
     }
 
     /// Whether the connection broke.
-    pub(super) fn is_hinted(&self) -> bool {
-        self.hinted.is_some()
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.disconnected_at.is_some()
     }
 
     /// Whether it is time for indirect probes.
-    pub(super) fn wants_indirect(&self, config: &DetectorConfig, now: Time) -> bool {
-        self.hinted.is_some() || now.since(self.began) >= config.step()
+    pub(super) fn is_indirect_probe_due(&self, config: &DetectorConfig, now: Time) -> bool {
+        self.disconnected_at.is_some() || now.since(self.began) >= config.step()
     }
 
     /// Subtracts a local stall from the member's silence. After a long stall, probing starts over.
-    pub(super) fn credit(&mut self, config: &DetectorConfig, now: Time, stall: Duration) {
+    pub(super) fn discount_stall(&mut self, config: &DetectorConfig, now: Time, stall: Duration) {
         self.silent_since = (self.silent_since + stall).min(now);
-        self.hinted = self.hinted.map(|h| (h + stall).min(now));
+        self.disconnected_at = self.disconnected_at.map(|h| (h + stall).min(now));
         if stall >= config.suspect_after {
             self.silent_since = now;
-            (self.pings, self.requests) = (0, 0);
+            (self.pings, self.indirect_pings) = (0, 0);
         }
     }
 
@@ -145,21 +152,22 @@ impl Pursuit {
         config: &DetectorConfig,
         now: Time,
         is_suspected: bool,
-        patience: u32,
+        timeout_doublings: u32,
         has_relays: bool,
-    ) -> Verdict {
+    ) -> ProbeVerdict {
         let silence = now.since(self.silent_since);
-        let is_probed = self.pings >= 2 && (self.requests >= 1 || !has_relays);
-        let is_hinted = self.hinted.is_some_and(|h| now.since(h) >= config.suspect_after / 2);
+        let is_probed = self.pings >= 2 && (self.indirect_pings >= 1 || !has_relays);
+        let is_disconnected = self.disconnected_at.is_some_and(|h| now.since(h) >= config.suspect_after / 2);
         if !is_probed {
-            Verdict::Open
-        } else if is_suspected && silence >= config.dead_after.saturating_mul(1 << patience.min(PATIENCE_MAX))
+            ProbeVerdict::Pending
+        } else if is_suspected
+            && silence >= config.dead_after.saturating_mul(1 << timeout_doublings.min(TIMEOUT_DOUBLINGS_MAX))
         {
-            Verdict::Dead
-        } else if silence >= config.suspect_after || is_hinted {
-            Verdict::Suspected
+            ProbeVerdict::Dead
+        } else if silence >= config.suspect_after || is_disconnected {
+            ProbeVerdict::Suspected
         } else {
-            Verdict::Open
+            ProbeVerdict::Pending
         }
     }
 }
@@ -173,50 +181,50 @@ pub(super) fn micros(d: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn pursued() -> (DetectorConfig, Pursuit) {
+    fn probed_member() -> (DetectorConfig, ProbeState) {
         let config = DetectorConfig::default();
-        let mut p = Pursuit::new(&config, Time::from_millis(1000), Time::from_millis(900), 1);
-        (p.pings, p.requests) = (5, 5);
+        let mut p = ProbeState::new(&config, Time::from_millis(1000), Time::from_millis(900), 1);
+        (p.pings, p.indirect_pings) = (5, 5);
         (config, p)
     }
 
     #[test]
-    fn silence_counts_from_the_last_sign_of_life() {
-        let (c, p) = pursued();
-        assert_eq!(p.verdict(&c, Time::from_millis(1399), false, 0, true), Verdict::Open);
-        assert_eq!(p.verdict(&c, Time::from_millis(1400), false, 0, true), Verdict::Suspected);
-        assert_eq!(p.verdict(&c, Time::from_millis(1800), true, 0, true), Verdict::Dead);
+    fn silence_counts_from_the_last_contact() {
+        let (c, p) = probed_member();
+        assert_eq!(p.verdict(&c, Time::from_millis(1399), false, 0, true), ProbeVerdict::Pending);
+        assert_eq!(p.verdict(&c, Time::from_millis(1400), false, 0, true), ProbeVerdict::Suspected);
+        assert_eq!(p.verdict(&c, Time::from_millis(1800), true, 0, true), ProbeVerdict::Dead);
     }
 
     #[test]
-    fn nobody_is_suspected_before_others_were_asked() {
-        let (c, mut p) = pursued();
-        p.requests = 0;
-        assert_eq!(p.verdict(&c, Time::from_millis(9000), false, 0, true), Verdict::Open);
-        assert_eq!(p.verdict(&c, Time::from_millis(9000), false, 0, false), Verdict::Suspected);
+    fn suspicion_requires_an_indirect_probe() {
+        let (c, mut p) = probed_member();
+        p.indirect_pings = 0;
+        assert_eq!(p.verdict(&c, Time::from_millis(9000), false, 0, true), ProbeVerdict::Pending);
+        assert_eq!(p.verdict(&c, Time::from_millis(9000), false, 0, false), ProbeVerdict::Suspected);
     }
 
     #[test]
-    fn nobody_dies_unsuspected() {
-        let (c, p) = pursued();
-        assert_eq!(p.verdict(&c, Time::from_millis(9000), false, 0, true), Verdict::Suspected);
+    fn a_member_is_suspected_before_it_is_declared_dead() {
+        let (c, p) = probed_member();
+        assert_eq!(p.verdict(&c, Time::from_millis(9000), false, 0, true), ProbeVerdict::Suspected);
     }
 
     #[test]
     fn a_broken_connection_brings_suspicion_sooner() {
-        let (c, mut p) = pursued();
-        p.hint(Time::from_millis(1000));
-        assert_eq!(p.verdict(&c, Time::from_millis(1249), false, 0, true), Verdict::Open);
-        assert_eq!(p.verdict(&c, Time::from_millis(1250), false, 0, true), Verdict::Suspected);
+        let (c, mut p) = probed_member();
+        p.on_disconnect(Time::from_millis(1000));
+        assert_eq!(p.verdict(&c, Time::from_millis(1249), false, 0, true), ProbeVerdict::Pending);
+        assert_eq!(p.verdict(&c, Time::from_millis(1250), false, 0, true), ProbeVerdict::Suspected);
     }
 
     #[test]
-    fn a_stall_of_our_own_is_nobodys_silence() {
-        let (c, mut p) = pursued();
-        p.credit(&c, Time::from_millis(6000), Duration::from_secs(5));
-        assert_eq!(p.verdict(&c, Time::from_millis(6000), true, 0, true), Verdict::Open);
+    fn a_local_stall_does_not_count_as_silence() {
+        let (c, mut p) = probed_member();
+        p.discount_stall(&c, Time::from_millis(6000), Duration::from_secs(5));
+        assert_eq!(p.verdict(&c, Time::from_millis(6000), true, 0, true), ProbeVerdict::Pending);
         p.pings = 2;
-        p.requests = 2;
-        assert_eq!(p.verdict(&c, Time::from_millis(6500), false, 0, true), Verdict::Suspected);
+        p.indirect_pings = 2;
+        assert_eq!(p.verdict(&c, Time::from_millis(6500), false, 0, true), ProbeVerdict::Suspected);
     }
 }

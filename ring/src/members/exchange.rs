@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 
 /// A probe sent on behalf of another node.
 #[derive(Clone, Debug)]
-pub(super) struct Relay {
-    asker: NodeRef,
+pub(super) struct RelayedProbe {
+    requester: NodeRef,
     probe: u64,
     target: NodeId,
     expires: Time,
@@ -28,12 +28,12 @@ impl Members {
         if from.id == self.me.node.id {
             return;
         }
-        self.heard(now, from.id);
+        self.record_contact(now, from.id);
         match gossip {
             Gossip::Ping { probe, updates, has_data } => {
                 self.has_data |= has_data;
-                self.take(now, from, updates);
-                let updates = self.news_for(from.id);
+                self.apply_updates(now, from, updates);
+                let updates = self.updates_for(from.id);
                 self.send(from, Gossip::Ack { probe, updates, has_data: self.has_data });
                 if self.get(from.id).is_none() {
                     self.send_digest(now, from);
@@ -41,18 +41,18 @@ impl Members {
             }
             Gossip::Ack { probe, updates, has_data } => {
                 self.has_data |= has_data;
-                self.take(now, from, updates);
+                self.apply_updates(now, from, updates);
                 if let Some(m) = self.table.others.get_mut(&from.id) {
                     m.on_ack(now, probe);
                 }
                 if let Some(relay) = self.relays.remove(&probe)
                     && relay.target == from.id
                 {
-                    self.send(relay.asker, Gossip::IndirectAck { probe: relay.probe, target: from.id });
+                    self.send(relay.requester, Gossip::IndirectAck { probe: relay.probe, target: from.id });
                 }
             }
             Gossip::PingRequest { probe, target, updates } => {
-                self.take(now, from, updates);
+                self.apply_updates(now, from, updates);
                 self.on_ping_request(now, from, probe, target);
             }
             Gossip::IndirectAck { probe, target } => self.on_indirect_ack(now, from, probe, target),
@@ -62,12 +62,12 @@ impl Members {
             }
             Gossip::Table { members, has_data } => {
                 self.has_data |= has_data;
-                self.take(now, from, members);
+                self.apply_updates(now, from, members);
             }
         }
     }
 
-    fn take(&mut self, now: Time, from: NodeRef, updates: Vec<MemberInfo>) {
+    fn apply_updates(&mut self, now: Time, from: NodeRef, updates: Vec<MemberInfo>) {
         for info in updates {
             self.apply(now, Some(from), info);
         }
@@ -85,20 +85,20 @@ impl Members {
         }
         let ours = self.next_probe();
         let expires = now + self.config.dead_after;
-        self.relays.insert(ours, Relay { asker: from, probe, target: target.id, expires });
-        let updates = self.news_for(target.id);
+        self.relays.insert(ours, RelayedProbe { requester: from, probe, target: target.id, expires });
+        let updates = self.updates_for(target.id);
         self.send(target, Gossip::Ping { probe: ours, updates, has_data: self.has_data });
     }
 
     fn on_indirect_ack(&mut self, now: Time, from: NodeRef, probe: u64, target: NodeId) {
         let Some(m) = self.table.others.get_mut(&target) else { return };
-        if m.pursuit.as_ref().is_none_or(|p| probe < p.probe_first) {
+        if m.probe_state.as_ref().is_none_or(|p| probe < p.first_probe) {
             return;
         }
-        m.pursuit = None;
-        m.heard = now;
-        m.has_spoken = false;
-        m.voucher = Some(from.id);
+        m.probe_state = None;
+        m.last_contact = now;
+        m.is_contact_direct = false;
+        m.last_relay = Some(from.id);
         if core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(target));
         }
@@ -111,18 +111,18 @@ impl Members {
         if let Some((incarnation, state)) = theirs.get(&self.me.node.id) {
             self.refute(*incarnation, *state);
         }
-        let told = self.table.told(&self.config, now).map(|m| &m.info);
-        let untold: Vec<&MemberInfo> = core::iter::once(&self.me)
-            .chain(told)
+        let gossiped = self.table.gossiped(&self.config, now).map(|m| &m.info);
+        let newer: Vec<&MemberInfo> = core::iter::once(&self.me)
+            .chain(gossiped)
             .filter(|info| theirs.get(&info.node.id).is_none_or(|t| rank(info) > *t))
             .collect();
         // A reply that must be truncated starts at a random entry, so a few digests cover the whole table.
-        let begin = Members::draw(&mut self.rng, untold.len());
-        let members: Vec<MemberInfo> = untold
+        let begin = Members::random_index(&mut self.rng, newer.len());
+        let members: Vec<MemberInfo> = newer
             .iter()
             .cycle()
             .skip(begin)
-            .take(untold.len().min(self.config.table_members_max))
+            .take(newer.len().min(self.config.table_members_max))
             .map(|info| (*info).clone())
             .collect();
         if !members.is_empty() {
@@ -139,26 +139,26 @@ impl Members {
     /// Sends a digest of the table, unless one was sent to this node recently.
     pub(super) fn send_digest(&mut self, now: Time, to: NodeRef) {
         let (last, pause) = match self.table.others.get_mut(&to.id) {
-            Some(m) => (&mut m.digested, self.config.digest_interval / 2),
-            None => (&mut self.stranger_digested, self.config.step() / 4),
+            Some(m) => (&mut m.digest_sent_at, self.config.digest_interval / 2),
+            None => (&mut self.unknown_digest_sent_at, self.config.step() / 4),
         };
         if last.is_some_and(|l| now.since(l) < pause) {
             return;
         }
         *last = Some(now);
-        let told = self.table.told(&self.config, now).map(|m| &m.info);
+        let gossiped = self.table.gossiped(&self.config, now).map(|m| &m.info);
         let entries = core::iter::once(&self.me)
-            .chain(told)
+            .chain(gossiped)
             .map(|info| (info.node.id, info.incarnation, info.state))
             .collect();
         self.send(to, Gossip::Digest { entries, has_data: self.has_data });
     }
 
     /// The updates to piggyback on one message.
-    pub(super) fn news_for(&mut self, to: NodeId) -> Vec<MemberInfo> {
+    pub(super) fn updates_for(&mut self, to: NodeId) -> Vec<MemberInfo> {
         let members = self.table.others.len() + 1;
         let sends_max = 3 * (usize::BITS - members.leading_zeros()) + 3;
-        let ids = self.news.pick(to, self.config.updates_per_message_max, sends_max);
+        let ids = self.updates.pick(to, self.config.updates_per_message_max, sends_max);
         let info_of = |id: NodeId| {
             if id == self.me.node.id { Some(&self.me) } else { self.get(id).map(|m| &m.info) }
         };

@@ -66,24 +66,24 @@ pub enum Gossip {
 
 /// The members whose updates still have to be disseminated, in priority order.
 #[derive(Clone, Debug, Default)]
-pub(super) struct News {
+pub(super) struct UpdateQueue {
     /// (whether only load changed, number of transmissions, member).
     queue: BTreeSet<(bool, u32, NodeId)>,
-    places: BTreeMap<NodeId, (bool, u32)>,
+    priorities: BTreeMap<NodeId, (bool, u32)>,
 }
 
-impl News {
+impl UpdateQueue {
     /// Queues an update about `id`. A queued membership change keeps its priority if a load update follows.
     pub(super) fn push(&mut self, id: NodeId, is_load: bool) {
         let was_load = self.remove(id).unwrap_or(true);
-        let place = (is_load && was_load, 0);
-        self.places.insert(id, place);
-        self.queue.insert((place.0, place.1, id));
+        let priority = (is_load && was_load, 0);
+        self.priorities.insert(id, priority);
+        self.queue.insert((priority.0, priority.1, id));
     }
 
     /// Removes the queued update about `id`. Returns whether it was a load update.
     pub(super) fn remove(&mut self, id: NodeId) -> Option<bool> {
-        let (is_load, sent) = self.places.remove(&id)?;
+        let (is_load, sent) = self.priorities.remove(&id)?;
         self.queue.remove(&(is_load, sent, id));
         Some(is_load)
     }
@@ -103,9 +103,9 @@ impl News {
             self.queue.remove(&(*is_load, *sent, *id));
             if sent + 1 < sends_max {
                 self.queue.insert((*is_load, sent + 1, *id));
-                self.places.insert(*id, (*is_load, sent + 1));
+                self.priorities.insert(*id, (*is_load, sent + 1));
             } else {
-                self.places.remove(id);
+                self.priorities.remove(id);
             }
         }
         picked.into_iter().map(|(_, _, id)| id).filter(|id| *id != to).collect()
@@ -117,14 +117,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn news_is_sent_a_bounded_number_of_times_and_the_urgent_first() {
-        let mut news = News::default();
-        news.push(NodeId(1), true);
-        news.push(NodeId(2), false);
-        assert_eq!(news.pick(NodeId(9), 1, 2), [NodeId(2)]);
-        assert_eq!(news.pick(NodeId(9), 2, 2), [NodeId(2), NodeId(1)]);
-        assert!(!news.is_urgent());
-        assert_eq!(news.pick(NodeId(1), 2, 2), []);
-        assert_eq!(news.pick(NodeId(9), 2, 2), []);
+    fn updates_are_sent_a_bounded_number_of_times_urgent_ones_first() {
+        let mut updates = UpdateQueue::default();
+        updates.push(NodeId(1), true);
+        updates.push(NodeId(2), false);
+        assert_eq!(updates.pick(NodeId(9), 1, 2), [NodeId(2)]);
+        assert_eq!(updates.pick(NodeId(9), 2, 2), [NodeId(2), NodeId(1)]);
+        assert!(!updates.is_urgent());
+        assert_eq!(updates.pick(NodeId(1), 2, 2), []);
+        assert_eq!(updates.pick(NodeId(9), 2, 2), []);
     }
 }

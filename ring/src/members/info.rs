@@ -30,7 +30,7 @@ pub struct MemberInfo {
     /// Its lifecycle state.
     pub state: MemberState,
     /// Its position on the ring.
-    pub end: Position,
+    pub position: Position,
     /// The number of partitions of which it is a member.
     pub replicas: u32,
     /// The number of keys in all of its replicas.
@@ -40,7 +40,7 @@ pub struct MemberInfo {
     /// Whether its memory is full.
     pub is_full: bool,
     /// How late its timers fire, in coarse steps. A high value means that it gets too little CPU time.
-    pub late_ms: u16,
+    pub scheduling_delay_ms: u16,
     /// The largest packet that gets through between it and most peers, or 0 if no limit was detected.
-    pub packet_bytes: u16,
+    pub packet_bytes_max: u16,
 }

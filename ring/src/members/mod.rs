@@ -19,6 +19,7 @@
 //! Unlike Scalaris, which runs one heartbeat process per monitored node, this is one detector with indirect
 //! probes.
 
+mod degraded;
 mod detector;
 mod exchange;
 mod gossip;
@@ -27,25 +28,24 @@ mod probing;
 mod table;
 #[cfg(test)]
 mod tests;
-mod degraded;
 
+pub use degraded::{Degradation, find_degraded};
 pub use detector::DetectorConfig;
 pub use gossip::Gossip;
 pub use info::{MemberInfo, MemberState};
 pub use table::Member;
-pub use degraded::{Weakness, weak};
 
 use crate::ident::{NodeId, NodeRef};
+use crate::placement::HashRing;
 use crate::time::Time;
-use crate::placement::Circle;
 use core::cmp::Reverse;
-use exchange::Relay;
-use gossip::News;
-use probing::Schedule;
+use exchange::RelayedProbe;
+use gossip::UpdateQueue;
+use probing::ProbeSchedule;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use table::{Applied, Table};
+use table::{MemberTable, MergeOutcome};
 
 /// A change in the member table, reported to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,18 +78,18 @@ pub enum MembersOutput {
 pub struct Members {
     config: DetectorConfig,
     me: MemberInfo,
-    table: Table,
-    news: News,
+    table: MemberTable,
+    updates: UpdateQueue,
     has_data: bool,
     /// The sequence number of the last probe.
     probe: u64,
     /// Probes relayed for other members, by local sequence number.
-    relays: BTreeMap<u64, Relay>,
+    relays: BTreeMap<u64, RelayedProbe>,
     /// The members that are being probed. May include some that have since responded.
-    pursued: BTreeSet<NodeId>,
+    probing: BTreeSet<NodeId>,
     /// When a digest was last sent to a node that is not in the table.
-    stranger_digested: Option<Time>,
-    schedule: Schedule,
+    unknown_digest_sent_at: Option<Time>,
+    schedule: ProbeSchedule,
     rng: ChaCha8Rng,
     outputs: VecDeque<MembersOutput>,
 }
@@ -100,14 +100,14 @@ impl Members {
         Members {
             config,
             me,
-            table: Table::new(),
-            news: News::default(),
+            table: MemberTable::new(),
+            updates: UpdateQueue::default(),
             has_data: false,
             probe: 0,
             relays: BTreeMap::new(),
-            pursued: BTreeSet::new(),
-            stranger_digested: None,
-            schedule: Schedule::default(),
+            probing: BTreeSet::new(),
+            unknown_digest_sent_at: None,
+            schedule: ProbeSchedule::default(),
             rng: ChaCha8Rng::seed_from_u64(seed),
             outputs: VecDeque::new(),
         }
@@ -129,15 +129,15 @@ impl Members {
             return;
         }
         self.me.incarnation = self.me.incarnation.max(before.incarnation.saturating_add(1));
-        let is_load = self.me.state == before.state && self.me.end == before.end;
+        let is_load = self.me.state == before.state && self.me.position == before.position;
         if !is_load {
             self.table.has_changed = true;
             self.schedule.is_stale = true;
         }
-        self.news.push(self.me.node.id, is_load);
-        self.schedule.has_own_news = true;
+        self.updates.push(self.me.node.id, is_load);
+        self.schedule.has_own_update = true;
         if self.me.state == MemberState::Left && before.state != MemberState::Left {
-            self.say_goodbye(now);
+            self.announce_leave(now);
         } else if !self.table.others.is_empty() {
             self.start(now);
         }
@@ -145,22 +145,22 @@ impl Members {
 
     /// Merges a whole table, such as the one in a join response, and announces this node to its members.
     pub fn merge(&mut self, now: Time, members: Vec<MemberInfo>) {
-        self.news.push(self.me.node.id, false);
+        self.updates.push(self.me.node.id, false);
         for info in members {
             self.apply(now, None, info);
         }
     }
 
     /// Records that a message of any kind arrived from `from`. Cheap enough to call for every message.
-    pub fn heard(&mut self, now: Time, from: NodeId) {
+    pub fn record_contact(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
-        m.heard = m.heard.max(now);
-        m.has_spoken = true;
-        m.patience = 0;
-        if m.pursuit.take().is_some() && core::mem::take(&mut m.is_suspected) {
+        m.last_contact = m.last_contact.max(now);
+        m.is_contact_direct = true;
+        m.timeout_doublings = 0;
+        if m.probe_state.take().is_some() && core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(from));
         } else if m.info.state == MemberState::Dead {
-            self.knock(now, from);
+            self.probe_dead(now, from);
         }
     }
 
@@ -169,8 +169,8 @@ impl Members {
         if self.table.others.remove(&id).is_some() {
             self.table.has_changed = true;
             self.schedule.is_stale = true;
-            self.pursued.remove(&id);
-            self.news.remove(id);
+            self.probing.remove(&id);
+            self.updates.remove(id);
         }
     }
 
@@ -205,14 +205,14 @@ impl Members {
     }
 
     /// The entries of dead members that have not expired yet.
-    pub fn lost(&self) -> impl Iterator<Item = &MemberInfo> {
+    pub fn dead_infos(&self) -> impl Iterator<Item = &MemberInfo> {
         self.iter().filter(|m| m.info.state == MemberState::Dead).map(|m| &m.info)
     }
 
     /// The nodes eligible for placement, if the members, their states or their positions have changed since
     /// the last call. Leaving nodes are excluded unless all nodes are leaving. Of several nodes with one
     /// address only the newest is included, since the others cannot still be running there.
-    pub fn poll_circle(&mut self) -> Option<Circle> {
+    pub fn poll_hash_ring(&mut self) -> Option<HashRing> {
         if !core::mem::take(&mut self.table.has_changed) {
             return None;
         }
@@ -220,9 +220,9 @@ impl Members {
             self.iter().filter(|m| m.is_in_ring() && m.info.node.addr != self.me.node.addr).collect();
         others.sort_unstable_by_key(|m| Reverse((m.info.node.addr, m.since, m.info.node.id)));
         others.dedup_by_key(|m| m.info.node.addr);
-        let of = |state: MemberState| -> Circle {
+        let of = |state: MemberState| -> HashRing {
             let all = others.iter().map(|m| &m.info).chain([&self.me]);
-            all.filter(|m| m.state == state).map(|m| (m.end, m.node)).collect()
+            all.filter(|m| m.state == state).map(|m| (m.position, m.node)).collect()
         };
         let staying = of(MemberState::Alive);
         Some(if staying.is_empty() { of(MemberState::Leaving) } else { staying })
@@ -247,7 +247,7 @@ impl Members {
     }
 
     /// Merges one gossiped entry, and emits the resulting events and messages.
-    fn apply(&mut self, now: Time, teller: Option<NodeRef>, info: MemberInfo) {
+    fn apply(&mut self, now: Time, sender: Option<NodeRef>, info: MemberInfo) {
         let id = info.node.id;
         if id == self.me.node.id {
             return self.refute(info.incarnation, info.state);
@@ -255,28 +255,28 @@ impl Members {
         let incarnation = info.incarnation;
         let applied = self.table.apply(&self.config, now, info);
         match applied {
-            Applied::Ignored => return,
-            Applied::Contradicted => return self.knock(now, id),
-            Applied::Disputed => return self.dispute(now, teller, id, incarnation),
-            Applied::Came => self.event(MemberEvent::Up(id)),
-            Applied::Updated { .. } => self.event(MemberEvent::Updated(id)),
-            Applied::Returned => {
+            MergeOutcome::Ignored => return,
+            MergeOutcome::Contradicted => return self.probe_dead(now, id),
+            MergeOutcome::Disputed => return self.dispute(now, sender, id, incarnation),
+            MergeOutcome::Added => self.event(MemberEvent::Up(id)),
+            MergeOutcome::Updated { .. } => self.event(MemberEvent::Updated(id)),
+            MergeOutcome::Returned => {
                 if let Some(m) = self.table.others.get_mut(&id) {
-                    m.voucher = teller.map(|t| t.id).filter(|t| *t != id);
+                    m.last_relay = sender.map(|t| t.id).filter(|t| *t != id);
                 }
                 self.event(MemberEvent::Refuted(id));
             }
-            Applied::Died => self.event(MemberEvent::Dead(id)),
-            Applied::Left => self.event(MemberEvent::Left(id)),
-            Applied::CameGone => {
+            MergeOutcome::Died => self.event(MemberEvent::Dead(id)),
+            MergeOutcome::Left => self.event(MemberEvent::Left(id)),
+            MergeOutcome::AddedGone => {
                 self.schedule.is_stale = true;
                 return;
             }
-            Applied::StillGone => {}
+            MergeOutcome::StillGone => {}
         }
-        let is_load = applied == Applied::Updated { is_load: true };
+        let is_load = applied == MergeOutcome::Updated { is_load: true };
         self.schedule.is_stale |= !is_load;
-        self.news.push(id, is_load);
+        self.updates.push(id, is_load);
         self.start(now);
     }
 
@@ -286,6 +286,6 @@ impl Members {
             return;
         }
         self.me.incarnation = incarnation.saturating_add(1);
-        self.news.push(self.me.node.id, false);
+        self.updates.push(self.me.node.id, false);
     }
 }

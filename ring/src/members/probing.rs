@@ -5,7 +5,7 @@
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 3; Dadgar, Phillips, Currey 2018, Lifeguard.
 
-use super::detector::{Pursuit, Verdict, micros};
+use super::detector::{ProbeState, ProbeVerdict, micros};
 use super::{Gossip, MemberEvent, MemberInfo, MemberState, Members};
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
@@ -15,56 +15,56 @@ use rand_core::RngCore;
 use std::collections::BTreeSet;
 
 /// A member counts as recently joined for this many times `dead_after`.
-const NEW_FOR: u32 = 5;
+const RECENT_JOIN_FACTOR: u32 = 5;
 /// During a mass join, the death timeout is doubled this many times.
-const CROWD_PATIENCE: u32 = 3;
+const MASS_JOIN_TIMEOUT_DOUBLINGS: u32 = 3;
 
 /// The deadlines and targets of the periodic tasks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Schedule {
+pub(super) struct ProbeSchedule {
     step: Option<Time>,
     round: Time,
     digest: Time,
-    knock: Time,
+    dead_probe: Time,
     /// The dead member that was probed last.
-    knocked: NodeId,
+    last_dead_probed: NodeId,
     /// Whether the table has a dead member, which may come back.
     has_dead: bool,
     /// Whether this node's entry has changed. Monitored members are sent the change at the next step.
-    pub(super) has_own_news: bool,
+    pub(super) has_own_update: bool,
     /// Whether the two lists below need rebuilding.
     pub(super) is_stale: bool,
     /// Members, by id.
     members: Vec<NodeId>,
     /// The members that are pinged whenever they are silent.
-    watched: Vec<NodeId>,
+    monitored: Vec<NodeId>,
 }
 
 impl Members {
     /// When to call [`Members::handle_timeout`]. `None` while there is no member to monitor.
     pub fn next_timeout(&self) -> Option<Time> {
         let step = self.schedule.step?;
-        Some(self.rests_until().map_or(step, |rest| step.max(rest)))
+        Some(self.idle_until().map_or(step, |rest| step.max(rest)))
     }
 
     /// How long a member may be silent before it is pinged. The two sides of a pair use different values, so
     /// that one pings first and the other does not need to.
-    fn patience(&self, id: NodeId) -> Duration {
+    fn ping_after(&self, id: NodeId) -> Duration {
         let interval = self.config.ping_interval;
         if id < self.me.node.id { interval } else { interval + interval / 8 }
     }
 
     /// The next deadline if the detector is idle: no probe is unanswered and no urgent update is queued.
-    fn rests_until(&self) -> Option<Time> {
+    fn idle_until(&self) -> Option<Time> {
         let s = &self.schedule;
-        let is_pursued = |id: &NodeId| self.get(*id).is_some_and(|m| m.pursuit.is_some());
-        if s.is_stale || s.has_own_news || self.news.is_urgent() || self.pursued.iter().any(is_pursued) {
+        let is_probing = |id: &NodeId| self.get(*id).is_some_and(|m| m.probe_state.is_some());
+        if s.is_stale || s.has_own_update || self.updates.is_urgent() || self.probing.iter().any(is_probing) {
             return None;
         }
-        let mut until = if s.has_dead { s.digest.min(s.knock) } else { s.digest };
-        for id in &s.watched {
+        let mut until = if s.has_dead { s.digest.min(s.dead_probe) } else { s.digest };
+        for id in &s.monitored {
             let m = self.get(*id)?;
-            until = until.min(m.heard + self.patience(*id));
+            until = until.min(m.last_contact + self.ping_after(*id));
         }
         Some(until)
     }
@@ -79,38 +79,39 @@ impl Members {
         self.schedule.step = Some(now + self.config.step());
         let stall = now.since(due);
         if stall >= self.config.step() {
-            self.credit(now, stall);
+            self.discount_stall(now, stall);
         }
         self.refresh();
-        self.pursue(now);
-        self.watch(now);
-        self.tell_own_news();
+        self.advance_probes(now);
+        self.ping_monitored(now);
+        self.send_own_update();
         if now >= self.schedule.round {
             self.schedule.round = now + 3 * self.config.step();
-            self.spread(now);
+            self.disseminate(now);
         }
-        if now >= self.schedule.knock {
-            self.schedule.knock = now + self.config.knock_interval;
-            self.knock_at_next(now);
+        if now >= self.schedule.dead_probe {
+            self.schedule.dead_probe = now + self.config.dead_probe_interval;
+            self.probe_next_dead(now);
         }
         if now >= self.schedule.digest {
             self.schedule.digest = now + self.config.digest_interval;
-            self.compare(now);
+            self.anti_entropy(now);
         }
     }
 
     /// Called when the connection to `peer` breaks or cannot be established. The peer is probed immediately,
     /// both directly and indirectly, and is suspected sooner if it does not respond.
     pub fn connection_lost(&mut self, now: Time, peer: NodeId) {
-        let probe_first = self.probe + 1;
+        let first_probe = self.probe + 1;
         let Some(m) = self.table.others.get_mut(&peer).filter(|m| m.is_in_ring()) else { return };
-        let heard = m.heard;
-        let pursuit = m.pursuit.get_or_insert_with(|| Pursuit::new(&self.config, now, heard, probe_first));
-        if pursuit.hint(now) {
-            self.pursued.insert(peer);
+        let heard = m.last_contact;
+        let probe_state =
+            m.probe_state.get_or_insert_with(|| ProbeState::new(&self.config, now, heard, first_probe));
+        if probe_state.on_disconnect(now) {
+            self.probing.insert(peer);
             self.refresh();
             self.ping(now, peer);
-            self.ask_others(peer);
+            self.probe_indirectly(peer);
         }
     }
 
@@ -125,10 +126,10 @@ impl Members {
         self.schedule.digest = Time(now.0.saturating_add(self.rng.next_u64() % spread));
     }
 
-    fn credit(&mut self, now: Time, stall: Duration) {
-        for id in &self.pursued {
-            if let Some(p) = self.table.others.get_mut(id).and_then(|m| m.pursuit.as_mut()) {
-                p.credit(&self.config, now, stall);
+    fn discount_stall(&mut self, now: Time, stall: Duration) {
+        for id in &self.probing {
+            if let Some(p) = self.table.others.get_mut(id).and_then(|m| m.probe_state.as_mut()) {
+                p.discount_stall(&self.config, now, stall);
             }
         }
     }
@@ -139,16 +140,16 @@ impl Members {
             return;
         }
         let members: Vec<NodeId> = self.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node.id).collect();
-        self.schedule.watched =
-            if members.len() < self.config.watched_all_max { members.clone() } else { self.neighbours() };
+        self.schedule.monitored =
+            if members.len() < self.config.monitor_all_max { members.clone() } else { self.neighbours() };
         self.schedule.members = members;
-        let has_dead = self.lost().next().is_some();
+        let has_dead = self.dead_infos().next().is_some();
         self.schedule.has_dead = has_dead;
     }
 
     /// The nearest members by position, on both sides.
     fn neighbours(&self) -> Vec<NodeId> {
-        let mut ring: Vec<_> = self.live_infos().map(|i| (i.end, i.node.id)).collect();
+        let mut ring: Vec<_> = self.live_infos().map(|i| (i.position, i.node.id)).collect();
         ring.sort_unstable();
         let n = ring.len();
         let here = ring.iter().position(|(_, id)| *id == self.me.node.id).unwrap_or(0);
@@ -163,40 +164,45 @@ impl Members {
     /// Whether many nodes have joined recently. They all connect to each other and so respond slowly. If one
     /// were wrongly declared dead, the next joiner would get its position, and one of the two would end up
     /// holding almost nothing.
-    fn is_crowd_coming(&self, now: Time) -> bool {
-        let new_for = self.config.dead_after.saturating_mul(NEW_FOR);
+    fn is_mass_join(&self, now: Time) -> bool {
+        let new_for = self.config.dead_after.saturating_mul(RECENT_JOIN_FACTOR);
         let new = self.iter().filter(|m| m.is_in_ring() && now.since(m.since) < new_for);
-        new.count() >= self.config.watched_all_max
+        new.count() >= self.config.monitor_all_max
     }
 
-    fn pursue(&mut self, now: Time) {
-        let suspects = self.pursued.iter().any(|id| self.is_suspected_or_dead(*id));
-        let patience_min = if suspects && self.is_crowd_coming(now) { CROWD_PATIENCE } else { 0 };
-        for id in core::mem::take(&mut self.pursued) {
+    fn advance_probes(&mut self, now: Time) {
+        let suspects = self.probing.iter().any(|id| self.is_suspected_or_dead(*id));
+        let doublings_min = if suspects && self.is_mass_join(now) { MASS_JOIN_TIMEOUT_DOUBLINGS } else { 0 };
+        for id in core::mem::take(&mut self.probing) {
             let relays = self.schedule.members.len();
             let Some(m) = self.table.others.get_mut(&id) else { continue };
-            let Some(pursuit) = m.pursuit.as_ref() else { continue };
-            let wants_indirect = pursuit.wants_indirect(&self.config, now);
-            let is_early = m.may_answer_yet(&self.config, now);
-            match pursuit.verdict(&self.config, now, m.is_suspected, m.patience.max(patience_min), relays > 1)
-            {
-                Verdict::Dead => {
+            let Some(probe_state) = m.probe_state.as_ref() else { continue };
+            let wants_indirect = probe_state.is_indirect_probe_due(&self.config, now);
+            let is_early = m.is_ack_expected(&self.config, now);
+            match probe_state.verdict(
+                &self.config,
+                now,
+                m.is_suspected,
+                m.timeout_doublings.max(doublings_min),
+                relays > 1,
+            ) {
+                ProbeVerdict::Dead => {
                     self.declare_dead(now, id);
                     continue;
                 }
-                Verdict::Suspected if !m.is_suspected => {
+                ProbeVerdict::Suspected if !m.is_suspected => {
                     m.is_suspected = true;
                     self.event(MemberEvent::Suspected(id));
                 }
-                Verdict::Suspected | Verdict::Open => {}
+                ProbeVerdict::Suspected | ProbeVerdict::Pending => {}
             }
-            self.pursued.insert(id);
+            self.probing.insert(id);
             if is_early {
                 continue;
             }
             self.ping(now, id);
             if wants_indirect {
-                self.ask_others(id);
+                self.probe_indirectly(id);
             }
         }
     }
@@ -206,35 +212,36 @@ impl Members {
         m.info.state = MemberState::Dead;
         m.since = now;
         m.is_suspected = false;
-        m.pursuit = None;
+        m.probe_state = None;
         self.table.has_changed = true;
         self.schedule.is_stale = true;
-        self.news.push(id, false);
+        self.updates.push(id, false);
         self.event(MemberEvent::Dead(id));
     }
 
-    fn watch(&mut self, now: Time) {
+    fn ping_monitored(&mut self, now: Time) {
         let is_silent = |id: &NodeId, least: Duration| {
-            self.get(*id)
-                .is_some_and(|m| m.is_in_ring() && m.pursuit.is_none() && now.since(m.heard) >= least)
+            self.get(*id).is_some_and(|m| {
+                m.is_in_ring() && m.probe_state.is_none() && now.since(m.last_contact) >= least
+            })
         };
-        if !self.schedule.watched.iter().any(|id| is_silent(id, self.patience(*id))) {
+        if !self.schedule.monitored.iter().any(|id| is_silent(id, self.ping_after(*id))) {
             return;
         }
         // Also ping the members that are due soon. This saves loop iterations on both sides.
         let soon = self.config.ping_interval / 2;
         let silent: Vec<NodeId> =
-            self.schedule.watched.iter().filter(|id| is_silent(id, soon)).copied().collect();
+            self.schedule.monitored.iter().filter(|id| is_silent(id, soon)).copied().collect();
         for id in silent {
             self.ping(now, id);
         }
     }
 
-    fn tell_own_news(&mut self) {
-        if !core::mem::take(&mut self.schedule.has_own_news) {
+    fn send_own_update(&mut self) {
+        if !core::mem::take(&mut self.schedule.has_own_update) {
             return;
         }
-        for id in self.schedule.watched.clone() {
+        for id in self.schedule.monitored.clone() {
             let Some(to) = self.get(id).map(|m| m.info.node) else { continue };
             self.send(to, Gossip::Table { members: vec![self.me.clone()], has_data: self.has_data });
         }
@@ -242,21 +249,21 @@ impl Members {
 
     /// Sends urgent updates to random members. Unmonitored ones are pinged without starting to probe them:
     /// otherwise the additional probes would keep an overloaded ring overloaded.
-    fn spread(&mut self, now: Time) {
-        if !self.news.is_urgent() {
+    fn disseminate(&mut self, now: Time) {
+        if !self.updates.is_urgent() {
             return;
         }
         for id in self.sample(self.config.fanout, self.me.node.id) {
-            if self.schedule.watched.contains(&id) {
+            if self.schedule.monitored.contains(&id) {
                 self.ping(now, id);
             } else {
-                self.ask(now, id);
+                self.send_ping(now, id);
             }
         }
     }
 
     /// Expires old entries, then sends one random member a digest, and a ping to measure the round-trip time.
-    fn compare(&mut self, now: Time) {
+    fn anti_entropy(&mut self, now: Time) {
         self.table.forget(&self.config, now);
         for id in self.sample(1, self.me.node.id) {
             let Some(to) = self.get(id).map(|m| m.info.node) else { continue };
@@ -269,28 +276,29 @@ impl Members {
     fn ping(&mut self, now: Time, id: NodeId) {
         let probe = self.probe + 1;
         let Some(m) = self.table.others.get_mut(&id).filter(|m| m.is_in_ring()) else { return };
-        let heard = m.heard;
-        let pursuit = m.pursuit.get_or_insert_with(|| Pursuit::new(&self.config, now, heard, probe));
-        pursuit.pings = pursuit.pings.saturating_add(1);
-        self.pursued.insert(id);
-        self.ask(now, id);
+        let heard = m.last_contact;
+        let probe_state =
+            m.probe_state.get_or_insert_with(|| ProbeState::new(&self.config, now, heard, probe));
+        probe_state.pings = probe_state.pings.saturating_add(1);
+        self.probing.insert(id);
+        self.send_ping(now, id);
     }
 
     /// Sends one ping. A missing ack has no consequence.
-    fn ask(&mut self, now: Time, id: NodeId) {
+    fn send_ping(&mut self, now: Time, id: NodeId) {
         let probe = self.next_probe();
         let Some(m) = self.table.others.get_mut(&id) else { return };
         m.on_pinged(now, probe);
         let to = m.info.node;
-        let updates = self.news_for(id);
+        let updates = self.updates_for(id);
         self.send(to, Gossip::Ping { probe, updates, has_data: self.has_data });
     }
 
     /// Asks relays to ping a member: first the relay that last reached it, then random members.
-    fn ask_others(&mut self, id: NodeId) {
+    fn probe_indirectly(&mut self, id: NodeId) {
         let Some(target) = self.get(id).map(|m| m.info.node) else { return };
-        let voucher = self.get(id).and_then(|m| m.voucher).filter(|v| *v != id && self.is_live(*v));
-        let mut relays: Vec<NodeId> = voucher.into_iter().collect();
+        let last_relay = self.get(id).and_then(|m| m.last_relay).filter(|v| *v != id && self.is_live(*v));
+        let mut relays: Vec<NodeId> = last_relay.into_iter().collect();
         for relay in self.sample(self.config.indirect_probes, id) {
             if relays.len() < self.config.indirect_probes && !relays.contains(&relay) {
                 relays.push(relay);
@@ -299,60 +307,60 @@ impl Members {
         for relay in relays {
             let Some(to) = self.get(relay).map(|m| m.info.node) else { continue };
             let probe = self.next_probe();
-            if let Some(p) = self.table.others.get_mut(&id).and_then(|m| m.pursuit.as_mut()) {
-                p.requests = p.requests.saturating_add(1);
+            if let Some(p) = self.table.others.get_mut(&id).and_then(|m| m.probe_state.as_mut()) {
+                p.indirect_pings = p.indirect_pings.saturating_add(1);
             }
-            let updates = self.news_for(relay);
+            let updates = self.updates_for(relay);
             self.send(to, Gossip::PingRequest { probe, target, updates });
         }
     }
 
     /// Tells a member that it is considered dead, so that it can refute. Sent at most once per interval.
-    pub(super) fn knock(&mut self, now: Time, id: NodeId) {
+    pub(super) fn probe_dead(&mut self, now: Time, id: NodeId) {
         if let Some(info) = self.get(id).map(|m| m.info.clone()) {
-            self.tell_dead(now, info);
+            self.send_death_notice(now, info);
         }
     }
 
     /// Handles a death report about a member with recent direct contact. Tells the member, so that it
     /// refutes, and sends the local entry to the reporter.
-    pub(super) fn dispute(&mut self, now: Time, teller: Option<NodeRef>, id: NodeId, incarnation: u64) {
+    pub(super) fn dispute(&mut self, now: Time, sender: Option<NodeRef>, id: NodeId, incarnation: u64) {
         let Some(ours) = self.get(id).map(|m| m.info.clone()) else { return };
-        let is_told =
-            self.tell_dead(now, MemberInfo { incarnation, state: MemberState::Dead, ..ours.clone() });
-        if let Some(teller) = teller.filter(|t| is_told && t.id != id) {
-            self.send(teller, Gossip::Table { members: vec![ours], has_data: self.has_data });
+        let is_notified =
+            self.send_death_notice(now, MemberInfo { incarnation, state: MemberState::Dead, ..ours.clone() });
+        if let Some(sender) = sender.filter(|t| is_notified && t.id != id) {
+            self.send(sender, Gossip::Table { members: vec![ours], has_data: self.has_data });
         }
     }
 
-    fn tell_dead(&mut self, now: Time, about: MemberInfo) -> bool {
+    fn send_death_notice(&mut self, now: Time, about: MemberInfo) -> bool {
         let Some(m) = self.table.others.get_mut(&about.node.id) else { return false };
-        if m.knocked.is_some_and(|k| now.since(k) < self.config.knock_interval) {
+        if m.death_notice_sent_at.is_some_and(|k| now.since(k) < self.config.dead_probe_interval) {
             return false;
         }
-        m.knocked = Some(now);
+        m.death_notice_sent_at = Some(now);
         let to = m.info.node;
         let probe = self.next_probe();
         let mut updates = vec![self.me.clone(), about];
-        updates.extend(self.news_for(to.id).into_iter().filter(|i| i.node.id != self.me.node.id));
+        updates.extend(self.updates_for(to.id).into_iter().filter(|i| i.node.id != self.me.node.id));
         self.send(to, Gossip::Ping { probe, updates, has_data: self.has_data });
         true
     }
 
-    fn knock_at_next(&mut self, now: Time) {
+    fn probe_next_dead(&mut self, now: Time) {
         let dead = |id: &NodeId| self.get(*id).is_some_and(|m| m.info.state == MemberState::Dead);
-        let after = (core::ops::Bound::Excluded(self.schedule.knocked), core::ops::Bound::Unbounded);
+        let after = (core::ops::Bound::Excluded(self.schedule.last_dead_probed), core::ops::Bound::Unbounded);
         let ids = self.table.others.range(after).chain(self.table.others.iter());
         let Some(next) = ids.map(|(id, _)| *id).find(dead) else { return };
-        self.schedule.knocked = next;
-        self.knock(now, next);
+        self.schedule.last_dead_probed = next;
+        self.probe_dead(now, next);
     }
 
     /// Announces that this node has left to the monitored members and `updates_per_message_max` random ones.
-    pub(super) fn say_goodbye(&mut self, now: Time) {
+    pub(super) fn announce_leave(&mut self, now: Time) {
         self.schedule.is_stale = true;
         self.refresh();
-        let mut to: BTreeSet<NodeId> = self.schedule.watched.iter().copied().collect();
+        let mut to: BTreeSet<NodeId> = self.schedule.monitored.iter().copied().collect();
         to.extend(self.sample(self.config.updates_per_message_max, self.me.node.id));
         for id in to {
             let Some(node) = self.get(id).map(|m| m.info.node) else { continue };
@@ -370,7 +378,7 @@ impl Members {
     }
 
     /// A random index below `n`, or 0 if `n` is 0.
-    pub(super) fn draw(rng: &mut ChaCha8Rng, n: usize) -> usize {
+    pub(super) fn random_index(rng: &mut ChaCha8Rng, n: usize) -> usize {
         let n = u64::try_from(n).unwrap_or(u64::MAX).max(1);
         usize::try_from(rng.next_u64() % n).unwrap_or(0)
     }
@@ -380,7 +388,7 @@ impl Members {
         let mut picked: Vec<NodeId> = Vec::with_capacity(count);
         let n = self.schedule.members.len();
         for attempt in 0..4 * count {
-            let at = Members::draw(&mut self.rng, n);
+            let at = Members::random_index(&mut self.rng, n);
             let Some(id) = self.schedule.members.get(at).copied() else { break };
             let is_fit =
                 self.is_live(id) || (attempt >= 3 * count && self.get(id).is_some_and(|m| m.is_in_ring()));

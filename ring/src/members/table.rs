@@ -6,7 +6,7 @@
 //! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest.
 
 use crate::ident::NodeId;
-use crate::members::detector::{DetectorConfig, Pursuit};
+use crate::members::detector::{DetectorConfig, ProbeState};
 use crate::members::info::{MemberInfo, MemberState};
 use crate::time::Time;
 use core::time::Duration;
@@ -23,20 +23,20 @@ pub struct Member {
     /// Whether this node suspects it.
     pub is_suspected: bool,
     /// The last evidence that it is alive: a direct message, an indirect ack, or its entry into the table.
-    pub heard: Time,
+    pub last_contact: Time,
     /// The smoothed round-trip time of pings.
     pub round_trip: Option<Duration>,
     /// When this node learned of the member's current state.
     pub since: Time,
     /// Whether `last_contact` was a direct message.
-    pub(super) has_spoken: bool,
-    pub(super) pursuit: Option<Pursuit>,
-    pub(super) knocked: Option<Time>,
-    pub(super) digested: Option<Time>,
+    pub(super) is_contact_direct: bool,
+    pub(super) probe_state: Option<ProbeState>,
+    pub(super) death_notice_sent_at: Option<Time>,
+    pub(super) digest_sent_at: Option<Time>,
     /// How often its death was refuted by gossip alone. Each time doubles the death timeout.
-    pub(super) patience: u32,
+    pub(super) timeout_doublings: u32,
     /// The member that last reported it alive.
-    pub(super) voucher: Option<NodeId>,
+    pub(super) last_relay: Option<NodeId>,
     /// Whether it was already gone when this node first learned of it. Such entries are not gossiped, or they
     /// would circulate forever.
     is_hearsay: bool,
@@ -48,15 +48,15 @@ impl Member {
         Member {
             info,
             is_suspected: false,
-            heard: now,
+            last_contact: now,
             round_trip: None,
             since: now,
-            has_spoken: false,
-            pursuit: None,
-            knocked: None,
-            digested: None,
-            patience: 0,
-            voucher: None,
+            is_contact_direct: false,
+            probe_state: None,
+            death_notice_sent_at: None,
+            digest_sent_at: None,
+            timeout_doublings: 0,
+            last_relay: None,
             is_hearsay: false,
             in_flight: VecDeque::new(),
         }
@@ -78,12 +78,12 @@ impl Member {
     /// Whether the member is leaving pings unanswered, or has been silent since its connection broke. This
     /// can be true long before it is suspected, because a long-delayed message still counts as contact.
     pub fn is_silent(&self) -> bool {
-        self.pursuit.as_ref().is_some_and(|p| p.pings >= 2 || p.is_hinted())
+        self.probe_state.as_ref().is_some_and(|p| p.pings >= 2 || p.is_disconnected())
     }
 
     /// Whether the last ping is younger than the member's usual round-trip time. That time is long when many
     /// nodes share a CPU, and retrying earlier would make it longer.
-    pub(super) fn may_answer_yet(&self, config: &DetectorConfig, now: Time) -> bool {
+    pub(super) fn is_ack_expected(&self, config: &DetectorConfig, now: Time) -> bool {
         let usual = self.round_trip.unwrap_or_default().min(config.suspect_after / 3);
         self.in_flight.back().is_some_and(|(_, sent)| now.since(*sent) < usual)
     }
@@ -109,7 +109,7 @@ pub(super) fn rank(info: &MemberInfo) -> (u64, MemberState) {
 
 /// The result of merging an entry into the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Applied {
+pub(super) enum MergeOutcome {
     /// No change: the entry is not newer than the local one, or the table is full.
     Ignored,
     /// No change: the entry reports a dead member as alive, but is too old to refute the death.
@@ -117,9 +117,9 @@ pub(super) enum Applied {
     /// No change: the entry reports the death of a member with recent direct contact.
     Disputed,
     /// An unknown node was added as a member.
-    Came,
+    Added,
     /// An unknown node was added that is already dead or has left.
-    CameGone,
+    AddedGone,
     /// A member has updated its entry.
     Updated {
         /// Whether only its load figures changed.
@@ -137,30 +137,31 @@ pub(super) enum Applied {
 
 /// All known nodes except this one.
 #[derive(Clone, Debug)]
-pub(super) struct Table {
+pub(super) struct MemberTable {
     pub(super) others: BTreeMap<NodeId, Member>,
     /// Whether the members, a state or a position have changed since the hash ring was last built.
     pub(super) has_changed: bool,
 }
 
-impl Table {
-    pub(super) fn new() -> Table {
-        Table { others: BTreeMap::new(), has_changed: true }
+impl MemberTable {
+    pub(super) fn new() -> MemberTable {
+        MemberTable { others: BTreeMap::new(), has_changed: true }
     }
 
     /// Merges an entry if it is newer than the local one.
-    pub(super) fn apply(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> Applied {
+    pub(super) fn apply(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> MergeOutcome {
         let Some(m) = self.others.get_mut(&info.node.id) else { return self.insert(config, now, info) };
         if rank(&info) <= rank(&m.info) {
             let is_contradiction = is_in_ring(info.state) && m.info.state == MemberState::Dead;
-            return if is_contradiction { Applied::Contradicted } else { Applied::Ignored };
+            return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }
         let was_in = m.is_in_ring();
-        let is_heard = m.has_spoken && now.since(m.heard) < config.suspect_after;
+        let is_heard = m.is_contact_direct && now.since(m.last_contact) < config.suspect_after;
         if was_in && info.state == MemberState::Dead && is_heard {
-            return Applied::Disputed;
+            return MergeOutcome::Disputed;
         }
-        let is_load = m.info.state == info.state && m.info.end == info.end && m.info.node == info.node;
+        let is_load =
+            m.info.state == info.state && m.info.position == info.position && m.info.node == info.node;
         let state_before = core::mem::replace(&mut m.info, info).state;
         if state_before != m.info.state {
             m.since = now;
@@ -170,40 +171,40 @@ impl Table {
             self.has_changed = true;
         }
         match (was_in, m.info.state) {
-            (true, MemberState::Alive | MemberState::Leaving) => Applied::Updated { is_load },
+            (true, MemberState::Alive | MemberState::Leaving) => MergeOutcome::Updated { is_load },
             (false, MemberState::Alive | MemberState::Leaving) => {
-                if now.since(m.heard) >= config.suspect_after {
-                    m.patience = m.patience.saturating_add(1);
-                    m.has_spoken = false;
+                if now.since(m.last_contact) >= config.suspect_after {
+                    m.timeout_doublings = m.timeout_doublings.saturating_add(1);
+                    m.is_contact_direct = false;
                 }
-                m.heard = now;
-                Applied::Returned
+                m.last_contact = now;
+                MergeOutcome::Returned
             }
             (_, state) => {
                 m.is_suspected = false;
-                m.pursuit = None;
+                m.probe_state = None;
                 match (was_in || state_before != state, state) {
-                    (false, _) => Applied::StillGone,
-                    (true, MemberState::Left) => Applied::Left,
-                    (true, _) if was_in => Applied::Died,
-                    (true, _) => Applied::StillGone,
+                    (false, _) => MergeOutcome::StillGone,
+                    (true, MemberState::Left) => MergeOutcome::Left,
+                    (true, _) if was_in => MergeOutcome::Died,
+                    (true, _) => MergeOutcome::StillGone,
                 }
             }
         }
     }
 
-    fn insert(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> Applied {
+    fn insert(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> MergeOutcome {
         let is_in = is_in_ring(info.state);
-        if self.others.len() >= config.members_max && !(is_in && self.make_room()) {
-            return Applied::Ignored;
+        if self.others.len() >= config.members_max && !(is_in && self.evict_oldest_gone()) {
+            return MergeOutcome::Ignored;
         }
         self.has_changed = true;
         let member = Member { is_hearsay: !is_in, ..Member::new(info, now) };
         self.others.insert(member.info.node.id, member);
-        if is_in { Applied::Came } else { Applied::CameGone }
+        if is_in { MergeOutcome::Added } else { MergeOutcome::AddedGone }
     }
 
-    fn make_room(&mut self) -> bool {
+    fn evict_oldest_gone(&mut self) -> bool {
         let gone = self.others.values().filter(|m| !m.is_in_ring());
         let oldest = gone.min_by_key(|m| (m.since, m.info.node.id)).map(|m| m.info.node.id);
         oldest.is_some_and(|id| self.others.remove(&id).is_some())
@@ -219,7 +220,7 @@ impl Table {
     }
 
     /// The entries to gossip. Gone nodes are left out if they expire soon or are known only by hearsay.
-    pub(super) fn told(&self, config: &DetectorConfig, now: Time) -> impl Iterator<Item = &Member> {
+    pub(super) fn gossiped(&self, config: &DetectorConfig, now: Time) -> impl Iterator<Item = &Member> {
         let half = config.forget_after / 2;
         self.others.values().filter(move |m| m.is_in_ring() || !m.is_hearsay && now.since(m.since) < half)
     }

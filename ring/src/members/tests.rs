@@ -1,7 +1,7 @@
 //! A small seeded network simulation for member tables, with delay, loss, link failures and pauses.
 
-mod single_node;
 mod cluster;
+mod single_node;
 
 use super::*;
 use crate::space::Position;
@@ -21,13 +21,13 @@ fn info(i: u64, incarnation: u64, state: MemberState) -> MemberInfo {
         client_addr: None,
         incarnation,
         state,
-        end,
+        position: end,
         replicas: 0,
         keys: incarnation,
         bytes: 0,
         is_full: false,
-        late_ms: 0,
-        packet_bytes: 0,
+        scheduling_delay_ms: 0,
+        packet_bytes_max: 0,
     }
 }
 

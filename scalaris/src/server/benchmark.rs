@@ -25,19 +25,19 @@ static RUNNING: Mutex<()> = Mutex::const_new(());
 
 /// The measurements of all threads.
 #[derive(Default)]
-struct Measured {
+struct Measurements {
     times_ms: Vec<f64>,
     aborts: usize,
 }
 
 /// Deletes the benchmark's keys on drop, which also covers cancellation when the client disconnects.
-struct Removed<N: Node> {
+struct KeyCleanup<N: Node> {
     node: N,
     runtime: Handle,
     keys: Vec<String>,
 }
 
-impl<N: Node> Drop for Removed<N> {
+impl<N: Node> Drop for KeyCleanup<N> {
     fn drop(&mut self) {
         let (node, keys) = (self.node.clone(), core::mem::take(&mut self.keys));
         self.runtime.spawn(async move {
@@ -62,7 +62,7 @@ impl<N: Node> Server<N> {
         let salt = getrandom::u64().unwrap_or(0);
         let keys: Vec<String> = (0..THREADS).map(|i| format!("kvnode-benchmark-{salt:016x}-{i}")).collect();
         let _removed_at_the_end =
-            Removed { node: self.node.clone(), runtime: Handle::current(), keys: keys.clone() };
+            KeyCleanup { node: self.node.clone(), runtime: Handle::current(), keys: keys.clone() };
         let add = Operation::Edit(Edit::AddOnNumber(Some(Value::int(1))));
         for key in &keys {
             self.operation(key, &add).await?;
@@ -74,7 +74,7 @@ impl<N: Node> Server<N> {
         let began = Instant::now();
         let measured = self.threads(&keys, &operation, began + TIME_MAX).await?;
         let wall_s = began.elapsed().as_secs_f64();
-        Ok(self.figures(&measured, wall_s))
+        Ok(self.benchmark_report(&measured, wall_s))
     }
 
     /// Runs the simulated threads in lockstep, each with one operation in flight.
@@ -83,15 +83,15 @@ impl<N: Node> Server<N> {
         keys: &[String],
         operation: &Operation,
         deadline: Instant,
-    ) -> Result<Measured, Error> {
+    ) -> Result<Measurements, Error> {
         let all: Vec<(String, Operation)> = keys.iter().map(|k| (k.clone(), operation.clone())).collect();
-        let mut measured = Measured::default();
+        let mut measured = Measurements::default();
         for _ in 0..ITERATIONS {
             let began = Instant::now();
             if began >= deadline {
                 break;
             }
-            for outcome in self.at_once(&all).await {
+            for outcome in self.run_concurrently(&all).await {
                 if let Outcome::Ok | Outcome::Value(_) = outcome? {
                     measured.times_ms.push(began.elapsed().as_secs_f64() * 1000.0);
                 } else {
@@ -102,7 +102,7 @@ impl<N: Node> Server<N> {
         Ok(measured)
     }
 
-    fn figures(&self, m: &Measured, wall_s: f64) -> Json {
+    fn benchmark_report(&self, m: &Measurements, wall_s: f64) -> Json {
         let number = |d: f64| Json::Number(format!("{:.3}", if d.is_finite() { d } else { 0.0 }).into());
         let count = f64::from(u32::try_from(m.times_ms.len()).unwrap_or(u32::MAX));
         let (min, max) = m.times_ms.iter().fold((f64::MAX, 0.0f64), |(a, b), t| (a.min(*t), b.max(*t)));

@@ -26,7 +26,7 @@ impl<N: Node> Server<N> {
 
     /// The members that are alive.
     pub(super) async fn members_alive(&self) -> Result<Vec<MemberView>, Error> {
-        let reply = self.ask(Ask::Members).await?;
+        let reply = self.request_core(Ask::Members).await?;
         let Reply::Members(mut members) = reply else { return Err(self.unexpected(&reply)) };
         members.retain(|m| m.info.state == MemberState::Alive && !m.is_suspected);
         members.sort_by_key(|m| m.info.node.id);

@@ -1,15 +1,15 @@
 //! Commits a transaction log. Only this module distinguishes single-key from multi-key commits.
 
-use super::{Changed, Server};
+use super::{Server, WriteResult};
 use crate::envelope::Error;
 use crate::log::{Entry, Log};
 use crate::node::Node;
 use crate::outcome::Outcome;
-use dht::api::{Transact, TxOutcome};
-use dht::tx::{LogEntry, TxLog};
+use dht::api::{TxOutcome, TxRequest};
+use dht::tx::{TxLog, TxLogEntry};
 use dht::{Reply, Request as Ask};
 use std::collections::BTreeMap;
-use store::{Change, Condition, Key, Seen};
+use store::{Change, Condition, Key, ObservedState};
 
 impl<N: Node> Server<N> {
     /// Commits a log. A single-key transaction becomes a plain write, conditional on the version read.
@@ -32,12 +32,12 @@ impl<N: Node> Server<N> {
     async fn commit_many(&self, entries: BTreeMap<String, Entry>) -> Result<Outcome, Error> {
         let keys: Vec<String> = entries.keys().cloned().collect();
         let entry = |(key, e): (String, Entry)| {
-            let seen = Seen::of(e.version, e.exists);
-            (Key::new(key.as_bytes()), LogEntry { seen, value: None, write: e.write.map(Some) })
+            let seen = ObservedState::of(e.version, e.exists);
+            (Key::new(key.as_bytes()), TxLogEntry { seen, value: None, write: e.write.map(Some) })
         };
         let log = TxLog { entries: entries.into_iter().map(entry).collect(), ..TxLog::default() };
-        let transact = Transact { log, commit: true, ..Transact::default() };
-        let reply = self.ask(Ask::Transact(Box::new(transact))).await?;
+        let transact = TxRequest { log, commit: true, ..TxRequest::default() };
+        let reply = self.request_core(Ask::Transact(Box::new(transact))).await?;
         let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
         if let Reply::Transacted(done) = reply {
             return match done.outcome {
@@ -58,9 +58,9 @@ impl<N: Node> Server<N> {
         let condition = if entry.exists { Condition::Version(entry.version) } else { Condition::Absent };
         let change = Change::Put { value, condition };
         match self.change(&key, change).await? {
-            Changed::Done => Ok(Outcome::Ok),
-            Changed::Refused { .. } => Ok(Outcome::Abort(vec![key])),
-            Changed::Failed(f) => self.change_failed(f, &key),
+            WriteResult::Done => Ok(Outcome::Ok),
+            WriteResult::Refused { .. } => Ok(Outcome::Abort(vec![key])),
+            WriteResult::Failed(f) => self.change_failed(f, &key),
         }
     }
 

@@ -23,7 +23,7 @@ pub(super) struct Latencies(Mutex<VecDeque<Slot>>);
 
 impl Latencies {
     /// Records the latency of an operation that finished at `now_s`.
-    pub(super) fn note(&self, now_s: u64, took: Duration) {
+    pub(super) fn record(&self, now_s: u64, took: Duration) {
         let (start_s, ms) = (now_s / SLOT_SECONDS * SLOT_SECONDS, took.as_secs_f64() * 1000.0);
         let mut slots = self.0.lock();
         match slots.back_mut() {
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn slots_have_means_and_deviations_and_old_ones_go() {
         let l = Latencies::default();
-        let note = |now_s, ms| l.note(now_s, Duration::from_millis(ms));
+        let note = |now_s, ms| l.record(now_s, Duration::from_millis(ms));
         note(100, 1);
         note(109, 3);
         note(110, 5);

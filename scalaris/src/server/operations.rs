@@ -1,26 +1,26 @@
 //! Operations on keys: auto-commit operations, transaction steps, and the delete that reports replica counts.
 
-use super::{Changed, Server, as_outcome};
+use super::{Server, WriteResult, as_outcome};
 use crate::call::{Edit, Operation, Request};
 use crate::envelope::Error;
-use crate::error::{TOO_MANY_OPERATIONS, not_shown, refused};
+use crate::error::{TOO_MANY_OPERATIONS, refused, unrepresentable_error};
 use crate::json::Json;
 use crate::log::Log;
 use crate::node::Node;
 use crate::outcome::Outcome;
-use crate::transaction::{self, Read, TooMuchEdited};
+use crate::transaction::{self, EditLimitExceeded, Read};
 use core::time::Duration;
-use dht::api::Transact;
+use dht::api::TxRequest;
 use dht::tx::Step;
 use dht::{Reply, Request as Ask};
 use std::collections::BTreeMap;
-use store::{Change, Condition, Data, Key, Refusal, Value};
+use store::{Change, ChangeRefusal, Condition, Data, Key, Value};
 use tokio::time::Instant;
 
 /// The maximum number of concurrent operations in `req_list_commit_each`.
-const EACH_AT_ONCE: usize = 50;
+const CONCURRENT_OPERATIONS_MAX: usize = 50;
 /// The maximum number of attempts to edit a string as a list, if it changes concurrently.
-const EDITS_MAX: usize = 8;
+const EDIT_ATTEMPTS_MAX: usize = 8;
 /// The minimum timeout of a delete. Scalaris counts whole seconds, and treats 0 as the next tick.
 const DELETE_WAIT_MIN: Duration = Duration::from_secs(1);
 
@@ -29,13 +29,15 @@ impl<N: Node> Server<N> {
     pub(super) async fn single(&self, key: &str, operation: &Operation) -> Result<Json, Error> {
         let began = Instant::now();
         let outcome = self.operation(key, operation).await?;
-        self.took(began);
-        outcome.json().map_err(not_shown)
+        self.record_latency(began);
+        outcome.json().map_err(unrepresentable_error)
     }
 
     pub(super) async fn operation(&self, key: &str, operation: &Operation) -> Result<Outcome, Error> {
         match operation {
-            Operation::Read => self.read(key, self.ask(Ask::Get { key: Key::new(key.as_bytes()) }).await?),
+            Operation::Read => {
+                self.read(key, self.request_core(Ask::Get { key: Key::new(key.as_bytes()) }).await?)
+            }
             Operation::Edit(edit) => match transaction::change(edit) {
                 Ok(change) => self.edit(key, edit, change).await,
                 Err(outcome) => Ok(outcome),
@@ -45,7 +47,7 @@ impl<N: Node> Server<N> {
 
     /// Converts the reply to a read into an outcome.
     pub(super) fn read(&self, key: &str, reply: Reply) -> Result<Outcome, Error> {
-        Ok(match self.got(key, reply)? {
+        Ok(match self.read_result(key, reply)? {
             Ok((value, _)) => value.map_or(Outcome::NotFound, Outcome::Value),
             Err(outcome) => outcome,
         })
@@ -53,38 +55,40 @@ impl<N: Node> Server<N> {
 
     /// Reads the value and version of a key, or returns the outcome to report instead.
     pub(super) async fn get(&self, key: &str) -> Result<Result<(Option<Value>, u64), Outcome>, Error> {
-        let reply = self.ask(Ask::Get { key: Key::new(key.as_bytes()) }).await?;
-        self.got(key, reply)
+        let reply = self.request_core(Ask::Get { key: Key::new(key.as_bytes()) }).await?;
+        self.read_result(key, reply)
     }
 
     async fn edit(&self, key: &str, edit: &Edit, first: Change) -> Result<Outcome, Error> {
         let mut change = first.clone();
-        for _ in 0..EDITS_MAX {
+        for _ in 0..EDIT_ATTEMPTS_MAX {
             let (mut refused, version, value) = match self.change(key, change).await? {
-                Changed::Done => return Ok(Outcome::Ok),
-                Changed::Failed(f) => return self.change_failed(f, key),
-                Changed::Refused { refusal, version, value } => (refusal, version, value),
+                WriteResult::Done => return Ok(Outcome::Ok),
+                WriteResult::Failed(f) => return self.change_failed(f, key),
+                WriteResult::Refused { refusal, version, value } => (refusal, version, value),
             };
             let is_text = |v: &&Value| transaction::is_text_edited(edit, v);
             if let Some(text) = value.as_ref().filter(is_text)
-                && !matches!(refused, Refusal::TooLarge { .. })
+                && !matches!(refused, ChangeRefusal::TooLarge { .. })
             {
                 self.node.convert(transaction::text_bytes(text)).await;
                 match transaction::edit_text(&first, text, version, self.facts().value_bytes_max) {
                     // A string is a list of characters. Replace it with the edited list, unless it has changed.
-                    store::Outcome::Write(Some(list)) => {
+                    store::ChangeOutcome::Write(Some(list)) => {
                         change = Change::Put { value: list, condition: Condition::Version(version) };
                         continue;
                     }
-                    store::Outcome::Write(None) | store::Outcome::Nothing => return Ok(Outcome::Ok),
-                    store::Outcome::Refused(r) => refused = r,
+                    store::ChangeOutcome::Write(None) | store::ChangeOutcome::Unchanged => {
+                        return Ok(Outcome::Ok);
+                    }
+                    store::ChangeOutcome::Refused(r) => refused = r,
                 }
             }
-            if matches!(refused, Refusal::TooLarge { .. }) {
+            if matches!(refused, ChangeRefusal::TooLarge { .. }) {
                 let reply = Reply::Refused { refusal: refused, version, value };
                 return Err(self.node.explain(key, &reply));
             }
-            if !is_changed_meanwhile(edit, &refused) {
+            if !is_concurrent_change(edit, &refused) {
                 return Ok(transaction::refused(edit, &refused, value, key));
             }
             change = first.clone();
@@ -115,22 +119,22 @@ impl<N: Node> Server<N> {
         self.check_length(operations.len())?;
         let mut results = Vec::with_capacity(operations.len());
         let mut bytes = 0;
-        for some in operations.chunks(EACH_AT_ONCE) {
+        for some in operations.chunks(CONCURRENT_OPERATIONS_MAX) {
             let began = Instant::now();
-            for (outcome, (key, _)) in self.at_once(some).await.into_iter().zip(some) {
+            for (outcome, (key, _)) in self.run_concurrently(some).await.into_iter().zip(some) {
                 let outcome = as_outcome(outcome, key);
                 bytes += value_bytes(&outcome);
                 // The other operations were applied, so only this result reports that it cannot be returned.
                 let shown = if bytes > self.facts().values_bytes_max { None } else { outcome.json().ok() };
-                results.push(shown.unwrap_or_else(unshown));
+                results.push(shown.unwrap_or_else(omitted_result));
             }
-            self.took(began);
+            self.record_latency(began);
         }
         Ok(Json::Array(results))
     }
 
     /// Executes all operations concurrently.
-    pub(super) async fn at_once(&self, some: &[(String, Operation)]) -> Vec<Result<Outcome, Error>> {
+    pub(super) async fn run_concurrently(&self, some: &[(String, Operation)]) -> Vec<Result<Outcome, Error>> {
         let mut waiting: Vec<_> = some.iter().map(|(k, o)| Box::pin(self.operation(k, o))).collect();
         let mut outcomes: Vec<Option<Result<Outcome, Error>>> = some.iter().map(|_| None).collect();
         core::future::poll_fn(|context| {
@@ -151,31 +155,31 @@ impl<N: Node> Server<N> {
         self.check_length(requests.len())?;
         let began = Instant::now();
         let results = if transaction::is_commit_misplaced(requests) {
-            self.shown(&transaction::refuse(&mut log, requests))?
+            self.serialize_outcomes(&transaction::refuse(&mut log, requests))?
         } else if let Some((key, operation)) = transaction::single(&log, requests) {
             let outcome = self.operation(key, operation).await?;
-            self.shown(&single_committed(key, operation, outcome))?
+            self.serialize_outcomes(&single_committed(key, operation, outcome))?
         } else {
             let reads = self.reads(&log, requests).await?;
             self.node.convert(transaction::edited_text_bytes(requests, &reads)).await;
             // Each operation may decode any value that was sent or read.
             self.node.convert_again(requests.len()).await;
             let outcomes = transaction::execute(&mut log, requests, reads, self.facts().value_bytes_max)
-                .map_err(too_much_edited)?;
+                .map_err(edit_limit_error)?;
             // Serialize before the commit, because an error response means that nothing was applied.
-            let mut results = self.shown(&outcomes)?;
+            let mut results = self.serialize_outcomes(&outcomes)?;
             if transaction::commits(requests) {
-                results.extend(self.shown(&[self.commit(core::mem::take(&mut log)).await?])?);
+                results.extend(self.serialize_outcomes(&[self.commit(core::mem::take(&mut log)).await?])?);
             }
             results
         };
-        self.took(began);
+        self.record_latency(began);
         Ok(Json::object([("tlog", Json::String(log.token())), ("results", Json::Array(results))]))
     }
 
     /// Reads the keys that a step needs, concurrently.
     async fn reads(&self, log: &Log, requests: &[Request]) -> Result<BTreeMap<String, Read>, Error> {
-        let looked_at = transaction::keys_looked_at(requests);
+        let looked_at = transaction::keys_needing_values(requests);
         let (mut waiting, mut bytes) = (Vec::new(), 0);
         for key in transaction::keys_to_read(log, requests) {
             let ask = Ask::Get { key: Key::new(key.as_bytes()) };
@@ -184,7 +188,7 @@ impl<N: Node> Server<N> {
         let (mut reads, mut absent) = (BTreeMap::new(), Vec::new());
         for (key, pending) in waiting {
             let reply = pending.await?;
-            let read = match self.got(&key, reply)? {
+            let read = match self.read_result(&key, reply)? {
                 Ok((None, _)) => {
                     absent.push(key);
                     continue;
@@ -196,7 +200,7 @@ impl<N: Node> Server<N> {
                 Ok((value, version)) => {
                     bytes += value.as_ref().map_or(0, |v| v.as_bytes().len());
                     if bytes > self.facts().values_bytes_max {
-                        return Err(self.answer_too_long());
+                        return Err(self.response_too_large());
                     }
                     Read::State { value, version }
                 }
@@ -214,7 +218,8 @@ impl<N: Node> Server<N> {
     /// validates against that index.
     async fn absent(&self, keys: Vec<String>) -> Result<BTreeMap<String, Read>, Error> {
         let steps = keys.iter().map(|k| Step { key: Key::new(k.as_bytes()), change: None }).collect();
-        let reply = self.ask(Ask::Transact(Box::new(Transact { steps, ..Transact::default() }))).await?;
+        let reply =
+            self.request_core(Ask::Transact(Box::new(TxRequest { steps, ..TxRequest::default() }))).await?;
         let mut entries = if let Reply::Transacted(done) = reply {
             done.log.entries
         } else if let Reply::Failed(f) = reply {
@@ -247,25 +252,25 @@ impl<N: Node> Server<N> {
             Err(_) => return Ok(delete_timeout()),
         };
         match changed {
-            Changed::Done => Ok(counted(replicas, "ok")),
-            Changed::Refused { refusal: Refusal::NotFound, .. } => Ok(counted(0, "undef")),
+            WriteResult::Done => Ok(counted(replicas, "ok")),
+            WriteResult::Refused { refusal: ChangeRefusal::NotFound, .. } => Ok(counted(0, "undef")),
             // The only other reason to refuse a delete is a transaction's lock.
-            Changed::Refused { .. } => Ok(counted(0, "locks_set")),
-            Changed::Failed(f) => self.change_failed(f, key).map(|_| delete_timeout()),
+            WriteResult::Refused { .. } => Ok(counted(0, "locks_set")),
+            WriteResult::Failed(f) => self.change_failed(f, key).map(|_| delete_timeout()),
         }
     }
 
     /// Records the latency of an operation.
-    pub(super) fn took(&self, began: Instant) {
-        self.shared.latencies.note(self.node.seconds(), began.elapsed());
+    pub(super) fn record_latency(&self, began: Instant) {
+        self.shared.latencies.record(self.node.seconds(), began.elapsed());
     }
 
-    fn got(&self, key: &str, reply: Reply) -> Result<Result<(Option<Value>, u64), Outcome>, Error> {
+    fn read_result(&self, key: &str, reply: Reply) -> Result<Result<(Option<Value>, u64), Outcome>, Error> {
         if let Reply::Value { value, version } = reply {
             return Ok(Ok((value, version)));
         }
         // Transactions have held the key's lock for too long.
-        if matches!(reply, Reply::Refused { refusal: Refusal::Locked, .. }) {
+        if matches!(reply, Reply::Refused { refusal: ChangeRefusal::Locked, .. }) {
             return Ok(Err(Outcome::Timeout));
         }
         if let Reply::Failed(f) = reply {
@@ -275,28 +280,25 @@ impl<N: Node> Server<N> {
         }
     }
 
-    fn shown(&self, outcomes: &[Outcome]) -> Result<Vec<Json>, Error> {
+    fn serialize_outcomes(&self, outcomes: &[Outcome]) -> Result<Vec<Json>, Error> {
         // The same large value may have been read a thousand times.
         if outcomes.iter().map(value_bytes).sum::<usize>() > self.facts().values_bytes_max {
-            return Err(self.answer_too_long());
+            return Err(self.response_too_large());
         }
-        outcomes.iter().map(Outcome::json).collect::<Result<_, _>>().map_err(not_shown)
+        outcomes.iter().map(Outcome::json).collect::<Result<_, _>>().map_err(unrepresentable_error)
     }
 
-    fn answer_too_long(&self) -> Error {
+    fn response_too_large(&self) -> Error {
         refused(
             TOO_MANY_OPERATIONS,
             "the values of the request list are too long; nothing was applied",
-            &format!(
-                "the values that it reads total more than {} MiB",
-                self.facts().values_bytes_max >> 20
-            ),
+            &format!("the values that it reads total more than {} MiB", self.facts().values_bytes_max >> 20),
             "ask for fewer keys at once",
         )
     }
 }
 
-fn too_much_edited(e: TooMuchEdited) -> Error {
+fn edit_limit_error(e: EditLimitExceeded) -> Error {
     refused(
         TOO_MANY_OPERATIONS,
         "the request list edits long lists too often; nothing was applied",
@@ -319,7 +321,7 @@ fn value_bytes(outcome: &Outcome) -> usize {
 }
 
 /// The result of an operation whose value cannot be serialized as JSON, or does not fit in the response.
-fn unshown() -> Json {
+fn omitted_result() -> Json {
     Json::object([("status", Json::string("fail")), ("reason", Json::string("not_shown"))])
 }
 
@@ -332,15 +334,15 @@ fn delete_timeout() -> Json {
 }
 
 /// Whether the string that an edit was to replace changed concurrently. A missing key counts as the empty list.
-fn is_changed_meanwhile(edit: &Edit, refused: &Refusal) -> bool {
+fn is_concurrent_change(edit: &Edit, refused: &ChangeRefusal) -> bool {
     match refused {
-        Refusal::VersionDiffers => true,
-        Refusal::NotFound => matches!(edit, Edit::AddDelOnList(_)),
-        Refusal::Exists
-        | Refusal::ValueDiffers
-        | Refusal::WrongType { .. }
-        | Refusal::TooLarge { .. }
-        | Refusal::Locked => false,
+        ChangeRefusal::VersionDiffers => true,
+        ChangeRefusal::NotFound => matches!(edit, Edit::AddDelOnList(_)),
+        ChangeRefusal::Exists
+        | ChangeRefusal::ValueDiffers
+        | ChangeRefusal::WrongType { .. }
+        | ChangeRefusal::TooLarge { .. }
+        | ChangeRefusal::Locked => false,
     }
 }
 

@@ -1,9 +1,9 @@
 //! The HTTP layer of a page: accepted methods, body limits and response headers.
 
 use super::Server;
-use crate::body::Kind;
+use crate::body::ContentKind;
 use crate::call::{Call, Page};
-use crate::envelope::{self, Answers, Calls, Error, Item};
+use crate::envelope::{self, Calls, Error, Item, RpcResponses};
 use crate::json::Json;
 use crate::node::Node;
 use http::request::Parts;
@@ -48,7 +48,7 @@ impl<N: Node> Server<N> {
     }
 
     /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
-    pub async fn answer_body(&self, page: Page, kind: Kind, body: &[u8]) -> String {
+    pub async fn answer_body(&self, page: Page, kind: ContentKind, body: &[u8]) -> String {
         self.node.convert(body.len()).await;
         let calls = envelope::calls_within(page, kind, body, &|bytes| self.node.reserve(bytes));
         self.answer_calls(calls).await
@@ -63,7 +63,7 @@ impl<N: Node> Server<N> {
         if !are_quick {
             self.node.leave().await;
         }
-        envelope::body_of(&self.answers(calls).await)
+        envelope::body_of(&self.execute_calls(calls).await)
     }
 
     async fn post<B>(&self, page: Page, head: &Parts, body: &mut B) -> Response<String>
@@ -76,7 +76,7 @@ impl<N: Node> Server<N> {
         // As in Scalaris, a chunked body is rejected. An oversized body is rejected without reading it.
         let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
         let announced = body.size_hint().lower();
-        let kind = Kind::of_header(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes));
+        let kind = ContentKind::of_header(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes));
         if is_chunked || announced > u64::try_from(limit).unwrap_or(u64::MAX) {
             return closing(StatusCode::PAYLOAD_TOO_LARGE);
         }
@@ -118,7 +118,7 @@ fn is_quick(item: &Item) -> bool {
 /// The response to an unauthenticated or unauthorized caller.
 pub fn refusal(code: StatusCode, error: Error) -> Response<String> {
     let answer = envelope::answer(Json::Null, Err(error));
-    respond(code, envelope::body_of(&Answers::One(Some(answer))))
+    respond(code, envelope::body_of(&RpcResponses::One(Some(answer))))
 }
 
 fn closing(code: StatusCode) -> Response<String> {

@@ -6,12 +6,12 @@
 use super::Server;
 use crate::call::Page;
 use crate::envelope::Error;
-use crate::error::{VALUE_TOO_LONG, not_shown, refused};
+use crate::error::{VALUE_TOO_LONG, refused, unrepresentable_error};
 use crate::json::{Json, parse};
 use crate::node::Node;
 use crate::value::typed_of_value;
 use core::time::Duration;
-use dht::api::Held;
+use dht::api::ScannedKey;
 use dht::{Reply, Request as Ask};
 use ring::Position;
 use tokio::time::timeout;
@@ -25,17 +25,17 @@ const ENTRIES_MAX: usize = 100_000;
 const BYTES_MAX: usize = 32 << 20;
 
 /// The entries so far, and whether every node answered in time.
-struct Found {
+struct RangeScan {
     entries: Vec<(Position, Json)>,
     /// The approximate size of the values.
     bytes: usize,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl<N: Node> Server<N> {
     /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
     pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
-        let mut found = self.here(from, to).await?;
+        let mut found = self.scan_local_nodes(from, to).await?;
         let mut asked = vec![self.facts().client_addr];
         let mut waiting = Vec::new();
         for m in self.members_alive().await? {
@@ -45,53 +45,53 @@ impl<N: Node> Server<N> {
                     let body = format!(
                         r#"{{"jsonrpc":"2.0","method":"range_read_here","params":[{from},{to}],"id":0}}"#
                     );
-                    let answer = self.node.ask_process(client, Page::DhtRaw, body, 4 * BYTES_MAX);
+                    let answer = self.node.forward_to_process(client, Page::DhtRaw, body, 4 * BYTES_MAX);
                     waiting.push(tokio::spawn(timeout(TIMEOUT, answer)));
                 }
                 Some(_) => {}
-                None => found.is_whole = false,
+                None => found.is_complete = false,
             }
         }
-        let reply = self.ask(Ask::Ring).await?;
+        let reply = self.request_core(Ask::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(self.unexpected(&reply)) };
-        found.is_whole &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
+        found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
         for answer in waiting {
             let Ok(Ok(Some(answer))) = answer.await else {
-                found.is_whole = false;
+                found.is_complete = false;
                 continue;
             };
             self.node.convert(answer.len()).await;
             match understood(answer) {
                 Some(theirs) => {
                     let theirs = theirs?;
-                    found.is_whole &= theirs.is_whole;
+                    found.is_complete &= theirs.is_complete;
                     found.bytes += theirs.bytes;
                     found.entries.extend(theirs.entries);
                     check_size(&found)?;
                 }
-                None => found.is_whole = false,
+                None => found.is_complete = false,
             }
         }
-        Ok(shown(found))
+        Ok(range_result(found))
     }
 
     /// Lists the entries on the nodes of this process.
     pub(super) async fn range_read_here(&self, from: Position, to: Position) -> Result<Json, Error> {
-        Ok(shown(self.here(from, to).await?))
+        Ok(range_result(self.scan_local_nodes(from, to).await?))
     }
 
-    async fn here(&self, from: Position, to: Position) -> Result<Found, Error> {
+    async fn scan_local_nodes(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
         // A range that starts after its end wraps around the ring.
         let ranges = match from < to {
             true => vec![(from, to)],
             false if from == to => vec![(0, Position::MAX)],
             false => vec![(from, Position::MAX), (0, to)],
         };
-        let mut found = Found { entries: Vec::new(), bytes: 0, is_whole: true };
-        for node in self.node.all_here() {
+        let mut found = RangeScan { entries: Vec::new(), bytes: 0, is_complete: true };
+        for node in self.node.local_nodes() {
             for (from, to) in &ranges {
                 let some = timeout(TIMEOUT_HERE, scan(&node, *from, *to, &mut found)).await;
-                found.is_whole &= some.unwrap_or(Ok(false))?;
+                found.is_complete &= some.unwrap_or(Ok(false))?;
             }
         }
         Ok(found)
@@ -99,12 +99,14 @@ impl<N: Node> Server<N> {
 }
 
 /// Scans one node page by page. Returns false if the node stopped during the scan.
-async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut Found) -> Result<bool, Error> {
+async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut RangeScan) -> Result<bool, Error> {
     let mut after = None;
     loop {
         let Ok(pending) = node.submit(Ask::Scan { from, to, after }).await else { return Ok(false) };
         let Ok(reply) = pending.await else { return Ok(false) };
-        let Reply::Scanned { held, is_more } = reply else { return Err(node.explain("", &reply)) };
+        let Reply::Scanned { keys: held, has_more: is_more } = reply else {
+            return Err(node.explain("", &reply));
+        };
         after = held.last().map(|h| (h.position, h.key.clone()));
         for h in held {
             found.bytes += h.value.as_bytes().len();
@@ -117,14 +119,14 @@ async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut Found
     }
 }
 
-fn entry(h: &Held) -> Result<Json, Error> {
+fn entry(h: &ScannedKey) -> Result<Json, Error> {
     let value = typed_of_value(&h.value).map_err(|e| {
         let key = String::from_utf8_lossy(h.key.as_bytes());
         let short: String = key.chars().take(80).flat_map(char::escape_debug).collect();
         let more = if key.chars().nth(80).is_some() { "…" } else { "" };
         Error {
             message: format!("the value of key \"{short}{more}\" cannot be shown as JSON"),
-            ..not_shown(e)
+            ..unrepresentable_error(e)
         }
     })?;
     Ok(Json::object([
@@ -134,7 +136,7 @@ fn entry(h: &Held) -> Result<Json, Error> {
     ]))
 }
 
-fn check_size(found: &Found) -> Result<(), Error> {
+fn check_size(found: &RangeScan) -> Result<(), Error> {
     if found.entries.len() <= ENTRIES_MAX && found.bytes <= BYTES_MAX {
         return Ok(());
     }
@@ -146,17 +148,17 @@ fn check_size(found: &Found) -> Result<(), Error> {
     ))
 }
 
-fn shown(mut found: Found) -> Json {
+fn range_result(mut found: RangeScan) -> Json {
     found.entries.sort_by_key(|(position, _)| *position);
     let entries = found.entries.into_iter().map(|(_, json)| json).collect();
     Json::object([
-        ("status", Json::string(if found.is_whole { "ok" } else { "timeout" })),
+        ("status", Json::string(if found.is_complete { "ok" } else { "timeout" })),
         ("value", Json::Array(entries)),
     ])
 }
 
 /// Parses another process's HTTP response into entries or its error. Returns `None` if it is malformed.
-fn understood(answer: Vec<u8>) -> Option<Result<Found, Error>> {
+fn understood(answer: Vec<u8>) -> Option<Result<RangeScan, Error>> {
     let text = String::from_utf8(answer).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
     if !head.starts_with("HTTP/1.1 200") {
@@ -176,7 +178,11 @@ fn understood(answer: Vec<u8>) -> Option<Result<Found, Error>> {
         };
         Some((position.parse().ok()?, e))
     });
-    Some(Ok(Found { entries: positioned.collect::<Option<_>>()?, bytes: body.len(), is_whole }))
+    Some(Ok(RangeScan {
+        entries: positioned.collect::<Option<_>>()?,
+        bytes: body.len(),
+        is_complete: is_whole,
+    }))
 }
 
 /// Parses another process's error, to pass it on unchanged.
@@ -200,7 +206,7 @@ fn take(members: &mut Vec<(String, Json)>, name: &str) -> Option<Json> {
 mod tests {
     use super::*;
 
-    fn understood(body: &str) -> Option<Result<Found, Error>> {
+    fn understood(body: &str) -> Option<Result<RangeScan, Error>> {
         super::understood(format!("HTTP/1.1 200 OK\r\n\r\n{body}\n").into_bytes())
     }
 
@@ -209,7 +215,7 @@ mod tests {
         let entry = r#"{"key":7,"value":{"type":"as_is","value":"x"},"version":1}"#;
         let body = format!(r#"{{"result":{{"status":"ok","value":[{entry}]}},"id":0,"jsonrpc":"2.0"}}"#);
         let Some(Ok(found)) = understood(&body) else { panic!("{body}") };
-        assert!(found.is_whole && found.entries == [(7, parse(entry).expect("JSON"))]);
+        assert!(found.is_complete && found.entries == [(7, parse(entry).expect("JSON"))]);
         let error =
             r#"{"jsonrpc":"2.0","id":0,"error":{"code":-32000,"message":"too much","data":{"cause":"x"}}}"#;
         let Some(Err(error)) = understood(error) else { panic!("{error}") };

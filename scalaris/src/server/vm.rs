@@ -2,12 +2,12 @@
 
 use super::cluster::ERLANG_VERSION;
 use super::{Server, ok};
-use crate::call::{VmCall, Which};
+use crate::call::{NodeSelector, VmCall};
 use crate::envelope::Error;
 use crate::error::{NOT_IMPLEMENTED, refused};
 use crate::json::Json;
 use crate::node::{Node, Process};
-use dht::api::Status;
+use dht::api::NodeStatus;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -113,25 +113,25 @@ impl<N: Node> Server<N> {
         Ok(members.iter().filter(|m| m.info.client_addr != Some(here)).count())
     }
 
-    async fn end_nodes(&self, which: Which) -> Result<Json, Error> {
+    async fn end_nodes(&self, which: NodeSelector) -> Result<Json, Error> {
         let nodes = self.process()?;
         let own = self.status().await?;
         let wanted = match which {
-            Which::Name(name) if is_own(&own, &name) => return Err(own_node(&name)),
-            Which::Name(name) => {
-                let ended = nodes.end(vec![name]).await;
+            NodeSelector::Name(name) if is_own(&own, &name) => return Err(own_node(&name)),
+            NodeSelector::Name(name) => {
+                let ended = nodes.stop_nodes(vec![name]).await;
                 return Ok(status(if ended.is_empty() { "not_found" } else { "ok" }));
             }
-            Which::Count(n) => {
-                let ended = nodes.end_any(n).await;
+            NodeSelector::Count(n) => {
+                let ended = nodes.stop_any_nodes(n).await;
                 return Ok(Json::object([("status", Json::string("ok")), ("ok", names(ended))]));
             }
-            Which::Names(wanted) => wanted,
+            NodeSelector::Names(wanted) => wanted,
         };
         if let Some(name) = wanted.iter().find(|n| is_own(&own, n)) {
             return Err(own_node(name));
         }
-        let ended = nodes.end(wanted).await;
+        let ended = nodes.stop_nodes(wanted).await;
         Ok(Json::object([
             ("status", Json::string("ok")),
             ("ok", names(ended)),
@@ -140,7 +140,7 @@ impl<N: Node> Server<N> {
     }
 }
 
-fn is_own(own: &Status, name: &str) -> bool {
+fn is_own(own: &NodeStatus, name: &str) -> bool {
     own.node.id.to_string() == name
 }
 

@@ -1,6 +1,6 @@
 //! Process faults: crashes, pauses, slowdowns, clock jumps and false suspicions.
 
-use super::{Cluster, Fuse, Queued};
+use super::{Cluster, PendingCrash, Queued};
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::process::Input;
@@ -30,33 +30,33 @@ impl<M: Machine> Cluster<M> {
 
     /// Kills a process after it has sent `effects` more messages and replies, possibly partway through the
     /// output of one input. With `keeps_quorum`, the crash is skipped if a partition would lose its quorum.
-    pub fn crash_after(&mut self, node: NodeId, effects: u64, is_careful: bool) {
-        self.fuse = Some(Fuse { node, left: effects, is_careful });
+    pub fn crash_after(&mut self, node: NodeId, effects: u64, keeps_quorum: bool) {
+        self.pending_crash = Some(PendingCrash { node, effects_left: effects, keeps_quorum });
     }
 
     /// Whether a crash is pending.
-    pub fn has_fuse(&self) -> bool {
-        self.fuse.is_some()
+    pub fn has_pending_crash(&self) -> bool {
+        self.pending_crash.is_some()
     }
 
     /// Cancels the pending crash of the process at this address.
-    pub fn put_out_fuse(&mut self, at: SocketAddr) {
-        let is_there = |f: &Fuse| self.processes.get(&f.node).is_some_and(|p| p.me.addr != at);
-        self.fuse = self.fuse.take().filter(is_there);
+    pub fn cancel_pending_crash(&mut self, at: SocketAddr) {
+        let is_there = |f: &PendingCrash| self.processes.get(&f.node).is_some_and(|p| p.me.addr != at);
+        self.pending_crash = self.pending_crash.take().filter(is_there);
     }
 
     /// Counts one outgoing message or reply. Returns true if the process crashed before sending it.
-    pub(super) fn burn_fuse(&mut self, node: NodeId) -> bool {
-        let Some(f) = self.fuse.as_mut().filter(|f| f.node == node) else { return false };
-        if f.left > 0 {
-            f.left -= 1;
+    pub(super) fn count_down_to_crash(&mut self, node: NodeId) -> bool {
+        let Some(f) = self.pending_crash.as_mut().filter(|f| f.node == node) else { return false };
+        if f.effects_left > 0 {
+            f.effects_left -= 1;
             return false;
         }
-        let is_careful = f.is_careful;
-        self.fuse = None;
-        if is_careful {
-            let left = self.strength(&BTreeSet::from([node]));
-            if left.spare_min < 0 || self.strength(&BTreeSet::new()).mixed.is_some() {
+        let keeps_quorum = f.keeps_quorum;
+        self.pending_crash = None;
+        if keeps_quorum {
+            let left = self.replication_health(&BTreeSet::from([node]));
+            if left.spare_min < 0 || self.replication_health(&BTreeSet::new()).mixed.is_some() {
                 return false;
             }
         }
@@ -69,7 +69,7 @@ impl<M: Machine> Cluster<M> {
         let Some(p) = self.processes.get_mut(&node).filter(|p| !p.is_paused) else { return Ok(()) };
         p.machine.suspect_wrongly(p.clock.local(self.now), dice);
         self.transcript.note(self.now, "wrong suspicion", &[node.0]);
-        self.settle(node)
+        self.drain_effects(node)
     }
 
     /// Pauses a process, as `SIGSTOP` does.
@@ -91,7 +91,7 @@ impl<M: Machine> Cluster<M> {
         self.transcript.line(self.now, format_args!("resume {node}"));
         waiting.push_back(Input::Timeout);
         for input in waiting {
-            self.give(me, input)?;
+            self.deliver(me, input)?;
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl<M: Machine> Cluster<M> {
         }
         let me = p.me;
         for input in core::mem::take(&mut p.waiting) {
-            self.give(me, input)?;
+            self.deliver(me, input)?;
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl<M: Machine> Cluster<M> {
         self.transcript.note(self.now, "clock", &[node.0, u64::from(is_forward)]);
         self.transcript
             .line(self.now, format_args!("the clock of {node} jumps {by:?}, forward: {is_forward}"));
-        if p.is_paused { Ok(()) } else { self.settle(node) }
+        if p.is_paused { Ok(()) } else { self.drain_effects(node) }
     }
 
     /// Lets a slow process handle its oldest queued input.

@@ -1,9 +1,9 @@
 //! Read-only views of the cluster for the driver.
 
 use super::Cluster;
+use crate::health::ReplicationHealth;
 use crate::machine::Machine;
 use crate::process::Process;
-use crate::health::Strength;
 use core::time::Duration;
 use dht::RequestId;
 use ring::{NodeId, NodeRef, RingId};
@@ -21,8 +21,8 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// The summed uptime of all processes, past and present.
-    pub fn lived(&self) -> Duration {
-        self.processes.values().fold(self.lived, |sum, p| sum + p.age(self.now))
+    pub fn total_uptime(&self) -> Duration {
+        self.processes.values().fold(self.uptime, |sum, p| sum + p.age(self.now))
     }
 
     /// The oldest request to a running process that has been pending for longer than `deadline`.
@@ -35,13 +35,13 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// The replication health of the largest ring, as if the nodes in `without` were down.
-    pub fn strength(&self, without: &BTreeSet<NodeId>) -> Strength {
+    pub fn replication_health(&self, without: &BTreeSet<NodeId>) -> ReplicationHealth {
         let ring = self.ring();
         let in_ring = self.processes.values().filter(|p| ring.is_some() && p.ring == ring);
         let nodes: Vec<_> = in_ring.map(|p| (p.me.id, p.machine.partitions().collect())).collect();
         let stay = self.processes.values().filter(|p| p.ring == ring && !p.is_leaving).count();
         let members = usize::from(self.settings.config.replication_factor).min(stay.max(1));
-        Strength::of(&nodes, without, self.settings.config.partitions, members)
+        ReplicationHealth::of(&nodes, without, self.settings.config.partitions, members)
     }
 
     /// The ring that most processes are in.

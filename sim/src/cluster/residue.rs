@@ -18,7 +18,7 @@ impl<M: Machine> Cluster<M> {
         let mut out = Residue::default();
         for p in self.processes.values() {
             out.replicas_max = out.replicas_max.max(p.machine.partitions().count());
-            out.entries += p.machine.partitions().map(|p| p.log.kept()).sum::<u64>();
+            out.entries += p.machine.partitions().map(|p| p.log.retained_entries()).sum::<u64>();
         }
         out
     }

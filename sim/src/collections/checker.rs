@@ -13,12 +13,12 @@ use super::workload::number;
 use core::time::Duration;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet};
-use store::collection::{Item, Revision};
+use store::collection::{CollectionItem, RevisionEvents};
 use store::{Key, LeaseId};
 
 /// A write that was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
+pub struct AckedWrite {
     /// Its revision.
     pub revision: u64,
     /// The unique ids of the values that it wrote.
@@ -27,13 +27,13 @@ pub struct Write {
 
 /// One response to a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct WatchObservation {
     /// The revision after which the watch started.
     pub after: u64,
     /// The response is complete up to this revision.
     pub up_to: u64,
     /// The revisions.
-    pub revisions: Vec<Revision>,
+    pub revisions: Vec<RevisionEvents>,
 }
 
 /// A read of all keys at one revision.
@@ -42,7 +42,7 @@ pub struct Range {
     /// The revision.
     pub revision: u64,
     /// The keys.
-    pub items: Vec<Item>,
+    pub items: Vec<CollectionItem>,
 }
 
 /// An acknowledged lease grant or renewal.
@@ -58,22 +58,22 @@ pub struct Renewal {
 
 /// The clients' observations of one collection.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct CollectionHistory {
     /// Acknowledged writes.
-    pub writes: Vec<Write>,
+    pub writes: Vec<AckedWrite>,
     /// Ids of values whose write was reported as not applied.
-    pub undone: BTreeSet<u64>,
+    pub not_applied: BTreeSet<u64>,
     /// Watch responses.
-    pub told: Vec<Told>,
+    pub watches: Vec<WatchObservation>,
     /// Range reads.
     pub ranges: Vec<Range>,
     /// Lease grants and renewals.
     pub renewals: Vec<Renewal>,
     /// (invocation sequence number, completion sequence number, revision, completion time) per response.
-    shown: Vec<(u64, u64, u64, Time)>,
+    observed_revisions: Vec<(u64, u64, u64, Time)>,
 }
 
-impl Seen {
+impl CollectionHistory {
     /// Whether the latest range read still had a key attached to a lease.
     pub fn has_lease(&self) -> bool {
         let last = self.ranges.iter().max_by_key(|r| r.revision);
@@ -82,27 +82,27 @@ impl Seen {
 
     /// Records that a response carried this revision.
     pub fn note_revision(&mut self, asked: u64, answered: u64, revision: u64, at: Time) {
-        self.shown.push((asked, answered, revision, at));
+        self.observed_revisions.push((asked, answered, revision, at));
     }
 }
 
 /// Returns the first anomaly. The lease check allows for clock drift of `drift_per_mille` and for an
 /// undetected clock jump of up to `jump`.
-pub fn check(seen: &Seen, drift_per_mille: u64, jump: Duration) -> Result<(), String> {
-    let mut history = one_history(seen)?;
+pub fn check(seen: &CollectionHistory, drift_per_mille: u64, jump: Duration) -> Result<(), String> {
+    let mut history = merge_watches(seen)?;
     let known_after = known_after(seen);
     let history = history.split_off(&(known_after + 1));
-    writes_are_there(seen, &history, known_after)?;
-    ranges_are_moments(seen, &history, known_after)?;
-    revisions_rise(seen)?;
-    leases_last(seen, &history, drift_per_mille, jump)
+    check_writes(seen, &history, known_after)?;
+    check_ranges(seen, &history, known_after)?;
+    check_monotonic_revisions(seen)?;
+    check_leases(seen, &history, drift_per_mille, jump)
 }
 
-type History = BTreeMap<u64, Revision>;
+type History = BTreeMap<u64, RevisionEvents>;
 
-fn one_history(seen: &Seen) -> Result<History, String> {
+fn merge_watches(seen: &CollectionHistory) -> Result<History, String> {
     let mut all = History::new();
-    for told in &seen.told {
+    for told in &seen.watches {
         let mut last = told.after;
         for revision in &told.revisions {
             if revision.revision <= last || revision.revision > told.up_to {
@@ -118,7 +118,7 @@ fn one_history(seen: &Seen) -> Result<History, String> {
             }
         }
     }
-    for told in &seen.told {
+    for told in &seen.watches {
         let there =
             all.range(told.after + 1..=told.up_to.max(told.after + 1)).filter(|(r, _)| **r <= told.up_to);
         let wanted: Vec<u64> = there.map(|(r, _)| *r).collect();
@@ -134,8 +134,8 @@ fn one_history(seen: &Seen) -> Result<History, String> {
 }
 
 /// The revision after which the watch responses have no gaps.
-fn known_after(seen: &Seen) -> u64 {
-    let mut told: Vec<(u64, u64)> = seen.told.iter().map(|t| (t.after, t.up_to)).collect();
+fn known_after(seen: &CollectionHistory) -> u64 {
+    let mut told: Vec<(u64, u64)> = seen.watches.iter().map(|t| (t.after, t.up_to)).collect();
     told.sort_unstable();
     let (mut from, mut end) = (0, 0);
     for (after, up_to) in told {
@@ -147,16 +147,16 @@ fn known_after(seen: &Seen) -> u64 {
     from
 }
 
-fn writes_are_there(seen: &Seen, history: &History, known_after: u64) -> Result<(), String> {
+fn check_writes(seen: &CollectionHistory, history: &History, known_after: u64) -> Result<(), String> {
     let mut written: BTreeMap<u64, u64> = BTreeMap::new();
     for (revision, of) in history {
-        for value in of.events.iter().filter_map(|e| e.now.value.as_ref()) {
+        for value in of.events.iter().filter_map(|e| e.current.value.as_ref()) {
             if let Some(before) = written.insert(number(value), *revision) {
                 return Err(format!("{} was written by {before} and by {revision}", number(value)));
             }
         }
     }
-    if let Some(n) = seen.undone.iter().find(|n| written.contains_key(n)) {
+    if let Some(n) = seen.not_applied.iter().find(|n| written.contains_key(n)) {
         return Err(format!("{n} was rejected, but appears in the history"));
     }
     for write in seen.writes.iter().filter(|w| w.revision > known_after) {
@@ -167,10 +167,10 @@ fn writes_are_there(seen: &Seen, history: &History, known_after: u64) -> Result<
     Ok(())
 }
 
-fn ranges_are_moments(seen: &Seen, history: &History, known_after: u64) -> Result<(), String> {
+fn check_ranges(seen: &CollectionHistory, history: &History, known_after: u64) -> Result<(), String> {
     let mut ranges: Vec<&Range> = seen.ranges.iter().filter(|r| r.revision >= known_after).collect();
     ranges.sort_by_key(|r| r.revision);
-    let mut state: BTreeMap<Key, Item> = BTreeMap::new();
+    let mut state: BTreeMap<Key, CollectionItem> = BTreeMap::new();
     let mut later = history.iter().peekable();
     if let (1.., Some(first)) = (known_after, ranges.first()) {
         state = first.items.iter().map(|i| (i.key.clone(), i.clone())).collect();
@@ -179,13 +179,14 @@ fn ranges_are_moments(seen: &Seen, history: &History, known_after: u64) -> Resul
     for range in ranges {
         while let Some((_, revision)) = later.next_if(|(r, _)| **r <= range.revision) {
             for event in &revision.events {
-                let before = state.remove(&event.now.key);
-                if event.now.value.is_some() {
-                    let (created, puts) = before.map_or((revision.revision, 1), |b| (b.created, b.puts + 1));
-                    if (event.now.created, event.now.puts) != (created, puts) {
-                        return Err(format!("{:?}: expected created {created}, {puts} puts", event.now));
+                let before = state.remove(&event.current.key);
+                if event.current.value.is_some() {
+                    let (created, puts) =
+                        before.map_or((revision.revision, 1), |b| (b.create_revision, b.version + 1));
+                    if (event.current.create_revision, event.current.version) != (created, puts) {
+                        return Err(format!("{:?}: expected created {created}, {puts} puts", event.current));
                     }
-                    state.insert(event.now.key.clone(), event.now.clone());
+                    state.insert(event.current.key.clone(), event.current.clone());
                 }
             }
         }
@@ -196,10 +197,10 @@ fn ranges_are_moments(seen: &Seen, history: &History, known_after: u64) -> Resul
     Ok(())
 }
 
-fn revisions_rise(seen: &Seen) -> Result<(), String> {
-    let mut by_answer = seen.shown.clone();
+fn check_monotonic_revisions(seen: &CollectionHistory) -> Result<(), String> {
+    let mut by_answer = seen.observed_revisions.clone();
     by_answer.sort_by_key(|s| s.1);
-    let mut by_question = seen.shown.clone();
+    let mut by_question = seen.observed_revisions.clone();
     by_question.sort_by_key(|s| s.0);
     let (mut highest, mut answers) = (0, by_answer.iter().peekable());
     for (asked, _, revision, _) in by_question {
@@ -213,20 +214,25 @@ fn revisions_rise(seen: &Seen) -> Result<(), String> {
     Ok(())
 }
 
-fn leases_last(seen: &Seen, history: &History, drift_per_mille: u64, jump: Duration) -> Result<(), String> {
+fn check_leases(
+    seen: &CollectionHistory,
+    history: &History,
+    drift_per_mille: u64,
+    jump: Duration,
+) -> Result<(), String> {
     // The earliest time at which a client observed each revision.
     let mut known: BTreeMap<u64, Time> = BTreeMap::new();
-    for (_, _, revision, at) in &seen.shown {
+    for (_, _, revision, at) in &seen.observed_revisions {
         let first = known.entry(*revision).or_insert(*at);
         *first = (*first).min(*at);
     }
     let mut bound: BTreeMap<Key, LeaseId> = BTreeMap::new();
     for (revision, of) in history {
         for event in &of.events {
-            let before = bound.remove(&event.now.key);
-            if event.now.value.is_some() {
-                if event.now.lease != LeaseId::NONE {
-                    bound.insert(event.now.key.clone(), event.now.lease);
+            let before = bound.remove(&event.current.key);
+            if event.current.value.is_some() {
+                if event.current.lease != LeaseId::NONE {
+                    bound.insert(event.current.key.clone(), event.current.lease);
                 }
                 continue;
             }

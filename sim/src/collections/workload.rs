@@ -4,24 +4,24 @@
 //! 1. Every written value is a unique id.
 //! 2. A key with a lease is deleted only by the expiry of that lease.
 
-use super::checker::{Range as SeenRange, Renewal, Seen, Told, Write};
-use crate::rng::Draw;
+use super::checker::{AckedWrite, CollectionHistory, Range as SeenRange, Renewal, WatchObservation};
+use crate::rng::SimRng;
 use core::time::Duration;
-use dht::collections::{Query, View};
+use dht::collections::{Query, QueryData};
 use dht::{Failure, Reply, Request};
 use ring::Time;
 use std::collections::BTreeMap;
-use store::collection::{Budget, Compare, Op, Put, Range, Relation, Span, Target, Txn};
-use store::{Data, Edit, Fault, Key, LeaseId, Value};
+use store::collection::{Compare, CompareOperand, KeyRange, Op, PageBudget, Put, RangeQuery, Relation, Txn};
+use store::{Data, Edit, Key, LeaseId, StoreError, Value};
 
 const COLLECTIONS: u64 = 2;
 const KEYS: u64 = 10;
 const TTLS_S: (u64, u64) = (2, 6);
-const WHOLE: Budget = Budget { keys_max: u64::MAX, bytes_max: u64::MAX };
+const WHOLE: PageBudget = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
 
 /// The kind of a pending request.
 #[derive(Clone, Debug)]
-enum Ask {
+enum CollectionCall {
     /// A write of these value ids, or of one key attached to a lease.
     Write {
         numbers: Vec<u64>,
@@ -38,15 +38,15 @@ enum Ask {
 
 /// A request in flight.
 #[derive(Clone, Debug)]
-pub struct Open {
+pub struct PendingCollectionCall {
     client: usize,
     name: u64,
     /// The sequence number and time of the invocation.
-    asked: (u64, Time),
-    ask: Ask,
+    invoked: (u64, Time),
+    call: CollectionCall,
 }
 
-impl Open {
+impl PendingCollectionCall {
     /// The client that sent the request.
     pub fn client(&self) -> usize {
         self.client
@@ -55,7 +55,7 @@ impl Open {
 
 /// A lease that its client renews for a random time.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct HeldLease {
     lease: LeaseId,
     ttl_s: u64,
     has_key: bool,
@@ -63,15 +63,15 @@ struct Held {
 
 /// The clients of a run.
 #[derive(Debug)]
-pub struct Clients {
-    draw: Draw,
+pub struct CollectionClients {
+    draw: SimRng,
     last_write: u64,
     last_lease: i64,
     /// The last revision that each watcher received, by client and collection.
     followed: BTreeMap<(usize, u64), u64>,
-    held: BTreeMap<usize, Held>,
+    held: BTreeMap<usize, HeldLease>,
     /// The clients' observations, by collection.
-    pub seen: BTreeMap<u64, Seen>,
+    pub seen: BTreeMap<u64, CollectionHistory>,
 }
 
 fn name(n: u64) -> Key {
@@ -89,15 +89,15 @@ fn put(key: String, number: u64, lease: LeaseId) -> Op {
         key: Key::new(key.as_bytes()),
         value: Some(value),
         lease: Some(lease),
-        shows_before: false,
+        include_previous: false,
     })
 }
 
-impl Clients {
+impl CollectionClients {
     /// Creates clients with an empty history.
-    pub fn new(draw: Draw) -> Clients {
+    pub fn new(draw: SimRng) -> CollectionClients {
         let (followed, held) = (BTreeMap::new(), BTreeMap::new());
-        Clients { draw, last_write: 0, last_lease: 0, followed, held, seen: BTreeMap::new() }
+        CollectionClients { draw, last_write: 0, last_lease: 0, followed, held, seen: BTreeMap::new() }
     }
 
     fn number(&mut self) -> u64 {
@@ -106,17 +106,29 @@ impl Clients {
     }
 
     /// Generates a client's next request.
-    pub fn begin(&mut self, client: usize, asked: (u64, Time)) -> (Open, Request) {
+    pub fn begin(&mut self, client: usize, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
         let of = self.draw.below(COLLECTIONS);
         match client % 4 {
-            0 => self.follow(client, of, asked),
-            1 => self.hold(client, asked),
+            0 => self.watch(client, of, asked),
+            1 => self.use_lease(client, asked),
             _ => match self.draw.below(10) {
                 0..=2 => self.read(client, of, asked),
                 3 => {
-                    let span = if self.draw.chance(200) { Span::prefix(b"k") } else { Span::one(self.key()) };
-                    let edit = Edit::Txn(Txn::just(Op::Delete { span, shows_before: false }));
-                    (Open { client, name: of, asked, ask: Ask::Delete }, edit_of(of, edit))
+                    let span = if self.draw.chance(200) {
+                        KeyRange::prefix(b"k")
+                    } else {
+                        KeyRange::one(self.key())
+                    };
+                    let edit = Edit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false }));
+                    (
+                        PendingCollectionCall {
+                            client,
+                            name: of,
+                            invoked: asked,
+                            call: CollectionCall::Delete,
+                        },
+                        edit_of(of, edit),
+                    )
                 }
                 _ => self.write(client, of, asked),
             },
@@ -127,7 +139,7 @@ impl Clients {
         Key::new(format!("k{}", self.draw.below(KEYS)).as_bytes())
     }
 
-    fn write(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (Open, Request) {
+    fn write(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
         let first = self.draw.below(KEYS);
         let count = self.draw.between(1, 3);
         let numbers: Vec<u64> = (0..count).map(|_| self.number()).collect();
@@ -135,28 +147,47 @@ impl Clients {
         let success = keys.zip(&numbers).map(|(k, n)| put(k, *n, LeaseId::NONE)).collect();
         // Half of the writes are conditional on the first key being absent.
         let is_new = Compare {
-            span: Span::one(Key::new(format!("k{first}").as_bytes())),
+            span: KeyRange::one(Key::new(format!("k{first}").as_bytes())),
             relation: Relation::Equal,
-            target: Target::Created(0),
+            target: CompareOperand::CreateRevision(0),
         };
         let compares = if self.draw.chance(500) { vec![is_new] } else { Vec::new() };
         let edit = Edit::Txn(Txn { compares, success, failure: Vec::new() });
-        (Open { client, name: of, asked, ask: Ask::Write { numbers, lease: None } }, edit_of(of, edit))
+        (
+            PendingCollectionCall {
+                client,
+                name: of,
+                invoked: asked,
+                call: CollectionCall::Write { numbers, lease: None },
+            },
+            edit_of(of, edit),
+        )
     }
 
-    fn read(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (Open, Request) {
-        let query = Query::Page(Range::of(Span::all()), WHOLE);
-        (Open { client, name: of, asked, ask: Ask::Range }, look_of(of, query))
+    fn read(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
+        let query = Query::Page(RangeQuery::of(KeyRange::all()), WHOLE);
+        (
+            PendingCollectionCall { client, name: of, invoked: asked, call: CollectionCall::Range },
+            query_of(of, query),
+        )
     }
 
-    fn follow(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (Open, Request) {
+    fn watch(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
         let after = self.followed.get(&(client, of)).copied().unwrap_or(0);
-        let query = Query::Changes { after, shows_before: false };
-        (Open { client, name: of, asked, ask: Ask::Changes { after } }, look_of(of, query))
+        let query = Query::Changes { after, include_previous: false };
+        (
+            PendingCollectionCall {
+                client,
+                name: of,
+                invoked: asked,
+                call: CollectionCall::Changes { after },
+            },
+            query_of(of, query),
+        )
     }
 
     /// Grants a lease, attaches a key, renews the lease for a while, then lets it expire.
-    fn hold(&mut self, client: usize, asked: (u64, Time)) -> (Open, Request) {
+    fn use_lease(&mut self, client: usize, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
         let of = u64::try_from(client).unwrap_or(0) / 4 % COLLECTIONS;
         if self.draw.chance(60) {
             self.held.remove(&client);
@@ -165,97 +196,111 @@ impl Clients {
             None => {
                 self.last_lease += 1;
                 let (lease, ttl_s) = (LeaseId(self.last_lease), self.draw.between(TTLS_S.0, TTLS_S.1));
-                (Ask::Grant(lease, ttl_s), edit_of(of, Edit::Grant { lease, ttl_s }))
+                (CollectionCall::Grant(lease, ttl_s), edit_of(of, Edit::Grant { lease, ttl_s }))
             }
-            Some(Held { lease, has_key: false, .. }) => {
+            Some(HeldLease { lease, has_key: false, .. }) => {
                 let number = self.number();
                 let op = put(format!("l{}", lease.0), number, lease);
-                let ask = Ask::Write { numbers: vec![number], lease: Some(lease) };
-                (ask, edit_of(of, Edit::Txn(Txn::just(op))))
+                let ask = CollectionCall::Write { numbers: vec![number], lease: Some(lease) };
+                (ask, edit_of(of, Edit::Txn(Txn::unconditional(op))))
             }
-            Some(Held { lease, .. }) => (Ask::Renew(lease), look_of(of, Query::Renew(vec![lease]))),
+            Some(HeldLease { lease, .. }) => {
+                (CollectionCall::Renew(lease), query_of(of, Query::Renew(vec![lease])))
+            }
         };
-        (Open { client, name: of, asked, ask }, request)
+        (PendingCollectionCall { client, name: of, invoked: asked, call: ask }, request)
     }
 
     /// The final requests for each collection: all retained changes, and a read of all keys.
-    pub fn look_at_all(&mut self, client: usize, asked: (u64, Time)) -> Vec<(Open, Request)> {
+    pub fn final_reads(
+        &mut self,
+        client: usize,
+        asked: (u64, Time),
+    ) -> Vec<(PendingCollectionCall, Request)> {
         (0..COLLECTIONS)
-            .flat_map(|of| [self.follow(client, of, asked), self.read(client, of, asked)])
+            .flat_map(|of| [self.watch(client, of, asked), self.read(client, of, asked)])
             .collect()
     }
 
     /// Records a reply. Returns whether the request got a result.
-    pub fn on_reply(&mut self, open: &Open, reply: Option<Reply>, told: (u64, Time)) -> bool {
+    pub fn on_reply(
+        &mut self,
+        open: &PendingCollectionCall,
+        reply: Option<Reply>,
+        told: (u64, Time),
+    ) -> bool {
         let seen = self.seen.entry(open.name).or_default();
-        let (asked, answered) = (open.asked.0, told.0);
-        match (&open.ask, reply) {
-            (Ask::Write { numbers, lease }, Some(Reply::Edited(edited))) => {
+        let (asked, answered) = (open.invoked.0, told.0);
+        match (&open.call, reply) {
+            (CollectionCall::Write { numbers, lease }, Some(Reply::Edited(edited))) => {
                 let Ok(edited) = *edited else {
                     // The lease had expired.
-                    seen.undone.extend(numbers);
+                    seen.not_applied.extend(numbers);
                     self.held.remove(&open.client);
                     return true;
                 };
                 let was_done = edited.txn.as_ref().is_some_and(|t| t.succeeded);
                 if was_done {
-                    seen.writes.push(Write { revision: edited.revision, numbers: numbers.clone() });
+                    seen.writes.push(AckedWrite { revision: edited.revision, numbers: numbers.clone() });
                 } else {
-                    seen.undone.extend(numbers);
+                    seen.not_applied.extend(numbers);
                 }
                 seen.note_revision(asked, answered, edited.revision, told.1);
                 if let (Some(_), Some(held)) = (lease, self.held.get_mut(&open.client)) {
                     held.has_key = true;
                 }
             }
-            (Ask::Write { numbers, .. }, Some(Reply::Failed(f))) if !matches!(f, Failure::Unknown { .. }) => {
-                seen.undone.extend(numbers);
+            (CollectionCall::Write { numbers, .. }, Some(Reply::Failed(f)))
+                if !matches!(f, Failure::Unknown { .. }) =>
+            {
+                seen.not_applied.extend(numbers);
                 return false;
             }
-            (Ask::Delete, Some(Reply::Edited(edited))) => {
+            (CollectionCall::Delete, Some(Reply::Edited(edited))) => {
                 if let Ok(edited) = *edited {
                     seen.note_revision(asked, answered, edited.revision, told.1);
                 }
             }
-            (Ask::Grant(lease, ttl_s), Some(Reply::Edited(_))) => {
+            (CollectionCall::Grant(lease, ttl_s), Some(Reply::Edited(_))) => {
                 let (lease, ttl_s) = (*lease, *ttl_s);
-                self.held.insert(open.client, Held { lease, ttl_s, has_key: false });
-                seen.renewals.push(Renewal { lease, asked: open.asked.1, ttl: Duration::from_secs(ttl_s) });
+                self.held.insert(open.client, HeldLease { lease, ttl_s, has_key: false });
+                seen.renewals.push(Renewal { lease, asked: open.invoked.1, ttl: Duration::from_secs(ttl_s) });
             }
-            (Ask::Range | Ask::Changes { .. } | Ask::Renew(_), Some(Reply::Looked(looked))) => {
-                match *looked {
-                    Ok(looked) => {
-                        seen.note_revision(asked, answered, looked.revision, told.1);
-                        self.on_view(open, looked.view);
-                    }
-                    Err(Fault::Compacted(first)) => {
-                        self.followed.insert((open.client, open.name), first.saturating_sub(1));
-                        return false;
-                    }
-                    Err(_) => return false,
+            (
+                CollectionCall::Range | CollectionCall::Changes { .. } | CollectionCall::Renew(_),
+                Some(Reply::Queried(looked)),
+            ) => match *looked {
+                Ok(looked) => {
+                    seen.note_revision(asked, answered, looked.revision, told.1);
+                    self.on_view(open, looked.data);
                 }
-            }
+                Err(StoreError::Compacted(first)) => {
+                    self.followed.insert((open.client, open.name), first.saturating_sub(1));
+                    return false;
+                }
+                Err(_) => return false,
+            },
             _ => return false,
         }
         true
     }
 
-    fn on_view(&mut self, open: &Open, view: View) {
+    fn on_view(&mut self, open: &PendingCollectionCall, view: QueryData) {
         let seen = self.seen.entry(open.name).or_default();
-        match (&open.ask, view) {
-            (Ask::Changes { after }, View::Changes { revisions, up_to }) => {
+        match (&open.call, view) {
+            (CollectionCall::Changes { after }, QueryData::Changes { revisions, up_to }) => {
                 self.followed.insert((open.client, open.name), up_to);
-                seen.told.push(Told { after: *after, up_to, revisions });
+                seen.watches.push(WatchObservation { after: *after, up_to, revisions });
             }
-            (Ask::Range, View::Page(page)) => {
+            (CollectionCall::Range, QueryData::Page(page)) => {
                 seen.ranges.push(SeenRange { revision: page.revision, items: page.items });
             }
-            (Ask::Renew(lease), View::Renewed(renewed)) => {
+            (CollectionCall::Renew(lease), QueryData::Renewed(renewed)) => {
                 let is_there = renewed.first().is_some_and(|r| r.1.is_some());
                 match self.held.get(&open.client).filter(|h| h.lease == *lease && is_there) {
                     Some(held) => {
                         let ttl = Duration::from_secs(held.ttl_s);
-                        seen.renewals.push(Renewal { lease: *lease, asked: open.asked.1, ttl });
+                        seen.renewals.push(Renewal { lease: *lease, asked: open.invoked.1, ttl });
                     }
                     None => {
                         self.held.remove(&open.client);
@@ -267,7 +312,7 @@ impl Clients {
     }
 
     /// How long to wait for every lease to expire: the longest TTL plus a margin.
-    pub fn last_lease(&self) -> Duration {
+    pub fn lease_expiry_wait(&self) -> Duration {
         Duration::from_secs(TTLS_S.1 + 2)
     }
 }
@@ -276,6 +321,6 @@ fn edit_of(of: u64, edit: Edit) -> Request {
     Request::Edit { collection: name(of), edit }
 }
 
-fn look_of(of: u64, query: Query) -> Request {
-    Request::Look { collection: name(of), query }
+fn query_of(of: u64, query: Query) -> Request {
+    Request::Query { collection: name(of), query }
 }

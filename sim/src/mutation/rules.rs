@@ -39,13 +39,13 @@ pub enum Rule {
 
 /// A mutation, and the settings of the runs that detect it.
 #[derive(Debug)]
-pub struct Entry {
+pub struct Mutation {
     /// The rule that it violates.
     pub rule: Rule,
     /// Its name on the command line.
     pub name: &'static str,
     /// The faulty behaviour, as printed by `--break list`.
-    pub how: &'static str,
+    pub description: &'static str,
     /// The profile that detects it.
     pub profile: Profile,
     /// The scenario that detects it.
@@ -56,133 +56,166 @@ pub struct Entry {
     pub is_harsh: bool,
 }
 
-const fn of(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Entry {
-    Entry { rule, name, how, profile, scenario: Scenario::Hot, replicas: None, is_harsh: false }
+const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
+    Mutation {
+        rule,
+        name,
+        description: how,
+        profile,
+        scenario: Scenario::Hot,
+        replicas: None,
+        is_harsh: false,
+    }
 }
 
 /// Marks a mutation as needing `--harsh` and the given replication factor.
-const fn harshly(replicas: u8, entry: Entry) -> Entry {
-    Entry { replicas: Some(replicas), is_harsh: true, ..entry }
+const fn under_harsh_faults(replicas: u8, entry: Mutation) -> Mutation {
+    Mutation { replicas: Some(replicas), is_harsh: true, ..entry }
 }
 
-const fn within(scenario: Scenario, entry: Entry) -> Entry {
-    Entry { scenario, ..entry }
+const fn in_scenario(scenario: Scenario, entry: Mutation) -> Mutation {
+    Mutation { scenario, ..entry }
 }
 
-const fn of_collections(rule: Rule, name: &'static str, how: &'static str) -> Entry {
-    within(Scenario::Collections, of(rule, name, how, Profile::Steady))
+const fn collection_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    in_scenario(Scenario::Collections, mutation(rule, name, how, Profile::Steady))
 }
 
 /// All mutations.
-pub const RULES: [Entry; 29] = [
-    harshly(3, of(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash)),
-    of(
-        Rule::NoGaps,
-        "no-gaps",
-        "entries after a gap in the log get a vote",
+pub const RULES: [Mutation; 29] = [
+    under_harsh_faults(
+        3,
+        mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
+    ),
+    mutation(Rule::NoGaps, "no-gaps", "entries after a gap in the log get a vote", Profile::Messages),
+    mutation(Rule::PromiseTells, "promise-tells", "a promise omits the accepted entries", Profile::Messages),
+    under_harsh_faults(
+        5,
+        mutation(
+            Rule::HighestBallot,
+            "highest-ballot",
+            "a new leader prefers its own entries",
+            Profile::Crash,
+        ),
+    ),
+    under_harsh_faults(
+        5,
+        mutation(
+            Rule::DecidedByQuorum,
+            "decided-by-quorum",
+            "proposed entries count as chosen",
+            Profile::Crash,
+        ),
+    ),
+    mutation(
+        Rule::AnswerDecided,
+        "answer-decided",
+        "a write is acknowledged when proposed",
         Profile::Messages,
     ),
-    of(
-        Rule::PromiseTells,
-        "promise-tells",
-        "a promise omits the accepted entries",
-        Profile::Messages,
-    ),
-    harshly(
-        5,
-        of(Rule::HighestBallot, "highest-ballot", "a new leader prefers its own entries", Profile::Crash),
-    ),
-    harshly(
-        5,
-        of(Rule::DecidedByQuorum, "decided-by-quorum", "proposed entries count as chosen", Profile::Crash),
-    ),
-    of(Rule::AnswerDecided, "answer-decided", "a write is acknowledged when proposed", Profile::Messages),
-    of(Rule::ReadsConfirmed, "reads-confirmed", "reads skip the leadership check", Profile::Messages),
-    of(
+    mutation(Rule::ReadsConfirmed, "reads-confirmed", "reads skip the leadership check", Profile::Messages),
+    mutation(
         Rule::QuestionsOnce,
         "questions-once",
         "a stale reply satisfies the latest leadership check",
         Profile::Messages,
     ),
-    harshly(3, of(Rule::NumbersGrow, "numbers-grow", "promise counts are reported as 0", Profile::Crash)),
-    of(
+    under_harsh_faults(
+        3,
+        mutation(Rule::NumbersGrow, "numbers-grow", "promise counts are reported as 0", Profile::Crash),
+    ),
+    mutation(
         Rule::MembershipNamed,
         "membership-named",
         "messages of one membership are accepted in any other",
         Profile::Crash,
     ),
-    of(
+    mutation(
         Rule::CompleteVotes,
         "complete-votes",
         "a new member votes before it has caught up",
         Profile::Crash,
     ),
-    of(Rule::FormerKeeps, "former-keeps", "a removed member drops its replica too early", Profile::Crash),
-    of(Rule::FillingWhole, "filling-whole", "each snapshot chunk loses a record", Profile::Churn),
-    of(
+    mutation(
+        Rule::FormerKeeps,
+        "former-keeps",
+        "a removed member drops its replica too early",
+        Profile::Crash,
+    ),
+    mutation(Rule::FillingWhole, "filling-whole", "each snapshot chunk loses a record", Profile::Churn),
+    mutation(
         Rule::FillingChanges,
         "filling-changes",
         "writes during a snapshot transfer are lost",
         Profile::Churn,
     ),
-    Entry {
+    Mutation {
         replicas: Some(4),
-        ..of(Rule::ProofOfDeath, "proof-of-death", "a probed node counts as proved dead", Profile::Messages)
+        ..mutation(
+            Rule::ProofOfDeath,
+            "proof-of-death",
+            "a probed node counts as proved dead",
+            Profile::Messages,
+        )
     },
-    harshly(
+    under_harsh_faults(
         3,
-        of(Rule::AttemptOnce, "attempt-once", "an attempt is replayed after its reply", Profile::Crash),
+        mutation(Rule::AttemptOnce, "attempt-once", "an attempt is replayed after its reply", Profile::Crash),
     ),
-    of(Rule::NumberStays, "number-stays", "each retry gets a new sequence number", Profile::Messages),
-    of(Rule::RefusalOfOne, "refusal-of-one", "a rejection also covers earlier attempts", Profile::Crash),
-    harshly(3, of(Rule::UnknownStays, "unknown-stays", "unknown is reported as rejected", Profile::Crash)),
-    within(
+    mutation(Rule::NumberStays, "number-stays", "each retry gets a new sequence number", Profile::Messages),
+    mutation(
+        Rule::RefusalOfOne,
+        "refusal-of-one",
+        "a rejection also covers earlier attempts",
+        Profile::Crash,
+    ),
+    under_harsh_faults(
+        3,
+        mutation(Rule::UnknownStays, "unknown-stays", "unknown is reported as rejected", Profile::Crash),
+    ),
+    in_scenario(
         Scenario::Transactions,
-        of(
+        mutation(
             Rule::VersionsCompared,
             "versions-compared",
             "locks are granted without validating versions",
             Profile::Steady,
         ),
     ),
-    within(
+    in_scenario(
         Scenario::Transactions,
-        of(Rule::ReadsLocked, "reads-locked", "keys that are only read are not locked", Profile::Steady),
+        mutation(
+            Rule::ReadsLocked,
+            "reads-locked",
+            "keys that are only read are not locked",
+            Profile::Steady,
+        ),
     ),
-    within(
+    in_scenario(
         Scenario::Transactions,
-        of(Rule::AbortWritten, "abort-written", "pending is reported as aborted", Profile::Messages),
+        mutation(Rule::AbortWritten, "abort-written", "pending is reported as aborted", Profile::Messages),
     ),
-    within(
+    in_scenario(
         Scenario::Transactions,
-        of(
+        mutation(
             Rule::EndAsDecided,
             "end-as-decided",
             "only the deciding partition applies a commit",
             Profile::Steady,
         ),
     ),
-    within(
+    in_scenario(
         Scenario::Salvage,
-        of(
-            Rule::LineageAbove,
-            "lineage-above",
-            "forced recovery reuses log indexes",
-            Profile::Steady,
-        ),
+        mutation(Rule::LineageAbove, "lineage-above", "forced recovery reuses log indexes", Profile::Steady),
     ),
-    of_collections(Rule::EventsAll, "events-all", "a watch batch omits its first revision"),
-    of_collections(Rule::EventsOnce, "events-once", "a watch delivers a revision twice"),
-    of_collections(Rule::EventsOrdered, "events-ordered", "a watch batch is reversed"),
-    of_collections(
-        Rule::RangesOneMoment,
-        "ranges-one-moment",
-        "half of a range read is stale",
-    ),
-    of_collections(Rule::LeasesLast, "leases-last", "every lease expires after one second"),
+    collection_mutation(Rule::EventsAll, "events-all", "a watch batch omits its first revision"),
+    collection_mutation(Rule::EventsOnce, "events-once", "a watch delivers a revision twice"),
+    collection_mutation(Rule::EventsOrdered, "events-ordered", "a watch batch is reversed"),
+    collection_mutation(Rule::RangesOneMoment, "ranges-one-moment", "half of a range read is stale"),
+    collection_mutation(Rule::LeasesLast, "leases-last", "every lease expires after one second"),
 ];
 
 /// Finds a mutation by its command-line name.
-pub fn find(name: &str) -> Option<&'static Entry> {
+pub fn find(name: &str) -> Option<&'static Mutation> {
     RULES.iter().find(|r| r.name == name)
 }

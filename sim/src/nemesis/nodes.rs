@@ -1,6 +1,6 @@
 //! Node faults: pauses, slowdowns, clock jumps, false suspicions, joins, leaves and crashes.
 
-use super::{HOSTS_MAX, Nemesis, Under};
+use super::{ActiveFault, HOSTS_MAX, Nemesis};
 use crate::cluster::{Cluster, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;
@@ -14,27 +14,27 @@ impl Nemesis {
     pub(super) fn pause<M: Machine>(&mut self, cluster: &mut Cluster<M>) {
         let running: Vec<NodeId> = cluster.processes().filter(|p| !p.is_paused).map(|p| p.me.id).collect();
         let all_at_once = self.draw.chance(30);
-        if running.is_empty() || self.is_disturbed_enough() {
+        if running.is_empty() || self.is_at_fault_limit() {
             return;
         }
-        let lasts = self.lasting(50, 8000);
+        let lasts = self.fault_duration(50, 8000);
         let some = if all_at_once { running } else { self.draw.pick(&running).into_iter().collect() };
         for node in some {
             self.count(cluster, "pause");
             cluster.pause(node);
-            self.begin(cluster, Under::Paused(node), lasts);
+            self.begin(cluster, ActiveFault::Paused(node), lasts);
         }
     }
 
     /// Makes one node take a fixed time per input.
     pub(super) fn slow_down<M: Machine>(&mut self, cluster: &mut Cluster<M>) {
         let nodes: Vec<NodeId> = cluster.processes().map(|p| p.me.id).collect();
-        let Some(node) = self.draw.pick(&nodes).filter(|_| !self.is_disturbed_enough()) else { return };
+        let Some(node) = self.draw.pick(&nodes).filter(|_| !self.is_at_fault_limit()) else { return };
         let each = Duration::from_micros(self.draw.between(500, 30_000));
         self.count(cluster, "slow node");
         if cluster.slow_down(node, Some(each)).is_ok() {
-            let lasts = self.lasting(100, 8000);
-            self.begin(cluster, Under::Slow(node), lasts);
+            let lasts = self.fault_duration(100, 8000);
+            self.begin(cluster, ActiveFault::Slow(node), lasts);
         }
     }
 
@@ -45,7 +45,7 @@ impl Nemesis {
             nodes = self.draw.pick(&nodes).into_iter().collect();
         }
         for node in nodes {
-            let by = self.lasting(10, 10_000);
+            let by = self.fault_duration(10, 10_000);
             let is_forward = self.draw.chance(500);
             self.count(cluster, if is_forward { "clock jumped forward" } else { "clock frozen" });
             self.fault_next += 1;
@@ -77,9 +77,9 @@ impl Nemesis {
     pub fn join<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let taken: BTreeSet<SocketAddr> = cluster.processes().map(|p| p.me.addr).collect();
         let down: Vec<u16> = self
-            .under_way
+            .active
             .values()
-            .filter_map(|u| if let Under::Down(h) = u { Some(*h) } else { None })
+            .filter_map(|u| if let ActiveFault::Down(h) = u { Some(*h) } else { None })
             .collect();
         let host = (1..=HOSTS_MAX).find(|h| !taken.contains(&address(*h)) && !down.contains(h));
         // A ring that once had R nodes needs R nodes to be fully replicated again.
@@ -95,7 +95,7 @@ impl Nemesis {
 
     /// Asks a node to leave gracefully.
     pub fn leave<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
-        if cluster.has_fuse() {
+        if cluster.has_pending_crash() {
             return Ok(());
         }
         let serving = cluster.serving();
@@ -110,9 +110,9 @@ impl Nemesis {
     }
 
     pub(super) fn crash<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
-        let before = cluster.strength(&BTreeSet::new());
+        let before = cluster.replication_health(&BTreeSet::new());
         let is_ready = !M::IS_REPLICATED || self.is_bold || before.is_settled();
-        if self.losses_max == 0 || !is_ready || cluster.has_fuse() {
+        if self.losses_max == 0 || !is_ready || cluster.has_pending_crash() {
             return Ok(());
         }
         let wanted = self.draw.index(self.losses_max) + 1;
@@ -126,7 +126,7 @@ impl Nemesis {
             && let Some(node) = self.draw.pick(&all)
             && victims.insert(node)
         {
-            let left = cluster.strength(&victims);
+            let left = cluster.replication_health(&victims);
             let is_safe = cluster.serving().iter().any(|n| !victims.contains(&n.id))
                 && (!M::IS_REPLICATED || left.spare_min >= 0 && before.mixed.is_none());
             if !is_safe {
@@ -147,15 +147,15 @@ impl Nemesis {
                 cluster.crash(node);
             }
             let lasts = match self.draw.below(3) {
-                0 if !cluster.has_fuse() => self.draw.millis(1, 50),
-                1 => self.lasting(200, 2000),
-                _ => self.lasting(2000, 15_000),
+                0 if !cluster.has_pending_crash() => self.draw.millis(1, 50),
+                1 => self.fault_duration(200, 2000),
+                _ => self.fault_duration(2000, 15_000),
             };
             if lasts <= Duration::from_millis(50) {
                 self.count(cluster, "restart at once");
             }
             if let Some(host) = host {
-                self.begin(cluster, Under::Down(host), lasts);
+                self.begin(cluster, ActiveFault::Down(host), lasts);
             }
         }
         Ok(())

@@ -2,8 +2,8 @@
 
 use super::{Run, TRIES_MAX};
 use crate::collections;
-use crate::history::Action;
-use crate::invariants::{Violation, broken};
+use crate::history::ClientAction;
+use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::settings::{Profile, Scenario};
 use crate::workload::Workload;
@@ -12,7 +12,7 @@ use store::Key;
 
 impl<M: Machine> Run<M> {
     /// After healing, reads every key on its own and all accounts in one transaction.
-    pub(super) fn look_at_transactions(&mut self) -> Result<(), Violation> {
+    pub(super) fn final_transaction_reads(&mut self) -> Result<(), Violation> {
         if self.settings.scenario != Scenario::Transactions {
             return Ok(());
         }
@@ -22,7 +22,7 @@ impl<M: Machine> Run<M> {
             let mut wanted = 0;
             for keys in asked {
                 let at = self.cluster.moment().0;
-                let next = self.clients.look_at(self.settings.clients, keys, at);
+                let next = self.clients.final_read(self.settings.clients, keys, at);
                 self.next_calls.push(next);
                 wanted += 1;
             }
@@ -33,56 +33,59 @@ impl<M: Machine> Run<M> {
                 return Ok(());
             }
         }
-        broken("I6", "transactions still fail after all faults were healed".to_owned())
+        violated("I6", "transactions still fail after all faults were healed".to_owned())
     }
 
     /// After healing, waits for all leases to expire, then reads and checks each collection's history.
-    pub(super) fn look_at_collections(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_collections(&mut self) -> Result<(), Violation> {
         if self.settings.scenario != Scenario::Collections {
             return Ok(());
         }
         for _ in 0..TRIES_MAX {
             // Wait in every round, because a new leader restarts the lease timers.
-            self.pass(self.collections.last_lease())?;
-            self.are_seen = true;
+            self.run_for(self.collections.lease_expiry_wait())?;
+            self.are_queries_answered = true;
             let at = self.cluster.moment();
-            for (open, request) in self.collections.look_at_all(self.settings.clients, at) {
+            for (open, request) in self.collections.final_reads(self.settings.clients, at) {
                 let serving = self.cluster.serving();
                 let Some(node) = self.workload.draw().pick(&serving) else { break };
                 let id = self.cluster.request(node.id, request)?;
-                self.open_looks.insert(id, open);
+                self.open_collection_calls.insert(id, open);
             }
             let limit = self.settings.config.operation_deadline * 6;
             self.until(limit, "a query was never answered", Run::<M>::is_answered_now)?;
-            if self.are_seen && !self.collections.seen.values().any(collections::Seen::has_lease) {
+            if self.are_queries_answered
+                && !self.collections.seen.values().any(collections::CollectionHistory::has_lease)
+            {
                 let drift = self.settings.clock_drift_per_mille;
                 // A node detects a clock jump only if the jump skips one of its timers.
                 let jump = self.settings.config.ping_interval * 2 + Duration::from_millis(300);
-                let check =
-                    |seen| collections::check(seen, drift, jump).or_else(|text| broken("collections", text));
+                let check = |seen| {
+                    collections::check(seen, drift, jump).or_else(|text| violated("collections", text))
+                };
                 return self.collections.seen.values().try_for_each(check);
             }
         }
-        broken("I6", "after healing, collections are unavailable or leases do not expire".to_owned())
+        violated("I6", "after healing, collections are unavailable or leases do not expire".to_owned())
     }
 
-    pub(super) fn transactions_are_serial(&self) -> Result<(), Violation> {
+    pub(super) fn check_serializability(&self) -> Result<(), Violation> {
         if let Some(text) = &self.clients.totals.1 {
-            return broken("I5", text.clone());
+            return violated("I5", text.clone());
         }
         match crate::transactions::check(self.clients.txns()) {
             Ok(()) => Ok(()),
-            Err(a) => broken("I5", a.to_string()),
+            Err(a) => violated("I5", a.to_string()),
         }
     }
 
     /// Runs one operation on every key from a dedicated client, retrying until it is answered. Retries last for
     /// at least the operation deadline: a busy leader rejects immediately, while the messages that it is waiting
     /// for may have been lost before healing and are retransmitted only after a timeout.
-    pub(super) fn demand(
+    pub(super) fn require_success(
         &mut self,
         keys: &[Key],
-        action: impl Fn(&mut Workload, &Key) -> Action,
+        action: impl Fn(&mut Workload, &Key) -> ClientAction,
     ) -> Result<(), Violation> {
         let mut todo: Vec<Key> = keys.to_vec();
         let patience = self.cluster.now() + self.settings.config.operation_deadline;
@@ -94,7 +97,7 @@ impl<M: Machine> Run<M> {
                 let action = action(&mut self.workload, key);
                 let serving = self.cluster.serving();
                 let Some(node) = self.workload.draw().pick(&serving) else {
-                    return broken("I6", "no node is serving".to_owned());
+                    return violated("I6", "no node is serving".to_owned());
                 };
                 self.issue(self.settings.clients, key.clone(), action, node.id)?;
             }
@@ -114,7 +117,7 @@ impl<M: Machine> Run<M> {
         }
         let last = self.history.iter().last().map(|(k, op)| format!("{k:?} {op}")).unwrap_or_default();
         let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
-        broken(
+        violated(
             "I6",
             format!("{} keys are unavailable after healing, for example: {last}\n{nodes}", todo.len()),
         )
@@ -134,11 +137,11 @@ impl<M: Machine> Run<M> {
         (all, answered)
     }
 
-    pub(super) fn half_succeeded(&self) -> Result<(), Violation> {
+    pub(super) fn check_availability(&self) -> Result<(), Violation> {
         let (all, answered) = self.undisturbed();
         let wanted = if self.settings.profile == Profile::Steady && !self.settings.is_harsh { 9 } else { 5 };
         if all >= 20 && answered * 10 < all * wanted {
-            return broken(
+            return violated(
                 "progress",
                 format!("{answered} of {all} operations outside of outages succeeded"),
             );

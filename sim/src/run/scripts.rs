@@ -1,13 +1,13 @@
 //! Scripted scenarios: growing and shrinking a ring, and quorum loss followed by forced recovery.
 
 use super::{FORM_TIME, HEAL_TIME, LOAD_TIME, Run, SWEEP_TIME};
-use crate::history::Action;
-use crate::invariants::{Violation, broken};
+use crate::history::ClientAction;
+use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::settings::Profile;
 use core::time::Duration;
 use dht::Request;
-use dht::api::SalvageReport;
+use dht::api::RecoveryReport;
 use store::Key;
 
 impl<M: Machine> Run<M> {
@@ -19,22 +19,22 @@ impl<M: Machine> Run<M> {
             self.cluster.start(host, &[1], false)?;
             self.until_calm("the ring did not grow", |r| r.cluster.serving().len() == nodes)?;
             if self.workload.draw().chance(700) {
-                self.until_calm("the ring did not settle", |r| r.unrest().is_none())?;
+                self.until_calm("the ring did not settle", |r| r.why_not_converged().is_none())?;
             }
         }
-        self.until_calm("the grown ring did not settle", |r| r.unrest().is_none())?;
+        self.until_calm("the grown ring did not settle", |r| r.why_not_converged().is_none())?;
         for nodes in (1..self.settings.nodes).rev() {
             let serving = self.cluster.serving();
             let Some(node) = self.workload.draw().pick(&serving) else { break };
             self.cluster.request(node.id, Request::Leave)?;
             self.until_calm("a node did not leave", |r| r.cluster.processes().count() == usize::from(nodes))?;
         }
-        self.until_calm("the shrunk ring did not settle", |r| r.unrest().is_none())?;
+        self.until_calm("the shrunk ring did not settle", |r| r.why_not_converged().is_none())?;
         // Verify that the last node holds all data, before healing grows the ring again.
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
         self.is_loading = false;
         self.until(HEAL_TIME, "the clients did not finish", |r| r.open.is_empty())?;
-        self.demand(&keys, |_, _| Action::Get)
+        self.require_success(&keys, |_, _| ClientAction::Get)
     }
 
     /// Runs until `is_done`, first under faults and then, if necessary, without them. In a ring of two every
@@ -47,10 +47,10 @@ impl<M: Machine> Run<M> {
         if self.is_in_time(FORM_TIME, is_done)? {
             return Ok(());
         }
-        self.nemesis.rest(&mut self.cluster, FORM_TIME)?;
+        self.nemesis.suspend(&mut self.cluster, FORM_TIME)?;
         self.until(FORM_TIME, otherwise, is_done)?;
-        self.nemesis.rest(&mut self.cluster, Duration::ZERO)?;
-        self.cluster.network().set_weather(self.settings.weather);
+        self.nemesis.suspend(&mut self.cluster, Duration::ZERO)?;
+        self.cluster.network().set_conditions(self.settings.network);
         Ok(())
     }
 
@@ -64,12 +64,12 @@ impl<M: Machine> Run<M> {
         self.is_loading = false;
         if self.settings.profile == Profile::Steady {
             // Let the last accepts reach all replicas.
-            self.pass(Duration::from_secs(3))?;
+            self.run_for(Duration::from_secs(3))?;
         } else {
             // Let lagging replicas catch up.
-            self.nemesis.rest(&mut self.cluster, Duration::ZERO)?;
-            self.until(HEAL_TIME, "the ring did not heal", |r| r.unrest().is_none())?;
-            self.pass(SWEEP_TIME)?;
+            self.nemesis.suspend(&mut self.cluster, Duration::ZERO)?;
+            self.until(HEAL_TIME, "the ring did not heal", |r| r.why_not_converged().is_none())?;
+            self.run_for(SWEEP_TIME)?;
         }
         let least = self.settings.losses_max() + 1;
         let most = replicas.saturating_sub(1);
@@ -82,12 +82,12 @@ impl<M: Machine> Run<M> {
             let Some(node) = self.workload.draw().pick(&serving) else { break };
             self.cluster.crash(node.id);
         }
-        self.pass(self.settings.config.dead_after * 4)?;
+        self.run_for(self.settings.config.dead_after * 4)?;
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
-        let failed = self.ask_once(&keys)?;
+        let failed = self.count_failed_reads(&keys)?;
         let serving = self.cluster.serving();
         let Some(node) = self.workload.draw().pick(&serving) else {
-            return broken("I6", "no node is serving after the loss".to_owned());
+            return violated("I6", "no node is serving after the loss".to_owned());
         };
         let would = self.salvage(node.id, true)?;
         if failed == 0 && would.partitions == 0 {
@@ -95,9 +95,13 @@ impl<M: Machine> Run<M> {
             return Ok(());
         }
         let report = self.salvage(node.id, false)?;
-        let expected = SalvageReport { keys: report.keys, lineage: report.lineage, ..would };
-        if report != expected || report.lineage != 1 || report.partitions == 0 || report.sources_lost > 0 {
-            return broken("salvage", format!("the dry run reported {would:?}, the real run {report:?}"));
+        let expected = RecoveryReport { keys: report.keys, recovery_epoch: report.recovery_epoch, ..would };
+        if report != expected
+            || report.recovery_epoch != 1
+            || report.partitions == 0
+            || report.sources_lost > 0
+        {
+            return violated("salvage", format!("the dry run reported {would:?}, the real run {report:?}"));
         }
         let nodes = u16::from(self.settings.nodes);
         let hosts: Vec<u16> = (1..=nodes).collect();
@@ -105,16 +109,18 @@ impl<M: Machine> Run<M> {
             let host = nodes + 1 + u16::try_from(i).unwrap_or(0);
             self.cluster.start(host, &hosts, false)?;
         }
-        self.until(HEAL_TIME, "the ring did not converge after forced recovery", |r| r.unrest().is_none())
+        self.until(HEAL_TIME, "the ring did not converge after forced recovery", |r| {
+            r.why_not_converged().is_none()
+        })
     }
 
     /// Reads every key once and returns the number of failed reads.
-    fn ask_once(&mut self, keys: &[Key]) -> Result<usize, Violation> {
+    fn count_failed_reads(&mut self, keys: &[Key]) -> Result<usize, Violation> {
         let first = self.history.len();
         for key in keys {
             let serving = self.cluster.serving();
             if let Some(node) = self.workload.draw().pick(&serving) {
-                self.issue(self.settings.clients, key.clone(), Action::Get, node.id)?;
+                self.issue(self.settings.clients, key.clone(), ClientAction::Get, node.id)?;
             }
         }
         let limit = self.settings.config.operation_deadline * 3;
@@ -122,10 +128,10 @@ impl<M: Machine> Run<M> {
         Ok(self.history.iter().skip(first).filter(|(_, op)| !op.outcome.is_answered()).count())
     }
 
-    fn salvage(&mut self, node: ring::NodeId, is_dry: bool) -> Result<SalvageReport, Violation> {
-        self.salvaged = None;
-        self.cluster.request(node, Request::Salvage { is_dry })?;
-        self.until(HEAL_TIME, "forced recovery did not finish", |r| r.salvaged.is_some())?;
-        Ok(self.salvaged.take().unwrap_or_default())
+    fn salvage(&mut self, node: ring::NodeId, is_dry: bool) -> Result<RecoveryReport, Violation> {
+        self.recovery_report = None;
+        self.cluster.request(node, Request::ForceRecovery { is_dry_run: is_dry })?;
+        self.until(HEAL_TIME, "forced recovery did not finish", |r| r.recovery_report.is_some())?;
+        Ok(self.recovery_report.take().unwrap_or_default())
     }
 }

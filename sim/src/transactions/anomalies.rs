@@ -11,7 +11,7 @@
 //! real-time order uses one barrier node per completion, which keeps the number of edges linear.
 
 use super::graph::{Edge, Graph};
-use super::history::{Fate, Txn};
+use super::history::{Txn, TxnFate};
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
@@ -65,7 +65,7 @@ pub fn check(txns: &[Txn]) -> Result<(), Anomaly> {
 impl Facts<'_> {
     fn gather(&mut self) -> Result<(), Anomaly> {
         for (i, t) in self.txns.iter().enumerate() {
-            if t.fate == Fate::Committed {
+            if t.fate == TxnFate::Committed {
                 self.live.insert(i);
             }
             for w in &t.writes {
@@ -89,7 +89,7 @@ impl Facts<'_> {
                 if known.is_overwritten {
                     return anomaly("G1b (intermediate read)", format!("  {writer}\n=>{t}"));
                 }
-                if writer.fate == Fate::Aborted {
+                if writer.fate == TxnFate::Aborted {
                     return anomaly("G1a (aborted read)", format!("  {writer}\n=>{t}"));
                 }
                 if *known.version.get_or_insert(r.version) != r.version {
@@ -132,12 +132,12 @@ impl Facts<'_> {
             let Some(t) = self.txns.get(*i) else { continue };
             for w in t.writes.iter().filter(|w| w.is_append) {
                 let Some((list, reader)) = longest.get(&w.key) else { continue };
-                if t.fate == Fate::Aborted && list.contains(&w.write) {
+                if t.fate == TxnFate::Aborted && list.contains(&w.write) {
                     return anomaly("G1a (aborted read)", format!("  {t}\n=>{reader}"));
                 }
                 let has_ended = t.completed.is_some_and(|c| c < reader.invoked);
                 if !list.contains(&w.write)
-                    && (has_ended || t.fate == Fate::Unknown && is_last(self.txns, reader))
+                    && (has_ended || t.fate == TxnFate::Unknown && is_last(self.txns, reader))
                 {
                     return anomaly(
                         "a transaction took effect in part, or was lost",
@@ -175,8 +175,11 @@ impl Facts<'_> {
                 }
             }
         }
-        for (i, t) in
-            self.txns.iter().enumerate().filter(|(i, t)| t.fate == Fate::Committed || self.live.contains(i))
+        for (i, t) in self
+            .txns
+            .iter()
+            .enumerate()
+            .filter(|(i, t)| t.fate == TxnFate::Committed || self.live.contains(i))
         {
             for r in &t.reads {
                 let Some(line) = order.get(&r.key) else { continue };

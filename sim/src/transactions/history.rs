@@ -12,7 +12,7 @@ use store::Key;
 
 /// The outcome of a transaction, as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum TxnFate {
     /// Reported as committed.
     Committed,
     /// Reported as not applied.
@@ -59,7 +59,7 @@ pub struct Txn {
     /// The sequence number of its completion; `None` if the outcome is unknown.
     pub completed: Option<u64>,
     /// The outcome.
-    pub fate: Fate,
+    pub fate: TxnFate,
     /// What it saw.
     pub reads: Vec<Read>,
     /// What it wrote.

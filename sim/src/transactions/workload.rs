@@ -8,14 +8,14 @@
 //! 1. Every write has a unique id that is stored in its value.
 //! 2. Transfers preserve the total of all accounts.
 
-use super::history::{Fate, Read, Txn, Write};
-use crate::rng::Draw;
-use dht::api::{Transact, TxOutcome};
+use super::history::{Read, Txn, TxnFate, Write};
+use crate::rng::SimRng;
+use dht::api::{TxOutcome, TxRequest};
 use dht::tx::{Step, TxLog};
 use dht::{Failure, Reply, Request};
 use num_bigint::BigInt;
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Change, Condition, Data, Key, OpId, SessionId, Value};
+use store::{Change, CommitId, CommitSessionId, Condition, Data, Key, Value};
 
 /// Lists are replaced after this many transactions, because every read returns the whole list.
 const TXNS_PER_GENERATION: u64 = 300;
@@ -28,10 +28,10 @@ const ACCOUNTS: [u64; 2] = [6, 60];
 /// The initial balance of an account.
 const BALANCE: i64 = 100;
 const CONFLICTS_MAX: u32 = 4;
-const QUESTIONS_MAX: u32 = 3;
+const COMMIT_RETRIES_MAX: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Plan {
+enum TxnKind {
     /// Reads lists and adds to some of them.
     Append,
     /// Reads registers and writes one of them or another.
@@ -41,7 +41,7 @@ enum Plan {
     /// Adds up all accounts.
     Total,
     /// Reads several keys.
-    Look,
+    MultiRead,
     /// Writes several registers without reading.
     Blind,
     /// Deletes the keys that are there, and writes the others.
@@ -54,45 +54,45 @@ enum Plan {
 
 /// A transaction in flight.
 #[derive(Clone, Debug)]
-pub struct Open {
+pub struct PendingTxn {
     txn: Txn,
-    plan: Plan,
+    plan: TxnKind,
     keys: Vec<Key>,
     log: TxLog,
     steps: Vec<Step>,
-    op: OpId,
+    op: CommitId,
     is_committing: bool,
     conflicts: u32,
-    questions: u32,
+    commit_retries: u32,
     /// Whether an earlier commit request had an unknown outcome.
-    is_doubtful: bool,
+    is_in_doubt: bool,
     /// Whether the commit has an id, so that a retry is idempotent.
-    can_ask: bool,
+    is_retryable: bool,
     /// The contents of registers that its reads showed.
     seen: BTreeMap<Key, i64>,
 }
 
-impl Open {
+impl PendingTxn {
     /// The client that runs it.
     pub fn client(&self) -> usize {
         self.txn.client
     }
 
     /// Whether it is retrying a commit of unknown outcome.
-    pub fn is_doubtful(&self) -> bool {
-        self.is_doubtful
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
     }
 
     /// Whether it is committing and the commit can be retried.
-    pub fn can_ask_again(&self) -> bool {
-        self.is_committing && self.can_ask
+    pub fn can_retry_commit(&self) -> bool {
+        self.is_committing && self.is_retryable
     }
 }
 
 /// The transactional clients of a run.
 #[derive(Debug)]
-pub struct Clients {
-    draw: Draw,
+pub struct TxnClients {
+    draw: SimRng,
     accounts: u64,
     last_write: u64,
     begun: u64,
@@ -116,7 +116,7 @@ fn tagged(content: i64, write: u64) -> Value {
 }
 
 /// Decodes a value into its write ids, newest first, and the content of a register.
-fn shown(key: &Key, value: &Value) -> (Vec<u64>, i64) {
+fn decode_writes(key: &Key, value: &Value) -> (Vec<u64>, i64) {
     let number = |d: &Data| if let Data::Int(i) = d { i64::try_from(i).unwrap_or(-1) } else { -1 };
     let Data::List(items) = value.decode() else { return (Vec::new(), 0) };
     let ints: Vec<i64> = items.iter().map(number).collect();
@@ -129,23 +129,23 @@ fn shown(key: &Key, value: &Value) -> (Vec<u64>, i64) {
 }
 
 /// Whether the workload deletes this key, in which case its absence identifies no write.
-fn comes_and_goes(key: &Key) -> bool {
+fn is_deletable(key: &Key) -> bool {
     key.as_bytes().get(1) == Some(&b'd')
 }
 
 fn read_of(key: &Key, value: Option<&Value>, version: u64) -> Read {
     let is_list = key.as_bytes().get(1) == Some(&b'l');
-    let writes = value.map(|v| shown(key, v).0).unwrap_or_default();
+    let writes = value.map(|v| decode_writes(key, v).0).unwrap_or_default();
     let list = is_list.then(|| writes.iter().rev().copied().collect());
     Read { key: key.clone(), write: writes.first().copied(), version, list }
 }
 
-impl Clients {
+impl TxnClients {
     /// Creates clients with an empty history.
-    pub fn new(draw: Draw) -> Clients {
+    pub fn new(draw: SimRng) -> TxnClients {
         let accounts = ACCOUNTS[usize::from(draw.clone().chance(250))];
         let txns = Vec::new();
-        Clients { draw, accounts, last_write: 0, begun: 0, txns, fates: [0; 3], totals: (0, None) }
+        TxnClients { draw, accounts, last_write: 0, begun: 0, txns, fates: [0; 3], totals: (0, None) }
     }
 
     /// All finished transactions.
@@ -187,64 +187,64 @@ impl Clients {
     }
 
     /// The next transaction of a client, and its first request.
-    pub fn begin(&mut self, client: usize, at: u64) -> (Open, Request) {
+    pub fn begin(&mut self, client: usize, at: u64) -> (PendingTxn, Request) {
         let plan = match self.draw.below(20) {
-            0..=4 => Plan::Append,
-            5..=8 => Plan::Skew,
-            9..=11 => Plan::Transfer,
-            12 => Plan::Total,
-            13..=14 => Plan::Look,
-            15 => Plan::Blind,
-            16 => Plan::Toggle,
-            17 => Plan::Get,
-            _ => Plan::Put,
+            0..=4 => TxnKind::Append,
+            5..=8 => TxnKind::Skew,
+            9..=11 => TxnKind::Transfer,
+            12 => TxnKind::Total,
+            13..=14 => TxnKind::MultiRead,
+            15 => TxnKind::Blind,
+            16 => TxnKind::Toggle,
+            17 => TxnKind::Get,
+            _ => TxnKind::Put,
         };
         let present = self.present_keys();
         self.begun += 1;
         let keys = match plan {
-            Plan::Append => self.some('l', LISTS, 1, 3),
-            Plan::Skew => self.some('r', REGISTERS, 1, 3),
-            Plan::Transfer => self.some('b', self.accounts, 2, 2),
-            Plan::Total => self.accounts(),
-            Plan::Blind => self.some('r', REGISTERS, 1, 3),
-            Plan::Toggle => self.some('d', TOGGLES, 1, 3),
-            Plan::Put => self.some('r', REGISTERS, 1, 1),
-            Plan::Look => {
+            TxnKind::Append => self.some('l', LISTS, 1, 3),
+            TxnKind::Skew => self.some('r', REGISTERS, 1, 3),
+            TxnKind::Transfer => self.some('b', self.accounts, 2, 2),
+            TxnKind::Total => self.accounts(),
+            TxnKind::Blind => self.some('r', REGISTERS, 1, 3),
+            TxnKind::Toggle => self.some('d', TOGGLES, 1, 3),
+            TxnKind::Put => self.some('r', REGISTERS, 1, 1),
+            TxnKind::MultiRead => {
                 let n = self.draw.between(2, 5);
                 let some: BTreeSet<Key> = (0..n).filter_map(|_| self.draw.pick(&present)).collect();
                 some.into_iter().collect()
             }
-            Plan::Get => self.draw.pick(&present).into_iter().collect(),
+            TxnKind::Get => self.draw.pick(&present).into_iter().collect(),
         };
         self.attempt(client, plan, keys, 0, at)
     }
 
     /// Starts a read of one key, or a read-only transaction over several.
-    pub fn look_at(&mut self, client: usize, keys: Vec<Key>, at: u64) -> (Open, Request) {
-        let plan = if keys.len() == 1 { Plan::Get } else { Plan::Total };
+    pub fn final_read(&mut self, client: usize, keys: Vec<Key>, at: u64) -> (PendingTxn, Request) {
+        let plan = if keys.len() == 1 { TxnKind::Get } else { TxnKind::Total };
         self.attempt(client, plan, keys, 0, at)
     }
 
     fn attempt(
         &mut self,
         client: usize,
-        plan: Plan,
+        plan: TxnKind,
         keys: Vec<Key>,
         conflicts: u32,
         at: u64,
-    ) -> (Open, Request) {
+    ) -> (PendingTxn, Request) {
         let txn = Txn {
             client,
             invoked: at,
             completed: None,
-            fate: Fate::Unknown,
+            fate: TxnFate::Unknown,
             reads: Vec::new(),
             writes: Vec::new(),
         };
-        let op = OpId { session: SessionId(self.draw.bits()), seq: 1 };
+        let op = CommitId { session: CommitSessionId(self.draw.bits()), seq: 1 };
         let log = TxLog::default();
         let (is_committing, is_doubtful, can_ask) = (false, false, false);
-        let mut open = Open {
+        let mut open = PendingTxn {
             txn,
             plan,
             keys,
@@ -253,26 +253,26 @@ impl Clients {
             op,
             is_committing,
             conflicts,
-            questions: 0,
-            is_doubtful,
-            can_ask,
+            commit_retries: 0,
+            is_in_doubt: is_doubtful,
+            is_retryable: can_ask,
             seen: BTreeMap::new(),
         };
         let gets = |keys: &[Key]| keys.iter().map(|k| Step { key: k.clone(), change: None }).collect();
         let request = match (plan, open.keys.first().cloned()) {
-            (Plan::Get, Some(key)) => Request::Get { key },
-            (Plan::Put, Some(key)) => {
+            (TxnKind::Get, Some(key)) => Request::Get { key },
+            (TxnKind::Put, Some(key)) => {
                 let step = self.write(&mut open, key.clone(), None);
                 Request::Change {
                     key,
                     change: step.change.unwrap_or(Change::Delete { condition: Condition::Always }),
                 }
             }
-            (Plan::Blind, _) => {
+            (TxnKind::Blind, _) => {
                 open.steps = open.keys.clone().into_iter().map(|k| self.write(&mut open, k, None)).collect();
                 self.call(&mut open, true)
             }
-            (Plan::Append, _) if self.draw.chance(400) => {
+            (TxnKind::Append, _) if self.draw.chance(400) => {
                 let keys = open.keys.clone();
                 open.steps = gets(&keys);
                 for k in keys {
@@ -283,7 +283,7 @@ impl Clients {
                 }
                 self.call(&mut open, true)
             }
-            (Plan::Total | Plan::Look, _) if self.draw.chance(600) => {
+            (TxnKind::Total | TxnKind::MultiRead, _) if self.draw.chance(600) => {
                 open.steps = gets(&open.keys);
                 self.call(&mut open, true)
             }
@@ -295,25 +295,25 @@ impl Clients {
         (open, request)
     }
 
-    fn call(&mut self, open: &mut Open, commit: bool) -> Request {
+    fn call(&mut self, open: &mut PendingTxn, commit: bool) -> Request {
         open.is_committing = commit;
         let is_known = |s: &Step| open.log.entries.contains_key(&s.key);
         let has_log = !open.log.entries.is_empty() && open.steps.iter().all(is_known);
         let op = (commit && has_log).then_some(open.op);
-        open.can_ask = op.is_some();
-        Request::Transact(Box::new(Transact {
+        open.is_retryable = op.is_some();
+        Request::Transact(Box::new(TxRequest {
             log: open.log.clone(),
             steps: open.steps.clone(),
             commit,
             op,
-            is_repeated: open.is_doubtful,
+            is_retry: open.is_in_doubt,
             conflicts: open.conflicts,
-            only_reads: open.conflicts > 0 && matches!(open.plan, Plan::Total | Plan::Look),
+            is_read_only: open.conflicts > 0 && matches!(open.plan, TxnKind::Total | TxnKind::MultiRead),
         }))
     }
 
     /// A write with a new unique id.
-    fn write(&mut self, open: &mut Open, key: Key, content: Option<i64>) -> Step {
+    fn write(&mut self, open: &mut PendingTxn, key: Key, content: Option<i64>) -> Step {
         self.last_write += 1;
         let write = self.last_write;
         let is_append = key.as_bytes().get(1) == Some(&b'l');
@@ -337,21 +337,21 @@ impl Clients {
     }
 
     /// The steps after the reads.
-    fn second_half(&mut self, open: &mut Open, seen: &BTreeMap<Key, i64>) -> Vec<Step> {
+    fn second_half(&mut self, open: &mut PendingTxn, seen: &BTreeMap<Key, i64>) -> Vec<Step> {
         let keys = open.keys.clone();
         match open.plan {
-            Plan::Transfer => {
+            TxnKind::Transfer => {
                 let amount = i64::try_from(self.draw.between(1, 30)).unwrap_or(1);
                 let [from, to] = keys.as_slice() else { return Vec::new() };
                 let of = |k: &Key| seen.get(k).copied().unwrap_or(BALANCE);
                 let (a, b) = (of(from) - amount, of(to) + amount);
                 vec![self.write(open, from.clone(), Some(a)), self.write(open, to.clone(), Some(b))]
             }
-            Plan::Append => {
+            TxnKind::Append => {
                 let some: Vec<Key> = keys.into_iter().filter(|_| self.draw.chance(700)).collect();
                 some.into_iter().map(|k| self.write(open, k, None)).collect()
             }
-            Plan::Skew => {
+            TxnKind::Skew => {
                 let Some(k) = self.draw.pick(&keys) else { return Vec::new() };
                 let k = if self.draw.chance(300) { key('r', self.draw.below(REGISTERS)) } else { k };
                 let mut steps = vec![self.write(open, k.clone(), None)];
@@ -360,33 +360,39 @@ impl Clients {
                 }
                 steps
             }
-            Plan::Toggle => {
+            TxnKind::Toggle => {
                 let delete = || Some(Change::Delete { condition: Condition::Always });
-                let step = |this: &mut Clients, open: &mut Open, key: Key| match seen.contains_key(&key) {
-                    true => Step { key, change: delete() },
-                    false => this.write(open, key, None),
-                };
+                let step =
+                    |this: &mut TxnClients, open: &mut PendingTxn, key: Key| match seen.contains_key(&key) {
+                        true => Step { key, change: delete() },
+                        false => this.write(open, key, None),
+                    };
                 keys.into_iter().map(|k| step(self, open, k)).collect()
             }
-            Plan::Total | Plan::Look | Plan::Blind | Plan::Get | Plan::Put => Vec::new(),
+            TxnKind::Total | TxnKind::MultiRead | TxnKind::Blind | TxnKind::Get | TxnKind::Put => Vec::new(),
         }
     }
 
     /// Handles a reply and returns the client's follow-up request, if any.
-    pub fn on_reply(&mut self, mut open: Open, reply: Option<Reply>, at: u64) -> Option<(Open, Request)> {
+    pub fn on_reply(
+        &mut self,
+        mut open: PendingTxn,
+        reply: Option<Reply>,
+        at: u64,
+    ) -> Option<(PendingTxn, Request)> {
         match reply {
             Some(Reply::Value { value, version }) => {
                 let key = open.keys.first()?.clone();
-                if value.is_some() || !comes_and_goes(&key) {
+                if value.is_some() || !is_deletable(&key) {
                     open.txn.reads.push(read_of(&key, value.as_ref(), version));
                 }
-                self.end(open, Fate::Committed, at)
+                self.end(open, TxnFate::Committed, at)
             }
             Some(Reply::Changed { version, .. }) => {
                 if let Some(w) = open.txn.writes.first_mut() {
                     w.version = Some(version);
                 }
-                self.end(open, Fate::Committed, at)
+                self.end(open, TxnFate::Committed, at)
             }
             Some(Reply::Transacted(t)) => match t.outcome {
                 TxOutcome::Open => {
@@ -404,43 +410,43 @@ impl Clients {
                         w.version = versions.iter().find(|v| v.0 == w.key).map(|v| v.1);
                     }
                     self.add_up(&open, &seen);
-                    self.end(open, Fate::Committed, at)
+                    self.end(open, TxnFate::Committed, at)
                 }
-                TxOutcome::Failed(_) => self.end(open, Fate::Aborted, at),
+                TxOutcome::Failed(_) => self.end(open, TxnFate::Aborted, at),
                 TxOutcome::Conflict(_) => {
                     let (client, plan, keys) = (open.txn.client, open.plan, open.keys.clone());
                     let conflicts = open.conflicts + 1;
-                    self.end(open, Fate::Aborted, at);
+                    self.end(open, TxnFate::Aborted, at);
                     (conflicts < CONFLICTS_MAX).then(|| self.attempt(client, plan, keys, conflicts, at))
                 }
             },
-            Some(Reply::Refused { .. }) => self.end(open, Fate::Aborted, at),
-            Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) && !open.is_doubtful => {
-                self.end(open, Fate::Aborted, at)
+            Some(Reply::Refused { .. }) => self.end(open, TxnFate::Aborted, at),
+            Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) && !open.is_in_doubt => {
+                self.end(open, TxnFate::Aborted, at)
             }
             // A retried commit also reports the outcome of the first request.
-            Some(Reply::Failed(_)) | None if open.is_committing && open.can_ask => {
-                open.questions += 1;
-                open.is_doubtful = true;
-                if open.questions > QUESTIONS_MAX || self.draw.chance(300) {
-                    return self.end(open, Fate::Unknown, at);
+            Some(Reply::Failed(_)) | None if open.is_committing && open.is_retryable => {
+                open.commit_retries += 1;
+                open.is_in_doubt = true;
+                if open.commit_retries > COMMIT_RETRIES_MAX || self.draw.chance(300) {
+                    return self.end(open, TxnFate::Unknown, at);
                 }
                 let request = self.call(&mut open, true);
                 Some((open, request))
             }
-            _ => self.end(open, Fate::Unknown, at),
+            _ => self.end(open, TxnFate::Unknown, at),
         }
     }
 
     /// Records the external reads of a call, and returns the register contents that it observed.
-    fn take_reads(&mut self, open: &mut Open, results: &[Reply]) -> BTreeMap<Key, i64> {
+    fn take_reads(&mut self, open: &mut PendingTxn, results: &[Reply]) -> BTreeMap<Key, i64> {
         let mut seen = BTreeMap::new();
         for (step, reply) in open.steps.iter().zip(results) {
             let (None, Reply::Value { value, version }) = (&step.change, reply) else { continue };
             if let Some(v) = value {
-                seen.insert(step.key.clone(), shown(&step.key, v).1);
+                seen.insert(step.key.clone(), decode_writes(&step.key, v).1);
             }
-            let says_something = value.is_some() || !comes_and_goes(&step.key);
+            let says_something = value.is_some() || !is_deletable(&step.key);
             if says_something && !open.txn.reads.iter().any(|r| r.key == step.key) {
                 open.txn.reads.push(read_of(&step.key, value.as_ref(), *version));
             }
@@ -449,8 +455,8 @@ impl Clients {
     }
 
     /// Checks that a committed bank total equals the initial total.
-    fn add_up(&mut self, open: &Open, seen: &BTreeMap<Key, i64>) {
-        if open.plan != Plan::Total || !open.keys.iter().all(|k| k.as_bytes().get(1) == Some(&b'b')) {
+    fn add_up(&mut self, open: &PendingTxn, seen: &BTreeMap<Key, i64>) {
+        if open.plan != TxnKind::Total || !open.keys.iter().all(|k| k.as_bytes().get(1) == Some(&b'b')) {
             return;
         }
         let total: i64 = open.keys.iter().map(|k| seen.get(k).copied().unwrap_or(BALANCE)).sum();
@@ -461,21 +467,21 @@ impl Clients {
         }
     }
 
-    fn end(&mut self, mut open: Open, fate: Fate, at: u64) -> Option<(Open, Request)> {
+    fn end(&mut self, mut open: PendingTxn, fate: TxnFate, at: u64) -> Option<(PendingTxn, Request)> {
         let [committed, aborted, unknown] = &mut self.fates;
         *match fate {
-            Fate::Committed => committed,
-            Fate::Aborted => aborted,
-            Fate::Unknown => unknown,
+            TxnFate::Committed => committed,
+            TxnFate::Aborted => aborted,
+            TxnFate::Unknown => unknown,
         } += 1;
         open.txn.fate = fate;
-        open.txn.completed = (fate != Fate::Unknown).then_some(at);
+        open.txn.completed = (fate != TxnFate::Unknown).then_some(at);
         self.txns.push(open.txn);
         None
     }
 
     /// Records a transaction as unknown because it will never be answered.
-    pub fn give_up(&mut self, open: Open) {
-        self.end(open, Fate::Unknown, 0);
+    pub fn give_up(&mut self, open: PendingTxn) {
+        self.end(open, TxnFate::Unknown, 0);
     }
 }

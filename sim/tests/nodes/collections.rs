@@ -1,14 +1,14 @@
 //! Collections, leases and watches across leader failover and clock jumps.
 
 use core::time::Duration;
-use dht::collections::{Query, View};
+use dht::collections::{Query, QueryData};
 use dht::{Reply, Request};
 use ring::PartitionId;
 use sim::hosts::{Hosts, PARTITIONS};
-use store::collection::{Budget, Op, Put, Range, Revision, Span, Txn};
-use store::{Edit, Edited, Key, LeaseId, Value};
+use store::collection::{KeyRange, Op, PageBudget, Put, RangeQuery, RevisionEvents, Txn};
+use store::{Edit, EditResult, Key, LeaseId, Value};
 
-const BUDGET: Budget = Budget { keys_max: 1000, bytes_max: 1 << 20 };
+const BUDGET: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
 
 fn name() -> Key {
     Key::new(b"services")
@@ -16,10 +16,15 @@ fn name() -> Key {
 
 pub(crate) fn put(key: &str, lease: i64) -> Edit {
     let (key, value) = (Key::new(key.as_bytes()), Some(Value::string("here")));
-    Edit::Txn(Txn::just(Op::Put(Put { key, value, lease: Some(LeaseId(lease)), shows_before: false })))
+    Edit::Txn(Txn::unconditional(Op::Put(Put {
+        key,
+        value,
+        lease: Some(LeaseId(lease)),
+        include_previous: false,
+    })))
 }
 
-pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> Edited {
+pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> EditResult {
     let id = h.ask(host, Request::Edit { collection: name(), edit });
     match h.reply(id) {
         Some(Reply::Edited(edited)) => edited.expect("it fits"),
@@ -27,24 +32,25 @@ pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> Edited {
     }
 }
 
-fn look(h: &mut Hosts, host: u16, query: Query) -> (u64, View) {
-    let id = h.ask(host, Request::Look { collection: name(), query });
+fn run_query(h: &mut Hosts, host: u16, query: Query) -> (u64, QueryData) {
+    let id = h.ask(host, Request::Query { collection: name(), query });
     match h.reply(id) {
-        Some(Reply::Looked(looked)) => looked.map(|l| (l.revision, l.view)).expect("it is known"),
+        Some(Reply::Queried(looked)) => looked.map(|l| (l.revision, l.data)).expect("it is known"),
         other => panic!("{other:?} to a query"),
     }
 }
 
 fn keys(h: &mut Hosts, host: u16) -> usize {
-    let (_, View::Page(page)) = look(h, host, Query::Page(Range::of(Span::all()), BUDGET)) else {
+    let (_, QueryData::Page(page)) = run_query(h, host, Query::Page(RangeQuery::of(KeyRange::all()), BUDGET))
+    else {
         panic!("a range is a page")
     };
     page.items.len()
 }
 
-fn changes(h: &mut Hosts, host: u16, after: u64) -> (Vec<Revision>, u64) {
-    let (_, View::Changes { revisions, up_to }) =
-        look(h, host, Query::Changes { after, shows_before: false })
+fn changes(h: &mut Hosts, host: u16, after: u64) -> (Vec<RevisionEvents>, u64) {
+    let (_, QueryData::Changes { revisions, up_to }) =
+        run_query(h, host, Query::Changes { after, include_previous: false })
     else {
         panic!("expected a list of changes")
     };
@@ -64,7 +70,7 @@ fn leader(h: &Hosts) -> u16 {
 }
 
 #[test]
-fn a_lease_lasts_while_it_is_renewed_through_the_death_of_the_leader_and_then_ends_with_its_keys() {
+fn a_renewed_lease_survives_failover_and_then_expires_with_its_keys() {
     let mut h = Hosts::ring(1, 4);
     edit(&mut h, 1, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
     edit(&mut h, 2, put("a", 7));
@@ -72,15 +78,15 @@ fn a_lease_lasts_while_it_is_renewed_through_the_death_of_the_leader_and_then_en
     let dies = leader(&h);
     let stays = if dies == 1 { 2 } else { 1 };
     for round in 0..6 {
-        h.pass(1500);
+        h.advance_ms(1500);
         if round == 2 {
             h.crash(dies);
         }
-        let (_, view) = look(&mut h, stays, Query::Renew(vec![LeaseId(7), LeaseId(8)]));
-        assert_eq!(view, View::Renewed(vec![(LeaseId(7), Some(3)), (LeaseId(8), None)]));
+        let (_, view) = run_query(&mut h, stays, Query::Renew(vec![LeaseId(7), LeaseId(8)]));
+        assert_eq!(view, QueryData::Renewed(vec![(LeaseId(7), Some(3)), (LeaseId(8), None)]));
         assert_eq!(keys(&mut h, stays), 2);
     }
-    h.pass(2800);
+    h.advance_ms(2800);
     assert_eq!(keys(&mut h, stays), 2, "not before its time");
     let (told, _) = changes(&mut h, stays, last);
     assert_eq!(told.iter().map(|r| r.events.len()).collect::<Vec<_>>(), [2], "both in one revision");
@@ -88,7 +94,7 @@ fn a_lease_lasts_while_it_is_renewed_through_the_death_of_the_leader_and_then_en
 }
 
 #[test]
-fn whoever_waits_for_changes_is_told_all_of_them_once_though_the_leader_dies() {
+fn a_watch_delivers_each_change_once_across_failover() {
     let mut h = Hosts::ring(2, 4);
     let mut after = edit(&mut h, 1, put("first", 0)).revision;
     let dies = leader(&h);
@@ -98,16 +104,17 @@ fn whoever_waits_for_changes_is_told_all_of_them_once_though_the_leader_dies() {
         // Start the watch before there is a change to deliver.
         let asked = h.ask(
             stays,
-            Request::Look { collection: name(), query: Query::Changes { after, shows_before: false } },
+            Request::Query { collection: name(), query: Query::Changes { after, include_previous: false } },
         );
-        h.pass(if i % 7 == 3 { 4000 } else { 20 });
+        h.advance_ms(if i % 7 == 3 { 4000 } else { 20 });
         if i == 10 {
             h.crash(dies);
         }
         edit(&mut h, stays, put(&format!("{i:02}"), 0));
         match h.reply(asked) {
-            Some(Reply::Looked(looked)) => {
-                let View::Changes { revisions, up_to } = looked.expect("nothing was compacted").view else {
+            Some(Reply::Queried(looked)) => {
+                let QueryData::Changes { revisions, up_to } = looked.expect("nothing was compacted").data
+                else {
                     panic!("expected a list of changes")
                 };
                 after = up_to;
@@ -120,7 +127,7 @@ fn whoever_waits_for_changes_is_told_all_of_them_once_though_the_leader_dies() {
     let told: Vec<String> = seen
         .iter()
         .flat_map(|r| &r.events)
-        .map(|e| String::from_utf8_lossy(e.now.key.as_bytes()).into_owned())
+        .map(|e| String::from_utf8_lossy(e.current.key.as_bytes()).into_owned())
         .collect();
     let written: Vec<String> = (0..20).map(|i| format!("{i:02}")).collect();
     assert_eq!(told, written);
@@ -137,9 +144,9 @@ fn a_key_with_a_time_to_live_goes_within_a_second_after_it() {
         let id = h.ask(2, Request::Get { key: key.clone() });
         matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. }))
     };
-    h.pass(1900);
+    h.advance_ms(1900);
     assert!(is_there(&mut h));
-    h.pass(1100);
+    h.advance_ms(1100);
     assert!(!is_there(&mut h));
 }
 
@@ -149,7 +156,7 @@ fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
     let dead_after = Duration::from_secs(60);
     let mut h = Hosts::with(1, dht::Config { partitions: PARTITIONS, dead_after, ..dht::Config::default() })
         .formed(3);
-    h.pass(2000);
+    h.advance_ms(2000);
     let old = leader(&h);
     let others: Vec<u16> = (1..=3).filter(|host| *host != old).collect();
     edit(&mut h, old, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
@@ -160,9 +167,9 @@ fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
         if second == 8 {
             cuts.into_iter().for_each(|cut| h.cluster.network().end(cut));
         }
-        h.pass(1000);
-        let (_, view) = look(&mut h, others[0], Query::Renew(vec![LeaseId(7)]));
-        assert_eq!(view, View::Renewed(vec![(LeaseId(7), Some(3))]), "after {second} s");
+        h.advance_ms(1000);
+        let (_, view) = run_query(&mut h, others[0], Query::Renew(vec![LeaseId(7)]));
+        assert_eq!(view, QueryData::Renewed(vec![(LeaseId(7), Some(3))]), "after {second} s");
     }
     assert_eq!(leader(&h), old);
 }
@@ -171,16 +178,18 @@ fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
 fn a_lease_of_a_lone_node_outlasts_jumps_of_its_clock() {
     for jumps in [&[2500][..], &[9000; 10]] {
         let mut h = Hosts::ring(1, 1);
-        h.pass(30_000);
+        h.advance_ms(30_000);
         edit(&mut h, 1, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
         edit(&mut h, 1, put("a", 7));
         for millis in jumps {
-            h.cluster.jump_clock(h.at(1), Duration::from_millis(*millis), true).expect("no invariant is violated");
-            h.pass(10);
+            h.cluster
+                .jump_clock(h.at(1), Duration::from_millis(*millis), true)
+                .expect("no invariant is violated");
+            h.advance_ms(10);
         }
-        h.pass(2000);
+        h.advance_ms(2000);
         assert_eq!(keys(&mut h, 1), 1, "{jumps:?}");
-        h.pass(1500);
+        h.advance_ms(1500);
         assert_eq!(keys(&mut h, 1), 0, "{jumps:?}");
     }
 }

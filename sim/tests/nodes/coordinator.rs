@@ -2,14 +2,14 @@
 //! with what its client was told, and leave no lock behind.
 
 use core::time::Duration;
-use dht::api::{Transact, TxOutcome};
+use dht::api::{TxOutcome, TxRequest};
 use dht::tx::{Step, TxLog};
 use dht::{Failure, Reply, Request, RequestId};
 use ring::{Partitions, Space};
 use sim::hosts::{Hosts, PARTITIONS};
-use sim::network::Weather;
+use sim::network::NetworkConditions;
 use std::thread;
-use store::{Change, Condition, Key, OpId, SessionId, Value};
+use store::{Change, CommitId, CommitSessionId, Condition, Key, Value};
 
 /// The transaction under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +35,8 @@ fn get(key: &str) -> Step {
     Step { key: Key::new(key.as_bytes()), change: None }
 }
 
-fn whole(steps: Vec<Step>) -> Transact {
-    Transact { steps, commit: true, ..Transact::default() }
+fn whole(steps: Vec<Step>) -> TxRequest {
+    TxRequest { steps, commit: true, ..TxRequest::default() }
 }
 
 impl Run {
@@ -44,22 +44,22 @@ impl Run {
     fn new(seed: u64, is_hinted: bool) -> Run {
         let mut run = Run { hosts: Hosts::ring(seed, 5) };
         let hint_per_mille = if is_hinted { 1000 } else { 0 };
-        let calm = Weather::calm(Duration::from_micros(300));
-        run.hosts.cluster.network().set_weather(Weather { hint_per_mille, ..calm });
+        let calm = NetworkConditions::reliable(Duration::from_micros(300));
+        run.hosts.cluster.network().set_conditions(NetworkConditions { hint_per_mille, ..calm });
         run.transact(1, whole(vec![put("a", 0), put("b", 0), put("c", 0)]));
         run.hosts.until("nothing is under way", |h| h.cluster.unfinished().is_none());
         run
     }
 
     /// Submits a transaction to `host`, or to the next running host.
-    fn begin(&mut self, host: u16, asked: Transact) -> RequestId {
+    fn begin(&mut self, host: u16, asked: TxRequest) -> RequestId {
         let runs = |h: &u16| self.hosts.cluster.processes().any(|p| p.me.addr == sim::cluster::address(*h));
         let host = (host..=5).chain(1..host).find(runs).expect("four nodes live");
         self.hosts.ask(host, Request::Transact(Box::new(asked)))
     }
 
     /// Retries a transaction until it commits, and returns its results.
-    fn transact(&mut self, host: u16, asked: Transact) -> Vec<Reply> {
+    fn transact(&mut self, host: u16, asked: TxRequest) -> Vec<Reply> {
         for _ in 0..20 {
             let id = self.begin(host, asked.clone());
             if let Some(Reply::Transacted(t)) = self.hosts.reply(id)
@@ -94,22 +94,22 @@ impl Run {
         let asked = match shape {
             Shape::Blind => whole(writes),
             Shape::Validating => whole([vec![get("c")], writes].concat()),
-            Shape::Logged => Transact { steps: vec![get("a"), get("b"), get("c")], ..Transact::default() },
+            Shape::Logged => TxRequest { steps: vec![get("a"), get("b"), get("c")], ..TxRequest::default() },
         };
         let id = self.begin(5, asked);
         let (told, log) = self.told(id);
         if shape != Shape::Logged || told.is_some() || log.entries.is_empty() {
             return told;
         }
-        let op = Some(OpId { session: SessionId(77), seq: 1 });
+        let op = Some(CommitId { session: CommitSessionId(77), seq: 1 });
         let steps = vec![put("a", 1), put("b", 1)];
-        let commit = Transact { log, steps, commit: true, op, ..Transact::default() };
+        let commit = TxRequest { log, steps, commit: true, op, ..TxRequest::default() };
         let id = self.begin(5, commit.clone());
         let told = self.told(id).0;
         if told.is_some() {
             return told;
         }
-        let id = self.begin(2, Transact { is_repeated: true, ..commit });
+        let id = self.begin(2, TxRequest { is_retry: true, ..commit });
         // A failure of the retry says nothing about the first request.
         match self.hosts.reply(id) {
             Some(Reply::Transacted(t)) => Some(matches!(t.outcome, TxOutcome::Committed(_))),
@@ -136,10 +136,10 @@ fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
     // Read immediately, to run into any leftover locks.
     let first = run.values(1);
     run.hosts.until(&format!("{what}: it came to rest"), |h| {
-        h.cluster.unfinished().is_none() && h.is_whole(h.cluster.processes().count())
+        h.cluster.unfinished().is_none() && h.is_fully_replicated(h.cluster.processes().count())
     });
     let was_killed = run.hosts.cluster.processes().all(|p| p.me.id != node);
-    run.hosts.cluster.put_out_fuse(sim::cluster::address(victim));
+    run.hosts.cluster.cancel_pending_crash(sim::cluster::address(victim));
     let last = run.values(2);
     let of = |n: i64| Some(Value::int(n));
     let is_done = last == [of(1), of(1), of(0)];

@@ -2,7 +2,7 @@
 
 use crate::collections::{edit, put};
 use core::time::Duration;
-use dht::api::{Held, Status};
+use dht::api::{NodeStatus, ScannedKey};
 use dht::message::JoinRefusal;
 use dht::{DhtNode, Effect, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Position, Time};
@@ -10,7 +10,7 @@ use sim::cluster::address;
 use sim::hosts::{Hosts, PARTITIONS};
 use store::{Change, Condition, Edit, Key, LeaseId, Value};
 
-pub(crate) fn status(h: &mut Hosts, host: u16) -> Status {
+pub(crate) fn status(h: &mut Hosts, host: u16) -> NodeStatus {
     let id = h.ask(host, Request::Status);
     let Some(Reply::Status(status)) = h.reply(id) else { panic!("no status") };
     *status
@@ -30,8 +30,8 @@ fn status_members_and_dissolve_count_collection_keys_and_leases() {
     }
     // A restarted node gets its counts from a snapshot.
     h.start(3, &[1], false);
-    h.until("the ring is fully replicated", |h| h.is_whole(3));
-    h.pass(5000);
+    h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
+    h.advance_ms(5000);
     for host in 1..=3 {
         let s = status(&mut h, host);
         assert_eq!((s.keys, s.leases), (3, 1), "host {host}");
@@ -44,7 +44,7 @@ fn status_members_and_dissolve_count_collection_keys_and_leases() {
     assert_eq!(report.keys, 3);
 
     edit(&mut h, 1, Edit::Revoke { lease: LeaseId(7) });
-    h.pass(500);
+    h.advance_ms(500);
     let s = status(&mut h, 3);
     assert_eq!((s.keys, s.leases), (1, 0));
 }
@@ -55,13 +55,13 @@ fn salvage_counts_collection_keys() {
     for key in ["a", "b"] {
         edit(&mut h, 1, put(key, 0));
     }
-    h.pass(500);
+    h.advance_ms(500);
     h.crash(2);
     h.crash(3);
-    h.pass(5000);
+    h.advance_ms(5000);
     for is_dry in [true, false] {
-        let id = h.ask(1, Request::Salvage { is_dry });
-        let Some(Reply::Salvaged(report)) = h.reply(id) else { panic!("no report") };
+        let id = h.ask(1, Request::ForceRecovery { is_dry_run: is_dry });
+        let Some(Reply::Recovered(report)) = h.reply(id) else { panic!("no report") };
         assert_eq!(report.keys, 2);
     }
 }
@@ -73,7 +73,7 @@ fn a_leaving_node_with_only_a_collection_or_a_lease_says_that_its_ring_has_data(
     let started = |host: u16, seeds: Vec<_>| {
         let config = dht::Config { partitions: PARTITIONS, ..dht::Config::default() };
         let mut n = DhtNode::new(config, node(host), None, 1, Time(0));
-        let start = Request::Start { seeds, creates_at_once: host == 1, replication_factor: None };
+        let start = Request::Start { seeds, skip_probation: host == 1, replication_factor: None };
         n.handle_request(Time(0), RequestId(1), start);
         n
     };
@@ -98,15 +98,15 @@ fn a_leaving_node_with_only_a_collection_or_a_lease_says_that_its_ring_has_data(
 fn a_scan_reports_the_remaining_ttl_at_the_leader_and_the_full_ttl_elsewhere() {
     let mut h = Hosts::ring(1, 3);
     h.write(1, "plain");
-    h.pass(2000);
+    h.advance_ms(2000);
     let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 60_000 };
     let id = h.ask(1, Request::Change { key: Key::new(b"session"), change });
     assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
-    h.pass(20_000);
-    let mut held: Vec<Held> = Vec::new();
+    h.advance_ms(20_000);
+    let mut held: Vec<ScannedKey> = Vec::new();
     for host in 1..=3 {
         let id = h.ask(host, Request::Scan { from: 0, to: Position::MAX, after: None });
-        let Some(Reply::Scanned { held: page, .. }) = h.reply(id) else { panic!("no scan") };
+        let Some(Reply::Scanned { keys: page, .. }) = h.reply(id) else { panic!("no scan") };
         held.extend(page);
     }
     held.sort_by_key(|k| k.ttl);

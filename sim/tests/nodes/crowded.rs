@@ -10,12 +10,12 @@ fn a_crowd_of_slow_nodes_forms_a_ring() {
         let node = h.start(host, &[1], host == 1);
         h.cluster.slow_down(node, Some(Duration::from_millis(3))).expect("no invariant is violated");
     }
-    let took = h.until("the ring formed", |h| h.is_whole(50));
+    let took = h.until("the ring formed", |h| h.is_fully_replicated(50));
     assert!(took < Duration::from_secs(20), "{took:?}");
 }
 
 #[test]
-fn who_stands_still_is_not_asked_by_everybody_all_the_time() {
+fn probes_of_a_paused_node_are_rate_limited() {
     let mut h: Hosts = Hosts::ring(2, 40);
     let asked = |h: &mut Hosts| {
         let reached = h.cluster.coverage().reached();
@@ -25,7 +25,7 @@ fn who_stands_still_is_not_asked_by_everybody_all_the_time() {
     let before = asked(&mut h);
     let node = h.at(40);
     h.cluster.pause(node);
-    h.pass(3000);
+    h.advance_ms(3000);
     let after = asked(&mut h);
     let (knocks, questions) = (after.0 - before.0, after.1 - before.1);
     // Some node must always be probing; otherwise the node could bootstrap a second ring on restart.

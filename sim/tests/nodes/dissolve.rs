@@ -16,7 +16,7 @@ fn two_rings(seed: u64) -> Hosts {
     h.write(4, "second");
     h.start(5, &[4], false);
     h.until("both rings formed", |h| sizes(h) == [3, 2]);
-    h.pass(2000);
+    h.advance_ms(2000);
     h
 }
 
@@ -41,7 +41,7 @@ fn dissolve(h: &mut Hosts, host: u16, is_dry: bool) -> dht::api::DissolveReport 
     }
 }
 
-fn status(h: &mut Hosts, host: u16) -> dht::api::Status {
+fn status(h: &mut Hosts, host: u16) -> dht::api::NodeStatus {
     let id = h.ask(host, Request::Status);
     match h.reply(id) {
         Some(Reply::Status(status)) => *status,
@@ -50,42 +50,42 @@ fn status(h: &mut Hosts, host: u16) -> dht::api::Status {
 }
 
 #[test]
-fn the_members_of_a_ring_that_is_given_up_join_the_other_one() {
+fn members_of_a_dissolved_ring_join_the_other_ring() {
     for seed in 1..20 {
         let mut h = two_rings(seed);
         let told = dissolve(&mut h, 4, true);
         assert_eq!((told.members, told.keys), (2, 1), "seed {seed}: {told:?}");
         let (other, at) = told.other.expect("the first ring is reachable");
         assert_ne!(Some(other), told.ring);
-        h.pass(2000);
+        h.advance_ms(2000);
         assert_eq!(sizes(&h), [3, 2], "a dry run changes nothing");
 
         assert_eq!(dissolve(&mut h, 4, false).other.map(|o| o.0), Some(other), "{at}");
-        h.until("one ring of five", |h| h.is_whole(5));
+        h.until("one ring of five", |h| h.is_fully_replicated(5));
         for host in 1..=5 {
             assert!(h.has(host, "first"), "seed {seed}: what the other ring had is at every node");
             assert!(!h.has(host, "second"), "seed {seed}: the dissolved ring's data is gone");
             assert!(status(&mut h, host).is_fully_replicated, "seed {seed}, host {host}");
         }
-        h.pass(10_000);
+        h.advance_ms(10_000);
         assert_eq!(status(&mut h, 4).foreign_ring, None, "the other ring is not foreign any more");
     }
 }
 
 #[test]
-fn a_ring_is_not_given_up_for_one_that_is_not_heard() {
+fn dissolve_requires_a_reachable_other_ring() {
     let mut h = two_rings(1);
     (1..=3).for_each(|host| h.crash(host));
-    h.pass(11_000);
+    h.advance_ms(11_000);
     assert_eq!(dissolve(&mut h, 4, false).other, None);
-    h.pass(2000);
+    h.advance_ms(2000);
     assert_eq!(sizes(&h), [2], "it goes on as before");
     assert!(h.has(4, "second"));
 }
 
 /// Every request submitted before the dissolve gets a reply, including a pending leave.
 #[test]
-fn who_waits_for_a_node_of_a_ring_that_is_given_up_is_answered() {
+fn dissolve_answers_pending_requests() {
     let mut h = two_rings(3);
     let leave = h.ask(5, Request::Leave);
     let change = h.ask(5, put("second"));
@@ -106,13 +106,13 @@ fn two_salvages_at_once_leave_one_ring() {
         // No key lost all of its replicas, and some have one left.
         h.crash(4);
         h.crash(5);
-        h.pass(5000);
-        let asked = [1, 2].map(|host| h.ask(host, Request::Salvage { is_dry: false }));
+        h.advance_ms(5000);
+        let asked = [1, 2].map(|host| h.ask(host, Request::ForceRecovery { is_dry_run: false }));
         for id in asked {
             let reply = h.reply(id);
-            assert!(matches!(reply, Some(Reply::Salvaged(_))), "{reply:?}");
+            assert!(matches!(reply, Some(Reply::Recovered(_))), "{reply:?}");
         }
-        h.until("the survivors are fully replicated", |h| h.is_whole(3));
+        h.until("the survivors are fully replicated", |h| h.is_fully_replicated(3));
         for key in &keys {
             assert!(h.has(3, key), "seed {seed}: {key} is lost though a replica was left");
             for (writer, reader) in [(1, 2), (2, 1)] {

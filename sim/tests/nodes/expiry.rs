@@ -19,7 +19,7 @@ impl Lone {
         let me = NodeRef { id: NodeId(1), addr: address(1) };
         let node = DhtNode::new(Config { partitions: 4, ..config }, me, None, 1, Time(0));
         let mut lone = Lone { node, clock: Time(0) };
-        lone.ask(Request::Start { seeds: Vec::new(), creates_at_once: true, replication_factor: None });
+        lone.ask(Request::Start { seeds: Vec::new(), skip_probation: true, replication_factor: None });
         lone.run(Duration::from_secs(30));
         let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 5000 };
         lone.ask(Request::Change { key: Key::new(b"k"), change });

@@ -3,21 +3,26 @@
 use core::time::Duration;
 use dht::Config;
 use sim::hosts::{Hosts, PARTITIONS};
-use sim::network::Weather;
+use sim::network::NetworkConditions;
 
 /// One record per chunk and one transfer at a time, so that snapshots take as long as with gigabytes.
-fn slowly_filled() -> Config {
-    Config { partitions: PARTITIONS, part_bytes_max: 1, fillings_bytes_max: 1, ..Config::default() }
+fn slow_snapshots() -> Config {
+    Config {
+        partitions: PARTITIONS,
+        snapshot_chunk_bytes_max: 1,
+        snapshot_in_flight_bytes_max: 1,
+        ..Config::default()
+    }
 }
 
 #[test]
-fn a_newcomer_finds_the_members_that_the_ring_does_not_want_any_more() {
+fn a_new_node_finds_replicas_outside_the_target_placement() {
     for seed in 3..=5 {
-        let mut h = Hosts::with(seed, slowly_filled());
+        let mut h = Hosts::with(seed, slow_snapshots());
         (1..=3).for_each(|host| {
             h.start(host, &[1], host == 1);
         });
-        h.until("the ring formed", |h| h.is_whole(3));
+        h.until("the ring formed", |h| h.is_fully_replicated(3));
         let keys: Vec<String> = (0..1600).map(|i| format!("key-{i}")).collect();
         for some in keys.chunks(200) {
             let puts: Vec<_> = some.iter().map(|key| h.put(1, key)).collect();
@@ -26,7 +31,7 @@ fn a_newcomer_finds_the_members_that_the_ring_does_not_want_any_more() {
             });
         }
         // Each chunk waits for the previous one's acknowledgement, so latency slows the transfer.
-        h.cluster.network().set_weather(Weather::calm(Duration::from_millis(10)));
+        h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_millis(10)));
         (4..=9).for_each(|host| {
             h.start(host, &[1], false);
         });

@@ -1,11 +1,11 @@
 //! Transactions keep committing under heavy contention on a few keys.
 
 use core::time::Duration;
-use dht::api::{Transact, Transacted, TxOutcome};
+use dht::api::{TxOutcome, TxRequest, TxResponse};
 use dht::tx::Step;
 use dht::{Reply, Request, RequestId};
 use sim::hosts::Hosts;
-use sim::network::Weather;
+use sim::network::NetworkConditions;
 use std::collections::BTreeMap;
 use store::{Change, Condition, Data, Key, Value};
 
@@ -25,9 +25,9 @@ fn number(value: Option<&Value>) -> i64 {
 
 /// Runs all clients in a closed loop; `next` builds each request from the previous response. Returns the
 /// number of commits and the sum of all keys.
-fn run(next: impl Fn(usize, Option<&Transacted>) -> Transact) -> (usize, i64) {
+fn run(next: impl Fn(usize, Option<&TxResponse>) -> TxRequest) -> (usize, i64) {
     let mut h = Hosts::ring(1, 3);
-    h.cluster.network().set_weather(Weather::calm(Duration::from_millis(1)));
+    h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_millis(1)));
     let mut open: BTreeMap<RequestId, usize> = BTreeMap::new();
     let mut committed = 0;
     let mut conflicts = [0; CLIENTS];
@@ -58,13 +58,13 @@ fn run(next: impl Fn(usize, Option<&Transacted>) -> Transact) -> (usize, i64) {
                 || !is_done && before.as_ref().is_some_and(|t| t.outcome == TxOutcome::Open)
             {
                 let asked =
-                    Transact { conflicts: conflicts[who], ..next(who + committed, before.as_deref()) };
+                    TxRequest { conflicts: conflicts[who], ..next(who + committed, before.as_deref()) };
                 open.insert(h.ask(host(who), Request::Transact(Box::new(asked))), who);
             }
         }
     }
     let steps = (0..KEYS).map(|i| Step { key: key(i), change: None }).collect();
-    let id = h.ask(1, Request::Transact(Box::new(Transact { steps, commit: true, ..Transact::default() })));
+    let id = h.ask(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
     let Some(Reply::Transacted(t)) = h.reply(id) else { panic!("the sum cannot be read") };
     let value = |r: &Reply| if let Reply::Value { value, .. } = r { number(value.as_ref()) } else { 0 };
     (committed, t.results.iter().map(value).sum())
@@ -75,7 +75,7 @@ fn transfers_between_ten_hot_keys_commit_steadily() {
     let (committed, sum) = run(|who, _| {
         let add = |i, by| Step { key: key(i), change: Some(Change::AddOnNumber { by: Value::int(by) }) };
         let steps = vec![add(who * 7, 3), add(who * 7 + 1 + who % 8, -2)];
-        Transact { steps, commit: true, ..Transact::default() }
+        TxRequest { steps, commit: true, ..TxRequest::default() }
     });
     println!("{committed} transfers in 5 s");
     assert_eq!(i64::try_from(committed).expect("it is small"), sum, "each adds one in all");
@@ -88,7 +88,7 @@ fn clients_that_read_and_write_ten_hot_keys_do_not_starve_each_other() {
     let (committed, sum) = run(|_, before| match before.filter(|t| t.outcome == TxOutcome::Open) {
         None => {
             let steps = (0..KEYS).map(|i| Step { key: key(i), change: None }).collect();
-            Transact { steps, ..Transact::default() }
+            TxRequest { steps, ..TxRequest::default() }
         }
         Some(t) => {
             let put = |(i, r): (usize, &Reply)| {
@@ -97,7 +97,7 @@ fn clients_that_read_and_write_ten_hot_keys_do_not_starve_each_other() {
                 Step { key: key(i), change: Some(Change::Put { value, condition: Condition::Always }) }
             };
             let steps = t.results.iter().enumerate().map(put).collect();
-            Transact { log: t.log.clone(), steps, commit: true, ..Transact::default() }
+            TxRequest { log: t.log.clone(), steps, commit: true, ..TxRequest::default() }
         }
     });
     println!("{committed} commits in 5 s");

@@ -5,7 +5,7 @@ use dht::collections::Query;
 use dht::{Config, Failure, Reply, Request};
 use sim::cluster::address;
 use sim::hosts::{Hosts, PARTITIONS};
-use store::collection::{Budget, Op, Put, Range, Span, Txn, Until};
+use store::collection::{KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery, Txn};
 use store::{Change, Condition, Edit, Key, LeaseId, Value};
 
 const LIMIT: usize = 1 << 20;
@@ -16,7 +16,7 @@ fn ring(nodes: u16) -> Hosts {
     let mut h =
         Hosts::with(1, Config { partitions: PARTITIONS, memory_bytes_max: LIMIT, ..Config::default() })
             .formed(nodes);
-    h.pass(2000);
+    h.advance_ms(2000);
     h
 }
 
@@ -29,12 +29,12 @@ fn value(bytes: usize) -> Value {
 }
 
 fn edit(collection: &str, op: Op) -> Request {
-    Request::Edit { collection: key(collection), edit: Edit::Txn(Txn::just(op)) }
+    Request::Edit { collection: key(collection), edit: Edit::Txn(Txn::unconditional(op)) }
 }
 
 fn put_in(collection: &str, name: &str, bytes: usize) -> Request {
     let (value, lease) = (Some(value(bytes)), Some(LeaseId::NONE));
-    edit(collection, Op::Put(Put { key: key(name), value, lease, shows_before: false }))
+    edit(collection, Op::Put(Put { key: key(name), value, lease, include_previous: false }))
 }
 
 fn put_plain(name: &str) -> Request {
@@ -45,7 +45,10 @@ fn put_plain(name: &str) -> Request {
 fn delete_below(collection: &str, end: &str, shows_before: bool) -> Request {
     edit(
         collection,
-        Op::Delete { span: Span { from: key(""), until: Until::Before(key(end)) }, shows_before },
+        Op::Delete {
+            span: KeyRange { from: key(""), until: RangeEnd::Before(key(end)) },
+            include_previous: shows_before,
+        },
     )
 }
 
@@ -70,10 +73,12 @@ fn used(h: &Hosts, host: u16) -> usize {
 }
 
 fn is_readable(h: &mut Hosts, collection: &str, revision: u64) -> bool {
-    let query =
-        Query::Page(Range { revision, ..Range::of(Span::all()) }, Budget { keys_max: 1, bytes_max: 1 });
-    let id = h.ask(1, Request::Look { collection: key(collection), query });
-    let Some(Reply::Looked(looked)) = h.reply(id) else { panic!("no page") };
+    let query = Query::Page(
+        RangeQuery { revision, ..RangeQuery::of(KeyRange::all()) },
+        PageBudget { keys_max: 1, bytes_max: 1 },
+    );
+    let id = h.ask(1, Request::Query { collection: key(collection), query });
+    let Some(Reply::Queried(looked)) = h.reply(id) else { panic!("no page") };
     looked.is_ok()
 }
 
@@ -108,7 +113,7 @@ fn history_is_kept_while_a_quarter_of_the_memory_is_free() {
     for _ in 0..40 {
         write(&mut h, put_in("c", "state", VALUE_BYTES)).expect("there is room");
     }
-    h.pass(5000);
+    h.advance_ms(5000);
     assert!(is_readable(&mut h, "c", first));
 }
 
@@ -140,10 +145,10 @@ fn a_follower_with_a_smaller_limit_has_its_leader_compact() {
     let mut h = Hosts::new(1).formed(2);
     h.cluster.config_mut().memory_bytes_max = LIMIT;
     h.start(3, &[1], false);
-    h.until("the ring is fully replicated", |h| h.is_whole(3));
+    h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
     for i in 0..600 {
         write(&mut h, put_in(&format!("c{}", i % 8), "state", VALUE_BYTES)).expect("history gives way");
-        h.pass(5);
+        h.advance_ms(5);
         assert!(used(&h, 3) <= LIMIT, "after write {i}");
     }
 }
@@ -153,14 +158,14 @@ fn the_log_kept_for_a_paused_follower_gives_way_and_the_follower_catches_up() {
     let mut h = ring(3);
     let paused = h.at(3);
     h.cluster.pause(paused);
-    h.pass(3000);
+    h.advance_ms(3000);
     for i in 0..200 {
         write(&mut h, put_plain(&format!("k{}", i % 20))).expect("the log gives way");
     }
     let written = 20 + fill(&mut h, |i| put_plain(&format!("more{i}")));
     assert!((60..64).contains(&written), "{written}");
     h.cluster.resume(paused).expect("no invariant is violated");
-    h.pass(10_000);
+    h.advance_ms(10_000);
     assert_eq!(status(&mut h, 3).keys, u64::try_from(written).expect("small"));
 }
 
@@ -174,7 +179,7 @@ fn one_range_delete_on_a_full_node_makes_room() {
         write(&mut h, put_in("c", "other", 1)).expect("there is room");
         let written = fill(&mut h, |i| put_in("c", &format!("a{i}"), bytes));
         write(&mut h, delete_below("c", end, false)).expect("a delete is served");
-        h.pass(3000);
+        h.advance_ms(3000);
         let again = fill(&mut h, |i| put_in("c", &format!("b{i}"), bytes));
         assert!(
             again.abs_diff(written) <= 1 + written / 50,
@@ -188,9 +193,9 @@ fn refused_writes_are_reported_for_a_minute() {
     let mut h = ring(3);
     fill(&mut h, |i| put_plain(&format!("k{i}")));
     assert_eq!(status(&mut h, 1).writes_refused, 1);
-    h.pass(50_000);
+    h.advance_ms(50_000);
     assert_eq!(status(&mut h, 1).writes_refused, 1);
-    h.pass(20_000);
+    h.advance_ms(20_000);
     assert_eq!(status(&mut h, 1).writes_refused, 0);
 }
 
@@ -203,8 +208,9 @@ fn large_responses_do_not_stay_in_idle_client_sessions() {
     for i in 0..20 {
         write(&mut h, delete_below(&format!("c{i}"), "z", true)).expect("a delete is served");
     }
-    h.pass(1000);
+    h.advance_ms(1000);
     let partitions = h.cluster.processes().flat_map(|p| p.machine.partitions());
-    let cached: usize = partitions.flat_map(|p| p.records.tables().iter()).map(|(_, t)| t.size_bytes()).sum();
+    let cached: usize =
+        partitions.flat_map(|p| p.records.sessions().iter()).map(|(_, t)| t.size_bytes()).sum();
     assert_eq!(cached, 0);
 }

@@ -1,14 +1,14 @@
 //! When nodes crash, are isolated or leave during writes, clients get a definite outcome wherever possible.
 
 use core::time::Duration;
-use dht::api::{Transact, TxOutcome};
+use dht::api::{TxOutcome, TxRequest};
 use dht::tx::Step;
 use dht::{Failure, Reply, Request, RequestId};
 use sim::cluster::address;
-use sim::rng::{Draw, Stream};
 use sim::hosts::{Hosts, get};
+use sim::rng::{RngStream, SimRng};
 use std::collections::BTreeMap;
-use store::{Change, Key, OpId, SessionId, Value};
+use store::{Change, CommitId, CommitSessionId, Key, Value};
 
 const HOSTS: u16 = 5;
 
@@ -16,7 +16,7 @@ const HOSTS: u16 = 5;
 struct Load {
     ring: Hosts,
     hosts: Vec<u16>,
-    draw: Draw,
+    draw: SimRng,
     open: BTreeMap<RequestId, (usize, u16)>,
     keys: usize,
     /// How long each write of unknown outcome had been pending.
@@ -27,7 +27,7 @@ struct Load {
 impl Load {
     fn new(seed: u64, clients: usize, keys: usize) -> Load {
         let ring = Hosts::ring(seed, HOSTS);
-        let draw = Draw::new(seed, Stream::Workload);
+        let draw = SimRng::new(seed, RngStream::Workload);
         let hosts = (1..=HOSTS).collect();
         let mut load = Load { ring, hosts, draw, open: BTreeMap::new(), keys, unknown: Vec::new(), done: 0 };
         for client in 0..clients {
@@ -48,10 +48,10 @@ impl Load {
         self.ring.cluster.processes().all(|p| p.me.addr != address(host))
     }
 
-    fn go_on(&mut self, millis: u64) {
+    fn run_for(&mut self, millis: u64) {
         let end = self.ring.cluster.now() + Duration::from_millis(millis);
         while self.ring.cluster.now() < end {
-            self.ring.pass(5);
+            self.ring.advance_ms(5);
             let answered: Vec<RequestId> = self.open.keys().copied().collect();
             for id in answered {
                 let Some(reply) = self.ring.take(id) else { continue };
@@ -72,16 +72,16 @@ impl Load {
 }
 
 #[test]
-fn what_became_of_a_write_is_known_when_its_leader_dies() {
+fn write_outcomes_are_known_after_failover() {
     for (seed, keys) in [(1, 24), (2, 24), (3, 3)] {
         let mut load = Load::new(seed, 24, keys);
-        load.go_on(1000);
+        load.run_for(1000);
         for host in 1..=2 {
             load.hosts.retain(|h| *h != host);
             load.ring.crash(host);
-            load.go_on(4000);
+            load.run_for(4000);
             load.ring.start(host, &[host % HOSTS + 1], false);
-            load.go_on(2000);
+            load.run_for(2000);
             load.hosts.push(host);
         }
         assert!(load.done > 1000, "seed {seed}: hardly anything was written: {}", load.done);
@@ -90,10 +90,10 @@ fn what_became_of_a_write_is_known_when_its_leader_dies() {
 }
 
 #[test]
-fn a_node_that_hears_nobody_refuses_writes_and_does_none_of_them() {
+fn an_isolated_node_rejects_writes_and_applies_none() {
     let mut h: Hosts = Hosts::ring(7, HOSTS);
     let cuts = [h.cut(&[1], &[2, 3, 4, 5]), h.cut(&[2, 3, 4, 5], &[1])];
-    h.pass(2000);
+    h.advance_ms(2000);
     let keys: Vec<String> = (0..30).map(|i| format!("lonely-{i}")).collect();
     let asked: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
     for id in asked {
@@ -101,7 +101,7 @@ fn a_node_that_hears_nobody_refuses_writes_and_does_none_of_them() {
         assert!(matches!(reply, Some(Reply::Failed(Failure::Unavailable { .. }))), "{reply:?}");
     }
     cuts.into_iter().for_each(|c| h.cluster.network().end(c));
-    h.pass(5000);
+    h.advance_ms(5000);
     for key in &keys {
         assert!(!h.has(2, key), "{key} was reported as not applied");
     }
@@ -110,14 +110,14 @@ fn a_node_that_hears_nobody_refuses_writes_and_does_none_of_them() {
 }
 
 #[test]
-fn while_nobody_leads_a_gateway_asks_now_and_then() {
+fn a_gateway_backs_off_while_there_is_no_leader() {
     const KEYS: u64 = 30;
     let mut h: Hosts = Hosts::ring(3, 3);
     // Promises are dropped, so the crashed node's partitions stay leaderless.
     let links = (1..=3).flat_map(|from| (1..=3).map(move |to| (address(from), address(to)))).collect();
     let mute = h.cluster.network().mute_kind(links, "message Promise");
     h.crash(3);
-    h.pass(1500);
+    h.advance_ms(1500);
     let attempts =
         |h: &mut Hosts| h.cluster.coverage().reached().get("message Attempt").copied().unwrap_or(0);
     let before = attempts(&mut h);
@@ -134,9 +134,9 @@ fn while_nobody_leads_a_gateway_asks_now_and_then() {
 #[test]
 fn a_node_that_leaves_answers_what_it_was_asked() {
     let mut load = Load::new(3, 60, 60);
-    load.go_on(1000);
+    load.run_for(1000);
     let leave = load.ring.ask(1, Request::Leave);
-    load.go_on(5500);
+    load.run_for(5500);
     assert_eq!(load.ring.take(leave), Some(Some(Reply::Left { is_clean: true })), "it has not left");
     assert!(load.done > 1000, "hardly anything was written: {}", load.done);
     assert_eq!(load.unknown, [Duration::ZERO; 0]);
@@ -151,7 +151,7 @@ fn a_node_that_leaves_learns_what_became_of_writes_whose_answers_were_lost() {
     let mute = h.cluster.network().mute_kind(links, "message AttemptReply");
     let asked: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
     let leave = h.ask(1, Request::Leave);
-    h.pass(2000);
+    h.advance_ms(2000);
     h.cluster.network().end(mute);
     for id in asked {
         let reply = h.reply(id);
@@ -165,22 +165,28 @@ fn a_commit_is_remembered_though_clocks_jump() {
     let mut h = Hosts::ring(1, 3);
     let steps =
         vec![Step { key: Key::new(b"count"), change: Some(Change::AddOnNumber { by: Value::int(1) }) }];
-    let id = h.ask(1, Request::Transact(Box::new(Transact { steps, ..Transact::default() })));
+    let id = h.ask(1, Request::Transact(Box::new(TxRequest { steps, ..TxRequest::default() })));
     let Some(Reply::Transacted(open)) = h.reply(id) else { panic!("the transaction did not begin") };
     let commit = |h: &mut Hosts, is_repeated| {
-        let op = Some(OpId { session: SessionId(7), seq: 1 });
-        let asked = Transact { log: open.log.clone(), commit: true, op, is_repeated, ..Transact::default() };
+        let op = Some(CommitId { session: CommitSessionId(7), seq: 1 });
+        let asked = TxRequest {
+            log: open.log.clone(),
+            commit: true,
+            op,
+            is_retry: is_repeated,
+            ..TxRequest::default()
+        };
         let id = h.ask(1, Request::Transact(Box::new(asked)));
         assert!(
             matches!(h.reply(id), Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)))
         );
     };
     commit(&mut h, false);
-    h.pass(1000);
+    h.advance_ms(1000);
     for host in 1..=3 {
         h.cluster.jump_clock(h.at(host), Duration::from_secs(100), true).expect("no invariant is violated");
     }
-    h.pass(1000);
+    h.advance_ms(1000);
     commit(&mut h, true);
     let id = h.ask(2, get("count"));
     assert!(matches!(h.reply(id), Some(Reply::Value { value, .. }) if value == Some(Value::int(1))));

@@ -4,9 +4,9 @@ use core::time::Duration;
 use dht::{Reply, Request, RequestId};
 use ring::{NodeId, RingId, Time};
 use sim::cluster::address;
-use sim::rng::{Draw, Stream};
 use sim::hosts::Hosts;
-use sim::network::Weather;
+use sim::network::NetworkConditions;
+use sim::rng::{RngStream, SimRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -18,13 +18,13 @@ fn host_of(addr: SocketAddr) -> u16 {
 /// as soon as they serve. Afterwards no join is deadlocked, no node is alone in an empty ring, and every
 /// acknowledged write is in the ring that acknowledged it.
 #[test]
-fn however_hosts_meet_no_written_ring_is_dissolved_and_nobody_is_left_without_one() {
+fn random_bootstrap_loses_no_write_and_strands_no_node() {
     let (mut split, mut written) = (0, 0);
     for seed in 1..=150 {
         let mut h = Hosts::new(seed);
-        let mut draw = Draw::new(seed, Stream::Nemesis);
-        let calm = Weather::calm(draw.millis(1, 60));
-        h.cluster.network().set_weather(Weather {
+        let mut draw = SimRng::new(seed, RngStream::Nemesis);
+        let calm = NetworkConditions::reliable(draw.millis(1, 60));
+        h.cluster.network().set_conditions(NetworkConditions {
             loss_per_mille: 50,
             duplicate_per_mille: 100,
             replay_per_mille: 50,
@@ -54,7 +54,7 @@ fn however_hosts_meet_no_written_ring_is_dissolved_and_nobody_is_left_without_on
                 let host = host_of(at.addr);
                 puts.insert(h.put(host, &key), (key, at.id));
             }
-            h.pass(draw.between(1, 100));
+            h.advance_ms(draw.between(1, 100));
             for (id, (key, at)) in core::mem::take(&mut puts) {
                 match h.take(id) {
                     None => {
@@ -69,9 +69,9 @@ fn however_hosts_meet_no_written_ring_is_dissolved_and_nobody_is_left_without_on
             }
         }
         h.cluster.network().heal();
-        h.pass(10_000);
-        h.cluster.network().set_weather(Weather::calm(Duration::from_millis(1)));
-        h.pass(5000);
+        h.advance_ms(10_000);
+        h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_millis(1)));
+        h.advance_ms(5000);
         let mut sizes: BTreeMap<Option<RingId>, usize> = BTreeMap::new();
         for p in h.cluster.processes() {
             *sizes.entry(p.ring).or_default() += 1;
@@ -95,8 +95,8 @@ fn however_hosts_meet_no_written_ring_is_dissolved_and_nobody_is_left_without_on
 }
 
 /// The fault that currently affects a host, and when it ends.
-enum Trouble {
-    Stands(NodeId, Time),
+enum HostFault {
+    Paused(NodeId, Time),
     Down(u16, Time),
     Leaves(u16, RequestId),
 }
@@ -104,17 +104,17 @@ enum Trouble {
 /// Once a second node has joined, random nodes pause, crash or leave, one at a time, and then return. A crash
 /// happens only when the ring is fully replicated and can tolerate it.
 #[test]
-fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
+fn single_pauses_crashes_and_leaves_never_split_the_ring() {
     let (mut written, mut troubles) = (0, [0; 3]);
     for seed in 1..=80 {
         let mut h = Hosts::new(seed);
-        let mut draw = Draw::new(seed, Stream::Nemesis);
+        let mut draw = SimRng::new(seed, RngStream::Nemesis);
         let count = u16::try_from(draw.between(3, 5)).expect("it is small");
         let known = [vec![1], vec![1, 2, 3], (1..=count).collect()];
         let known = draw.pick(&known).expect("there are some");
         h.start(1, &known, draw.chance(500));
         for host in 2..=count {
-            h.pass(draw.between(1, 300) * u64::from(draw.chance(600)));
+            h.advance_ms(draw.between(1, 300) * u64::from(draw.chance(600)));
             h.start(host, &known, false);
         }
         while h
@@ -122,7 +122,7 @@ fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
             .ring()
             .is_none_or(|ring| h.cluster.processes().filter(|p| p.ring == Some(ring)).count() < 2)
         {
-            h.pass(5);
+            h.advance_ms(5);
         }
         let end = h.cluster.now() + draw.millis(500, 20_000);
         let mut trouble = None;
@@ -133,28 +133,29 @@ fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
                 let all: Vec<_> = h.cluster.processes().map(|p| p.me).collect();
                 let node = draw.pick(&all).expect("some run");
                 let host = host_of(node.addr);
-                let lasts = draw.tailed(Duration::from_secs(2)).min(Duration::from_secs(15));
-                let is_whole = h.rings().len() == 1 && h.cluster.strength(&BTreeSet::new()).is_settled();
-                let others = h.cluster.strength(&BTreeSet::from([node.id]));
+                let lasts = draw.heavy_tailed(Duration::from_secs(2)).min(Duration::from_secs(15));
+                let is_whole =
+                    h.rings().len() == 1 && h.cluster.replication_health(&BTreeSet::new()).is_settled();
+                let others = h.cluster.replication_health(&BTreeSet::from([node.id]));
                 trouble = match draw.below(10) {
                     0..=2 => {
                         h.cluster.pause(node.id);
-                        Some(Trouble::Stands(node.id, now + lasts))
+                        Some(HostFault::Paused(node.id, now + lasts))
                     }
                     3 | 4 if is_whole && others.spare_min >= 0 => {
                         h.cluster.crash(node.id);
-                        Some(Trouble::Down(host, now + lasts * u32::from(draw.chance(600))))
+                        Some(HostFault::Down(host, now + lasts * u32::from(draw.chance(600))))
                     }
                     5 if is_whole => {
                         let leave = h.ask(host, Request::Leave);
-                        Some(Trouble::Leaves(host, leave))
+                        Some(HostFault::Leaves(host, leave))
                     }
                     _ => None,
                 };
                 match trouble {
-                    Some(Trouble::Stands(..)) => troubles[0] += 1,
-                    Some(Trouble::Down(..)) => troubles[1] += 1,
-                    Some(Trouble::Leaves(..)) => troubles[2] += 1,
+                    Some(HostFault::Paused(..)) => troubles[0] += 1,
+                    Some(HostFault::Down(..)) => troubles[1] += 1,
+                    Some(HostFault::Leaves(..)) => troubles[2] += 1,
                     None => {}
                 }
             }
@@ -164,8 +165,8 @@ fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
                 let key = format!("{seed}-{now:?}");
                 puts.insert(h.put(host_of(at.addr), &key), key);
             }
-            h.pass(draw.between(1, 100));
-            if let Some(Trouble::Leaves(host, leave)) = trouble
+            h.advance_ms(draw.between(1, 100));
+            if let Some(HostFault::Leaves(host, leave)) = trouble
                 && h.take(leave).is_some()
             {
                 h.start(host, &known, false);
@@ -181,18 +182,18 @@ fn one_at_a_time_may_stand_still_crash_or_leave_and_the_ring_stays_one() {
                 }
             }
             match trouble {
-                Some(Trouble::Stands(node, until)) if until <= h.cluster.now() => {
+                Some(HostFault::Paused(node, until)) if until <= h.cluster.now() => {
                     h.cluster.resume(node).expect("no invariant is violated");
                     trouble = None;
                 }
-                Some(Trouble::Down(host, until)) if until <= h.cluster.now() => {
+                Some(HostFault::Down(host, until)) if until <= h.cluster.now() => {
                     h.start(host, &known, false);
                     trouble = None;
                 }
                 _ => {}
             }
         }
-        h.until("one ring", |h| h.is_whole(usize::from(count)));
+        h.until("one ring", |h| h.is_fully_replicated(usize::from(count)));
         written += acknowledged.len();
         for key in acknowledged {
             assert!(h.has(1, &key), "seed {seed}: {key:?} is lost");

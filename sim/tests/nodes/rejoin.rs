@@ -9,7 +9,7 @@ fn expect_rejoin(h: &mut Hosts, seed: u64) {
         let id = h.ask(1, get("key"));
         match h.reply(id) {
             Some(Reply::Value { value, .. }) => return assert!(value.is_some(), "seed {seed}: not found"),
-            _ => h.pass(10),
+            _ => h.advance_ms(10),
         }
     }
     panic!("seed {seed}: the node never rejoined");
@@ -26,7 +26,7 @@ fn a_first_node_without_join_addresses_rejoins() {
         let mut h = Hosts::ring(seed, 3);
         h.write(1, "key");
         h.crash(1);
-        h.pass(seed % 5 * 400);
+        h.advance_ms(seed % 5 * 400);
         h.start(1, &[], false);
         expect_rejoin(&mut h, seed);
     }
@@ -41,7 +41,7 @@ fn a_stall_during_startup_does_not_use_up_the_wait_for_the_old_ring() {
         let cut = h.cut(&[2, 3], &[1]);
         let node = h.start(1, &[1], false);
         h.cluster.pause(node);
-        h.pass(2000);
+        h.advance_ms(2000);
         h.cluster.network().end(cut);
         h.cluster.resume(node).expect("no invariant is violated");
         expect_rejoin(&mut h, seed);
@@ -54,11 +54,11 @@ fn a_first_node_that_stopped_gracefully_rejoins_though_no_member_lists_its_addre
         let mut h = Hosts::ring(seed, 2);
         h.write(1, "key");
         h.start(3, &[2], false);
-        h.until("the ring is fully replicated", |h| h.is_whole(3));
+        h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
         h.start(2, &[3], false);
-        h.until("the ring is fully replicated", |h| h.is_whole(3));
+        h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
         leave(&mut h, 1);
-        h.pass(seed % 3 * 2000);
+        h.advance_ms(seed % 3 * 2000);
         h.start(1, &[1], false);
         expect_rejoin(&mut h, seed);
     }

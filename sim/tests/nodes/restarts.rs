@@ -4,7 +4,7 @@
 use core::time::Duration;
 use sim::cluster::address;
 use sim::hosts::Hosts;
-use sim::network::Weather;
+use sim::network::NetworkConditions;
 
 const SOON: Duration = Duration::from_secs(2);
 
@@ -21,11 +21,11 @@ fn either_of_two_nodes_may_be_restarted() {
         for victim in [1, 2] {
             let (mut h, keys) = filled(seed, 2);
             h.crash(victim);
-            h.pass([0, 30, 400, 3000][usize::try_from(seed % 4).expect("small")]);
+            h.advance_ms([0, 30, 400, 3000][usize::try_from(seed % 4).expect("small")]);
             h.start(victim, &[1, 2], false);
             let took = h.time_to_read(3 - victim, &keys);
             assert!(took <= SOON, "seed {seed}: host {victim} restarted, {took:?}");
-            h.until("both serve", |h| h.is_whole(2));
+            h.until("both serve", |h| h.is_fully_replicated(2));
             h.time_to_read(victim, &keys);
         }
     }
@@ -39,7 +39,7 @@ fn three_nodes_may_be_restarted_one_after_the_other_again_and_again() {
             h.start(victim, &[1, 2, 3], false);
             let took = h.time_to_read(victim % 3 + 1, &keys);
             assert!(took <= SOON, "seed {seed}: host {victim} restarted, {took:?}");
-            h.until("it has everything again", |h| h.is_whole(3));
+            h.until("it has everything again", |h| h.is_fully_replicated(3));
         }
     }
 }
@@ -50,11 +50,11 @@ fn the_third_of_three_goes_on_when_two_are_restarted_in_a_row() {
     for seed in 1..=20 {
         let (mut h, keys) = filled(seed, 3);
         h.start(1, &[1, 2, 3], false);
-        h.pass(1200);
+        h.advance_ms(1200);
         h.start(2, &[1, 2, 3], false);
         let took = h.time_to_read(3, &keys);
         assert!(took <= SOON, "seed {seed}: {took:?}");
-        h.until("all serve", |h| h.is_whole(3));
+        h.until("all serve", |h| h.is_fully_replicated(3));
         h.time_to_read(1, &keys);
     }
 }
@@ -64,16 +64,16 @@ fn a_late_message_of_a_dead_partner_does_not_keep_its_death_from_being_proved() 
     let mut h = Hosts::ring(1, 2);
     h.write(1, "key");
     let link = |from, to| [(address(from), address(to))].into();
-    let calm = Weather::calm(Duration::from_millis(1));
-    h.cluster.network().set_weather(Weather { is_ordered: false, ..calm });
+    let calm = NetworkConditions::reliable(Duration::from_millis(1));
+    h.cluster.network().set_conditions(NetworkConditions { is_ordered: false, ..calm });
     let late = h.cluster.network().clog(link(2, 1), Duration::from_secs(5));
-    h.pass(300);
+    h.advance_ms(300);
     h.crash(2);
     h.cluster.network().end(late);
     let unanswered = h.cluster.network().mute_kind(link(2, 1), "message IdentityReply");
-    h.pass(2000);
+    h.advance_ms(2000);
     h.start(2, &[1], false);
-    h.pass(4000);
+    h.advance_ms(4000);
     h.cluster.network().end(unanswered);
     assert!(h.time_to_read(1, &["key".to_owned()]) < Duration::from_secs(5));
 }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use dht::{Config, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, get, put};
-use sim::network::Weather;
+use sim::network::NetworkConditions;
 use std::collections::BTreeSet;
 
 /// No routing by member table, no leader cache, and a successor list that covers little of the ring.
@@ -11,7 +11,7 @@ fn chord_alone() -> Config {
     Config {
         partitions: PARTITIONS,
         table_members_max: 0,
-        remembers_leaders: false,
+        caches_leaders: false,
         successors: 6,
         ..Config::default()
     }
@@ -20,7 +20,7 @@ fn chord_alone() -> Config {
 fn grow(h: &mut Hosts, count: u16, pause: u64) {
     for host in 1..=count {
         h.start(host, &[1.max(host / 2)], host == 1);
-        h.pass(pause);
+        h.advance_ms(pause);
     }
 }
 
@@ -29,7 +29,7 @@ fn a_ring_works_without_table_and_cache() {
     for seed in 1..=4 {
         let mut h = Hosts::with(seed, chord_alone());
         grow(&mut h, 24, 100);
-        let took = h.until("the ring formed", |h| h.is_whole(24));
+        let took = h.until("the ring formed", |h| h.is_fully_replicated(24));
         println!("seed {seed}: fully replicated {took:?} after the last join");
         let keys: Vec<String> = (0..60).map(|i| format!("key-{i}")).collect();
         for (key, host) in keys.iter().zip((1..=24).cycle()) {
@@ -37,12 +37,12 @@ fn a_ring_works_without_table_and_cache() {
         }
         for host in [3, 11, 19] {
             h.crash(host);
-            h.until("it was replaced", |h| h.cluster.strength(&BTreeSet::new()).is_settled());
+            h.until("it was replaced", |h| h.cluster.replication_health(&BTreeSet::new()).is_settled());
         }
         (25..=28).for_each(|host| {
             h.start(host, &[2], false);
         });
-        h.until("the new nodes have their replicas", |h| h.is_whole(25));
+        h.until("the new nodes have their replicas", |h| h.is_fully_replicated(25));
         for host in [1, 24, 28] {
             let took = h.time_to_read(host, &keys);
             println!("seed {seed}: host {host} read {} keys in {took:?}", keys.len());
@@ -61,7 +61,7 @@ fn no_replica_is_given_up_for_a_lookup_that_missed_a_newcomer() {
         h.cluster.network().mute_kind(third.into(), "message Chord");
         h.until("the ring is founded", |h| h.cluster.serving().len() == 3);
         for _ in 0..300 {
-            h.pass(10);
+            h.advance_ms(10);
             let mut replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
             assert!(replicas.all(|p| p.log.members().nodes.len() == 3), "seed {seed}");
         }
@@ -70,11 +70,11 @@ fn no_replica_is_given_up_for_a_lookup_that_missed_a_newcomer() {
 
 struct Figures {
     /// Time from the last join to full replication.
-    whole_after: Duration,
+    converged_after: Duration,
     /// Messages per second that an idle node sends.
-    at_rest: f64,
+    idle_messages: f64,
     /// Messages per operation, with equal numbers of reads and writes.
-    for_each: f64,
+    messages_per_op: f64,
 }
 
 /// Returns the reply to a request without advancing time beyond it.
@@ -97,27 +97,28 @@ fn measure(nodes: u16) -> Figures {
     let mut h = Hosts::with(7, Config { partitions, ..Config::default() });
     grow(&mut h, nodes, 60_000 / u64::from(nodes));
     let came = h.cluster.now();
-    while !h.is_whole(usize::from(nodes)) {
-        h.pass(500);
+    while !h.is_fully_replicated(usize::from(nodes)) {
+        h.advance_ms(500);
         assert!(
             h.cluster.now().since(came) < Duration::from_secs(60),
             "{:?}",
-            h.cluster.strength(&BTreeSet::new())
+            h.cluster.replication_health(&BTreeSet::new())
         );
     }
     let whole_after = h.cluster.now().since(came);
-    h.pass(20_000);
+    h.advance_ms(20_000);
     let before = h.cluster.network().tally().sent;
-    h.pass(10_000);
+    h.advance_ms(10_000);
     let at_rest = f(h.cluster.network().tally().sent - before) / 10.0 / f64::from(nodes);
-    let kinds = ["Attempt", "AttemptReply", "Accept", "Accepted", "LeadershipCheck", "LeadershipCheckReply", "Chord"];
+    let kinds =
+        ["Attempt", "AttemptReply", "Accept", "Accepted", "LeadershipCheck", "LeadershipCheckReply", "Chord"];
     let sent = |h: &mut Hosts| -> u64 {
         let counted = h.cluster.coverage().reached();
         kinds.iter().filter_map(|k| counted.get(format!("message {k}").as_str())).sum()
     };
     // Use near-zero latency, so that background messages are not attributed to the operations.
-    h.cluster.network().set_weather(Weather::calm(Duration::from_micros(2)));
-    h.pass(1000);
+    h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_micros(2)));
+    h.advance_ms(1000);
     // The first pass is a warm-up, in which gateways find leaders and open client sessions.
     let work = |h: &mut Hosts| {
         for i in 0..OPERATIONS {
@@ -131,20 +132,26 @@ fn measure(nodes: u16) -> Figures {
     let before = sent(&mut h);
     work(&mut h);
     let for_each = f(sent(&mut h) - before) / f(2 * u64::from(OPERATIONS));
-    Figures { whole_after, at_rest, for_each }
+    Figures { converged_after: whole_after, idle_messages: at_rest, messages_per_op: for_each }
 }
 
 fn print(sizes: &[u16]) {
     println!("| nodes | fully replicated after | idle messages per node per second | per operation |");
     for nodes in sizes {
         let f = measure(*nodes);
-        println!("| {nodes} | {:.1?} | {:.0} | {:.1} |", f.whole_after, f.at_rest, f.for_each);
-        assert!(f.at_rest < 150.0 && f.for_each < 8.0, "message rates must not grow with the ring");
+        println!(
+            "| {nodes} | {:.1?} | {:.0} | {:.1} |",
+            f.converged_after, f.idle_messages, f.messages_per_op
+        );
+        assert!(
+            f.idle_messages < 150.0 && f.messages_per_op < 8.0,
+            "message rates must not grow with the ring"
+        );
     }
 }
 
 #[test]
-fn an_operation_costs_as_much_among_many() {
+fn messages_per_operation_do_not_grow_with_the_ring() {
     print(&[10, 60]);
 }
 
@@ -158,17 +165,17 @@ fn nobody_is_asked_for_votes_once_a_read_is_answered() {
         keys.iter().for_each(|key| h.write(1, key));
         assert!(keys.iter().all(|key| h.has(1, key)));
         h.start(4, &[1], false);
-        h.until("the ring is fully replicated", |h| h.is_whole(4));
-        h.pass(3000);
+        h.until("the ring is fully replicated", |h| h.is_fully_replicated(4));
+        h.advance_ms(3000);
         let accepts = |h: &mut Hosts| h.cluster.coverage().reached().get("message Accept").copied();
         for key in &keys {
             h.write(1, key);
-            h.pass(1000);
+            h.advance_ms(1000);
             assert!(h.has(1, key));
-            h.pass(500);
+            h.advance_ms(500);
             let before = accepts(&mut h);
             assert!(before.is_some());
-            h.pass(2000);
+            h.advance_ms(2000);
             assert_eq!(accepts(&mut h), before, "seed {seed}, {key}");
         }
     }

@@ -2,26 +2,26 @@
 
 use dht::partition::Partition;
 use dht::{Config, RequestId};
-use sim::mutation::find;
 use sim::cluster::address;
-use sim::history::{Action, History, Outcome};
+use sim::history::{ClientAction, ClientOutcome, History};
 use sim::hosts::Hosts;
+use sim::mutation::find;
 use sim::network::FaultId;
 use sim::{Machine, Violation, order};
 use store::{Change, Condition, Key, Value};
 
 /// A cluster and its client history.
-struct Story<M> {
+struct Schedule<M> {
     hosts: Hosts<M>,
     count: u16,
     seen: History,
     written: i64,
 }
 
-impl<M: Machine> Story<M> {
+impl<M: Machine> Schedule<M> {
     /// A ring with one partition, in which every gateway has written once.
-    fn begin(hosts: Hosts<M>, count: u16) -> Result<Story<M>, Violation> {
-        let mut s = Story { hosts: hosts.formed(count), count, seen: History::default(), written: 0 };
+    fn begin(hosts: Hosts<M>, count: u16) -> Result<Schedule<M>, Violation> {
+        let mut s = Schedule { hosts: hosts.formed(count), count, seen: History::default(), written: 0 };
         for host in 1..=count {
             s.write(host, "k")?;
         }
@@ -40,7 +40,7 @@ impl<M: Machine> Story<M> {
     /// The leader, ignoring the hosts in `without`.
     fn leader(&self, without: &[u16]) -> Option<u16> {
         (1..=self.count).filter(|h| !without.contains(h)).find(|h| {
-            let leads = |m: &M| m.partitions().any(|p| p.log.serves());
+            let leads = |m: &M| m.partitions().any(|p| p.log.is_serving());
             self.hosts.cluster.processes().any(|p| p.me.addr == address(*h) && leads(&p.machine))
         })
     }
@@ -79,21 +79,21 @@ impl<M: Machine> Story<M> {
     }
 
     /// Invokes an operation at a host and records it in the history.
-    fn begin_asking(&mut self, host: u16, key: &str, action: Action) -> (usize, RequestId) {
+    fn begin_asking(&mut self, host: u16, key: &str, action: ClientAction) -> (usize, RequestId) {
         let (name, at) = (Key::new(key.as_bytes()), self.hosts.cluster.moment());
         let op = self.seen.invoke(usize::from(host), name.clone(), action.clone(), at);
         let id = match action {
-            Action::Get => self.hosts.ask(host, dht::Request::Get { key: name }),
-            Action::Change(change) => self.hosts.ask(host, dht::Request::Change { key: name, change }),
+            ClientAction::Get => self.hosts.ask(host, dht::Request::Get { key: name }),
+            ClientAction::Change(change) => self.hosts.ask(host, dht::Request::Change { key: name, change }),
         };
         (op, id)
     }
 
     /// Waits for the answer.
-    fn answer(&mut self, (op, id): (usize, RequestId)) -> Result<Outcome, Violation> {
+    fn answer(&mut self, (op, id): (usize, RequestId)) -> Result<ClientOutcome, Violation> {
         loop {
             if let Some(reply) = self.hosts.take(id) {
-                let (outcome, at) = (Outcome::of(reply), self.hosts.cluster.moment());
+                let (outcome, at) = (ClientOutcome::of(reply), self.hosts.cluster.moment());
                 self.seen.complete(op, outcome.clone(), at);
                 return Ok(outcome);
             }
@@ -101,7 +101,7 @@ impl<M: Machine> Story<M> {
         }
     }
 
-    fn ask(&mut self, host: u16, key: &str, action: Action) -> Result<Outcome, Violation> {
+    fn ask(&mut self, host: u16, key: &str, action: ClientAction) -> Result<ClientOutcome, Violation> {
         let asked = self.begin_asking(host, key, action);
         self.answer(asked)
     }
@@ -112,7 +112,7 @@ impl<M: Machine> Story<M> {
         p.machine.partitions().next().map(what)
     }
 
-    fn until(&mut self, is_so: impl Fn(&Story<M>) -> bool) -> Result<(), Violation> {
+    fn until(&mut self, is_so: impl Fn(&Schedule<M>) -> bool) -> Result<(), Violation> {
         while !is_so(self) {
             self.hosts.try_step()?;
         }
@@ -128,7 +128,7 @@ impl<M: Machine> Story<M> {
     fn write(&mut self, host: u16, key: &str) -> Result<(), Violation> {
         loop {
             let change = self.put();
-            if let Outcome::Changed { .. } = self.ask(host, key, Action::Change(change))? {
+            if let ClientOutcome::Changed { .. } = self.ask(host, key, ClientAction::Change(change))? {
                 return Ok(());
             }
         }
@@ -143,12 +143,12 @@ impl<M: Machine> Story<M> {
 
 /// The leader is isolated, a new leader commits a write, and a client then reads at the old leader.
 fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
-    let mut s = Story::begin(hosts, 3)?;
+    let mut s = Schedule::begin(hosts, 3)?;
     let former = s.next_leader(0)?;
     s.isolate(former);
     let next = s.next_leader(former)?;
     s.write(next, "k")?;
-    s.ask(former, "k", Action::Get)?;
+    s.ask(former, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
@@ -156,7 +156,7 @@ fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
 /// then isolated, and the old leader is re-elected. This needs five nodes: with three, every remaining voter
 /// would know that the write is chosen.
 fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
-    let mut s = Story::begin(hosts, 5)?;
+    let mut s = Schedule::begin(hosts, 5)?;
     let former = s.next_leader(0)?;
     let cuts = s.isolate(former);
     (0..3).for_each(|_| s.leave_open(former));
@@ -166,14 +166,14 @@ fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     s.join(cuts);
     let third = s.others(&[former, next])[0];
     s.pass(3000)?;
-    s.ask(third, "k", Action::Get)?;
+    s.ask(third, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
 /// Two of four nodes have no leader and reject a write until it is reported as not applied. The partition then
 /// heals, and one of the two becomes leader.
 fn a_write_that_nobody_took<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
-    let mut s = Story::begin(hosts, 4)?;
+    let mut s = Schedule::begin(hosts, 4)?;
     let usual = s.next_leader(0)?;
     let cuts = s.isolate(usual);
     s.leave_open(usual);
@@ -183,24 +183,24 @@ fn a_write_that_nobody_took<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violat
     s.join(cuts);
     s.pass(1500)?;
     let change = s.put();
-    s.ask(client, "k", Action::Change(change))?;
+    s.ask(client, "k", ClientAction::Change(change))?;
     away.into_iter().for_each(|cuts| s.join(cuts));
     s.pass(4000)?;
-    s.ask(last, "k", Action::Get)?;
+    s.ask(last, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
 /// Half of the nodes are isolated. The leader proposes a write, and its only reachable follower then suspects
 /// it, so there is no leader until the client has been given an outcome.
 fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
-    let mut s = Story::begin(hosts, 4)?;
+    let mut s = Schedule::begin(hosts, 4)?;
     let leader = s.next_leader(0)?;
     let [client, one, other] = s.others(&[leader])[..] else { panic!("there are four") };
     let away = [s.isolate(one), s.isolate(other)];
     s.pass(1500)?;
     let last = s.at(client, |p| p.log.last());
     let change = s.put();
-    let asked = s.begin_asking(client, "k", Action::Change(change));
+    let asked = s.begin_asking(client, "k", ClientAction::Change(change));
     s.until(|s| s.at(client, |p| p.log.last()) > last)?;
     let node = s.hosts.at(client);
     for dice in [0, 2, 4] {
@@ -209,14 +209,14 @@ fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     s.answer(asked)?;
     away.into_iter().for_each(|cuts| s.join(cuts));
     s.pass(4000)?;
-    s.ask(one, "k", Action::Get)?;
+    s.ask(one, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
 /// A node becomes a member but receives no decided entries. The leader, cut off from the other member, crashes
 /// after a write.
 fn a_member_that_lacks_entries<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
-    let mut s = Story::begin(hosts, 4)?;
+    let mut s = Schedule::begin(hosts, 4)?;
     let (leader, [other, gone], standby) = s.roles_of_four()?;
     let link = [(address(leader), address(standby))].into();
     s.hosts.cluster.network().mute_kind(link, "message Decided");
@@ -225,18 +225,18 @@ fn a_member_that_lacks_entries<M: Machine>(hosts: Hosts<M>) -> Result<usize, Vio
     s.until(|s| [leader, other].iter().all(|h| s.at(*h, |p| p.log.members().contains(new)) == Some(true)))?;
     let cuts = s.isolate(other);
     let change = s.put();
-    s.ask(leader, "k", Action::Change(change))?;
+    s.ask(leader, "k", ClientAction::Change(change))?;
     s.hosts.crash(leader);
     s.join(cuts);
     s.pass(4000)?;
-    s.ask(other, "k", Action::Get)?;
+    s.ask(other, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
 /// A member leaves. The leader does not learn that the new membership is chosen, and the new members continue
 /// without it. The leaving node still follows the old leader and reads through it.
-fn a_read_of_one_that_is_out<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
-    let mut s = Story::begin(hosts, 4)?;
+fn a_read_at_a_removed_member<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
+    let mut s = Schedule::begin(hosts, 4)?;
     let (leader, [stays, leaves], standby) = s.roles_of_four()?;
     let links = |to: u16| s.others(&[to]).into_iter().map(|from| (address(from), address(to))).collect();
     let (to_leader, to_leaver) = ([links(leader), links(leader)], links(leaves));
@@ -249,7 +249,7 @@ fn a_read_of_one_that_is_out<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     let next = s.next_leader(leader)?;
     assert!([stays, standby].contains(&next));
     s.write(next, "k")?;
-    let asked = s.begin_asking(leaves, "k", Action::Get);
+    let asked = s.begin_asking(leaves, "k", ClientAction::Get);
     s.pass(20)?;
     muted.into_iter().for_each(|m| s.hosts.cluster.network().end(m));
     s.answer(asked)?;
@@ -263,7 +263,7 @@ macro_rules! is_noticed {
         for seed in 1..=2 {
             let told = $story(Hosts::with(seed, config.clone()));
             assert!(told.is_ok(), "seed {seed}: {told:?}");
-            let told = $story(Hosts::breaking(seed, config.clone(), rule));
+            let told = $story(Hosts::with_mutation(seed, config.clone(), rule));
             assert!(told.is_err(), "seed {seed}: the mutation {} was not detected", $rule);
         }
     };
@@ -292,7 +292,7 @@ fn an_attempt_comes_once() {
 }
 
 #[test]
-fn what_may_be_done_is_not_called_refused() {
+fn an_unknown_outcome_is_not_reported_as_rejected() {
     let deadline = core::time::Duration::from_secs(1);
     let config = Config { replication_factor: 4, operation_deadline: deadline, ..one_partition() };
     is_noticed!("unknown-stays", config, a_write_in_doubt);
@@ -306,9 +306,9 @@ fn a_member_votes_once_it_has_all_entries() {
 }
 
 #[test]
-fn who_is_out_reads_nothing_old() {
+fn a_removed_member_serves_no_stale_read() {
     for seed in 1..=20 {
-        let told = a_read_of_one_that_is_out(Hosts::with(seed, one_partition()));
+        let told = a_read_at_a_removed_member(Hosts::with(seed, one_partition()));
         assert!(told.is_ok(), "seed {seed}: {told:?}");
     }
 }

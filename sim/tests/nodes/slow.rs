@@ -31,7 +31,7 @@ fn writes(h: &mut Hosts, millis: u64, runs_millis: u64) -> usize {
                 open.insert(h.put(host, &format!("key-{}", written % 1000)), client);
             }
         }
-        h.pass(1);
+        h.advance_ms(1);
         for (id, client) in core::mem::take(&mut open) {
             match h.take(id) {
                 None => {

@@ -3,13 +3,13 @@
 use core::time::Duration;
 use dht::{Reply, Request, RequestId};
 use sim::hosts::Hosts;
-use sim::network::Weather;
+use sim::network::NetworkConditions;
 use std::collections::BTreeSet;
 
 /// The time from the start of three processes, the first of which names itself, to a write through the second.
 fn first_write(seed: u64) -> Duration {
     let mut h = Hosts::new(seed);
-    h.cluster.network().set_weather(Weather::calm(Duration::from_millis(1)));
+    h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_millis(1)));
     let began = h.cluster.now();
     (1..=3).for_each(|host| {
         h.start(host, &[1], false);
@@ -19,7 +19,7 @@ fn first_write(seed: u64) -> Duration {
         if let Some(Reply::Changed { .. }) = h.reply(id) {
             return h.cluster.now().since(began);
         }
-        h.pass(20);
+        h.advance_ms(20);
     }
 }
 
@@ -37,7 +37,7 @@ fn just_founded(seed: u64) -> Hosts {
     (1..=3).for_each(|host| {
         h.start(host, &[1, 2, 3], host == 1);
     });
-    h.pass(150);
+    h.advance_ms(150);
     expect_one_ring(&h, seed);
     h
 }
@@ -55,11 +55,11 @@ fn nodes_that_name_themselves_and_each_other_found_one_ring() {
         let pause = [0, 1, 30, 200, 450, 890][usize::try_from(seed % 6).expect("it is small")];
         for host in 1..=5 {
             h.start(host, &[1, 2, 3], false);
-            h.pass(pause);
+            h.advance_ms(pause);
         }
         let mut seen = BTreeSet::new();
         for _ in 0..125 {
-            h.pass(10);
+            h.advance_ms(10);
             seen.extend(h.rings());
         }
         seen.remove(&None);
@@ -74,7 +74,7 @@ fn two_empty_rings_of_one_become_one_whichever_knows_the_other() {
         let mut h = Hosts::new(seed);
         h.start(1, &[1], true);
         h.start(2, &[1], true);
-        h.pass(1000);
+        h.advance_ms(1000);
         assert_eq!(h.rings().len(), 1, "seed {seed}");
     }
 }
@@ -90,11 +90,11 @@ fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
         h.start(2, known, false);
         h.start(3, known, false);
         h.until("the others have joined", |h| h.cluster.processes().all(|p| p.ring.is_some()));
-        h.pass(seed * 17 % 1000);
+        h.advance_ms(seed * 17 % 1000);
         h.crash(1);
-        h.pass([0, 20, 300, 1500][usize::try_from(seed / 2 % 4).expect("small")]);
+        h.advance_ms([0, 20, 300, 1500][usize::try_from(seed / 2 % 4).expect("small")]);
         h.start(1, known, false);
-        h.until("the ring is fully replicated", |h| h.is_whole(3));
+        h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
         h.write(2, "key");
         assert!(h.has(1, "key"), "seed {seed}");
     }
@@ -102,16 +102,16 @@ fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
 
 /// All nodes join through host 1. It rejoined through a node that is now gone, so it bootstraps again.
 #[test]
-fn a_founder_that_is_left_behind_founds_a_ring_again() {
+fn a_stranded_founder_bootstraps_again() {
     for seed in 1..=20 {
         let mut h = Hosts::new(seed);
         h.start(1, &[1], false);
         h.start(2, &[1], false);
-        h.pass(3000);
+        h.advance_ms(3000);
         h.start(1, &[1], false);
-        h.pass(1000);
+        h.advance_ms(1000);
         h.start(2, &[1], false);
-        h.pass(5000);
+        h.advance_ms(5000);
         expect_one_ring(&h, seed);
         h.write(2, "key");
         assert!(h.has(1, "key"), "seed {seed}");
@@ -121,17 +121,17 @@ fn a_founder_that_is_left_behind_founds_a_ring_again() {
 /// A joined node is asked to leave while the founder is down, and lingers for a pending request. It must not
 /// admit new nodes to a ring that has no replicas.
 #[test]
-fn who_leaves_with_nothing_lets_nobody_into_a_ring_without_its_founder() {
+fn an_empty_leaving_node_admits_no_joiner_while_the_founder_is_down() {
     for seed in 1..=20 {
         let mut h = just_founded(seed);
         h.crash(1);
         h.put(2, "a");
-        h.pass(300);
+        h.advance_ms(300);
         let leave = h.ask(2, Request::Leave);
-        h.pass(2000);
+        h.advance_ms(2000);
         h.start(1, &[1, 2, 3], false);
         for _ in 0..1300 {
-            h.pass(10);
+            h.advance_ms(10);
             if h.take(leave).is_some() {
                 h.start(2, &[1, 2, 3], false);
             }
@@ -148,14 +148,14 @@ fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
     for seed in 1..=30 {
         let mut h = Hosts::ring(seed, 3);
         h.write(1, "old");
-        h.pass(seed * 7 % 100);
+        h.advance_ms(seed * 7 % 100);
         let mut leaving: Vec<(u16, RequestId)> =
             (1..=3).map(|host| (host, h.ask(host, Request::Leave))).collect();
         (0..20).for_each(|i| {
             h.put(1 + u16::try_from(seed % 3).expect("small"), &format!("late-{i}"));
         });
         for _ in 0..900 {
-            h.pass(10);
+            h.advance_ms(10);
             leaving.retain(|(host, id)| {
                 let has_left = matches!(h.take(*id), Some(Some(Reply::Left { .. })));
                 if has_left {
@@ -168,7 +168,7 @@ fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
         for (host, _) in leaving {
             h.start(host, &[1], false);
         }
-        h.until("a new ring", |h| h.is_whole(3));
+        h.until("a new ring", |h| h.is_fully_replicated(3));
         h.write(1, "new");
         assert!(h.has(2, "new"), "seed {seed}");
     }
@@ -191,7 +191,7 @@ fn a_founder_that_is_cut_off_while_a_third_node_is_named_founds_no_second_ring()
         behind += usize::from(members(&h, 1) == 2);
         let cuts = [h.cut(&[1], &[2, 3]), h.cut(&[2, 3], &[1])];
         h.write(2, "key");
-        h.pass(5000);
+        h.advance_ms(5000);
         assert_eq!(h.rings().len(), 1, "seed {seed}");
         cuts.into_iter().for_each(|cut| h.cluster.network().end(cut));
         assert!(h.has(1, "key"), "seed {seed}");
@@ -208,7 +208,7 @@ fn a_newcomer_that_is_cut_off_from_an_empty_ring_founds_no_second_one() {
     }
     let cuts = [h.cut(&[4], &[1, 2, 3]), h.cut(&[1, 2, 3], &[4])];
     h.write(1, "key");
-    h.pass(60_000);
+    h.advance_ms(60_000);
     assert_eq!(h.rings().len(), 1);
     cuts.into_iter().for_each(|cut| h.cluster.network().end(cut));
     assert!(h.has(4, "key"));

@@ -2,14 +2,14 @@
 //! Neither side starves the other, and every total is exact.
 
 use core::time::Duration;
-use dht::api::{Transact, TxOutcome};
+use dht::api::{TxOutcome, TxRequest};
 use dht::tx::Step;
 use dht::{DhtNode, Reply, Request, RequestId};
 use num_bigint::BigInt;
 use ring::NodeId;
-use sim::cluster::{Cluster, Note};
-use sim::rng::{Draw, Stream};
-use sim::network::Weather;
+use sim::cluster::{Cluster, SimTimer};
+use sim::network::NetworkConditions;
+use sim::rng::{RngStream, SimRng};
 use sim::{Profile, Scenario, Settings};
 use std::collections::BTreeMap;
 use store::{Change, Data, Key, Value};
@@ -29,7 +29,7 @@ fn add(i: u64, by: i64) -> Step {
 struct Bank {
     cluster: Cluster<DhtNode>,
     nodes: Vec<NodeId>,
-    draw: Draw,
+    draw: SimRng,
     open: BTreeMap<RequestId, usize>,
     transfers: usize,
     totals: usize,
@@ -41,7 +41,7 @@ impl Bank {
         let mut s = Settings::draw(1, Profile::Steady, Scenario::Transactions, 5, 0);
         s.config = dht::Config { partitions: 64, ..dht::Config::default() };
         let cluster = Cluster::new(&s, false);
-        let draw = Draw::new(1, Stream::Transactions);
+        let draw = SimRng::new(1, RngStream::Transactions);
         let (nodes, open) = (Vec::new(), BTreeMap::new());
         let mut bank = Bank { cluster, nodes, draw, open, transfers: 0, totals: 0, refused: 0 };
         for host in 1..=5 {
@@ -50,7 +50,7 @@ impl Bank {
             bank.pass(Duration::from_secs(1), false);
         }
         bank.pass(Duration::from_secs(3), false);
-        bank.cluster.network().set_weather(Weather::calm(Duration::from_millis(1)));
+        bank.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_millis(1)));
         bank
     }
 
@@ -63,7 +63,7 @@ impl Bank {
         } else {
             (0..ACCOUNTS).map(|i| Step { key: account(i), change: None }).collect()
         };
-        let asked = Transact { steps, commit: true, ..Transact::default() };
+        let asked = TxRequest { steps, commit: true, ..TxRequest::default() };
         let node = self.nodes[who % self.nodes.len()];
         let id = self.cluster.request(node, Request::Transact(Box::new(asked)));
         self.open.insert(id.expect("no invariant is violated"), who);
@@ -92,7 +92,7 @@ impl Bank {
 
     fn pass(&mut self, time: Duration, goes_on: bool) {
         let end = self.cluster.now() + time;
-        self.cluster.remind(time, Note::Look);
+        self.cluster.schedule(time, SimTimer::Poll);
         while self.cluster.now() < end {
             self.cluster.step().expect("no invariant is violated");
             while let Some(done) = self.cluster.poll_completion() {

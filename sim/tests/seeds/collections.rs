@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 use ring::Time;
-use sim::collections::{Renewal, Seen, SeenRange, Told, Write, check};
+use sim::collections::{AckedWrite, CollectionHistory, Renewal, SeenRange, WatchObservation, check};
 use sim::{Profile, Scenario, Settings, run_nodes};
-use store::collection::{Event, Item, Revision};
+use store::collection::{CollectionItem, KeyEvent, RevisionEvents};
 use store::{Key, LeaseId, Value};
 
 #[test]
@@ -18,49 +18,60 @@ fn clients_of_collections_see_one_history() {
     }
 }
 
-fn item(key: &str, number: i64, revision: u64, lease: i64) -> Item {
+fn item(key: &str, number: i64, revision: u64, lease: i64) -> CollectionItem {
     let (key, value) = (Key::new(key.as_bytes()), Some(Value::int(number)));
-    Item { key, value, created: revision, changed: revision, puts: 1, lease: LeaseId(lease) }
+    CollectionItem {
+        key,
+        value,
+        create_revision: revision,
+        mod_revision: revision,
+        version: 1,
+        lease: LeaseId(lease),
+    }
 }
 
-fn revision(revision: u64, now: Item) -> Revision {
-    Revision { revision, events: vec![Event { now, before: None }] }
+fn revision(revision: u64, now: CollectionItem) -> RevisionEvents {
+    RevisionEvents { revision, events: vec![KeyEvent { current: now, previous: None }] }
 }
 
-fn gone(key: &str, at: u64) -> Revision {
-    let now = Item { value: None, created: 0, puts: 0, ..item(key, 0, at, 0) };
+fn gone(key: &str, at: u64) -> RevisionEvents {
+    let now = CollectionItem { value: None, create_revision: 0, version: 0, ..item(key, 0, at, 0) };
     revision(at, now)
 }
 
 /// A valid history: two writes, both delivered to one watcher.
-fn sound() -> Seen {
+fn sound() -> CollectionHistory {
     let revisions = vec![revision(3, item("a", 1, 3, 0)), revision(5, item("b", 2, 5, 7))];
-    let mut seen = Seen::default();
-    seen.told.push(Told { after: 0, up_to: 5, revisions });
-    seen.writes.push(Write { revision: 3, numbers: vec![1] });
+    let mut seen = CollectionHistory::default();
+    seen.watches.push(WatchObservation { after: 0, up_to: 5, revisions });
+    seen.writes.push(AckedWrite { revision: 3, numbers: vec![1] });
     seen.ranges.push(SeenRange { revision: 4, items: vec![item("a", 1, 3, 0)] });
     seen
 }
 
-fn rejects(seen: &Seen, why: &str) {
+fn rejects(seen: &CollectionHistory, why: &str) {
     let found = check(seen, 0, Duration::ZERO).expect_err("the history is invalid");
     assert!(found.contains(why), "{found}");
 }
 
 #[test]
-fn what_cannot_be_is_found() {
+fn invalid_histories_are_rejected() {
     assert_eq!(check(&sound(), 0, Duration::ZERO), Ok(()));
 
     let mut seen = sound();
-    seen.told.push(Told { after: 0, up_to: 5, revisions: vec![revision(3, item("a", 1, 3, 0))] });
+    seen.watches.push(WatchObservation {
+        after: 0,
+        up_to: 5,
+        revisions: vec![revision(3, item("a", 1, 3, 0))],
+    });
     rejects(&seen, "was delivered, expected");
 
     let mut seen = sound();
-    seen.undone.insert(2);
+    seen.not_applied.insert(2);
     rejects(&seen, "rejected, but appears in the history");
 
     let mut seen = sound();
-    seen.writes.push(Write { revision: 4, numbers: vec![9] });
+    seen.writes.push(AckedWrite { revision: 4, numbers: vec![9] });
     rejects(&seen, "was written by 4");
 
     let mut seen = sound();
@@ -73,7 +84,7 @@ fn what_cannot_be_is_found() {
     rejects(&seen, "observed after");
 
     let mut seen = sound();
-    seen.told.push(Told { after: 5, up_to: 9, revisions: vec![gone("b", 9)] });
+    seen.watches.push(WatchObservation { after: 5, up_to: 9, revisions: vec![gone("b", 9)] });
     seen.renewals.push(Renewal { lease: LeaseId(7), asked: Time(0), ttl: Duration::from_secs(1) });
     seen.note_revision(1, 2, 9, Time(900_000));
     rejects(&seen, "lease 7 ended");

@@ -1,12 +1,12 @@
 //! The node under seeds of every profile. These are requirements on the node, not on the simulator.
 
-use sim::{Outcome, Profile, Scenario, Settings, run_nodes};
+use sim::{Profile, Scenario, Settings, SimOutcome, run_nodes};
 use std::thread;
 
 /// Runs seeds, two at once, and demands that none fails and that operations succeeded.
 fn seeds(profile: Profile, scenario: Scenario, nodes: u8, seeds: std::ops::Range<u64>) {
     let half = seeds.start + (seeds.end - seeds.start) / 2;
-    let work = |range: std::ops::Range<u64>| -> Vec<Outcome> {
+    let work = |range: std::ops::Range<u64>| -> Vec<SimOutcome> {
         range.map(|s| run_nodes(&Settings::draw(s, profile, scenario, nodes, 150), false)).collect()
     };
     let outcomes = thread::scope(|t| {
@@ -15,7 +15,7 @@ fn seeds(profile: Profile, scenario: Scenario, nodes: u8, seeds: std::ops::Range
         all.extend(first.join().expect("no panic in a run"));
         all
     });
-    let failed: Vec<&Outcome> = outcomes.iter().filter(|o| o.violation.is_some()).collect();
+    let failed: Vec<&SimOutcome> = outcomes.iter().filter(|o| o.violation.is_some()).collect();
     if let Some(o) = failed.first() {
         let text = o.violation.as_ref().map(ToString::to_string).unwrap_or_default();
         let n = (failed.len(), outcomes.len());
@@ -61,7 +61,7 @@ fn crashes_break_nothing() {
 }
 
 #[test]
-fn faults_that_come_thick_break_nothing() {
+fn harsh_faults_break_nothing() {
     for (seed, profile) in
         [(15, Profile::Messages), (16, Profile::Messages), (17, Profile::Crash), (18, Profile::Crash)]
     {

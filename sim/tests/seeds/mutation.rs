@@ -1,6 +1,6 @@
 //! Mutation testing: seeded runs must detect each deliberately violated rule.
 
-use sim::mutation::{Entry, RULES};
+use sim::mutation::{Mutation, RULES};
 use sim::{Settings, run_nodes};
 
 /// A mutation must be detected within this many seeds.
@@ -22,16 +22,16 @@ const QUICK: [&str; 10] = [
 const RARE: [&str; 5] =
     ["highest-ballot", "reads-confirmed", "attempt-once", "complete-votes", "unknown-stays"];
 
-fn first_seen(rule: &'static Entry) -> Option<(u64, String)> {
+fn first_seen(rule: &'static Mutation) -> Option<(u64, String)> {
     (1..=SEEDS).find_map(|seed| {
         let s = Settings::draw(seed, rule.profile, rule.scenario, 5, 300).with_replicas(rule.replicas);
         let s = s.with_harshness(rule.is_harsh);
-        let o = run_nodes(&Settings { broken: Some(rule), ..s }, false);
+        let o = run_nodes(&Settings { mutation: Some(rule), ..s }, false);
         o.violation.map(|v| (seed, v.invariant.to_owned()))
     })
 }
 
-fn demand(are_meant: impl Fn(&str) -> bool) {
+fn assert_detected(are_meant: impl Fn(&str) -> bool) {
     let mut missed = Vec::new();
     for rule in RULES.iter().filter(|r| are_meant(r.name)) {
         match first_seen(rule) {
@@ -43,12 +43,12 @@ fn demand(are_meant: impl Fn(&str) -> bool) {
 }
 
 #[test]
-fn a_rule_broken_on_purpose_is_noticed() {
-    demand(|name| QUICK.contains(&name));
+fn quick_mutations_are_detected() {
+    assert_detected(|name| QUICK.contains(&name));
 }
 
 #[test]
 #[ignore = "takes minutes: cargo test --release -p kvnode-sim --test seeds mutation -- --ignored --nocapture"]
-fn each_rule_broken_on_purpose_is_noticed() {
-    demand(|name| !RARE.contains(&name));
+fn all_but_the_rare_mutations_are_detected() {
+    assert_detected(|name| !RARE.contains(&name));
 }

@@ -23,7 +23,7 @@ const SEEDS: [(u64, u8); 10] = [
 ];
 
 #[test]
-fn what_was_mended_stays_mended() {
+fn regression_seeds_pass() {
     for (seed, nodes) in SEEDS {
         let s = Settings::draw(seed, Profile::Swarm, Scenario::Load, nodes, 400);
         let violation = run_nodes(&s, false).violation;
@@ -32,7 +32,7 @@ fn what_was_mended_stays_mended() {
 }
 
 #[test]
-fn who_follows_changes_is_told_nothing_older_than_was_known() {
+fn a_watch_reports_no_stale_revision() {
     let s = Settings::draw(70_002, Profile::Swarm, Scenario::Collections, 3, 400);
     let violation = run_nodes(&s, false).violation;
     assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());

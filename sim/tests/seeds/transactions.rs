@@ -1,12 +1,12 @@
 //! Transactions under seeds of every profile. These are requirements on the node, not on the simulator.
 
-use sim::{Outcome, Profile, Scenario, Settings, run_nodes};
+use sim::{Profile, Scenario, Settings, SimOutcome, run_nodes};
 use std::thread;
 
 /// Runs seeds on two threads. None may fail, each must commit some transactions, and half must commit overall.
 fn seeds(profile: Profile, seeds: std::ops::Range<u64>) {
     let half = seeds.start + (seeds.end - seeds.start) / 2;
-    let work = |range: std::ops::Range<u64>| -> Vec<Outcome> {
+    let work = |range: std::ops::Range<u64>| -> Vec<SimOutcome> {
         range.map(|s| run_nodes(&Settings::draw(s, profile, Scenario::Transactions, 5, 150), false)).collect()
     };
     let outcomes = thread::scope(|t| {

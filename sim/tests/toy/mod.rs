@@ -1,13 +1,13 @@
 //! A toy store with a single copy at host 1 and a selectable bug, for testing the simulator.
 
-use dht::message::{Outcome, Work};
+use dht::message::{AttemptResult, PartitionOp};
 use dht::partition::Partition;
 use dht::{Config, Effect, Event, Failure, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
 use sim::cluster::address;
 use sim::{Machine, Settings};
 use std::collections::{BTreeMap, VecDeque};
-use store::{Action, Answer, Key, Record, Ticket, Value};
+use store::{Action, CommandResult, Key, Record, SessionSeq, Value};
 
 /// Nothing is wrong.
 pub(crate) const RIGHT: u8 = 0;
@@ -28,7 +28,7 @@ pub(crate) const NEVER_REPLIES: u8 = 7;
 
 struct Open {
     id: RequestId,
-    work: Work,
+    work: PartitionOp,
     attempt: u32,
     asked: Time,
     sent: Time,
@@ -43,27 +43,33 @@ pub(crate) struct Toy<const BUG: u8> {
     effects: VecDeque<Effect>,
     n: u64,
     records: BTreeMap<Key, (Record, Record)>,
-    answers: BTreeMap<(NodeId, u64), Outcome>,
+    answers: BTreeMap<(NodeId, u64), AttemptResult>,
     cache: BTreeMap<Key, (u64, Option<Value>)>,
 }
 
 impl<const BUG: u8> Toy<BUG> {
-    fn send(&mut self, operation: u64, attempt: u32, work: Work) {
+    fn send(&mut self, operation: u64, attempt: u32, work: PartitionOp) {
         let to = NodeRef { id: NodeId::ANY, addr: address(1) };
-        let message =
-            Message::Attempt { partition: PartitionId(0), operation, attempt, waits: true, number: 0, work };
+        let message = Message::Attempt {
+            partition: PartitionId(0),
+            operation,
+            attempt,
+            waits_for_locks: true,
+            promise_count: 0,
+            op: work,
+        };
         self.effects.push_back(Effect::Send { to, message, trace: None });
     }
 
-    fn execute(&mut self, from: NodeId, operation: u64, work: Work) -> Outcome {
+    fn execute(&mut self, from: NodeId, operation: u64, work: PartitionOp) -> AttemptResult {
         if BUG != EXECUTES_TWICE
             && let Some(outcome) = self.answers.get(&(from, operation))
         {
             return outcome.clone();
         }
         let (key, change) = match work {
-            Work::Read(key) => (key, None),
-            Work::Do(_, Action::Change { key, change, .. }) => (key, Some(change)),
+            PartitionOp::Read(key) => (key, None),
+            PartitionOp::Execute(_, Action::Change { key, change, .. }) => (key, Some(change)),
             _ => unreachable!("the toy asks for nothing else"),
         };
         let (record, before) = self.records.entry(key).or_default();
@@ -73,17 +79,19 @@ impl<const BUG: u8> Toy<BUG> {
         }
         let (version, value) = (record.version, record.value.clone());
         let outcome = match change.map(|c| (c.apply(record, usize::MAX), c)) {
-            None => Outcome::Read { version, value },
-            Some((store::Outcome::Write(new), change)) => {
+            None => AttemptResult::Read { version, value },
+            Some((store::ChangeOutcome::Write(new), change)) => {
                 if BUG != LOSES_WRITES || !self.n.is_multiple_of(15) {
                     *before = std::mem::replace(record, Record { version: self.n, value: new.clone() });
                 }
-                let value = new.filter(|_| change.answers_value());
-                Outcome::Applied(Answer::Done { version: self.n, value })
+                let value = new.filter(|_| change.returns_value());
+                AttemptResult::Applied(CommandResult::Done { version: self.n, value })
             }
-            Some((store::Outcome::Nothing, _)) => Outcome::Applied(Answer::Done { version, value: None }),
-            Some((store::Outcome::Refused(refusal), _)) => {
-                Outcome::Applied(Answer::Refused { refusal, version, value })
+            Some((store::ChangeOutcome::Unchanged, _)) => {
+                AttemptResult::Applied(CommandResult::Done { version, value: None })
+            }
+            Some((store::ChangeOutcome::Refused(refusal), _)) => {
+                AttemptResult::Applied(CommandResult::Refused { refusal, version, value })
             }
         };
         self.answers.insert((from, operation), outcome.clone());
@@ -120,22 +128,24 @@ impl<const BUG: u8> Machine for Toy<BUG> {
 
     fn handle_message(&mut self, _: Time, from: NodeRef, message: Message) {
         match message {
-            Message::Attempt { operation, attempt, work, .. } => {
+            Message::Attempt { operation, attempt, op: work, .. } => {
                 let outcome = self.execute(from.id, operation, work);
-                let message = Message::Answered { operation, attempt, outcome };
+                let message = Message::AttemptReply { operation, attempt, result: outcome };
                 self.effects.push_back(Effect::Send { to: from, message, trace: None });
             }
-            Message::Answered { operation, outcome, .. } => {
+            Message::AttemptReply { operation, result: outcome, .. } => {
                 let Some(open) = self.open.remove(&operation) else { return };
                 let reply = match outcome {
-                    Outcome::Read { version, value } => {
-                        if let Work::Read(key) = open.work {
+                    AttemptResult::Read { version, value } => {
+                        if let PartitionOp::Read(key) = open.work {
                             self.cache.insert(key, (version, value.clone()));
                         }
                         Reply::Value { value, version }
                     }
-                    Outcome::Applied(Answer::Done { version, value }) => Reply::Changed { version, value },
-                    Outcome::Applied(Answer::Refused { refusal, version, value }) => {
+                    AttemptResult::Applied(CommandResult::Done { version, value }) => {
+                        Reply::Changed { version, value }
+                    }
+                    AttemptResult::Applied(CommandResult::Refused { refusal, version, value }) => {
                         Reply::Refused { refusal, version, value }
                     }
                     _ => unreachable!("the toy sends no such answer"),
@@ -152,18 +162,19 @@ impl<const BUG: u8> Machine for Toy<BUG> {
                 self.effects.push_back(Effect::Reply { id, reply: Reply::Ok });
                 let ring = RingId(1);
                 let is_creator = self.me.addr == address(1);
-                self.effects.push_back(Effect::Announce(Event::Joined { ring, is_creator }));
+                self.effects.push_back(Effect::Announce(Event::Joined { ring, is_founder: is_creator }));
                 return;
             }
             Request::Leave => return self.reply(id, Reply::Left { is_clean: true }),
-            Request::Get { key } => Work::Read(key),
-            Request::Change { key, change } => {
-                Work::Do(Ticket::default(), Action::Change { key, change, value_bytes_max: u64::MAX })
-            }
+            Request::Get { key } => PartitionOp::Read(key),
+            Request::Change { key, change } => PartitionOp::Execute(
+                SessionSeq::default(),
+                Action::Change { key, change, value_bytes_max: u64::MAX },
+            ),
             _ => return self.reply(id, Reply::Ok),
         };
         if BUG == READS_STALE
-            && let Work::Read(key) = &work
+            && let PartitionOp::Read(key) = &work
             && id.0.is_multiple_of(5)
             && let Some((version, value)) = self.cache.get(key).cloned()
         {

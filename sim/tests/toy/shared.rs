@@ -9,7 +9,7 @@ use sim::{Machine, Settings};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use store::{Key, Outcome, Record};
+use store::{ChangeOutcome, Key, Record};
 
 thread_local! {
     static MEMORY: RefCell<(u64, BTreeMap<Key, Record>)> = const { RefCell::new((0, BTreeMap::new())) };
@@ -41,12 +41,12 @@ impl<const IS_FORGETFUL: bool> Shared<IS_FORGETFUL> {
                 Request::Change { key, change } => {
                     let r = records.entry(key).or_default();
                     match change.apply(r, usize::MAX) {
-                        Outcome::Write(value) => {
+                        ChangeOutcome::Write(value) => {
                             *r = Record { version: *n, value: value.clone() };
-                            Reply::Changed { version: *n, value: value.filter(|_| change.answers_value()) }
+                            Reply::Changed { version: *n, value: value.filter(|_| change.returns_value()) }
                         }
-                        Outcome::Nothing => Reply::Changed { version: r.version, value: None },
-                        Outcome::Refused(refusal) => {
+                        ChangeOutcome::Unchanged => Reply::Changed { version: r.version, value: None },
+                        ChangeOutcome::Refused(refusal) => {
                             Reply::Refused { refusal, version: r.version, value: r.value.clone() }
                         }
                     }
@@ -79,7 +79,7 @@ impl<const IS_FORGETFUL: bool> Machine for Shared<IS_FORGETFUL> {
                 MEMORY.set((0, BTreeMap::new()));
             }
             self.effects.push_back(Effect::Reply { id, reply: Reply::Ok });
-            self.effects.push_back(Effect::Announce(Event::Joined { ring: RingId(1), is_creator: false }));
+            self.effects.push_back(Effect::Announce(Event::Joined { ring: RingId(1), is_founder: false }));
             return;
         }
         if self.is_leaving {

@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. A stored history has at least one version, and its versions have strictly ascending revisions.
 
-use super::item::{Item, LeaseId};
+use super::item::{CollectionItem, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
 use crate::value::Value;
@@ -14,25 +14,25 @@ const VERSION_BYTES: usize = 48;
 
 /// The state of a key as written by one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Version {
-    pub(super) changed: Index,
-    pub(super) created: Index,
-    pub(super) puts: u32,
+pub struct KeyVersion {
+    pub(super) mod_revision: Index,
+    pub(super) create_revision: Index,
+    pub(super) version: u32,
     /// The position of this change within its revision.
-    pub(super) turn: u32,
+    pub(super) sub_revision: u32,
     pub(super) lease: LeaseId,
     /// `None` is a tombstone.
     pub(super) value: Option<Value>,
 }
 
-impl Version {
-    pub(super) fn item(&self, key: &Key) -> Item {
-        Item {
+impl KeyVersion {
+    pub(super) fn item(&self, key: &Key) -> CollectionItem {
+        CollectionItem {
             key: key.clone(),
             value: self.value.clone(),
-            created: self.created,
-            changed: self.changed,
-            puts: self.puts,
+            create_revision: self.create_revision,
+            mod_revision: self.mod_revision,
+            version: self.version,
             lease: self.lease,
         }
     }
@@ -44,77 +44,77 @@ impl Version {
 
 /// The retained versions of a key. The latest is stored inline, because most keys have only one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct History {
-    last: Option<Version>,
-    older: Vec<Version>,
+pub(super) struct KeyHistory {
+    last: Option<KeyVersion>,
+    older: Vec<KeyVersion>,
 }
 
-impl History {
-    pub(super) fn last(&self) -> Option<&Version> {
+impl KeyHistory {
+    pub(super) fn last(&self) -> Option<&KeyVersion> {
         self.last.as_ref()
     }
 
     /// The current version, unless it is a tombstone.
-    pub(super) fn live(&self) -> Option<&Version> {
+    pub(super) fn live(&self) -> Option<&KeyVersion> {
         self.last().filter(|v| v.value.is_some())
     }
 
     /// The version visible at `revision`, unless it is a tombstone.
-    pub(super) fn live_at(&self, revision: Index) -> Option<&Version> {
+    pub(super) fn live_at(&self, revision: Index) -> Option<&KeyVersion> {
         self.up_to(revision).filter(|v| v.value.is_some())
     }
 
     /// The latest version at or before `revision`.
-    fn up_to(&self, revision: Index) -> Option<&Version> {
-        if self.last().is_some_and(|v| v.changed <= revision) {
+    fn up_to(&self, revision: Index) -> Option<&KeyVersion> {
+        if self.last().is_some_and(|v| v.mod_revision <= revision) {
             return self.last();
         }
-        let after = self.older.partition_point(|v| v.changed <= revision);
+        let after = self.older.partition_point(|v| v.mod_revision <= revision);
         self.older.get(after.checked_sub(1)?)
     }
 
     /// The version of exactly this revision, and the one before it.
-    pub(super) fn at(&self, revision: Index) -> Option<(&Version, Option<&Version>)> {
-        if let Some(last) = self.last().filter(|v| v.changed == revision) {
+    pub(super) fn at(&self, revision: Index) -> Option<(&KeyVersion, Option<&KeyVersion>)> {
+        if let Some(last) = self.last().filter(|v| v.mod_revision == revision) {
             return Some((last, self.older.last()));
         }
-        let at = self.older.binary_search_by_key(&revision, |v| v.changed).ok()?;
+        let at = self.older.binary_search_by_key(&revision, |v| v.mod_revision).ok()?;
         Some((self.older.get(at)?, at.checked_sub(1).and_then(|b| self.older.get(b))))
     }
 
-    pub(super) fn push(&mut self, version: Version) {
+    pub(super) fn push(&mut self, version: KeyVersion) {
         self.older.extend(self.last.replace(version));
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Version> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &KeyVersion> {
         self.older.iter().chain(&self.last)
     }
 
     /// The versions at or after `revision`.
-    pub(super) fn since(&self, revision: Index) -> Vec<Version> {
-        self.iter().filter(|v| v.changed >= revision).cloned().collect()
+    pub(super) fn since(&self, revision: Index) -> Vec<KeyVersion> {
+        self.iter().filter(|v| v.mod_revision >= revision).cloned().collect()
     }
 
     /// Replaces the versions at or after `since` with those from a snapshot chunk.
-    pub(super) fn replace(&mut self, since: Index, versions: Vec<Version>) {
+    pub(super) fn replace(&mut self, since: Index, versions: Vec<KeyVersion>) {
         self.older.extend(self.last.take());
-        self.older.truncate(self.older.partition_point(|v| v.changed < since));
+        self.older.truncate(self.older.partition_point(|v| v.mod_revision < since));
         self.older.extend(versions);
         self.last = self.older.pop();
         self.trim();
     }
 
     /// Drops the versions that are not visible at `revision` or later. Returns the bytes freed.
-    pub(super) fn forget(&mut self, revision: Index) -> usize {
-        let shows = |v: &Version| v.value.is_some() || v.changed == revision;
-        if self.last().is_some_and(|v| v.changed <= revision) {
-            let gone = self.older.drain(..).chain(self.last.take_if(|v| !shows(v)));
+    pub(super) fn purge(&mut self, revision: Index) -> usize {
+        let is_visible = |v: &KeyVersion| v.value.is_some() || v.mod_revision == revision;
+        if self.last().is_some_and(|v| v.mod_revision <= revision) {
+            let gone = self.older.drain(..).chain(self.last.take_if(|v| !is_visible(v)));
             let freed = gone.map(|v| v.size_bytes()).sum();
             self.trim();
             return freed;
         }
-        let after = self.older.partition_point(|v| v.changed <= revision);
-        let is_kept = after.checked_sub(1).and_then(|at| self.older.get(at)).is_some_and(shows);
+        let after = self.older.partition_point(|v| v.mod_revision <= revision);
+        let is_kept = after.checked_sub(1).and_then(|at| self.older.get(at)).is_some_and(is_visible);
         let gone = if is_kept { after - 1 } else { after };
         let freed = self.older.drain(..gone).map(|v| v.size_bytes()).sum();
         self.trim();
@@ -123,7 +123,7 @@ impl History {
 
     /// Drops the versions that were replaced before `revision`, and returns their bytes.
     pub(super) fn drop_replaced_before(&mut self, revision: Index) -> usize {
-        let replaced = self.iter().skip(1).take_while(|next| next.changed < revision).count();
+        let replaced = self.iter().skip(1).take_while(|next| next.mod_revision < revision).count();
         let freed = self.older.drain(..replaced).map(|v| v.size_bytes()).sum();
         self.trim();
         freed

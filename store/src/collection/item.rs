@@ -16,22 +16,22 @@ impl LeaseId {
 
 /// A key at some revision, like etcd's `KeyValue`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
+pub struct CollectionItem {
     /// The key.
     pub key: Key,
     /// The value. `None` if the key was deleted, or only keys were requested.
     pub value: Option<Value>,
     /// The revision that created the key.
-    pub created: Index,
+    pub create_revision: Index,
     /// The revision that last modified the key.
-    pub changed: Index,
+    pub mod_revision: Index,
     /// The number of writes since the key was created.
-    pub puts: u32,
+    pub version: u32,
     /// The lease that the key is attached to.
     pub lease: LeaseId,
 }
 
-impl Item {
+impl CollectionItem {
     /// Approximate size on the wire.
     pub fn size_bytes(&self) -> usize {
         40 + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
@@ -40,69 +40,69 @@ impl Item {
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct KeyEvent {
     /// The key after the change. It has no value if it was deleted.
-    pub now: Item,
+    pub current: CollectionItem,
     /// The key before the change, if that was requested, and it existed and is not compacted.
-    pub before: Option<Item>,
+    pub previous: Option<CollectionItem>,
 }
 
-impl Event {
+impl KeyEvent {
     /// Approximate size on the wire.
     pub fn size_bytes(&self) -> usize {
-        self.now.size_bytes() + self.before.as_ref().map_or(0, Item::size_bytes)
+        self.current.size_bytes() + self.previous.as_ref().map_or(0, CollectionItem::size_bytes)
     }
 }
 
 /// All events of one revision, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision {
+pub struct RevisionEvents {
     /// The revision.
     pub revision: Index,
     /// The events, at most one per key.
-    pub events: Vec<Event>,
+    pub events: Vec<KeyEvent>,
 }
 
-impl Revision {
+impl RevisionEvents {
     /// Approximate size on the wire.
     pub fn size_bytes(&self) -> usize {
-        self.events.iter().map(Event::size_bytes).sum()
+        self.events.iter().map(KeyEvent::size_bytes).sum()
     }
 }
 
 /// The upper bound of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Until {
+pub enum RangeEnd {
     /// The range contains only its first key.
-    Itself,
+    SingleKey,
     /// The range ends before this key.
     Before(Key),
     /// The range has no upper bound.
-    End,
+    Unbounded,
 }
 
 /// A contiguous range of keys in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Span {
+pub struct KeyRange {
     /// The inclusive lower bound.
     pub from: Key,
     /// The upper bound.
-    pub until: Until,
+    pub until: RangeEnd,
 }
 
-impl Span {
+impl KeyRange {
     /// One key.
-    pub fn one(key: Key) -> Span {
-        Span { from: key, until: Until::Itself }
+    pub fn one(key: Key) -> KeyRange {
+        KeyRange { from: key, until: RangeEnd::SingleKey }
     }
 
     /// All keys.
-    pub fn all() -> Span {
-        Span { from: Key::new(&[]), until: Until::End }
+    pub fn all() -> KeyRange {
+        KeyRange { from: Key::new(&[]), until: RangeEnd::Unbounded }
     }
 
     /// All keys with this prefix.
-    pub fn prefix(prefix: &[u8]) -> Span {
+    pub fn prefix(prefix: &[u8]) -> KeyRange {
         let mut end = prefix.to_vec();
         while end.last() == Some(&0xff) {
             end.pop();
@@ -110,25 +110,25 @@ impl Span {
         let until = match end.last_mut() {
             Some(last) => {
                 *last += 1;
-                Until::Before(Key::new(&end))
+                RangeEnd::Before(Key::new(&end))
             }
-            None => Until::End,
+            None => RangeEnd::Unbounded,
         };
-        Span { from: Key::new(prefix), until }
+        KeyRange { from: Key::new(prefix), until }
     }
 
     /// Whether the range contains `key`.
     pub fn contains(&self, key: &Key) -> bool {
         match &self.until {
-            Until::Itself => *key == self.from,
-            Until::Before(end) => *key >= self.from && key < end,
-            Until::End => *key >= self.from,
+            RangeEnd::SingleKey => *key == self.from,
+            RangeEnd::Before(end) => *key >= self.from && key < end,
+            RangeEnd::Unbounded => *key >= self.from,
         }
     }
 
     /// Whether the range cannot contain any key.
     pub fn is_empty(&self) -> bool {
-        matches!(&self.until, Until::Before(end) if *end <= self.from)
+        matches!(&self.until, RangeEnd::Before(end) if *end <= self.from)
     }
 }
 
@@ -139,12 +139,12 @@ mod tests {
     #[test]
     fn a_prefix_ends_before_the_next_one() {
         let key = |b: &[u8]| Key::new(b);
-        assert_eq!(Span::prefix(b"ab").until, Until::Before(key(b"ac")));
-        assert_eq!(Span::prefix(b"a\xff\xff").until, Until::Before(key(b"b")));
-        assert_eq!(Span::prefix(b"\xff").until, Until::End);
-        assert_eq!(Span::prefix(b"").until, Until::End);
-        assert!(Span::prefix(b"a\xff").contains(&key(b"a\xff\xff\xff")));
-        assert!(!Span::prefix(b"a\xff").contains(&key(b"b")));
-        assert!(Span { from: key(b"b"), until: Until::Before(key(b"b")) }.is_empty());
+        assert_eq!(KeyRange::prefix(b"ab").until, RangeEnd::Before(key(b"ac")));
+        assert_eq!(KeyRange::prefix(b"a\xff\xff").until, RangeEnd::Before(key(b"b")));
+        assert_eq!(KeyRange::prefix(b"\xff").until, RangeEnd::Unbounded);
+        assert_eq!(KeyRange::prefix(b"").until, RangeEnd::Unbounded);
+        assert!(KeyRange::prefix(b"a\xff").contains(&key(b"a\xff\xff\xff")));
+        assert!(!KeyRange::prefix(b"a\xff").contains(&key(b"b")));
+        assert!(KeyRange { from: key(b"b"), until: RangeEnd::Before(key(b"b")) }.is_empty());
     }
 }

@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.
 
-use super::{CHANGE_BYTES, Collection, KEY_BYTES, Version};
+use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyVersion};
 use crate::record::Index;
 
 /// Changes that are examined to choose one compaction. A longer history takes several compactions.
@@ -29,7 +29,7 @@ impl Collection {
             examined += keys.len();
             for key in keys.iter().take(EXAMINED_MAX) {
                 let replaced = self.histories.get(key).and_then(|h| h.at(*revision)?.1);
-                freed += CHANGE_BYTES + replaced.map_or(0, Version::size_bytes);
+                freed += CHANGE_BYTES + replaced.map_or(0, KeyVersion::size_bytes);
             }
         }
         None
@@ -40,7 +40,7 @@ impl Collection {
     /// No read can see them any more, but compaction frees them only after a later revision, which a full node would refuse. As in
     /// etcd, the events of the compacted revision then lack their previous values.
     pub(crate) fn release(&mut self) {
-        if self.compacted < self.revision || self.has_leftovers() {
+        if self.compacted < self.revision || self.needs_purge() {
             return;
         }
         self.released = self.revision;

@@ -1,7 +1,7 @@
 //! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
-use super::{CHANGE_BYTES, Collection, History, KEY_BYTES, Lease, Version};
-use crate::collections::{Frame, Patch};
+use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyHistory, KeyVersion, Lease};
+use crate::collections::{CollectionMetadata, KeyHistoryChunk};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
@@ -9,29 +9,34 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl Collection {
     /// The full histories of the keys after `after`, or of all keys.
-    pub(crate) fn patches<'a>(
+    pub(crate) fn history_chunks<'a>(
         &'a self,
         name: &'a Key,
         after: Option<&Key>,
-    ) -> impl Iterator<Item = Patch> + 'a {
+    ) -> impl Iterator<Item = KeyHistoryChunk> + 'a {
         let from = after.map_or(Bound::Unbounded, |k| Bound::Excluded(k.clone()));
-        let patch = |(key, h): (&Key, &History)| Patch {
+        let to_chunk = |(key, h): (&Key, &KeyHistory)| KeyHistoryChunk {
             collection: name.clone(),
             key: key.clone(),
             since: 0,
             versions: h.since(0),
         };
-        self.histories.range((from, Bound::Unbounded)).map(patch)
+        self.histories.range((from, Bound::Unbounded)).map(to_chunk)
     }
 
     /// The versions of a key at or after revision `since`.
-    pub(crate) fn changed_key(&self, name: &Key, key: Key, since: Index) -> Patch {
+    pub(crate) fn history_chunk_since(&self, name: &Key, key: Key, since: Index) -> KeyHistoryChunk {
         let history = self.histories.get(&key);
         let versions = history.map_or_else(Vec::new, |h| h.since(since));
-        Patch { collection: name.clone(), key, since: if history.is_some() { since } else { 0 }, versions }
+        KeyHistoryChunk {
+            collection: name.clone(),
+            key,
+            since: if history.is_some() { since } else { 0 },
+            versions,
+        }
     }
 
-    pub(crate) fn patch(&mut self, key: Key, since: Index, versions: Vec<Version>) {
+    pub(crate) fn install_history(&mut self, key: Key, since: Index, versions: Vec<KeyVersion>) {
         let history = self.histories.entry(key.clone()).or_default();
         history.replace(since, versions);
         if history.is_empty() {
@@ -39,16 +44,16 @@ impl Collection {
         }
     }
 
-    pub(crate) fn frame(&self, name: &Key) -> Frame {
+    pub(crate) fn metadata(&self, name: &Key) -> CollectionMetadata {
         let leases = self.leases.iter().map(|(id, l)| (*id, l.granted, l.ttl_s)).collect();
-        Frame { name: name.clone(), revision: self.revision, compacted: self.compacted, leases }
+        CollectionMetadata { name: name.clone(), revision: self.revision, compacted: self.compacted, leases }
     }
 
     /// Rebuilds the change log, the leases' key sets and the counters once all histories have arrived.
-    pub(crate) fn complete(&mut self, frame: &Frame) {
-        (self.revision, self.compacted) = (frame.revision, frame.compacted);
+    pub(crate) fn finish_snapshot(&mut self, metadata: &CollectionMetadata) {
+        (self.revision, self.compacted) = (metadata.revision, metadata.compacted);
         let lease = |granted, ttl_s| Lease { granted, ttl_s, keys: BTreeSet::new() };
-        self.leases = frame.leases.iter().map(|(id, granted, ttl)| (*id, lease(*granted, *ttl))).collect();
+        self.leases = metadata.leases.iter().map(|(id, granted, ttl)| (*id, lease(*granted, *ttl))).collect();
         (self.live, self.live_bytes, self.bytes) = (0, 0, KEY_BYTES * self.leases.len());
         let mut changes: BTreeMap<Index, BTreeMap<u32, Key>> = BTreeMap::new();
         for (key, history) in &mut self.histories {
@@ -58,9 +63,12 @@ impl Collection {
             for version in history.iter() {
                 self.bytes += version.size_bytes();
                 // A key's current version may be older than the compaction revision.
-                if version.changed >= self.compacted {
+                if version.mod_revision >= self.compacted {
                     self.bytes += CHANGE_BYTES;
-                    changes.entry(version.changed).or_default().insert(version.turn, key.clone());
+                    changes
+                        .entry(version.mod_revision)
+                        .or_default()
+                        .insert(version.sub_revision, key.clone());
                 }
             }
             if let Some(live) = history.live() {

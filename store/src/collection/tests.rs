@@ -1,7 +1,7 @@
 use super::*;
-use crate::command::{Action, Answer, Command, Ticket};
-use crate::snapshot::Filling;
+use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::records::Records;
+use crate::snapshot::IncomingSnapshot;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -14,25 +14,25 @@ fn put(k: &str, v: &str) -> Op {
 }
 
 fn put_with(k: &str, v: &str, lease: LeaseId) -> Op {
-    Op::Put(Put { key: key(k), value: Some(Value::string(v)), lease: Some(lease), shows_before: true })
+    Op::Put(Put { key: key(k), value: Some(Value::string(v)), lease: Some(lease), include_previous: true })
 }
 
-fn delete(span: Span) -> Op {
-    Op::Delete { span, shows_before: true }
+fn delete(span: KeyRange) -> Op {
+    Op::Delete { span, include_previous: true }
 }
 
-fn range(span: Span) -> Op {
-    Op::Range(Range::of(span))
+fn range(span: KeyRange) -> Op {
+    Op::Range(RangeQuery::of(span))
 }
 
-fn do_ops(c: &mut Collection, index: Index, ops: Vec<Op>) -> Result<Edited, Fault> {
+fn do_ops(c: &mut Collection, index: Index, ops: Vec<Op>) -> Result<EditResult, StoreError> {
     c.edit(index, &Edit::Txn(Txn { success: ops, ..Txn::default() }))
 }
 
-fn shown(c: &Collection, revision: Index) -> Result<Vec<(String, String)>, Fault> {
-    let all = Budget { keys_max: u64::MAX, bytes_max: u64::MAX };
-    let page = c.page(&Range { revision, ..Range::of(Span::all()) }, all)?;
-    let text = |i: &Item| {
+fn contents_at(c: &Collection, revision: Index) -> Result<Vec<(String, String)>, StoreError> {
+    let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
+    let page = c.page(&RangeQuery { revision, ..RangeQuery::of(KeyRange::all()) }, all)?;
+    let text = |i: &CollectionItem| {
         let value = i.value.as_ref().and_then(|v| v.as_str()).unwrap_or_default().to_owned();
         (String::from_utf8_lossy(i.key.as_bytes()).into_owned(), value)
     };
@@ -44,67 +44,74 @@ fn pairs(of: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn a_range_is_the_state_of_its_revision_until_that_is_compacted() {
+fn a_revision_is_readable_until_it_is_compacted() {
     let mut c = Collection::default();
     do_ops(&mut c, 5, vec![put("a", "1"), put("b", "1")]).expect("done");
     do_ops(&mut c, 7, vec![put("a", "2")]).expect("done");
-    do_ops(&mut c, 9, vec![delete(Span::one(key("b")))]).expect("done");
-    assert_eq!(shown(&c, 5), Ok(pairs(&[("a", "1"), ("b", "1")])));
-    assert_eq!(shown(&c, 8), Ok(pairs(&[("a", "2"), ("b", "1")])));
-    assert_eq!(shown(&c, 0), Ok(pairs(&[("a", "2")])));
-    assert_eq!(shown(&c, 10), Err(Fault::Future(9)));
-    assert_eq!(c.edit(11, &Edit::Compact { revision: 10 }), Err(Fault::Future(9)));
+    do_ops(&mut c, 9, vec![delete(KeyRange::one(key("b")))]).expect("done");
+    assert_eq!(contents_at(&c, 5), Ok(pairs(&[("a", "1"), ("b", "1")])));
+    assert_eq!(contents_at(&c, 8), Ok(pairs(&[("a", "2"), ("b", "1")])));
+    assert_eq!(contents_at(&c, 0), Ok(pairs(&[("a", "2")])));
+    assert_eq!(contents_at(&c, 10), Err(StoreError::FutureRevision(9)));
+    assert_eq!(c.edit(11, &Edit::Compact { revision: 10 }), Err(StoreError::FutureRevision(9)));
     c.edit(11, &Edit::Compact { revision: 7 }).expect("done");
-    c.forget();
-    assert_eq!(c.edit(12, &Edit::Compact { revision: 7 }), Err(Fault::Compacted(7)));
-    assert_eq!(shown(&c, 5), Err(Fault::Compacted(7)));
-    assert_eq!(shown(&c, 7), Ok(pairs(&[("a", "2"), ("b", "1")])));
-    assert_eq!(c.changes(5, true, 1000), Err(Fault::Compacted(7)));
+    c.purge();
+    assert_eq!(c.edit(12, &Edit::Compact { revision: 7 }), Err(StoreError::Compacted(7)));
+    assert_eq!(contents_at(&c, 5), Err(StoreError::Compacted(7)));
+    assert_eq!(contents_at(&c, 7), Ok(pairs(&[("a", "2"), ("b", "1")])));
+    assert_eq!(c.changes(5, true, 1000), Err(StoreError::Compacted(7)));
     let later: Vec<Index> = c.changes(6, true, 1000).expect("known").iter().map(|r| r.revision).collect();
     assert_eq!(later, [7, 9]);
 }
 
 #[test]
-fn however_much_a_revision_has_changed_little_is_forgotten_at_once() {
+fn compacted_history_is_purged_in_bounded_batches() {
     let mut c = Collection::default();
     for index in 1..=20 {
         let put = |n: usize| put(&format!("{index}/{n}"), "v");
-        do_ops(&mut c, index, (0..FORGOTTEN_MAX / 4).map(put).collect()).expect("done");
+        do_ops(&mut c, index, (0..PURGE_BATCH_MAX / 4).map(put).collect()).expect("done");
     }
     c.compact(20);
     let mut left = Vec::new();
-    while c.has_leftovers() {
-        c.forget();
+    while c.needs_purge() {
+        c.purge();
         left.push(c.changes.len());
     }
     assert_eq!(left, [16, 12, 8, 4, 1]);
-    assert_eq!(c.len(), 5 * FORGOTTEN_MAX, "live keys survive compaction");
+    assert_eq!(c.len(), 5 * PURGE_BATCH_MAX, "live keys survive compaction");
 }
 
 #[test]
 fn versions_that_are_compacted_during_a_snapshot_transfer_do_not_stay_at_the_receiver() {
-    let (mut records, mut filling) = (Records::default(), Filling::default());
-    records.apply(1, &Command::Open { gateway: ring::NodeId(1), nonce: 1 });
+    let (mut records, mut receiver) = (Records::default(), IncomingSnapshot::default());
+    records.apply(1, &Command::OpenSession { gateway: ring::NodeId(1), nonce: 1 });
     for (index, name) in (2..).zip(["a", "a", "a", "b"]) {
-        let action = Action::Edit { collection: key("c"), edit: Edit::Txn(Txn::just(put(name, "value"))) };
-        records.apply(index, &Command::Do { ticket: Ticket { table: 1, number: index, low: 0 }, action });
+        let action =
+            Action::Edit { collection: key("c"), edit: Edit::Txn(Txn::unconditional(put(name, "value"))) };
+        records.apply(
+            index,
+            &Command::Execute { seq: SessionSeq { session: 1, seq: index, acked_up_to: 0 }, action },
+        );
     }
-    records.begin_filling(1);
-    assert!(filling.take(records.next_part(1, 1).expect("the first key")).is_none());
-    records.apply(6, &Command::Tidy { collection: key("c"), first: 5 });
-    let arrived = filling.take(records.next_part(1, usize::MAX).expect("the rest")).expect("complete");
+    records.begin_snapshot(1);
+    assert!(receiver.receive(records.next_chunk(1, 1).expect("the first key")).is_none());
+    records.apply(6, &Command::Compact { collection: key("c"), first: 5 });
+    let arrived = receiver.receive(records.next_chunk(1, usize::MAX).expect("the rest")).expect("complete");
     assert_eq!(arrived.collections(), records.collections());
 }
 
 #[test]
-fn a_transaction_looks_first_and_reads_what_it_has_written() {
+fn a_transaction_compares_first_and_reads_its_own_writes() {
     let mut c = Collection::default();
-    let is_new =
-        |k: &str| Compare { span: Span::one(key(k)), relation: Relation::Equal, target: Target::Created(0) };
+    let is_new = |k: &str| Compare {
+        span: KeyRange::one(key(k)),
+        relation: Relation::Equal,
+        target: CompareOperand::CreateRevision(0),
+    };
     let txn = Txn {
         compares: vec![is_new("a")],
-        success: vec![range(Span::all()), put("a", "1"), range(Span::all())],
-        failure: vec![range(Span::one(key("a")))],
+        success: vec![range(KeyRange::all()), put("a", "1"), range(KeyRange::all())],
+        failure: vec![range(KeyRange::one(key("a")))],
     };
     let done = c.edit(4, &Edit::Txn(txn.clone())).expect("done");
     let txn_done = done.txn.expect("a transaction");
@@ -112,7 +119,7 @@ fn a_transaction_looks_first_and_reads_what_it_has_written() {
     let counts: Vec<(u64, Index)> = txn_done
         .results
         .iter()
-        .filter_map(|r| if let Done::Range(r) = r { Some((r.count, r.revision)) } else { None })
+        .filter_map(|r| if let TxnOpResult::Range(r) = r { Some((r.count, r.revision)) } else { None })
         .collect();
     assert_eq!(counts, [(0, 1), (1, 4)]);
     let again = c.edit(6, &Edit::Txn(txn)).expect("done");
@@ -121,73 +128,80 @@ fn a_transaction_looks_first_and_reads_what_it_has_written() {
 }
 
 #[test]
-fn what_cannot_be_done_whole_does_nothing() {
+fn a_failing_transaction_changes_nothing() {
     let mut c = Collection::default();
-    assert_eq!(do_ops(&mut c, 2, vec![put("a", "1"), put_with("b", "1", LeaseId(7))]), Err(Fault::NoLease));
-    let keeps = Op::Put(Put { key: key("b"), value: None, lease: Some(LeaseId::NONE), shows_before: false });
-    assert_eq!(do_ops(&mut c, 3, vec![put("a", "1"), keeps]), Err(Fault::NoKey));
+    assert_eq!(
+        do_ops(&mut c, 2, vec![put("a", "1"), put_with("b", "1", LeaseId(7))]),
+        Err(StoreError::LeaseNotFound)
+    );
+    let keeps =
+        Op::Put(Put { key: key("b"), value: None, lease: Some(LeaseId::NONE), include_previous: false });
+    assert_eq!(do_ops(&mut c, 3, vec![put("a", "1"), keeps]), Err(StoreError::KeyNotFound));
     assert_eq!((c.len(), c.revision()), (0, 1));
 }
 
 #[test]
-fn keys_go_with_their_last_lease_in_one_revision() {
+fn keys_expire_with_their_latest_lease_in_one_revision() {
     let mut c = Collection::default();
     let (one, two) = (LeaseId(1), LeaseId(2));
     c.edit(2, &Edit::Grant { lease: one, ttl_s: 5 }).expect("done");
     c.edit(3, &Edit::Grant { lease: two, ttl_s: 5 }).expect("done");
-    assert_eq!(c.edit(3, &Edit::Grant { lease: two, ttl_s: 5 }), Err(Fault::LeaseExists));
+    assert_eq!(c.edit(3, &Edit::Grant { lease: two, ttl_s: 5 }), Err(StoreError::LeaseExists));
     do_ops(&mut c, 4, vec![put_with("b", "1", one), put_with("a", "1", one), put_with("c", "1", one)])
         .expect("done");
     do_ops(&mut c, 5, vec![put_with("c", "2", two)]).expect("done");
     c.expire(6, one, 99);
     assert_eq!(c.len(), 3, "the expiry was for another lease with that ID");
     c.expire(7, one, 2);
-    assert_eq!(shown(&c, 0), Ok(pairs(&[("c", "2")])));
+    assert_eq!(contents_at(&c, 0), Ok(pairs(&[("c", "2")])));
     let last = c.changes(6, true, 1000).expect("known");
-    let gone: Vec<&[u8]> = last.iter().flat_map(|r| &r.events).map(|e| e.now.key.as_bytes()).collect();
+    let gone: Vec<&[u8]> = last.iter().flat_map(|r| &r.events).map(|e| e.current.key.as_bytes()).collect();
     assert_eq!((last.len(), gone), (1, vec![&b"a"[..], b"b"]));
-    assert_eq!(c.edit(8, &Edit::Revoke { lease: one }), Err(Fault::NoLease));
+    assert_eq!(c.edit(8, &Edit::Revoke { lease: one }), Err(StoreError::LeaseNotFound));
 }
 
 #[test]
-fn a_collection_of_which_nothing_is_left_does_not_hide_its_last_change() {
+fn a_dropped_collection_reports_its_last_change_as_compacted() {
     let c = Collection::new(9);
-    assert_eq!((c.revision(), shown(&c, 9), shown(&c, 0)), (9, Ok(Vec::new()), Ok(Vec::new())));
-    assert_eq!(c.changes(8, false, 1000), Err(Fault::Compacted(10)), "revision 9 had a deletion");
+    assert_eq!((c.revision(), contents_at(&c, 9), contents_at(&c, 0)), (9, Ok(Vec::new()), Ok(Vec::new())));
+    assert_eq!(c.changes(8, false, 1000), Err(StoreError::Compacted(10)), "revision 9 had a deletion");
     assert_eq!(c.changes(9, false, 1000), Ok(Vec::new()));
 }
 
 #[test]
-fn two_changes_of_a_key_in_one_list_are_not_sound() {
+fn a_branch_may_not_change_a_key_twice() {
     let txn = |success| Txn { success, ..Txn::default() };
     let nested = |success, failure| Op::Txn(Box::new(Txn { compares: Vec::new(), success, failure }));
-    assert!(!txn(vec![put("a", "1"), put("a", "2")]).is_sound());
-    assert!(!txn(vec![put("ab", "1"), delete(Span::prefix(b"a"))]).is_sound());
-    assert!(!txn(vec![put("a", "1"), nested(vec![put("a", "2")], Vec::new())]).is_sound());
-    assert!(txn(vec![nested(vec![put("a", "1")], vec![put("a", "2")])]).is_sound());
-    assert!(txn(vec![delete(Span::all()), delete(Span::prefix(b"a"))]).is_sound());
+    assert!(!txn(vec![put("a", "1"), put("a", "2")]).has_disjoint_writes());
+    assert!(!txn(vec![put("ab", "1"), delete(KeyRange::prefix(b"a"))]).has_disjoint_writes());
+    assert!(!txn(vec![put("a", "1"), nested(vec![put("a", "2")], Vec::new())]).has_disjoint_writes());
+    assert!(txn(vec![nested(vec![put("a", "1")], vec![put("a", "2")])]).has_disjoint_writes());
+    assert!(txn(vec![delete(KeyRange::all()), delete(KeyRange::prefix(b"a"))]).has_disjoint_writes());
 }
 
 #[test]
-fn pages_together_are_the_range() {
+fn pages_concatenate_to_the_full_range() {
     let mut c = Collection::default();
     for i in 0..100 {
         do_ops(&mut c, 2 + i, vec![put(&format!("{:02}", 99 - i), "x")]).expect("done");
     }
-    let mut range =
-        Range { limit: 30, order: Order { by: By::Created, is_descending: false }, ..Range::of(Span::all()) };
+    let mut range = RangeQuery {
+        limit: 30,
+        order: RangeOrder { by: OrderBy::CreateRevision, is_descending: false },
+        ..RangeQuery::of(KeyRange::all())
+    };
     let whole = range.clone();
-    let mut all = Page::default();
+    let mut all = RangePage::default();
     loop {
-        let page = c.page(&range, Budget { keys_max: 7, bytes_max: 1 << 20 }).expect("known");
+        let page = c.page(&range, PageBudget { keys_max: 7, bytes_max: 1 << 20 }).expect("known");
         all.revision = page.revision;
         all.append(page);
         let Some(next) = all.next.clone() else { break };
         range.span.from = next;
         range.revision = all.revision;
     }
-    let ranged = whole.arrange(all);
-    assert_eq!((ranged.count, ranged.items.len(), ranged.is_more), (100, 30, true));
+    let ranged = whole.sort_and_limit(all);
+    assert_eq!((ranged.count, ranged.items.len(), ranged.has_more), (100, 30, true));
     assert_eq!(ranged.items.first().map(|i| i.key.as_bytes()), Some(&b"99"[..]));
 }
 
@@ -198,7 +212,7 @@ enum Step {
     Grant(i64),
     Revoke(i64),
     Compact(u64),
-    Part,
+    SendChunk,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -208,21 +222,21 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (1..3i64).prop_map(Step::Grant),
         1 => (1..3i64).prop_map(Step::Revoke),
         1 => (0..40u64).prop_map(Step::Compact),
-        3 => Just(Step::Part),
+        3 => Just(Step::SendChunk),
     ]
 }
 
 proptest! {
     #[test]
-    fn a_collection_that_changes_while_it_is_given_arrives_whole(steps in vec(step(), 1..60), size in 1..300usize) {
+    fn a_snapshot_includes_changes_made_during_the_transfer(steps in vec(step(), 1..60), size in 1..300usize) {
         let mut records = Records::default();
-        let mut filling = Filling::default();
+        let mut filling = IncomingSnapshot::default();
         let mut arrived = None;
         let names = [key("one"), key("two")];
-        records.begin_filling(1);
+        records.begin_snapshot(1);
         let mut give = |records: &mut Records, arrived: &mut Option<Records>| {
-            if arrived.is_none() && let Some(part) = records.next_part(1, size) {
-                *arrived = filling.take(part);
+            if arrived.is_none() && let Some(part) = records.next_chunk(1, size) {
+                *arrived = filling.receive(part);
                 if let Some(whole) = arrived {
                     // From here on, both replicas apply the same entries.
                     assert_eq!(whole.collections().iter().count(), records.collections().iter().count());
@@ -234,28 +248,28 @@ proptest! {
             let name = names.get(i % 2).expect("two").clone();
             let at = |k: u8| Key::new(&[b'a' + k]);
             let edit = match step {
-                Step::Put(k, l) => Edit::Txn(Txn::just(Op::Put(Put {
-                    key: at(k), value: Some(Value::int(i64::from(k))), lease: Some(LeaseId(l)), shows_before: false,
+                Step::Put(k, l) => Edit::Txn(Txn::unconditional(Op::Put(Put {
+                    key: at(k), value: Some(Value::int(i64::from(k))), lease: Some(LeaseId(l)), include_previous: false,
                 }))),
                 Step::Delete(a, b) => {
-                    let span = Span { from: at(a), until: Until::Before(at(b)) };
-                    Edit::Txn(Txn::just(Op::Delete { span, shows_before: false }))
+                    let span = KeyRange { from: at(a), until: RangeEnd::Before(at(b)) };
+                    Edit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false }))
                 }
                 Step::Grant(l) => Edit::Grant { lease: LeaseId(l), ttl_s: 1 },
                 Step::Revoke(l) => Edit::Revoke { lease: LeaseId(l) },
                 Step::Compact(r) => Edit::Compact { revision: r },
-                Step::Part => {
+                Step::SendChunk => {
                     give(&mut records, &mut arrived);
                     continue;
                 }
             };
-            let command = Command::Do { ticket: Ticket::default(), action: Action::Edit { collection: name, edit } };
-            let open = Command::Open { gateway: ring::NodeId(1), nonce: index };
+            let command = Command::Execute { seq: SessionSeq::default(), action: Action::Edit { collection: name, edit } };
+            let open = Command::OpenSession { gateway: ring::NodeId(1), nonce: index };
             for records in core::iter::once(&mut records).chain(&mut arrived) {
-                let Answer::Done { version: table, .. } = records.apply(index, &open) else { panic!("a session opens") };
-                let Command::Do { action, .. } = &command else { panic!("as made above") };
-                let ticket = Ticket { table, number: 1, low: 0 };
-                records.apply(index, &Command::Do { ticket, action: action.clone() });
+                let CommandResult::Done { version: table, .. } = records.apply(index, &open) else { panic!("a session opens") };
+                let Command::Execute { action, .. } = &command else { panic!("as made above") };
+                let ticket = SessionSeq { session: table, seq: 1, acked_up_to: 0 };
+                records.apply(index, &Command::Execute { seq: ticket, action: action.clone() });
             }
         }
         while arrived.is_none() {
@@ -269,7 +283,7 @@ proptest! {
             prop_assert_eq!(from.leases().collect::<Vec<_>>(), to.leases().collect::<Vec<_>>());
             prop_assert_eq!(from.changes(from.compacted(), true, usize::MAX), to.changes(to.compacted(), true, usize::MAX));
             for revision in from.compacted().max(1)..=from.revision() {
-                prop_assert_eq!(shown(&from, revision), shown(&to, revision));
+                prop_assert_eq!(contents_at(&from, revision), contents_at(&to, revision));
             }
         }
     }

@@ -25,7 +25,7 @@ pub enum View<'a> {
     /// A list.
     List(Elements<'a>),
     /// An object.
-    Object(Members<'a>),
+    Object(ObjectMembers<'a>),
 }
 
 /// The elements of a list.
@@ -34,7 +34,7 @@ pub struct Elements<'a>(&'a [u8]);
 
 /// The members of an object, sorted by name.
 #[derive(Clone, Debug)]
-pub struct Members<'a>(&'a [u8]);
+pub struct ObjectMembers<'a>(&'a [u8]);
 
 /// How many containers and children a value has, at all levels together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl<'a> View<'a> {
             Some((&STRING, rest)) => View::String(core::str::from_utf8(rest).unwrap_or_default()),
             Some((&BYTES, rest)) => View::Bytes(rest),
             Some((&LIST, rest)) => View::List(Elements(rest)),
-            Some((&OBJECT, rest)) => View::Object(Members(rest)),
+            Some((&OBJECT, rest)) => View::Object(ObjectMembers(rest)),
             _ => match decode(encoding) {
                 Ok(Data::Bool(b)) => View::Bool(b),
                 Ok(Data::Int(i)) => View::Int(i),
@@ -79,7 +79,7 @@ impl<'a> Iterator for Elements<'a> {
     }
 }
 
-impl<'a> Iterator for Members<'a> {
+impl<'a> Iterator for ObjectMembers<'a> {
     type Item = (&'a str, View<'a>);
 
     fn next(&mut self) -> Option<(&'a str, View<'a>)> {

@@ -5,30 +5,30 @@
 //!
 //! Source: RFC 9112, sections 6.3 and 9.3.
 
-use crate::access::may_be_of_page;
+use crate::access::is_browser_header;
 use crate::moment::Moment;
 use core::time::Duration;
 use ring::Time;
 use scalaris::Page;
-use scalaris::body::Kind;
+use scalaris::body::ContentKind;
 use std::time::UNIX_EPOCH;
 
 /// Headers that need HTTP features which the fast path lacks.
-const UNUSUAL: [&str; 3] = ["transfer-encoding", "expect", "upgrade"];
+const SLOW_PATH_HEADERS: [&str; 3] = ["transfer-encoding", "expect", "upgrade"];
 
 /// The parsed head of a fast-path request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct RequestHead {
     pub(super) page: Page,
-    pub(super) kind: Kind,
+    pub(super) kind: ContentKind,
     pub(super) body_bytes: usize,
     /// The client wants the connection closed after the answer.
     pub(super) is_last: bool,
 }
 
-impl Head {
+impl RequestHead {
     /// `None` if the request needs the slow path.
-    pub(super) fn of(request: &httparse::Request<'_, '_>) -> Option<Head> {
+    pub(super) fn of(request: &httparse::Request<'_, '_>) -> Option<RequestHead> {
         if request.method != Some("POST") || request.version != Some(1) {
             return None;
         }
@@ -47,14 +47,14 @@ impl Head {
                 } else if !value.eq_ignore_ascii_case(b"keep-alive") {
                     return None;
                 }
-            } else if UNUSUAL.into_iter().any(is) || may_be_of_page(name) {
+            } else if SLOW_PATH_HEADERS.into_iter().any(is) || is_browser_header(name) {
                 return None;
             }
         }
         let body_bytes = core::str::from_utf8(length?).ok()?.parse().ok()?;
-        Some(Head {
+        Some(RequestHead {
             page: Page::at(request.path?)?,
-            kind: Kind::of_header(content_type),
+            kind: ContentKind::of_header(content_type),
             body_bytes,
             is_last,
         })
@@ -63,18 +63,18 @@ impl Head {
 
 /// Writes response heads.
 #[derive(Debug, Default)]
-pub(super) struct Heads {
+pub(super) struct ResponseHeadWriter {
     /// The cached end of a head: the `Date` header and the empty line.
     end: String,
     /// When the cached date expires.
     until: Time,
 }
 
-impl Heads {
+impl ResponseHeadWriter {
     /// Overwrites `answer` with the head for a body of `body_bytes`.
     pub(super) fn begin(&mut self, answer: &mut Vec<u8>, now: Time, body_bytes: usize, is_last: bool) {
         if now >= self.until {
-            let milliseconds = Moment::now().time();
+            let milliseconds = Moment::now().unix_ms();
             let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(milliseconds));
             self.end = format!("\r\nDate: {date}\r\n\r\n");
             self.until = now + Duration::from_millis(1000 - milliseconds % 1000);
@@ -94,27 +94,27 @@ impl Heads {
 mod tests {
     use super::*;
 
-    fn head(line: &str, headers: &str) -> Option<Head> {
+    fn head(line: &str, headers: &str) -> Option<RequestHead> {
         let text = format!("{line}\r\n{headers}\r\n\r\n");
         let mut room = [httparse::EMPTY_HEADER; 8];
         let mut request = httparse::Request::new(&mut room);
         assert!(request.parse(text.as_bytes()).unwrap().is_complete());
-        Head::of(&request)
+        RequestHead::of(&request)
     }
 
     const POST: &str = "POST /jsonrpc.yaws HTTP/1.1";
 
     #[test]
-    fn names_and_words_are_read_in_any_case() {
+    fn headers_are_case_insensitive() {
         let read =
             head(POST, "CONTENT-length: 12\r\nconnection: Close\r\nContent-Type: application/json").unwrap();
-        assert_eq!((read.body_bytes, read.is_last, read.kind), (12, true, Kind::Json));
+        assert_eq!((read.body_bytes, read.is_last, read.kind), (12, true, ContentKind::Json));
         let read = head(POST, "Content-Length: 0\r\nConnection: Keep-Alive").unwrap();
-        assert_eq!((read.body_bytes, read.is_last, read.kind), (0, false, Kind::Other));
+        assert_eq!((read.body_bytes, read.is_last, read.kind), (0, false, ContentKind::Other));
     }
 
     #[test]
-    fn what_could_be_read_in_two_ways_is_unusual() {
+    fn ambiguous_requests_take_the_slow_path() {
         for length in ["", "+1", "1, 1", "0x1", "99999999999999999999999"] {
             assert_eq!(head(POST, &format!("Content-Length: {length}")), None, "{length}");
         }

@@ -7,9 +7,9 @@
 //! 1. The callback writes a reply only while the task is parked. Otherwise it wakes the task to do so.
 //! 2. The callback never blocks: bytes that the socket does not accept immediately are left to the task.
 
-use super::head::Heads;
-use crate::http::stream::Stream;
-use crate::jsonrpc::{JsonRpc, Replied};
+use super::head::ResponseHeadWriter;
+use crate::http::stream::ClientStream;
+use crate::jsonrpc::{CompletedCall, JsonRpc};
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::pin::Pin;
@@ -23,55 +23,60 @@ use tokio::io::AsyncWrite;
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
 thread_local! {
-    static BUFFERS: RefCell<(Heads, String, Vec<u8>)> = RefCell::default();
+    static BUFFERS: RefCell<(ResponseHeadWriter, String, Vec<u8>)> = RefCell::default();
 }
 
 /// What the task still has to do after the core has replied.
-pub(super) enum Left {
+pub(super) enum RemainingWork {
     Nothing,
     /// Write the rest of the response.
     Bytes(Vec<u8>),
-    All(Box<(Arc<JsonRpc>, Replied)>),
+    All(Box<(Arc<JsonRpc>, CompletedCall)>),
 }
 
-pub(super) struct Line {
-    pub(super) stream: RefCell<Stream>,
+pub(super) struct SharedSocket {
+    pub(super) stream: RefCell<ClientStream>,
     task: Waker,
     /// The task has nothing to do until the next request arrives and wakes it.
-    pub(super) rests: Cell<bool>,
-    pub(super) left: Cell<Option<Left>>,
+    pub(super) is_parked: Cell<bool>,
+    pub(super) remaining: Cell<Option<RemainingWork>>,
 }
 
-impl Line {
+impl SharedSocket {
     /// Creates the shared socket for the calling task.
-    pub(super) async fn new(stream: Stream) -> Line {
+    pub(super) async fn new(stream: ClientStream) -> SharedSocket {
         let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-        Line { stream: RefCell::new(stream), task, rests: Cell::new(false), left: Cell::new(None) }
+        SharedSocket {
+            stream: RefCell::new(stream),
+            task,
+            is_parked: Cell::new(false),
+            remaining: Cell::new(None),
+        }
     }
 
     /// Handles the core's reply to the call in flight.
-    pub(super) fn on_reply(&self, now: Time, pages: Arc<JsonRpc>, replied: Replied) {
-        let left = if self.rests.get() && replied.value_bytes() <= VALUE_BYTES_MAX {
+    pub(super) fn on_reply(&self, now: Time, pages: Arc<JsonRpc>, replied: CompletedCall) {
+        let left = if self.is_parked.get() && replied.value_bytes() <= VALUE_BYTES_MAX {
             BUFFERS.with_borrow_mut(|(heads, body, answer)| {
-                pages.tell(replied, body);
+                pages.write_response(replied, body);
                 heads.begin(answer, now, body.len(), false);
                 answer.extend_from_slice(body.as_bytes());
                 self.try_write(answer)
             })
         } else {
-            Left::All(Box::new((pages, replied)))
+            RemainingWork::All(Box::new((pages, replied)))
         };
-        if !matches!(left, Left::Nothing) {
+        if !matches!(left, RemainingWork::Nothing) {
             self.task.wake_by_ref();
         }
-        self.left.set(Some(left));
+        self.remaining.set(Some(left));
     }
 
-    fn try_write(&self, mut bytes: &[u8]) -> Left {
+    fn try_write(&self, mut bytes: &[u8]) -> RemainingWork {
         match self.poll_write(&mut Context::from_waker(&self.task), &mut bytes) {
-            Poll::Ready(Ok(())) => Left::Nothing,
+            Poll::Ready(Ok(())) => RemainingWork::Nothing,
             // The task will get the same error when it writes.
-            Poll::Ready(Err(_)) | Poll::Pending => Left::Bytes(bytes.to_vec()),
+            Poll::Ready(Err(_)) | Poll::Pending => RemainingWork::Bytes(bytes.to_vec()),
         }
     }
 
@@ -100,7 +105,7 @@ impl Line {
             answer.extend_from_slice(first);
             self.try_write(answer)
         });
-        if let Left::Bytes(left) = left {
+        if let RemainingWork::Bytes(left) = left {
             self.write(&left).await?;
         }
         self.write(rest).await

@@ -1,7 +1,7 @@
 //! A ring of three nodes in this process, with real sockets.
 
 use client::{Client, Value};
-use kvnode::run::{Listen, Settings, run};
+use kvnode::run::{Listen, RunSettings, run};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) async fn ring() -> Ring {
 }
 
 /// Starts a ring after `change` has adjusted each node's settings. Nodes are numbered from 1.
-pub(crate) async fn ring_with(change: impl Fn(u8, Settings) -> Settings) -> Ring {
+pub(crate) async fn ring_with(change: impl Fn(u8, RunSettings) -> RunSettings) -> Ring {
     // Rings of tests that run at the same time do not share addresses.
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [_, _, _, low] = std::process::id().to_be_bytes();
@@ -35,12 +35,12 @@ pub(crate) async fn ring_with(change: impl Fn(u8, Settings) -> Settings) -> Ring
         } else {
             vec![format!("{}", SocketAddr::new(ip(1), 14195)).parse().unwrap()]
         };
-        let settings = Settings {
+        let settings = RunSettings {
             listen: Listen::At(SocketAddr::new(ip(i), 14195)),
             http_listen: Some(client),
             join,
             create: i == 1,
-            ..Settings::default()
+            ..RunSettings::default()
         };
         let settings = change(i, settings);
         ring.nodes.spawn(async move {

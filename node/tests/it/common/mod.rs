@@ -6,16 +6,16 @@ pub(crate) mod http2;
 pub(crate) mod in_process_ring;
 
 use dht::api::{
-    Held, Insight, Location, MemberView, PartitionView, Phase, ReplicaCounts, Status, Transact, Transacted,
-    TxOutcome,
+    KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, Phase, ReplicaCounts, ScannedKey,
+    TxOutcome, TxRequest, TxResponse,
 };
 use dht::counters::{Rounds, Totals};
-use dht::tx::{LogEntry, TxLog};
+use dht::tx::{TxLog, TxLogEntry};
 use dht::{Effect, Failure, Reply, Request, RequestId};
-use kvnode::event_loop::{Begin, Clock, Core, Running, run, start};
+use kvnode::event_loop::{Clock, Core, LoopSetup, LoopThread, run, start};
 use kvnode::grpc::ServerInfo;
 use kvnode::handle::NodeHandle;
-use kvnode::http::Clients;
+use kvnode::http::ClientServer;
 use kvnode::peer::{PeerOptions, Peers};
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Position, RingId, Space, Time};
@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use store::{Change, Condition, Key, Outcome, Record, Refusal, Seen};
+use store::{Change, ChangeOutcome, ChangeRefusal, Condition, Key, ObservedState, Record};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -37,11 +37,11 @@ pub(crate) const DEAD_KEY: &str = "dead";
 /// A transaction holds this key.
 pub(crate) const LOCKED_KEY: &str = "locked";
 /// This key is deleted just before any write that is conditional on its version.
-pub(crate) const FLEETING_KEY: &str = "fleeting";
+pub(crate) const VANISHING_KEY: &str = "fleeting";
 /// Operations on this key are never answered.
 pub(crate) const SILENT_KEY: &str = "silent";
 /// Operations on this key find no quorum the first two times.
-pub(crate) const SHAKY_KEY: &str = "shaky";
+pub(crate) const FLAKY_KEY: &str = "shaky";
 
 pub(crate) struct FakeNode {
     pub(crate) addr: SocketAddr,
@@ -50,7 +50,7 @@ pub(crate) struct FakeNode {
     pub(crate) stop: CancellationToken,
     pub(crate) busy: Busy,
     _handle: NodeHandle,
-    _running: Option<Running>,
+    _running: Option<LoopThread>,
     _here: Option<DropGuard>,
 }
 
@@ -81,7 +81,7 @@ impl Core for Map {
 }
 
 /// CPU time used by this thread.
-pub(crate) fn thread_time() -> Duration {
+pub(crate) fn thread_cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     Duration::from_nanos(text.split_whitespace().next().unwrap().parse().unwrap())
 }
@@ -92,7 +92,7 @@ pub(crate) struct Busy(Arc<Mutex<Option<(Duration, Duration)>>>);
 
 impl Busy {
     fn note(&self) {
-        let now = thread_time();
+        let now = thread_cpu_time();
         let last = &mut *self.0.lock().unwrap();
         let (before, longest) = last.unwrap_or((now, Duration::ZERO));
         *last = Some((now, longest.max(now - before)));
@@ -120,11 +120,11 @@ pub(crate) async fn http_get(addr: SocketAddr, path: &str) -> String {
 
 /// Starts a fake node on a free loopback port.
 pub(crate) async fn fake_node() -> FakeNode {
-    fake_node_of(10_000).await
+    fake_node_with_connection_limit(10_000).await
 }
 
 /// Starts a fake node with this connection limit.
-pub(crate) async fn fake_node_of(connections_max: usize) -> FakeNode {
+pub(crate) async fn fake_node_with_connection_limit(connections_max: usize) -> FakeNode {
     fake_node_with(connections_max, false, false).await
 }
 
@@ -134,7 +134,7 @@ pub(crate) async fn fake_node_that_has_stopped() -> FakeNode {
 }
 
 /// Starts a fake node that measures how long its event loop is blocked.
-pub(crate) async fn fake_node_watched() -> FakeNode {
+pub(crate) async fn fake_node_profiled() -> FakeNode {
     fake_node_with(10_000, false, true).await
 }
 
@@ -155,8 +155,8 @@ impl Core for Failing {
 pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
     let addr = listener.local_addr().unwrap();
     let (handle, calls) = NodeHandle::channel(64);
-    let clients = Clients::new(handle, ServerInfo::new(addr, addr), CancellationToken::new()).unwrap();
-    let running = start(Begin {
+    let clients = ClientServer::new(handle, ServerInfo::new(addr, addr), CancellationToken::new()).unwrap();
+    let running = start(LoopSetup {
         core: Box::new(Failing(failure, VecDeque::new())),
         clock: Clock::start(),
         peers: Peers::new(NodeRef { id: NodeId(1), addr }, PeerOptions::default()),
@@ -174,7 +174,7 @@ pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
 }
 
 /// Starts a fake node in the test's own runtime, which must be local, so that the test can pause time.
-pub(crate) async fn fake_node_here() -> FakeNode {
+pub(crate) async fn fake_node_on_local_runtime() -> FakeNode {
     let (mut node, begin) = fake(10_000, false, false).await;
     let stop = CancellationToken::new();
     tokio::task::spawn_local(run(begin, stop.clone()));
@@ -188,7 +188,7 @@ async fn fake_node_with(connections_max: usize, has_stopped: bool, is_watched: b
     node
 }
 
-async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (FakeNode, Begin) {
+async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (FakeNode, LoopSetup) {
     let busy = Busy::default();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -216,8 +216,8 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
         ..ServerInfo::new(me.addr, addr)
     };
     let reaches = if has_stopped { NodeHandle::channel(1).0 } else { handle.clone() };
-    let clients = Clients::new(reaches, info, stop.clone()).unwrap();
-    let begin = Begin {
+    let clients = ClientServer::new(reaches, info, stop.clone()).unwrap();
+    let begin = LoopSetup {
         core: Box::new(map),
         clock: Clock::start(),
         peers: Peers::new(me, PeerOptions::default()),
@@ -248,12 +248,12 @@ impl Map {
         if key == Key::new(DEAD_KEY.as_bytes()) {
             return Some(Reply::Failed(Failure::Unavailable { waited }));
         }
-        if key == Key::new(SHAKY_KEY.as_bytes()) && self.shaky > 0 {
+        if key == Key::new(FLAKY_KEY.as_bytes()) && self.shaky > 0 {
             self.shaky -= 1;
             return Some(Reply::Failed(Failure::Unavailable { waited }));
         }
         if key == Key::new(LOCKED_KEY.as_bytes()) {
-            return Some(Reply::Refused { refusal: Refusal::Locked, version: 1, value: None });
+            return Some(Reply::Refused { refusal: ChangeRefusal::Locked, version: 1, value: None });
         }
         Some(match request {
             Request::Get { key } => {
@@ -267,26 +267,26 @@ impl Map {
             Request::Change { key, change } => {
                 self.changes.fetch_add(1, Ordering::SeqCst);
                 let is_replaced = matches!(change, Change::Put { condition: Condition::Version(_), .. });
-                if is_replaced && key == Key::new(FLEETING_KEY.as_bytes()) {
+                if is_replaced && key == Key::new(VANISHING_KEY.as_bytes()) {
                     self.records.remove(&key);
                 }
                 let record = self.records.entry(key).or_default();
                 match change.apply(record, 1 << 20) {
-                    Outcome::Write(value) => {
+                    ChangeOutcome::Write(value) => {
                         self.n += 1;
                         record.version = self.n;
                         record.value = value;
-                        let value = record.value.clone().filter(|_| change.answers_value());
+                        let value = record.value.clone().filter(|_| change.returns_value());
                         Reply::Changed { version: self.n, value }
                     }
-                    Outcome::Nothing => Reply::Changed { version: record.version, value: None },
-                    Outcome::Refused(refusal) => {
+                    ChangeOutcome::Unchanged => Reply::Changed { version: record.version, value: None },
+                    ChangeOutcome::Refused(refusal) => {
                         Reply::Refused { refusal, version: record.version, value: record.value.clone() }
                     }
                 }
             }
             // Collections are tested with whole rings.
-            Request::Edit { .. } | Request::Look { .. } | Request::LookLocal { .. } => {
+            Request::Edit { .. } | Request::Query { .. } | Request::QueryLocal { .. } => {
                 Reply::Failed(Failure::Busy)
             }
             Request::Status => Reply::Status(Box::new(self.status())),
@@ -294,16 +294,16 @@ impl Map {
             Request::Ring => Reply::Ring(self.partitions()),
             Request::Locate { key } => Reply::Located(Box::new(self.locate(&key))),
             Request::Transact(t) => Reply::Transacted(Box::new(self.transact(*t))),
-            Request::Scan { from, to, .. } => Reply::Scanned { held: self.held(from, to), is_more: false },
+            Request::Scan { from, to, .. } => Reply::Scanned { keys: self.held(from, to), has_more: false },
             Request::Leave => {
                 *self.phase.lock().unwrap() = Phase::Left;
                 Reply::Left { is_clean: true }
             }
             Request::Start { .. } | Request::Seeds(_) => Reply::Ok,
-            Request::Insight => Reply::Insight(Box::new(self.insight())),
+            Request::Stats => Reply::Stats(Box::new(self.insight())),
             Request::Inspect { .. } => Reply::Inspected(Vec::new()),
-            Request::List => Reply::Listed(Box::default()),
-            Request::Salvage { .. } => Reply::Salvaged(Box::default()),
+            Request::ListCollections => Reply::Collections(Box::default()),
+            Request::ForceRecovery { .. } => Reply::Recovered(Box::default()),
             Request::Dissolve { .. } => Reply::Dissolved(Box::default()),
         })
     }
@@ -312,8 +312,8 @@ impl Map {
         Partitions::new(Space::new(3).unwrap(), 16).unwrap()
     }
 
-    fn status(&self) -> Status {
-        Status {
+    fn status(&self) -> NodeStatus {
+        NodeStatus {
             node: self.me,
             phase: *self.phase.lock().unwrap(),
             ring: Some(RingId(7)),
@@ -321,7 +321,7 @@ impl Map {
             members_alive: 1,
             members_lost: 0,
             members_suspected: 0,
-            weak: Vec::new(),
+            degraded: Vec::new(),
             tolerated_failures: 0,
             is_fully_replicated: true,
             partitions: 16,
@@ -335,24 +335,24 @@ impl Map {
             replicas: 16,
             operations_open: 0,
             foreign_ring: None,
-            lineage: 0,
+            recovery_epoch: 0,
         }
     }
 
-    fn insight(&self) -> Insight {
-        Insight {
+    fn insight(&self) -> NodeStats {
+        NodeStats {
             replicas: ReplicaCounts { members: 16, ..ReplicaCounts::default() },
             partitions: 16,
             partitions_under_replicated: 0,
-            led: 16,
+            partitions_led: 16,
             rounds: Rounds::default(),
             totals: Totals::default(),
             operations_open: 0,
             operations_waiting: 0,
-            entries: 0,
+            log_entries: 0,
             effects_waiting: 0,
-            fillings_given: 0,
-            fillings_received: 0,
+            snapshots_outgoing: 0,
+            snapshots_incoming: 0,
             partitions_misplaced: 0,
         }
     }
@@ -364,13 +364,13 @@ impl Map {
                 client_addr: Some(self.client),
                 incarnation: 1,
                 state: MemberState::Alive,
-                end: 42,
+                position: 42,
                 replicas: 16,
                 keys: 0,
                 bytes: 0,
                 is_full: false,
-                late_ms: 0,
-                packet_bytes: 0,
+                scheduling_delay_ms: 0,
+                packet_bytes_max: 0,
             },
             is_suspected: false,
             heard_ago: Duration::from_millis(3),
@@ -389,23 +389,25 @@ impl Map {
         all.all().map(view).collect()
     }
 
-    fn seen(&self, key: &Key) -> Seen {
-        self.records.get(key).map_or(Seen::Absent(0), |r| Seen::of(r.version, r.value.is_some()))
+    fn seen(&self, key: &Key) -> ObservedState {
+        self.records
+            .get(key)
+            .map_or(ObservedState::Absent(0), |r| ObservedState::of(r.version, r.value.is_some()))
     }
 
-    fn transact(&mut self, t: Transact) -> Transacted {
+    fn transact(&mut self, t: TxRequest) -> TxResponse {
         let mut log = t.log;
-        for key in log.missing(&t.steps) {
+        for key in log.keys_to_read(&t.steps) {
             let r = self.records.get(&key).cloned().unwrap_or_default();
-            log.note(&key, r.version, r.value);
+            log.record_read(&key, r.version, r.value);
         }
         let results = log.execute(&t.steps, 1 << 20).expect("it is little");
         if !t.commit {
-            return Transacted { log, results, outcome: TxOutcome::Open };
+            return TxResponse { log, results, outcome: TxOutcome::Open };
         }
         let log = core::mem::take(&mut log);
         let is_stale =
-            |(key, e): (&Key, &LogEntry)| (!e.seen.still_holds(self.seen(key))).then(|| key.clone());
+            |(key, e): (&Key, &TxLogEntry)| (!e.seen.still_holds(self.seen(key))).then(|| key.clone());
         let conflicts: Vec<Key> = log.entries.iter().filter_map(is_stale).collect();
         let outcome = match log.failed {
             Some(key) => TxOutcome::Failed(key),
@@ -421,16 +423,16 @@ impl Map {
                 TxOutcome::Committed(written)
             }
         };
-        Transacted { log: TxLog::default(), results, outcome }
+        TxResponse { log: TxLog::default(), results, outcome }
     }
 
-    fn held(&self, from: Position, to: Position) -> Vec<Held> {
+    fn held(&self, from: Position, to: Position) -> Vec<ScannedKey> {
         let mut held = Vec::new();
         for (key, record) in &self.records {
             let Some(value) = &record.value else { continue };
             let replicas = self.locate(key).replicas;
             for (position, _) in replicas.into_iter().filter(|(p, _)| (from..=to).contains(p)) {
-                held.push(Held {
+                held.push(ScannedKey {
                     position,
                     key: key.clone(),
                     value: value.clone(),
@@ -442,13 +444,13 @@ impl Map {
         held
     }
 
-    fn locate(&self, key: &Key) -> Location {
+    fn locate(&self, key: &Key) -> KeyLocation {
         let all = Map::all();
         let (partition, home, offset) = all.locate(key.as_bytes());
         let space = all.space();
-        Location {
+        KeyLocation {
             partition,
-            home,
+            preferred_slot: home,
             replicas: space.slots().map(|s| (space.position(s, offset), Some(self.me))).collect(),
         }
     }

@@ -59,8 +59,8 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     assert_eq!(cut_off.errors, [NO_LEADER]);
     let stale = kv.range(RangeRequest { serializable: true, ..everything() }).await.unwrap().into_inner();
     assert_eq!(stale.kvs[0].value, "before");
-    assert!(node.asks("/health").contains("RAFT NO LEADER"));
-    assert!(node.asks("/health?serializable=true").starts_with("HTTP/1.1 200"));
+    assert!(node.http_get("/health").contains("RAFT NO LEADER"));
+    assert!(node.http_get("/health?serializable=true").starts_with("HTTP/1.1 200"));
     let (read, watch) = tokio::join!(kv.range(everything()), Watch::open(node, watch_everything(), &[]));
     for status in [read.unwrap_err(), watch.err().unwrap(), write.await.unwrap()] {
         assert_unavailable(&status, "etcdserver: request timed out");
@@ -89,7 +89,7 @@ async fn a_node_that_has_left_sends_its_clients_elsewhere() {
     let node = &nodes[1];
     let (strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
     let (patient, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
-    assert_eq!(node.runs(&["leave"]).0, Some(0));
+    assert_eq!(node.run_cli(&["leave"]).0, Some(0));
     for mut watch in [strict, patient] {
         assert_unavailable(&watch.next().await.unwrap_err(), "etcdserver: server stopped");
     }
@@ -138,8 +138,8 @@ async fn a_watch_does_not_continue_across_a_salvage() {
     nodes[1..].iter().for_each(|other| other.signal("STOP"));
     nodes.truncate(1);
     wait("the ring is salvaged", || {
-        nodes[0].runs(&["salvage", "--yes"]);
-        nodes[0].runs(&["put", "k", "after", "--collection", "etcd"]).0 == Some(0)
+        nodes[0].run_cli(&["salvage", "--yes"]);
+        nodes[0].run_cli(&["put", "k", "after", "--collection", "etcd"]).0 == Some(0)
     });
     let response = watch.next().await.unwrap();
     assert!(response.canceled && response.compact_revision > 0, "{response:?}");

@@ -127,7 +127,7 @@ socket_tests! {
         t.check("read", r#"["a"]"#, &value("2"));
     }
 
-    fn a_key_that_somebody_changed_is_read_again_as_it_is_now(t) {
+    fn rereading_a_changed_key_returns_the_new_value_and_aborts_the_commit(t) {
         let write = |v: u8| format!(r#"["again",{{"type":"as_is","value":{v}}}]"#);
         let value = |v: u8| format!(r#"{{"status":"ok","value":{{"type":"as_is","value":{v}}}}}"#);
         t.check("write", &write(1), OK);
@@ -140,7 +140,7 @@ socket_tests! {
         t.check("req_list", &format!(r#"["{}",[{{"commit":""}}]]"#, log(&second)), &format!(r#"{{"tlog":"AQ==","results":[{abort}]}}"#));
     }
 
-    fn a_transaction_over_several_keys_is_whole_or_not_at_all(t) {
+    fn a_multi_key_transaction_is_atomic(t) {
         let write = |k: &str, v: u8| format!(r#"{{"write":{{"{k}":{{"type":"as_is","value":{v}}}}}}}"#);
         let value = |v: u8| format!(r#"{{"status":"ok","value":{{"type":"as_is","value":{v}}}}}"#);
         let step = |t: &mut Talk, first: &str, list: &str| {
@@ -166,7 +166,7 @@ socket_tests! {
         );
     }
 
-    fn what_has_no_answer_is_told_apart_from_what_was_not_done(t) {
+    fn unknown_outcomes_are_distinguished_from_unapplied_writes(t) {
         let write = |k: &str| format!(r#"["{k}",{{"type":"as_is","value":1}}]"#);
         let timeout = r#"{"status":"fail","reason":"timeout"}"#;
         t.check("write", &write(LOST_KEY), timeout);
@@ -274,7 +274,7 @@ socket_tests! {
         }
     }
 
-    fn parameters_without_sense_are_refused_with_the_cause(t) {
+    fn invalid_parameters_are_rejected_with_the_cause(t) {
         let (tx, vm) = ("/api/tx.yaws", "/api/vm.yaws");
         for (code, path, method, all) in [
             (-32601, tx, "write", &[r#""k",7"#, r#""k",{"type":"as_bin","value":7}"#, r#""k",{"type":"as_text","value":""}"#][..]),
@@ -362,7 +362,7 @@ socket_tests! {
         }
     }
 
-    fn the_keys_of_a_benchmark_go_though_its_client_went_first(t) {
+    fn a_benchmark_removes_its_keys_after_its_client_disconnects(t) {
         let call = r#"{"method":"run_benchmark_incr","params":[],"id":0}"#;
         let mut socket = Socket::open(t.node.addr);
         socket.send(format!("POST /jsonrpc.yaws HTTP/1.1\r\nContent-Length: {}\r\n\r\n{call}", call.len()).as_bytes());
@@ -378,12 +378,12 @@ socket_tests! {
     }
 
     fn a_text_that_is_deleted_while_it_is_edited_counts_as_the_empty_list(t) {
-        t.check("write", &format!(r#"["{FLEETING_KEY}",{{"type":"as_is","value":"hello"}}]"#), OK);
-        t.check("add_del_on_list", &format!(r#"["{FLEETING_KEY}",["z"],[]]"#), OK);
-        t.check("read", &format!(r#"["{FLEETING_KEY}"]"#), r#"{"status":"ok","value":{"type":"as_is","value":["z"]}}"#);
+        t.check("write", &format!(r#"["{VANISHING_KEY}",{{"type":"as_is","value":"hello"}}]"#), OK);
+        t.check("add_del_on_list", &format!(r#"["{VANISHING_KEY}",["z"],[]]"#), OK);
+        t.check("read", &format!(r#"["{VANISHING_KEY}"]"#), r#"{"status":"ok","value":{"type":"as_is","value":["z"]}}"#);
     }
 
-    fn an_answer_has_a_bound(t) {
+    fn response_size_is_bounded(t) {
         let value = format!(r#"{{"type":"as_is","value":"{}"}}"#, "x".repeat(1_000_000));
         t.check("write", &format!(r#"["long",{value}]"#), OK);
         let reads = vec![r#"{"read":"long"}"#; 68].join(",");
@@ -401,7 +401,7 @@ socket_tests! {
         assert!(range.contains("\"code\":-32000") && range.contains("KV-VAL-001"), "{}", range.len());
     }
 
-    fn what_is_too_much_for_a_call_is_refused_with_the_reason(t) {
+    fn oversized_calls_are_rejected_with_the_reason(t) {
         let refused = |body: String, code: &str| {
             assert!(body.contains("\"code\":-32000") && body.contains(code) && body.contains("not_done"), "{body}");
         };
@@ -423,7 +423,7 @@ socket_tests! {
         refused(t.on("/api/tx.yaws", "req_list", &format!("[[{edits}]]")), "KV-REQ-002");
     }
 
-    fn what_one_list_reads_has_a_bound_and_what_it_writes_over_has_none(t) {
+    fn a_request_list_bounds_bytes_read_but_not_bytes_overwritten(t) {
         let value = "x".repeat(1_000_000);
         for key in 0..68 {
             t.check("write", &format!(r#"["{key}",{{"type":"as_is","value":"{value}"}}]"#), OK);

@@ -126,7 +126,7 @@ socket_tests! {
         assert!(socket.is_closed());
     }
 
-    fn old_and_careful_clients_are_served(t) {
+    fn http_1_0_and_expect_continue_are_supported(t) {
         let call = r#"{"jsonrpc":"2.0","method":"nop","params":[0],"id":0}"#;
         let mut old = Socket::open(t.node.addr);
         old.send(format!("POST /jsonrpc.yaws HTTP/1.0\r\nContent-Length: {}\r\n\r\n{call}", call.len()).as_bytes());

@@ -25,7 +25,7 @@ fn written(id: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_goes_is_let_go_though_the_core_never_replies() {
+async fn a_closed_connection_is_released_even_if_the_core_never_replies() {
     let mut stream = tokio::net::TcpStream::connect(server(None).await).await.unwrap();
     stream.write_all(write("", "").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -35,7 +35,7 @@ async fn a_client_that_goes_is_let_go_though_the_core_never_replies() {
 }
 
 socket_tests! {
-    fn writes_that_come_together_are_answered_in_order_up_to_the_last(t) {
+    fn pipelined_writes_are_answered_in_order(t) {
         let all: String = (0..300).map(|id| write(&id.to_string(), "")).collect();
         t.socket.send(all.as_bytes());
         (0..300).for_each(|id| assert_eq!(t.socket.answer().body, written(&id.to_string())));
@@ -44,7 +44,7 @@ socket_tests! {
         assert_eq!(t.socket.0.read(&mut [0]).unwrap(), 0);
     }
 
-    fn an_answer_that_the_socket_takes_in_part_comes_whole_and_holds_up_the_next_call(t) {
+    fn a_partially_written_response_completes_before_the_next_call(t) {
         t.socket.0.set_nodelay(true).unwrap();
         let id = |n: u64| format!("{n:015000}");
         let is_done = |n: u64| (0..1000).any(|_| {
@@ -58,21 +58,21 @@ socket_tests! {
         (1..=held_up.unwrap()).for_each(|n| assert!(t.socket.answer().body == written(&id(n)), "{n}"));
     }
 
-    fn a_connection_that_rests_after_a_write_ends_with_the_node(t) {
+    fn an_idle_connection_is_closed_at_shutdown(t) {
         t.socket.send(write("", "").as_bytes());
         assert_eq!(t.socket.answer().body, written(""));
         t.node.stop.cancel();
         assert_eq!(t.socket.0.read(&mut [0]).unwrap(), 0);
     }
 
-    fn calls_behind_an_unusual_one_are_not_lost(t) {
+    fn pipelined_calls_survive_leaving_the_fast_path(t) {
         let all: String = (0..100).map(|id| count(id, if id == 70 { "Connection: TE\r\n" } else { "" })).collect();
         t.socket.send(all.as_bytes());
         (0..100).for_each(|id| assert_eq!(t.socket.answer().body, done(id)));
         assert!(t.tx("read", r#"["n"]"#).contains(r#""value":100}"#));
     }
 
-    fn a_call_may_be_cut_anywhere_and_pause(t) {
+    fn a_call_may_be_split_at_any_byte(t) {
         t.socket.0.set_nodelay(true).unwrap();
         let call = count(1, "");
         let cuts = (1..call.len()).rev().map(|at| (at, 1)).chain([(call.len() - 3, 1200)]);
@@ -85,7 +85,7 @@ socket_tests! {
         assert!(t.tx("read", r#"["n"]"#).contains(&format!(r#""value":{}}}"#, call.len())));
     }
 
-    fn answers_are_the_same_after_an_unusual_call(t) {
+    fn responses_are_the_same_on_and_off_the_fast_path(t) {
         let mut other = Socket::open(t.node.addr);
         other.send(count(1, "Connection: TE\r\n").as_bytes());
         other.answer();

@@ -17,28 +17,32 @@ fn ring(seed: u64, nodes: usize) -> Net {
         let position = net.random_position();
         net.join(position, 0);
     }
-    assert!(net.run_until_closed(SECOND * 60).is_some(), "seed {seed}: {:?} of {nodes} wrong", net.wrong());
+    assert!(
+        net.run_until_converged(SECOND * 60).is_some(),
+        "seed {seed}: {:?} of {nodes} wrong",
+        net.count_wrong()
+    );
     net
 }
 
 #[test]
-fn nodes_that_join_at_once_through_one_host_close_the_ring() {
+fn concurrent_joins_through_one_host_converge() {
     for nodes in 1..40 {
         ring(nodes, usize::try_from(nodes).expect("small"));
     }
 }
 
 #[test]
-fn nodes_at_one_place_are_both_members() {
+fn nodes_can_share_a_position() {
     let mut net = ring(1, 4);
     let position = net.machines[2].chord.me().position;
     net.join(position, 0);
     net.join(position, 1);
-    assert!(net.run_until_closed(SECOND * 10).is_some(), "{:?}", net.wrong());
+    assert!(net.run_until_converged(SECOND * 10).is_some(), "{:?}", net.count_wrong());
 }
 
 #[test]
-fn successors_that_die_together_are_passed_by() {
+fn the_ring_recovers_when_adjacent_nodes_fail() {
     for nodes in [2, 3, 5, 7, 8, 30] {
         for dead in 1..6.min(nodes) {
             let mut net = ring(3, nodes);
@@ -48,14 +52,14 @@ fn successors_that_die_together_are_passed_by() {
                 let nth = net.machines.iter().position(|m| m.chord.me() == *peer).expect("it is there");
                 net.crash(nth);
             }
-            let took = net.run_until_closed(SECOND * 60);
-            assert!(took.is_some(), "{dead} of {nodes}: {:?}", net.wrong());
+            let took = net.run_until_converged(SECOND * 60);
+            assert!(took.is_some(), "{dead} of {nodes}: {:?}", net.count_wrong());
         }
     }
 }
 
 #[test]
-fn lookups_get_past_nodes_that_just_died() {
+fn lookups_route_around_failed_nodes() {
     let mut net = ring(5, 200);
     net.run(SECOND * 60);
     for nth in 0..200 {
@@ -81,20 +85,20 @@ fn lookups_get_past_nodes_that_just_died() {
 }
 
 #[test]
-fn who_leaves_is_gone_at_once() {
+fn a_graceful_leave_updates_the_neighbours_immediately() {
     for nodes in [2, 3, 8, 30] {
         let mut net = ring(4, nodes);
         net.run(SECOND * 30);
         net.with(1, |chord, _| chord.leave());
         net.run(SECOND / 10);
         net.crash(1);
-        assert_eq!(net.wrong().0, 0, "{nodes}");
-        assert!(net.run_until_closed(SECOND * 10).is_some(), "{nodes}: {:?}", net.wrong());
+        assert_eq!(net.count_wrong().0, 0, "{nodes}");
+        assert!(net.run_until_converged(SECOND * 10).is_some(), "{nodes}: {:?}", net.count_wrong());
     }
 }
 
 #[test]
-fn a_ring_that_was_cut_in_two_becomes_one() {
+fn a_ring_merges_after_a_network_partition() {
     for nodes in [2, 3, 4, 5, 6, 7, 8, 12, 40, 100] {
         for seed in 0..4 {
             let mut net = ring(seed, nodes);
@@ -107,14 +111,14 @@ fn a_ring_that_was_cut_in_two_becomes_one() {
             for machine in &mut net.machines {
                 machine.side = 0;
             }
-            let took = net.run_until_closed(SECOND * 120);
-            assert!(took.is_some(), "{nodes} nodes, seed {seed}: {:?}", net.wrong());
+            let took = net.run_until_converged(SECOND * 120);
+            assert!(took.is_some(), "{nodes} nodes, seed {seed}: {:?}", net.count_wrong());
         }
     }
 }
 
 #[test]
-fn rings_that_never_met_become_one_by_one_introduction() {
+fn separate_rings_merge_after_one_introduction() {
     for nodes in [2, 4, 7, 20, 60] {
         for seed in 0..6 {
             let mut net = ring(seed, nodes);
@@ -127,14 +131,14 @@ fn rings_that_never_met_become_one_by_one_introduction() {
             net.run(SECOND * 30);
             let peer = net.machines[founder].chord.me();
             net.with(0, |chord, now| chord.introduce(now, peer));
-            let took = net.run_until_closed(SECOND * 120);
-            assert!(took.is_some(), "{nodes} nodes, seed {seed}: {:?}", net.wrong());
+            let took = net.run_until_converged(SECOND * 120);
+            assert!(took.is_some(), "{nodes} nodes, seed {seed}: {:?}", net.count_wrong());
         }
     }
 }
 
 #[test]
-fn whatever_was_lost_or_late_the_ring_closes_once_it_is_quiet() {
+fn the_ring_converges_once_faults_stop() {
     for seed in 0..SEEDS {
         let mut net = Net::new(seed, ChordConfig { successors: 6, ..ChordConfig::default() });
         net.loss = [0, 50, 200, 300][net.random(4)];
@@ -174,7 +178,7 @@ fn whatever_was_lost_or_late_the_ring_closes_once_it_is_quiet() {
         }
         (net.loss, net.delay) = (0, Duration::ZERO);
         net.machines.iter_mut().for_each(|m| m.side = 0);
-        let took = net.run_until_closed(SECOND * 180);
-        assert!(took.is_some(), "seed {seed}: {:?} of {} wrong", net.wrong(), net.order().len());
+        let took = net.run_until_converged(SECOND * 180);
+        assert!(took.is_some(), "seed {seed}: {:?} of {} wrong", net.count_wrong(), net.order().len());
     }
 }

@@ -76,7 +76,7 @@ impl Net {
         let chord = Chord::new(self.config.clone(), Peer { node, position }, self.rng.next_u64(), self.now);
         self.machines.push(Machine { chord, is_up: true, side: 0, sent: 0, woken_at: None });
         let nth = self.machines.len() - 1;
-        self.settle(nth);
+        self.drain_outputs(nth);
         nth
     }
 
@@ -91,7 +91,7 @@ impl Net {
     /// Calls a machine and processes its outputs.
     pub(super) fn with<T>(&mut self, nth: usize, call: impl FnOnce(&mut Chord, Time) -> T) -> T {
         let out = call(&mut self.machines[nth].chord, self.now);
-        self.settle(nth);
+        self.drain_outputs(nth);
         out
     }
 
@@ -121,7 +121,7 @@ impl Net {
         self.now = end;
     }
 
-    fn settle(&mut self, nth: usize) {
+    fn drain_outputs(&mut self, nth: usize) {
         while let Some(output) = self.machines[nth].chord.poll_output() {
             match output {
                 ChordOutput::Send(to, message) => self.send(nth, to, message),
@@ -129,7 +129,7 @@ impl Net {
                     self.found.push((lookup, position, successors, hops));
                 }
                 ChordOutput::Failed { .. } => self.failed += 1,
-                ChordOutput::Neighbours => {}
+                ChordOutput::NeighboursChanged => {}
             }
         }
         let machine = &mut self.machines[nth];
@@ -174,7 +174,7 @@ impl Net {
     }
 
     /// Counts the machines with a wrong predecessor or first successor, and those with a wrong list.
-    pub(super) fn wrong(&self) -> (usize, usize) {
+    pub(super) fn count_wrong(&self) -> (usize, usize) {
         let order = self.order();
         let at = |nth: usize| order[nth % order.len()];
         let (mut next, mut lists) = (0, 0);
@@ -191,9 +191,9 @@ impl Net {
     }
 
     /// Runs until all neighbours are correct. Returns the elapsed time, or `None` if it exceeds `most`.
-    pub(super) fn run_until_closed(&mut self, most: Duration) -> Option<Duration> {
+    pub(super) fn run_until_converged(&mut self, most: Duration) -> Option<Duration> {
         let begin = self.now;
-        while self.wrong() != (0, 0) {
+        while self.count_wrong() != (0, 0) {
             if self.now.since(begin) > most {
                 return None;
             }

@@ -7,7 +7,7 @@ use crate::chord::ChordConfig;
 use core::time::Duration;
 
 struct Figures {
-    closed_after: Duration,
+    converged_after: Duration,
     hops: f64,
     hops_max: u32,
     /// Messages sent per idle node and minute: the mean and the maximum.
@@ -25,8 +25,8 @@ fn measure(nodes: usize) -> Figures {
         let (position, host) = (net.random_position(), net.random(nth.min(3)));
         net.join(position, host);
     }
-    let closed_after =
-        net.run_until_closed(Duration::from_secs(60)).expect("the ring converges within a minute");
+    let converged_after =
+        net.run_until_converged(Duration::from_secs(60)).expect("the ring converges within a minute");
     net.run(Duration::from_secs(240));
     let before: Vec<u64> = net.machines.iter().map(|m| m.sent).collect();
     net.run(Duration::from_secs(60));
@@ -46,7 +46,7 @@ fn measure(nodes: usize) -> Figures {
         f64::from(u32::try_from(sum).expect("small")) / f64::from(u32::try_from(of).expect("small"))
     };
     Figures {
-        closed_after,
+        converged_after,
         hops: mean(net.found.iter().map(|f| u64::from(f.3)).sum(), net.found.len()),
         hops_max: net.found.iter().map(|f| f.3).max().expect("some"),
         sent: mean(sent.iter().sum(), nodes),
@@ -56,14 +56,12 @@ fn measure(nodes: usize) -> Figures {
 
 #[test]
 fn a_thousand_nodes_join_within_a_minute_and_find_each_other_in_few_hops() {
-    println!(
-        "| nodes | converged after | hops, mean | max | messages per idle node and minute | max |"
-    );
+    println!("| nodes | converged after | hops, mean | max | messages per idle node and minute | max |");
     for nodes in [3, 10, 100, 1000] {
         let f = measure(nodes);
         println!(
             "| {nodes} | {:.2} s | {:.2} | {} | {:.1} | {} |",
-            f.closed_after.as_secs_f64(),
+            f.converged_after.as_secs_f64(),
             f.hops,
             f.hops_max,
             f.sent,

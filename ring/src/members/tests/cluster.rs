@@ -21,13 +21,13 @@ fn a_killed_node_is_dead_everywhere_within_1200_ms_and_not_before_it_is_suspecte
             }
             assert_eq!(net.count(is_death), usize::try_from(n).expect("few") - 1);
             assert!(net.nodes[&NodeId(1)].is_suspected_or_dead(NodeId(2)));
-            assert_eq!(net.nodes[&NodeId(1)].lost().count(), 1);
+            assert_eq!(net.nodes[&NodeId(1)].dead_infos().count(), 1);
         }
     }
 }
 
 #[test]
-fn nobody_is_called_dead_at_a_loss_of_a_fifth_of_all_messages() {
+fn no_member_is_declared_dead_at_20_percent_loss() {
     for (n, seed) in [(3u64, 1), (5, 2), (8, 3), (40, 4)] {
         let mut net = Net::new(n, seed);
         net.loss_percent = 20;
@@ -38,7 +38,7 @@ fn nobody_is_called_dead_at_a_loss_of_a_fifth_of_all_messages() {
 }
 
 #[test]
-fn a_node_that_was_paused_refutes_its_death_and_calls_nobody_dead() {
+fn a_paused_node_refutes_its_death_and_suspects_no_peer() {
     for n in [2u64, 3, 5, 20] {
         let mut net = Net::new(n, n);
         net.run(Duration::from_secs(3));
@@ -57,7 +57,7 @@ fn a_node_that_was_paused_refutes_its_death_and_calls_nobody_dead() {
 }
 
 #[test]
-fn a_short_stall_is_no_alarm() {
+fn a_short_stall_causes_no_suspicion() {
     let mut net = Net::new(5, 9);
     net.run(Duration::from_secs(3));
     for _ in 0..20 {
@@ -68,7 +68,7 @@ fn a_short_stall_is_no_alarm() {
 }
 
 #[test]
-fn two_halves_cut_apart_merge_again() {
+fn tables_merge_after_a_network_partition() {
     for n in [2u64, 4, 6, 30] {
         let mut net = Net::new(n, n);
         net.run(Duration::from_secs(3));
@@ -102,7 +102,7 @@ fn a_hundred_nodes_know_each_other_soon_after_they_joined() {
 }
 
 #[test]
-fn who_answers_late_is_not_asked_ever_more() {
+fn high_latency_causes_no_probe_storm() {
     let mut net = Net::new(60, 3);
     net.run(Duration::from_secs(4));
     let mut per_node_second = |late| {
@@ -133,7 +133,7 @@ fn the_same_seed_gives_the_same_transcript() {
 }
 
 #[test]
-fn a_one_way_cut_ends_in_peace_where_somebody_else_hears_both() {
+fn indirect_probes_mask_a_one_way_link_failure() {
     let mut net = Net::new(4, 3);
     net.run(Duration::from_secs(2));
     net.is_cut = Box::new(|_, a, b| a == NodeId(1) && b == NodeId(2));
@@ -169,7 +169,7 @@ fn a_node_that_only_one_other_hears_does_not_flap_for_ever() {
 }
 
 #[test]
-fn a_leave_is_no_death_and_refutes_no_more() {
+fn a_graceful_leave_is_not_reported_as_a_death() {
     let mut net = Net::new(5, 3);
     net.run(Duration::from_secs(2));
     let now = net.now;
@@ -187,11 +187,11 @@ fn a_leave_is_no_death_and_refutes_no_more() {
     assert_eq!(net.seen(MemberEvent::Left(NodeId(2))).len(), 4);
     assert_eq!(net.count(is_alarm), 0);
     assert!(net.agree_on(&[1, 3, 4, 5]));
-    assert_eq!(net.nodes[&NodeId(1)].lost().count(), 0);
+    assert_eq!(net.nodes[&NodeId(1)].dead_infos().count(), 0);
 }
 
 #[test]
-fn news_and_that_there_are_data_reach_everybody_also_where_ordinary_traffic_needs_no_pings() {
+fn updates_and_has_data_spread_when_other_traffic_suppresses_pings() {
     let mut net = Net::new(5, 3);
     net.run(Duration::from_secs(2));
     let now = net.now;
@@ -203,7 +203,7 @@ fn news_and_that_there_are_data_reach_everybody_also_where_ordinary_traffic_need
         net.run(Duration::from_millis(10));
         let now = net.now;
         for m in net.nodes.values_mut() {
-            (1..=5).for_each(|i| m.heard(now, NodeId(i)));
+            (1..=5).for_each(|i| m.record_contact(now, NodeId(i)));
         }
     }
     for i in 2..=5 {
@@ -235,7 +235,7 @@ fn a_lost_connection_brings_suspicion_sooner_for_the_dead_only() {
 }
 
 #[test]
-fn the_gone_are_forgotten_and_stay_forgotten() {
+fn expired_entries_do_not_reappear() {
     let mut net = Net::new(3, 3);
     net.run(Duration::from_secs(2));
     net.kill(2);
@@ -248,7 +248,7 @@ fn the_gone_are_forgotten_and_stay_forgotten() {
 }
 
 #[test]
-fn who_is_late_while_a_crowd_comes_keeps_its_place_and_who_is_killed_does_not() {
+fn a_mass_join_tolerates_a_slow_node_but_detects_a_killed_one() {
     let mut net = Net::new(40, 1);
     net.run(Duration::from_secs(1));
     net.pause(2, Duration::from_secs(3));
@@ -269,7 +269,7 @@ fn sent_while(net: &mut Net, change: impl Fn(&mut MemberInfo)) -> u64 {
 }
 
 #[test]
-fn loads_that_change_all_the_time_cost_few_messages_and_reach_everybody() {
+fn frequent_load_updates_spread_with_few_messages() {
     for n in [3, 8, 40] {
         let mut net = Net::new(n, n);
         net.run(Duration::from_secs(10));
@@ -282,7 +282,7 @@ fn loads_that_change_all_the_time_cost_few_messages_and_reach_everybody() {
 }
 
 #[test]
-fn a_ring_of_two_comes_to_rest() {
+fn a_ring_of_two_becomes_idle() {
     let mut net = Net::new(2, 1);
     net.run(Duration::from_secs(10));
     let sent = sent_while(&mut net, |_| {});

@@ -30,7 +30,7 @@ fn run_alone(
 }
 
 #[test]
-fn the_silence_of_a_stall_of_our_own_is_not_counted() {
+fn a_local_stall_does_not_count_as_silence() {
     let mut m = lone(DetectorConfig::default(), 1, 2..5);
     run_alone(&mut m, Time::from_millis(1400), |_, _| ());
     let late = Time::from_millis(6400);
@@ -42,11 +42,11 @@ fn the_silence_of_a_stall_of_our_own_is_not_counted() {
 }
 
 #[test]
-fn a_death_is_not_believed_of_one_who_was_just_heard() {
+fn a_death_report_is_ignored_after_recent_direct_contact() {
     let mut m = lone(DetectorConfig::default(), 1, 2..5);
     while m.poll_output().is_some() {}
     let now = Time::from_millis(1100);
-    m.heard(now, NodeId(2));
+    m.record_contact(now, NodeId(2));
     let dead = info(2, 1, MemberState::Dead);
     let rumour = Gossip::Table { members: vec![dead.clone()], has_data: false };
     m.handle_gossip(now + Duration::from_millis(400), node(3), rumour.clone());
@@ -67,12 +67,12 @@ fn a_death_is_not_believed_of_one_who_was_just_heard() {
 }
 
 #[test]
-fn a_death_refuted_again_and_again_by_others_is_declared_ever_later() {
+fn the_death_timeout_backs_off_after_indirect_refutations() {
     let mut m = lone(DetectorConfig::default(), 1, 2..4);
     let mut incarnation = 1;
     let events = run_alone(&mut m, Time::from_millis(600_000), |m, now| {
-        m.heard(now, NodeId(3));
-        if m.lost().count() == 1 {
+        m.record_contact(now, NodeId(3));
+        if m.dead_infos().count() == 1 {
             incarnation += 1;
             let members = vec![info(2, incarnation, MemberState::Alive)];
             m.handle_gossip(now, node(3), Gossip::Table { members, has_data: false });
@@ -83,7 +83,7 @@ fn a_death_refuted_again_and_again_by_others_is_declared_ever_later() {
 }
 
 /// Delivers gossip between two tables until they stop or `max` messages have passed. Returns the count.
-fn talk(now: Time, a: &mut Members, b: &mut Members, max: usize) -> usize {
+fn exchange_gossip(now: Time, a: &mut Members, b: &mut Members, max: usize) -> usize {
     let mut count = 0;
     loop {
         let before = count;
@@ -106,26 +106,26 @@ fn talk(now: Time, a: &mut Members, b: &mut Members, max: usize) -> usize {
 }
 
 #[test]
-fn no_conversation_goes_on_for_ever_even_between_full_tables() {
+fn anti_entropy_terminates_even_between_full_tables() {
     for knows in [true, false] {
         let config = DetectorConfig { members_max: 3, ..DetectorConfig::default() };
         let mut a = lone(config.clone(), 1, if knows { 2..5 } else { 10..13 });
         let mut b = lone(config, 2, if knows { [1, 20, 21] } else { [20, 21, 22] }.into_iter());
-        talk(Time::from_millis(1001), &mut a, &mut b, 1000);
+        exchange_gossip(Time::from_millis(1001), &mut a, &mut b, 1000);
         let now = Time::from_millis(2000);
         a.handle_gossip(
             now,
             node(2),
             Gossip::Digest { entries: vec![(NodeId(9), 1, MemberState::Alive)], has_data: false },
         );
-        let count = talk(now, &mut a, &mut b, 1000);
+        let count = exchange_gossip(now, &mut a, &mut b, 1000);
         assert!((1..10).contains(&count), "{count} messages");
         assert_eq!(a.iter().count(), 3);
     }
 }
 
 #[test]
-fn long_tables_become_equal_in_parts() {
+fn large_tables_converge_over_several_digests() {
     let config = DetectorConfig { table_members_max: 64, ..DetectorConfig::default() };
     let mut a = lone(config.clone(), 1, 2..500);
     let mut b = lone(config, 2, 1..2);
@@ -137,7 +137,7 @@ fn long_tables_become_equal_in_parts() {
             has_data: false,
         };
         a.handle_gossip(now, node(2), digest);
-        talk(now, &mut a, &mut b, 1000);
+        exchange_gossip(now, &mut a, &mut b, 1000);
         if b.iter().count() == 498 {
             return;
         }
@@ -146,7 +146,7 @@ fn long_tables_become_equal_in_parts() {
 }
 
 #[test]
-fn a_leaver_tells_it_at_once_and_falls_silent() {
+fn a_leaving_node_announces_it_and_stops_probing() {
     let mut m = lone(DetectorConfig::default(), 1, 2..6);
     m.handle_timeout(Time::from_millis(1000));
     while m.poll_output().is_some() {}
@@ -163,7 +163,7 @@ fn a_leaver_tells_it_at_once_and_falls_silent() {
 }
 
 #[test]
-fn in_a_large_ring_the_neighbours_by_end_are_watched() {
+fn only_ring_neighbours_are_monitored_in_a_large_ring() {
     let config =
         DetectorConfig { fanout: 0, digest_interval: Duration::from_secs(3600), ..Default::default() };
     let mut m = lone(config, 1, 2..100);
@@ -172,7 +172,8 @@ fn in_a_large_ring_the_neighbours_by_end_are_watched() {
         .iter()
         .filter_map(|e| if let MemberEvent::Dead(id) = e.1 { Some(id.0) } else { None })
         .collect();
-    let mut ring: Vec<(Position, u64)> = (1..100).map(|i| (info(i, 1, MemberState::Alive).end, i)).collect();
+    let mut ring: Vec<(Position, u64)> =
+        (1..100).map(|i| (info(i, 1, MemberState::Alive).position, i)).collect();
     ring.sort_unstable();
     let here = ring.iter().position(|(_, i)| *i == 1).expect("in it");
     let near = [1, 2, 3, 96, 97, 98].map(|d| ring[(here + d) % 99].1);
@@ -181,7 +182,7 @@ fn in_a_large_ring_the_neighbours_by_end_are_watched() {
 }
 
 #[test]
-fn an_answer_to_an_old_indirect_probe_is_no_sign_of_life() {
+fn a_stale_indirect_ack_is_ignored() {
     let mut m = lone(DetectorConfig::default(), 1, 2..4);
     let mut old = None;
     while old.is_none() {
@@ -194,11 +195,11 @@ fn an_answer_to_an_old_indirect_probe_is_no_sign_of_life() {
         }
     }
     let heard = Time::from_millis(1450);
-    m.heard(heard, NodeId(2));
+    m.record_contact(heard, NodeId(2));
     run_alone(&mut m, Time::from_millis(1800), |_, _| ());
     let probe = old.expect("asked");
     m.handle_gossip(Time::from_millis(1800), node(3), Gossip::IndirectAck { probe, target: NodeId(2) });
-    assert_eq!(m.get(NodeId(2)).expect("known").heard, heard);
+    assert_eq!(m.get(NodeId(2)).expect("known").last_contact, heard);
 }
 
 fn table(entries: &[(u64, u64, u8)]) -> Vec<MemberInfo> {
@@ -227,11 +228,11 @@ proptest! {
 
 /// Nodes learn of a death, and so expire it, at different times. Gossip must not revive an expired entry.
 #[test]
-fn who_is_gone_is_forgotten_by_all() {
+fn dead_entries_expire_from_all_tables() {
     let (c, min) = (DetectorConfig::default(), |m: u64| Time(0) + Duration::from_secs(60 * m));
-    let mut tables: Vec<Table> = (0..3)
+    let mut tables: Vec<MemberTable> = (0..3)
         .map(|i| {
-            let mut t = Table::new();
+            let mut t = MemberTable::new();
             t.apply(&c, min(0), info(9, 1, MemberState::Alive));
             t.apply(&c, min(20 * i), info(9, 1, MemberState::Dead));
             t
@@ -242,7 +243,7 @@ fn who_is_gone_is_forgotten_by_all() {
             tables[i].forget(&c, min(m));
             let others = tables.iter().enumerate().filter(|(j, _)| *j != i);
             let told: Vec<MemberInfo> = others
-                .flat_map(|(_, t)| t.told(&c, min(m)).map(|e| e.info.clone()).collect::<Vec<_>>())
+                .flat_map(|(_, t)| t.gossiped(&c, min(m)).map(|e| e.info.clone()).collect::<Vec<_>>())
                 .collect();
             for entry in told {
                 tables[i].apply(&c, min(m), entry);
@@ -253,20 +254,20 @@ fn who_is_gone_is_forgotten_by_all() {
 }
 
 #[test]
-fn who_came_back_is_told_of_when_it_dies() {
-    let (c, mut t) = (DetectorConfig::default(), Table::new());
+fn the_death_of_a_returned_member_is_gossiped() {
+    let (c, mut t) = (DetectorConfig::default(), MemberTable::new());
     for (incarnation, state) in [(1, MemberState::Dead), (2, MemberState::Alive), (3, MemberState::Dead)] {
         t.apply(&c, Time(0), info(9, incarnation, state));
     }
-    assert_eq!(t.told(&c, Time(0)).count(), 1);
+    assert_eq!(t.gossiped(&c, Time(0)).count(), 1);
 }
 
 #[test]
-fn the_circle_is_made_anew_for_who_comes_or_goes_and_not_for_loads() {
+fn the_hash_ring_is_rebuilt_for_membership_changes_but_not_for_load() {
     let mut m = lone(DetectorConfig::default(), 1, 2..=3);
     let mut after = |news: MemberInfo| {
         m.merge(Time::from_millis(2000), vec![news]);
-        m.poll_circle().map(|circle| circle.iter().map(|(_, n)| n.id).collect::<BTreeSet<_>>())
+        m.poll_hash_ring().map(|circle| circle.iter().map(|(_, n)| n.id).collect::<BTreeSet<_>>())
     };
     let of = |all: &[u64]| Some(all.iter().map(|i| node(*i).id).collect());
     assert_eq!(after(info(4, 1, MemberState::Alive)), of(&[1, 2, 3, 4]));
