@@ -166,6 +166,13 @@ impl Reservation {
         self.take(bytes).map_err(|full| full.request_error())
     }
 
+    /// Returns a part of the reservation to the quota.
+    pub(crate) fn shrink(&self, bytes: usize) {
+        let before =
+            self.0.bytes.update(Ordering::Relaxed, Ordering::Relaxed, |held| held.saturating_sub(bytes));
+        self.0.quota.release(before.min(bytes));
+    }
+
     /// Reserves more memory for building a response, if the quota allows it.
     pub(crate) fn grow_for_response(&self, bytes: usize) -> Result<(), Diagnostic> {
         if bytes <= SMALL_BYTES { Ok(()) } else { self.take(bytes).map_err(|full| full.response_error()) }

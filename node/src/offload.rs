@@ -320,29 +320,46 @@ pub(crate) struct GrpcRequestBody {
     body: ClientBody,
     framing: Framing,
     held: Option<Frame<Bytes>>,
+    /// What the call's reservation holds for the messages of this body.
+    reserved_bytes: usize,
+}
+
+/// The memory for a message beyond the bytes that arrive.
+fn copy_bytes(length: usize) -> usize {
+    match length {
+        // The value, and the frame that goes to other nodes.
+        LARGE_BYTES..=TRANSACTION_BYTES_MAX => 2 * length,
+        UNCOUNTED_BYTES..LARGE_BYTES => length,
+        // Every service rejects a longer message for its length.
+        _ => 0,
+    }
 }
 
 impl GrpcRequestBody {
     pub(crate) fn new(body: ClientBody) -> GrpcRequestBody {
-        GrpcRequestBody { body, framing: Framing::default(), held: None }
+        GrpcRequestBody { body, framing: Framing::default(), held: None, reserved_bytes: 0 }
     }
 
     /// Reserves memory for each message as soon as its length is known, because tonic allocates that length at once. Returns the
     /// length of the messages that `data` completes.
     fn admit(&mut self, data: &[u8]) -> Result<usize, Diagnostic> {
-        let body = &self.body;
+        let reservation = self.body.reservation();
+        if let Some(reservation) = reservation.as_ref().filter(|_| !data.is_empty()) {
+            // tonic reads on only after it has decoded all complete messages. A long-lived stream must not accumulate them.
+            let incomplete_bytes = self.framing.incomplete_bytes();
+            reservation.shrink(self.reserved_bytes.saturating_sub(incomplete_bytes));
+            self.reserved_bytes = incomplete_bytes + data.len();
+        }
         self.framing.advance(data, |length| {
-            let copies = match length {
-                // Besides the bytes that arrive: the value, and the frame that goes to other nodes.
-                LARGE_BYTES..=TRANSACTION_BYTES_MAX => 2,
-                UNCOUNTED_BYTES..LARGE_BYTES => 1,
-                // Every service rejects a longer message for its length.
-                _ => return Ok(()),
+            let Some(reservation) = reservation.as_ref().filter(|_| copy_bytes(length) > 0) else {
+                return Ok(());
             };
             if is_large(length) {
                 reclaim_freed_blocks();
             }
-            body.reservation().map_or(Ok(()), |lease| lease.grow(copies * length))
+            reservation.grow(copy_bytes(length))?;
+            self.reserved_bytes += copy_bytes(length);
+            Ok(())
         })
     }
 }
@@ -361,7 +378,7 @@ impl Framing {
     fn advance<E>(
         &mut self,
         mut data: &[u8],
-        announced: impl Fn(usize) -> Result<(), E>,
+        mut announced: impl FnMut(usize) -> Result<(), E>,
     ) -> Result<usize, E> {
         let mut completed_bytes = 0;
         while let Some((&first, rest)) = data.split_first() {
@@ -382,6 +399,11 @@ impl Framing {
             }
         }
         Ok(completed_bytes)
+    }
+
+    /// The memory for the message that has partly arrived.
+    fn incomplete_bytes(&self) -> usize {
+        self.arrived_bytes + if self.arrived_bytes < PREFIX_BYTES { 0 } else { copy_bytes(self.length()) }
     }
 
     fn length(&self) -> usize {

@@ -141,3 +141,17 @@ async fn watchers_count_towards_the_memory_limit() {
     watch.send(RequestUnion::CreateRequest(watch_everything())).await;
     assert!(!watch.next().await.unwrap().canceled, "the stream stays usable");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
+    let nodes = ring(218, 1, &["--max-memory", "100MiB"]);
+    let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };
+    let (mut watch, mut created) = Watch::open(&nodes[0], create.clone(), &[]).await.unwrap();
+    for _ in 0..120 {
+        watch.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: created.watch_id })).await;
+        assert!(watch.next().await.unwrap().canceled);
+        watch.send(RequestUnion::CreateRequest(create.clone())).await;
+        created = watch.next().await.unwrap();
+        assert!(!created.canceled, "{}", created.cancel_reason);
+    }
+}
