@@ -67,7 +67,7 @@ async fn assert_lists_in_pages(kv: &mut KvClient<Channel>, keys: &[String]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
     // With two nodes, one of them gets everything from the other in peer messages.
-    let nodes = ring(200, 2, &[]);
+    let nodes = ring(230, 2, &[]);
     let mut kv = kv(&nodes[0]);
     let keys = fill(&mut kv, 70).await;
     assert_lists_in_pages(&mut kv, &keys).await;
@@ -112,7 +112,7 @@ async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_shrink_to_the_free_memory() {
-    let nodes = ring(202, 1, &["--max-memory", "100MiB"]);
+    let nodes = ring(232, 1, &["--max-memory", "100MiB"]);
     let mut kv = kv(&nodes[0]);
     let keys = fill(&mut kv, 36).await;
     assert_lists_in_pages(&mut kv, &keys).await;
@@ -126,7 +126,7 @@ async fn pages_shrink_to_the_free_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_count_towards_the_memory_limit() {
-    let nodes = ring(203, 1, &["--max-memory", "100MiB"]);
+    let nodes = ring(233, 1, &["--max-memory", "100MiB"]);
     let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };
     let (mut watch, first) = Watch::open(&nodes[0], create.clone(), &[]).await.unwrap();
     for created in 1.. {
@@ -144,7 +144,7 @@ async fn watchers_count_towards_the_memory_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
-    let nodes = ring(218, 1, &["--max-memory", "100MiB"]);
+    let nodes = ring(248, 1, &["--max-memory", "100MiB"]);
     let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };
     let (mut watch, mut created) = Watch::open(&nodes[0], create.clone(), &[]).await.unwrap();
     for _ in 0..120 {

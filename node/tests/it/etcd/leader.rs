@@ -29,7 +29,7 @@ async fn status(node: &Node) -> StatusResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_none() {
-    let nodes = ring(204, 3, &[]);
+    let nodes = ring(234, 3, &[]);
     let node = &nodes[0];
     let mut kv = kv(node);
     let mut leases = LeaseClient::new(channel(node));
@@ -85,7 +85,7 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_left_sends_its_clients_elsewhere() {
-    let nodes = ring(208, 2, &[]);
+    let nodes = ring(238, 2, &[]);
     let node = &nodes[1];
     let (strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
     let (patient, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
@@ -106,7 +106,7 @@ async fn a_node_that_has_left_sends_its_clients_elsewhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_resumes_at_a_revision_of_an_earlier_ring_is_canceled() {
-    let nodes = ring(210, 1, &[]);
+    let nodes = ring(240, 1, &[]);
     let from = |start_revision| WatchCreateRequest { start_revision, ..watch_everything() };
     let assert_canceled = async |start_revision| {
         let (mut watch, _) = Watch::open(&nodes[0], from(start_revision), &[]).await.unwrap();
@@ -131,7 +131,7 @@ async fn a_watch_that_resumes_at_a_revision_of_an_earlier_ring_is_canceled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_does_not_continue_across_a_salvage() {
-    let mut nodes = ring(212, 3, &[]);
+    let mut nodes = ring(242, 3, &[]);
     let mut kv = kv(&nodes[0]);
     put(&mut kv, "k", "before").await;
     let (mut watch, _) = Watch::open(&nodes[0], watch_everything(), &[]).await.unwrap();

@@ -20,7 +20,7 @@ async fn calls_need_the_permissions_that_they_need_in_etcd() {
     let (reader, other) =
         (user(&["add", "reader", "--read", "etcd"]), user(&["add", "other", "--read", "x"]));
     let (reader, other) = ([("token", reader.as_str())], [("token", other.as_str())]);
-    let nodes = ring(216, 1, &["--users", path]);
+    let nodes = ring(246, 1, &["--users", path]);
     let node = &nodes[0];
     let mut kv = kv(node);
 
