@@ -4,7 +4,7 @@ pub struct UserAddOptions {
     #[prost(bool, tag = "1")]
     pub no_password: bool,
 }
-/// A right on a key, or on those from it to the end of a range.
+/// A permission on one key, or on the range \[key, range_end).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
     #[prost(enumeration = "permission::Type", tag = "1")]

@@ -27,10 +27,10 @@ pub struct Hello {
     pub ring: u64,
     #[prost(message, optional, tag = "4")]
     pub sender: ::core::option::Option<NodeRef>,
-    /// The process that is meant; 0: whoever listens there.
+    /// The ID of the node that the sender expects to reach; 0 accepts any node.
     #[prost(fixed64, tag = "5")]
     pub expected: u64,
-    /// The size of a full packet. So many bytes follow once the greeting is answered, and as many come back.
+    /// The size of a full packet. After the handshake, each side sends this many bytes as an MTU probe.
     #[prost(uint32, tag = "6")]
     pub packet_bytes: u32,
 }
@@ -46,7 +46,7 @@ pub struct Welcome {
     pub sender: ::core::option::Option<NodeRef>,
     #[prost(enumeration = "HandshakeRefusal", tag = "5")]
     pub refusal: i32,
-    /// The version to speak.
+    /// The negotiated protocol version.
     #[prost(uint32, tag = "6")]
     pub protocol: u32,
 }

@@ -2,20 +2,20 @@
 /// A node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
-    /// Its id, new with each start of the process.
+    /// The node's ID, which is new each time the process starts.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Where it talks to other nodes, as "10.2.1.3:14195".
+    /// The address for peer traffic, such as "10.2.1.3:14195".
     #[prost(string, tag = "2")]
     pub overlay_address: ::prost::alloc::string::String,
 }
-/// Asks for the node's status.
+/// The request for Status.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 /// The node and its ring.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
-    /// The node asked.
+    /// The responding node.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
     /// Its phase.
@@ -27,10 +27,10 @@ pub struct StatusResponse {
     /// How many replicas each key has.
     #[prost(uint32, tag = "4")]
     pub replication_factor: u32,
-    /// Members alive.
+    /// The number of live members.
     #[prost(uint32, tag = "5")]
     pub members_alive: u32,
-    /// Members suspected or dead and not yet forgotten.
+    /// The number of suspected or dead members still in the member table.
     #[prost(uint32, tag = "6")]
     pub members_lost: u32,
     /// How many more nodes may fail at once without any key losing its quorum.
@@ -45,17 +45,17 @@ pub struct StatusResponse {
     /// Bytes in this node's memory.
     #[prost(uint64, tag = "10")]
     pub bytes: u64,
-    /// The limit on them.
+    /// The limit on "bytes".
     #[prost(uint64, tag = "11")]
     pub bytes_max: u64,
-    /// Pieces of the ring in this node's memory.
+    /// The number of partition replicas on this node.
     #[prost(uint32, tag = "12")]
     pub pieces: u32,
-    /// Operations that this node has open for clients.
+    /// Client operations in progress on this node.
     #[prost(uint32, tag = "13")]
     pub operations_open: u32,
-    /// Another ring with data that answers at an address of this ring; empty if
-    /// there is none.
+    /// The ID of another ring with data that responds at an address of this ring,
+    /// which indicates a split brain. Empty if there is none.
     #[prost(string, tag = "14")]
     pub foreign_ring: ::prost::alloc::string::String,
     /// Program version.
@@ -64,20 +64,20 @@ pub struct StatusResponse {
     /// Seconds since the process started.
     #[prost(uint64, tag = "16")]
     pub uptime_seconds: u64,
-    /// What an operator should look at, a sentence each; empty if all is well.
+    /// Problems that need an operator's attention, one sentence each.
     #[prost(string, repeated, tag = "17")]
     pub findings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// How often the ring was salvaged, as far as this node knows.
+    /// The recovery epoch: the number of forced recoveries that this node knows of.
     #[prost(uint64, tag = "18")]
     pub lineage: u64,
-    /// What this node's client port is open to, in a sentence.
+    /// A sentence that describes who can access this node's client port.
     #[prost(string, tag = "19")]
     pub access: ::prost::alloc::string::String,
     /// Leases in this node's memory, all replicas counted.
     #[prost(uint64, tag = "20")]
     pub leases: u64,
 }
-/// Asks for the member table.
+/// The request for Members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembersRequest {}
 /// The member table.
@@ -93,34 +93,34 @@ pub struct Member {
     /// The node.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
-    /// Where it answers clients; empty if it does not say.
+    /// The address for clients; empty if the member advertises none.
     #[prost(string, tag = "2")]
     pub client_address: ::prost::alloc::string::String,
     /// Its state.
     #[prost(enumeration = "member::State", tag = "3")]
     pub state: i32,
-    /// Keys in its memory, all replicas counted, as it said last.
+    /// Keys in its memory, counting all replicas, as last reported.
     #[prost(uint64, tag = "4")]
     pub keys: u64,
-    /// Bytes in its memory, as it said last.
+    /// Bytes in its memory, as last reported.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
-    /// Milliseconds since it was last heard.
+    /// Milliseconds since the last contact with it.
     #[prost(uint64, tag = "6")]
     pub heard_ago_milliseconds: u64,
     /// Smoothed round-trip time of pings, once there is one.
     #[prost(uint64, optional, tag = "7")]
     pub round_trip_microseconds: ::core::option::Option<u64>,
-    /// The end of the arc it wants.
+    /// The member's position on the ring.
     #[prost(string, tag = "8")]
     pub end: ::prost::alloc::string::String,
-    /// Whether it is the node asked.
+    /// Whether it is the responding node.
     #[prost(bool, tag = "9")]
     pub is_self: bool,
 }
 /// Nested message and enum types in `Member`.
 pub mod member {
-    /// The state it has in the table.
+    /// A member's state in the member table.
     #[derive(
         Clone,
         Copy,
@@ -136,15 +136,15 @@ pub mod member {
     pub enum State {
         /// Never sent.
         Unspecified = 0,
-        /// In the ring and answering.
+        /// In the ring and responding.
         Alive = 1,
-        /// Handing over.
+        /// Moving its replicas to other nodes.
         Leaving = 2,
-        /// Gone after it handed over.
+        /// Left the ring gracefully.
         Left = 3,
-        /// Not heard for long enough.
+        /// Declared dead after not responding for too long.
         Dead = 4,
-        /// Not heard for a while; nothing is decided yet.
+        /// Not responding, but not yet declared dead.
         Suspected = 5,
     }
     impl State {
@@ -176,49 +176,49 @@ pub mod member {
         }
     }
 }
-/// Asks for the ring.
+/// The request for Ring.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RingRequest {}
 /// The ring.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RingResponse {
-    /// How many slots the ring has.
+    /// The number of replica slots.
     #[prost(uint32, tag = "1")]
     pub replication_factor: u32,
-    /// Every known piece, by slot and offset.
+    /// All known ranges, sorted by slot and offset.
     #[prost(message, repeated, tag = "2")]
     pub pieces: ::prost::alloc::vec::Vec<Piece>,
 }
-/// A piece of one slot of the ring.
+/// A range of adjacent partitions whose replica in one slot is on the same node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Piece {
     /// The slot: 0 for the first replica, and so on.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// Its first offset.
+    /// The first offset of the range.
     #[prost(string, tag = "2")]
     pub first_offset: ::prost::alloc::string::String,
-    /// Its last offset.
+    /// The last offset of the range.
     #[prost(string, tag = "3")]
     pub last_offset: ::prost::alloc::string::String,
-    /// The owner, if one is known.
+    /// The node that holds the replicas, if known.
     #[prost(message, optional, tag = "4")]
     pub owner: ::core::option::Option<Node>,
     /// Whether the owner is alive.
     #[prost(bool, tag = "5")]
     pub live: bool,
 }
-/// Asks where a key is.
+/// The request for Locate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateRequest {
-    /// The key; it need not be there.
+    /// The key, which need not exist.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
 }
-/// Where a key is.
+/// The placement of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocateResponse {
-    /// The slot whose owner serves the key.
+    /// The slot of the partition's preferred leader.
     #[prost(uint32, tag = "1")]
     pub home_slot: u32,
     /// Its replicas by slot.
@@ -234,71 +234,71 @@ pub struct Replica {
     /// Its position.
     #[prost(string, tag = "2")]
     pub position: ::prost::alloc::string::String,
-    /// The owner, if one is known.
+    /// The node that holds the replica, if known.
     #[prost(message, optional, tag = "3")]
     pub owner: ::core::option::Option<Node>,
 }
-/// Asks for a salvage.
+/// The request for a forced recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SalvageRequest {
-    /// Whether to do it; else only what it would mean is told.
+    /// Whether to perform the recovery. If false, this is a dry run.
     #[prost(bool, tag = "1")]
     pub execute: bool,
 }
-/// What a salvage did, or would do.
+/// What a forced recovery did, or would do.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SalvageResponse {
-    /// Whether it was done.
+    /// False for a dry run.
     #[prost(bool, tag = "1")]
     pub executed: bool,
-    /// Members that did not answer: what only they have is lost by a salvage.
+    /// Members that did not respond. Recovery discards data that only they have.
     #[prost(uint32, tag = "2")]
     pub silent_members: u32,
-    /// Intervals without a quorum.
+    /// Partitions without a quorum.
     #[prost(uint32, tag = "3")]
     pub intervals: u32,
-    /// How much of all positions they are, in millionths.
+    /// Their share of the key space, in millionths.
     #[prost(uint32, tag = "4")]
     pub share_millionths: u32,
-    /// Intervals of them of which nothing is left.
+    /// How many of those partitions have no surviving replica.
     #[prost(uint32, tag = "5")]
     pub intervals_lost_whole: u32,
-    /// Memories that were there and could not be read to their end.
+    /// Surviving replicas that could not be read completely. Currently always 0.
     #[prost(uint32, tag = "6")]
     pub sources_lost: u32,
-    /// Intervals where a handover was in the way: ask again.
+    /// Partitions that could not be recovered. Repeat the call for them.
     #[prost(uint32, tag = "7")]
     pub intervals_failed: u32,
-    /// Keys found in what was decided anew.
+    /// Keys found in the recovered partitions.
     #[prost(uint64, tag = "8")]
     pub keys: u64,
-    /// How often the ring was salvaged, this time included.
+    /// The recovery epoch: the number of forced recoveries, including this one.
     #[prost(uint64, tag = "9")]
     pub lineage: u64,
 }
-/// Asks that the node's ring be given up.
+/// The request to dissolve the node's ring.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DissolveRequest {
-    /// The ring to give up, which must be the node's own; if empty, it is only told what that would mean.
+    /// The ID of the ring to dissolve, which must be the node's own. If empty, this is a dry run.
     #[prost(string, tag = "2")]
     pub ring: ::prost::alloc::string::String,
 }
-/// What was given up, or would be.
+/// What dissolving the ring discarded, or would discard.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DissolveResponse {
-    /// Whether it was done.
+    /// False for a dry run.
     #[prost(bool, tag = "1")]
     pub executed: bool,
-    /// The ring whose data are given up.
+    /// The ring whose data is discarded.
     #[prost(string, tag = "2")]
     pub ring: ::prost::alloc::string::String,
-    /// Its members that the node knows, itself included.
+    /// The number of its members that this node knows, including itself.
     #[prost(uint32, tag = "3")]
     pub members: u32,
-    /// About how many keys it has.
+    /// The approximate number of its keys.
     #[prost(uint64, tag = "4")]
     pub keys: u64,
-    /// The ring that is joined.
+    /// The ring that its members join.
     #[prost(string, tag = "5")]
     pub other_ring: ::prost::alloc::string::String,
     /// The overlay address of a member of that ring.
@@ -311,11 +311,11 @@ pub struct LeaveRequest {}
 /// The node has left.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveResponse {
-    /// Whether everything it had found a new owner.
+    /// Whether all of its replicas were moved to other nodes.
     #[prost(bool, tag = "1")]
     pub clean: bool,
 }
-/// Asks for the node's history.
+/// The request for History.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HistoryRequest {
     /// Only samples after this time, in milliseconds since 1970.
@@ -331,41 +331,41 @@ pub struct HistoryResponse {
     /// The samples, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub samples: ::prost::alloc::vec::Vec<Sample>,
-    /// Transactions of the node's clients after that time, oldest first; the
-    /// latest ones only.
+    /// The most recent transactions of this node's clients after the requested
+    /// time, oldest first.
     #[prost(message, repeated, tag = "3")]
     pub transactions: ::prost::alloc::vec::Vec<RecentTransaction>,
-    /// The keys that the node's clients use most, and those at which
-    /// transactions met each other.
+    /// The keys that this node's clients use most, and those on which transactions
+    /// conflicted.
     #[prost(message, repeated, tag = "4")]
     pub hot_keys: ::prost::alloc::vec::Vec<HotKey>,
 }
 /// A transaction that a node coordinated.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecentTransaction {
-    /// Its number at that node, from 1.
+    /// Its sequence number on that node, from 1.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// When it ended, in milliseconds since 1970, by the node's clock as it was
-    /// when the node started.
+    /// When it ended, in milliseconds since 1970. Later adjustments of the node's
+    /// wall clock are ignored: time is counted from the node's start.
     #[prost(uint64, tag = "2")]
     pub at_milliseconds: u64,
     /// How long it took.
     #[prost(uint64, tag = "3")]
     pub took_microseconds: u64,
-    /// What became of it.
+    /// Its outcome.
     #[prost(enumeration = "TransactionEnd", tag = "4")]
     pub end: i32,
-    /// Why, if it was not committed.
+    /// The reason, if it was not committed.
     #[prost(string, tag = "5")]
     pub reason: ::prost::alloc::string::String,
-    /// Its phases in their order, with the time at which each began.
+    /// Its phases in order, with the start time of each.
     #[prost(message, repeated, tag = "6")]
     pub phases: ::prost::alloc::vec::Vec<TransactionPhase>,
-    /// How often it was begun anew after a conflict.
+    /// How often it was retried after a conflict.
     #[prost(uint32, tag = "7")]
     pub conflicts: u32,
-    /// Where conflicts were met, the first few keys.
+    /// The first few keys on which it conflicted.
     #[prost(string, repeated, tag = "8")]
     pub conflict_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The first few of its keys.
@@ -377,7 +377,7 @@ pub struct RecentTransaction {
     /// How many of them it writes.
     #[prost(uint32, tag = "11")]
     pub writes_count: u32,
-    /// How long ago it ended when this was sent, whatever the nodes' clocks show.
+    /// How long before this response it ended. Unaffected by clock skew.
     #[prost(uint64, optional, tag = "12")]
     pub age_milliseconds: ::core::option::Option<u64>,
 }
@@ -387,59 +387,59 @@ pub struct TransactionPhase {
     /// read, install, open, lock, validate, decide, look_up or pause.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// When it began, after the beginning of the transaction.
+    /// When the phase began, relative to the start of the transaction.
     #[prost(uint64, tag = "2")]
     pub after_microseconds: u64,
 }
 /// A key of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionKey {
-    /// The key; a long one in part.
+    /// The key, truncated if it is long.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     /// Whether it is written.
     #[prost(bool, tag = "2")]
     pub written: bool,
 }
-/// A key that is used much.
+/// A frequently used key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HotKey {
-    /// The key; a long one in part.
+    /// The key, truncated if it is long.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Operations of clients on it, each second of about the last minute.
+    /// The rate of client operations on the key over about the last minute.
     #[prost(double, tag = "2")]
     pub operations_per_second: f64,
-    /// Conflicts of transactions at it in about the last minute.
+    /// Transaction conflicts on the key in about the last minute.
     #[prost(double, tag = "3")]
     pub conflicts: f64,
 }
-/// What a node did in a few seconds, and its state at their end.
+/// A node's activity in a window of a few seconds, and its state at the end.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Sample {
-    /// The end of the time, in milliseconds since 1970, by the node's clock as it
-    /// was when the node started.
+    /// The end of the window, in milliseconds since 1970. Later adjustments of the
+    /// node's wall clock are ignored: time is counted from the node's start.
     #[prost(uint64, tag = "1")]
     pub at_milliseconds: u64,
-    /// How long it is.
+    /// The length of the window.
     #[prost(uint32, tag = "2")]
     pub span_milliseconds: u32,
-    /// Reads answered.
+    /// Reads served.
     #[prost(uint64, tag = "3")]
     pub gets: u64,
-    /// Changes done.
+    /// Writes applied.
     #[prost(uint64, tag = "4")]
     pub changes: u64,
-    /// Changes refused for the state of the key.
+    /// Writes rejected because of the key's state.
     #[prost(uint64, tag = "5")]
     pub refused: u64,
-    /// Operations without an answer about the key.
+    /// Operations that failed for a reason other than the key's state.
     #[prost(uint64, tag = "6")]
     pub failed: u64,
-    /// Half of the operations took no longer; absent if there were none.
+    /// The median latency; unset if there were no operations.
     #[prost(uint64, optional, tag = "7")]
     pub latency_p50_microseconds: ::core::option::Option<u64>,
-    /// All but a hundredth of the operations took no longer.
+    /// The 99th percentile of latency; unset if there were no operations.
     #[prost(uint64, optional, tag = "8")]
     pub latency_p99_microseconds: ::core::option::Option<u64>,
     /// Keys in the node's memory, every replica counted.
@@ -451,55 +451,55 @@ pub struct Sample {
     /// Bytes sent to other nodes.
     #[prost(uint64, tag = "11")]
     pub sent_bytes: u64,
-    /// Operations open.
+    /// Operations in progress.
     #[prost(uint32, tag = "12")]
     pub operations_open: u32,
-    /// Nodes that may fail at once, as the node saw it.
+    /// How many nodes could fail at once without loss of a quorum, in its view.
     #[prost(uint32, tag = "13")]
     pub tolerated_failures: u32,
-    /// How long ago that was when it was sent, whatever the nodes' clocks show.
+    /// How long before this response the window ended. Unaffected by clock skew.
     #[prost(uint64, optional, tag = "14")]
     pub age_milliseconds: ::core::option::Option<u64>,
 }
-/// Asks for keys in memory.
+/// Lists keys in the node's local replicas.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldRequest {
-    /// Only keys that begin with this.
+    /// Only keys with this prefix.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// The first position to look at.
+    /// The first position to scan.
     #[prost(string, tag = "2")]
     pub first_position: ::prost::alloc::string::String,
-    /// The last position to look at.
+    /// The last position to scan.
     #[prost(string, tag = "3")]
     pub last_position: ::prost::alloc::string::String,
-    /// No more keys than this, and in any case no more than the node gives.
+    /// The maximum number of keys to return. The node also has its own limit.
     #[prost(uint32, tag = "4")]
     pub keys_max: u32,
 }
-/// Keys in memory.
+/// One page of keys from the node's local replicas.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeldResponse {
     /// The keys, by position.
     #[prost(message, repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<HeldKey>,
-    /// Where to go on; empty if everything asked for was looked at.
+    /// Where the next page starts; empty if the whole range was scanned.
     #[prost(string, tag = "2")]
     pub next_position: ::prost::alloc::string::String,
     /// Whether this node reports TTLs. If not, any of the keys may have one.
     #[prost(bool, tag = "3")]
     pub reports_ttls: bool,
 }
-/// A key as a replica has it.
+/// A key as stored in a local replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldKey {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Its version there.
+    /// The key's version in that replica.
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    /// The length of its encoded value there.
+    /// The size of its encoded value in that replica.
     #[prost(uint64, tag = "3")]
     pub value_bytes: u64,
     /// Its TTL, if it has one. The partition's leader reports the remaining time,
@@ -507,7 +507,7 @@ pub struct HeldKey {
     #[prost(uint64, optional, tag = "4")]
     pub ttl_milliseconds: ::core::option::Option<u64>,
 }
-/// Where a node is in its life.
+/// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Phase {
@@ -515,15 +515,15 @@ pub enum Phase {
     Unspecified = 0,
     /// Not started.
     Idle = 1,
-    /// Asks to be let into a ring.
+    /// Asking to join a ring.
     Joining = 2,
-    /// Created a ring and waits to be called home before it serves.
+    /// Bootstrapped a ring; waits for a rejoin probe from an older one before serving.
     Probation = 3,
-    /// Serves.
+    /// Serving as a member of a ring.
     Member = 4,
-    /// Hands over what it has.
+    /// Moving its replicas to other nodes.
     Leaving = 5,
-    /// Has left.
+    /// Has left the ring.
     Left = 6,
 }
 impl Phase {
@@ -556,7 +556,7 @@ impl Phase {
         }
     }
 }
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TransactionEnd {
@@ -566,11 +566,11 @@ pub enum TransactionEnd {
     Committed = 1,
     /// Not committed: an operation on a key failed.
     Failed = 2,
-    /// Not committed: others changed or held what it needs.
+    /// Not committed: other transactions changed or locked its keys.
     Conflict = 3,
     /// Not committed, for another reason.
     NotDone = 4,
-    /// It may have been committed.
+    /// Outcome unknown: it may have been committed.
     Unknown = 5,
 }
 impl TransactionEnd {
@@ -613,10 +613,11 @@ pub mod cluster_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What a node knows of itself and its ring. All of it is one node's view.
+    /// Status and administration of a node and its ring. Every response reflects
+    /// the view of the node that serves it.
     ///
-    /// Node ids are written as "n-" and ring ids as "r-" with 16 hexadecimal
-    /// digits; positions and offsets are 128-bit numbers of 32 hexadecimal digits.
+    /// Node IDs are "n-" and ring IDs are "r-", followed by 16 hexadecimal digits.
+    /// Positions and offsets are 128-bit numbers written as 32 hexadecimal digits.
     #[derive(Debug, Clone)]
     pub struct ClusterClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -686,7 +687,7 @@ pub mod cluster_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The node and its ring in short.
+        /// A summary of the node and its ring.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -729,7 +730,7 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Members"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Who owns what.
+        /// Which nodes hold which ranges of the key space.
         pub async fn ring(
             &mut self,
             request: impl tonic::IntoRequest<super::RingRequest>,
@@ -767,9 +768,9 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Locate"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// The asked node hands over everything and leaves the ring; answered when
-        /// it has left. UNAVAILABLE if it cannot, FAILED_PRECONDITION if it is the
-        /// last one: nobody would have its data.
+        /// Moves this node's replicas to other nodes and leaves the ring. Returns once
+        /// the node has left. UNAVAILABLE if it cannot leave; FAILED_PRECONDITION if it
+        /// is the last node, because its data would be lost.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
@@ -788,9 +789,9 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Leave"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Decides anew, from what is left, all parts of the ring that have lost
-        /// their quorum, or tells what that would mean. Acknowledged writes that only
-        /// lost nodes had are gone then; `lineage` counts it.
+        /// Forced recovery: restarts every partition that has lost its quorum from the
+        /// surviving replicas, or does a dry run. Acknowledged writes that only the
+        /// lost nodes had are discarded. `lineage` counts these recoveries.
         pub async fn salvage(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageRequest>,
@@ -814,8 +815,8 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Salvage"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Gives up the data of the node's ring for those of another ring that it
-        /// meets, or tells what that would mean. Its members then join that ring.
+        /// Resolves a split brain: discards the data of this node's ring, whose members
+        /// then join the other ring that it has detected. Also does a dry run.
         pub async fn dissolve(
             &mut self,
             request: impl tonic::IntoRequest<super::DissolveRequest>,
@@ -840,7 +841,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("kvnode.v1.Cluster", "Dissolve"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// The last hour of the node in numbers.
+        /// The node's statistics for the last hour.
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
@@ -864,9 +865,9 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "History"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Keys that the process asked has in its memory, as its replicas are at that
-        /// moment: no quorum is asked, so one just written may be missing and one
-        /// just deleted still there.
+        /// Lists the keys in this node's local replicas. This is not a linearizable
+        /// read: a key that was just written may be missing, and one that was just
+        /// deleted may still be listed.
         pub async fn held(
             &mut self,
             request: impl tonic::IntoRequest<super::HeldRequest>,
@@ -901,7 +902,7 @@ pub mod cluster_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
-        /// The node and its ring in short.
+        /// A summary of the node and its ring.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
@@ -911,7 +912,7 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::MembersRequest>,
         ) -> std::result::Result<tonic::Response<super::MembersResponse>, tonic::Status>;
-        /// Who owns what.
+        /// Which nodes hold which ranges of the key space.
         async fn ring(
             &self,
             request: tonic::Request<super::RingRequest>,
@@ -921,22 +922,22 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status>;
-        /// The asked node hands over everything and leaves the ring; answered when
-        /// it has left. UNAVAILABLE if it cannot, FAILED_PRECONDITION if it is the
-        /// last one: nobody would have its data.
+        /// Moves this node's replicas to other nodes and leaves the ring. Returns once
+        /// the node has left. UNAVAILABLE if it cannot leave; FAILED_PRECONDITION if it
+        /// is the last node, because its data would be lost.
         async fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,
         ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status>;
-        /// Decides anew, from what is left, all parts of the ring that have lost
-        /// their quorum, or tells what that would mean. Acknowledged writes that only
-        /// lost nodes had are gone then; `lineage` counts it.
+        /// Forced recovery: restarts every partition that has lost its quorum from the
+        /// surviving replicas, or does a dry run. Acknowledged writes that only the
+        /// lost nodes had are discarded. `lineage` counts these recoveries.
         async fn salvage(
             &self,
             request: tonic::Request<super::SalvageRequest>,
         ) -> std::result::Result<tonic::Response<super::SalvageResponse>, tonic::Status>;
-        /// Gives up the data of the node's ring for those of another ring that it
-        /// meets, or tells what that would mean. Its members then join that ring.
+        /// Resolves a split brain: discards the data of this node's ring, whose members
+        /// then join the other ring that it has detected. Also does a dry run.
         async fn dissolve(
             &self,
             request: tonic::Request<super::DissolveRequest>,
@@ -944,23 +945,24 @@ pub mod cluster_server {
             tonic::Response<super::DissolveResponse>,
             tonic::Status,
         >;
-        /// The last hour of the node in numbers.
+        /// The node's statistics for the last hour.
         async fn history(
             &self,
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status>;
-        /// Keys that the process asked has in its memory, as its replicas are at that
-        /// moment: no quorum is asked, so one just written may be missing and one
-        /// just deleted still there.
+        /// Lists the keys in this node's local replicas. This is not a linearizable
+        /// read: a key that was just written may be missing, and one that was just
+        /// deleted may still be listed.
         async fn held(
             &self,
             request: tonic::Request<super::HeldRequest>,
         ) -> std::result::Result<tonic::Response<super::HeldResponse>, tonic::Status>;
     }
-    /// What a node knows of itself and its ring. All of it is one node's view.
+    /// Status and administration of a node and its ring. Every response reflects
+    /// the view of the node that serves it.
     ///
-    /// Node ids are written as "n-" and ring ids as "r-" with 16 hexadecimal
-    /// digits; positions and offsets are 128-bit numbers of 32 hexadecimal digits.
+    /// Node IDs are "n-" and ring IDs are "r-", followed by 16 hexadecimal digits.
+    /// Positions and offsets are 128-bit numbers written as 32 hexadecimal digits.
     #[derive(Debug)]
     pub struct ClusterServer<T> {
         inner: Arc<T>,
@@ -1466,24 +1468,24 @@ pub mod cluster_server {
 }
 /// A typed value.
 ///
-/// Answers use one form for each value: an integer that fits in 64 bits is
+/// Responses use one canonical form: an integer that fits in 64 bits is
 /// never a big_integer_value, and encoded_value appears only where a value is
 /// nested more than 30 levels deep. Requests may use any form.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Value {
-    /// The type and content. A Value without a kind is refused.
+    /// The type and content. A Value without a kind is rejected.
     #[prost(oneof = "value::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub kind: ::core::option::Option<value::Kind>,
 }
 /// Nested message and enum types in `Value`.
 pub mod value {
-    /// The type and content. A Value without a kind is refused.
+    /// The type and content. A Value without a kind is rejected.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         /// Text in UTF-8.
         #[prost(string, tag = "1")]
         StringValue(::prost::alloc::string::String),
-        /// Bytes that are not interpreted.
+        /// Opaque bytes.
         #[prost(bytes, tag = "2")]
         BytesValue(::prost::bytes::Bytes),
         /// An integer of at most 64 bits.
@@ -1492,10 +1494,10 @@ pub mod value {
         /// An integer of any size: two's complement, most significant byte first.
         #[prost(bytes, tag = "4")]
         BigIntegerValue(::prost::bytes::Bytes),
-        /// A floating-point number. All not-a-numbers are stored as the same one.
+        /// A floating-point number. All NaNs are stored as the same one.
         #[prost(double, tag = "5")]
         DoubleValue(f64),
-        /// A truth value.
+        /// A boolean.
         #[prost(bool, tag = "6")]
         BoolValue(bool),
         /// JSON null.
@@ -1504,12 +1506,12 @@ pub mod value {
         /// A list.
         #[prost(message, tag = "8")]
         ListValue(super::ListValue),
-        /// Named members.
+        /// An object.
         #[prost(message, tag = "9")]
         ObjectValue(super::ObjectValue),
-        /// Any value in kvnode's own canonical encoding (docs/protocol.md). Most
-        /// protobuf libraries refuse more than 100 nested messages; this carries
-        /// deeper values through them.
+        /// Any value in kvnode's canonical encoding (store/src/value.rs). Most
+        /// protobuf libraries reject more than 100 nested messages, so deeper values
+        /// need this form.
         #[prost(bytes, tag = "10")]
         EncodedValue(::prost::bytes::Bytes),
     }
@@ -1521,7 +1523,7 @@ pub struct ListValue {
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<Value>,
 }
-/// Members by name. Names are unique; their order is not kept.
+/// An object. Member names are unique, and their order is not preserved.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObjectValue {
     /// The members.
@@ -1556,27 +1558,27 @@ impl NullValue {
         }
     }
 }
-/// The state of a key on which an operation depends.
+/// The precondition of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Condition {
-    /// Which state.
+    /// The required state of the key.
     #[prost(oneof = "condition::Kind", tags = "1, 2")]
     pub kind: ::core::option::Option<condition::Kind>,
 }
 /// Nested message and enum types in `Condition`.
 pub mod condition {
-    /// Which state.
+    /// The required state of the key.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
-        /// True: the key is not there. False is refused.
+        /// The key must not exist. Must be true; false is rejected.
         #[prost(bool, tag = "1")]
         Absent(bool),
-        /// The key is there with this version.
+        /// The key must exist with this version.
         #[prost(uint64, tag = "2")]
         Version(u64),
     }
 }
-/// Asks for a key's value.
+/// Reads a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRequest {
     /// The key.
@@ -1589,7 +1591,7 @@ pub struct GetResponse {
     /// The value.
     #[prost(message, optional, tag = "1")]
     pub value: ::core::option::Option<Value>,
-    /// Its version; it grows with each change of the key.
+    /// The key's version, which increases with each write.
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
@@ -1602,7 +1604,7 @@ pub struct PutRequest {
     /// The new value.
     #[prost(message, optional, tag = "2")]
     pub value: ::core::option::Option<Value>,
-    /// When; without it always.
+    /// The precondition. If unset, the write is unconditional.
     #[prost(message, optional, tag = "3")]
     pub condition: ::core::option::Option<Condition>,
 }
@@ -1613,24 +1615,24 @@ pub struct PutResponse {
     #[prost(uint64, tag = "1")]
     pub version: u64,
 }
-/// Removes a key.
+/// Deletes a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRequest {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// When; without it always.
+    /// The precondition. If unset, the deletion is unconditional.
     #[prost(message, optional, tag = "2")]
     pub condition: ::core::option::Option<Condition>,
 }
-/// The key is not there now.
+/// The key no longer exists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteResponse {
-    /// Whether it was there.
+    /// Whether the key existed before.
     #[prost(bool, tag = "1")]
     pub existed: bool,
-    /// The version of its removal, or the one remembered if it was not there;
-    /// 0 if none is remembered.
+    /// The version of the deletion. If the key did not exist, the version that the
+    /// node still has on record for it, or 0 if it has none.
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
@@ -1660,7 +1662,7 @@ pub struct AddOnNumberRequest {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// What is added: an integer or a double. An integer and a double give a
+    /// The addend: an integer or a double. The sum of an integer and a double is a
     /// double.
     #[prost(message, optional, tag = "2")]
     pub by: ::core::option::Option<Value>,
@@ -1671,7 +1673,7 @@ pub struct AddOnNumberResponse {
     /// The version of the sum.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    /// The sum, where the node still knows it.
+    /// The sum, if the node still has it.
     #[prost(message, optional, tag = "2")]
     pub value: ::core::option::Option<Value>,
 }
@@ -1681,10 +1683,10 @@ pub struct AddDelOnListRequest {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Elements put before the list, in this order.
+    /// Elements to prepend, in this order.
     #[prost(message, repeated, tag = "2")]
     pub add: ::prost::alloc::vec::Vec<Value>,
-    /// Elements of which the first occurrence is removed after that.
+    /// After that, the first occurrence of each of these elements is removed.
     #[prost(message, repeated, tag = "3")]
     pub remove: ::prost::alloc::vec::Vec<Value>,
 }
@@ -1695,16 +1697,16 @@ pub struct AddDelOnListResponse {
     #[prost(uint64, tag = "1")]
     pub version: u64,
 }
-/// One operation of a list.
+/// One operation of a batch or transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
-    /// Which.
+    /// The operation.
     #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<operation::Kind>,
 }
 /// Nested message and enum types in `Operation`.
 pub mod operation {
-    /// Which.
+    /// The operation.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         /// As Kv.Get.
@@ -1727,51 +1729,51 @@ pub mod operation {
         AddDelOnList(super::AddDelOnListRequest),
     }
 }
-/// The result of one operation of a list.
+/// The result of one operation of a batch or transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperationResult {
-    /// The answer or the error.
+    /// The response or the error.
     #[prost(oneof = "operation_result::Kind", tags = "1, 2, 3, 4, 5, 6, 15")]
     pub kind: ::core::option::Option<operation_result::Kind>,
 }
 /// Nested message and enum types in `OperationResult`.
 pub mod operation_result {
-    /// The answer or the error.
+    /// The response or the error.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        /// To get.
+        /// The response to get.
         #[prost(message, tag = "1")]
         Get(super::GetResponse),
-        /// To put.
+        /// The response to put.
         #[prost(message, tag = "2")]
         Put(super::PutResponse),
-        /// To delete.
+        /// The response to delete.
         #[prost(message, tag = "3")]
         Delete(super::DeleteResponse),
-        /// To test_and_set.
+        /// The response to test_and_set.
         #[prost(message, tag = "4")]
         TestAndSet(super::TestAndSetResponse),
-        /// To add_on_number.
+        /// The response to add_on_number.
         #[prost(message, tag = "5")]
         AddOnNumber(super::AddOnNumberResponse),
-        /// To add_del_on_list.
+        /// The response to add_del_on_list.
         #[prost(message, tag = "6")]
         AddDelOnList(super::AddDelOnListResponse),
-        /// What the operation alone would have been answered as a gRPC status.
+        /// The gRPC status that the operation would have returned as a single call.
         #[prost(message, tag = "15")]
         Error(super::OperationError),
     }
 }
-/// A gRPC status with its ErrorInfo, as part of an answer.
+/// A gRPC status with its ErrorInfo, embedded in a response.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperationError {
     /// The gRPC status code.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// A sentence with the actual values.
+    /// A human-readable message with the actual values.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// ErrorInfo.reason, as KEY_NOT_FOUND.
+    /// ErrorInfo.reason, such as KEY_NOT_FOUND.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
     /// ErrorInfo.metadata.
@@ -1780,39 +1782,39 @@ pub struct OperationError {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// For ABORTED.
+    /// The key's current state, if the code is ABORTED.
     #[prost(message, optional, tag = "5")]
     pub conflict: ::core::option::Option<Conflict>,
 }
-/// The present state of a key, as a detail of ABORTED.
+/// The current state of a key, as a detail of ABORTED.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Conflict {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Its version; 0 if it is not there and none is remembered.
+    /// The key's version; 0 if it does not exist and no version is on record.
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    /// Its value, if it is there and takes at most 1 KiB.
+    /// The key's value, if it exists and is at most 1 KiB.
     #[prost(message, optional, tag = "3")]
     pub value: ::core::option::Option<Value>,
-    /// Whether the key is there.
+    /// Whether the key exists.
     #[prost(bool, tag = "4")]
     pub exists: bool,
 }
 /// Independent operations.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchRequest {
-    /// At most 1000, and together at most as long as one value may be.
+    /// At most 1000, with a total size of at most the limit on one value.
     #[prost(message, repeated, tag = "1")]
     pub operations: ::prost::alloc::vec::Vec<Operation>,
 }
-/// Their results.
+/// The results of a batch.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchResponse {
-    /// One for each operation, in the order of the request. The values that gets
-    /// are answered with have together at most 64 MiB; the get that goes beyond
-    /// and those after it have the error RESOURCE_EXHAUSTED: ask for fewer at once.
+    /// One for each operation, in request order. The values returned by gets are
+    /// limited to 64 MiB in total. The get that exceeds this and all later ones
+    /// fail with RESOURCE_EXHAUSTED; send smaller batches.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<OperationResult>,
 }
@@ -1828,29 +1830,29 @@ pub mod kv_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Operations on single keys. Each is linearizable: it takes effect once, at
-    /// one moment between call and answer, for all clients of all nodes.
+    /// Operations on single keys. Each is linearizable: it takes effect exactly
+    /// once, at one point between request and response, for all clients and nodes.
     ///
-    /// Field numbers 1 to 7 belong to each request; 8 to 15 are kept free for what
-    /// all operations may get later.
+    /// Field numbers 1 to 7 are specific to each request; 8 to 15 are reserved for
+    /// future fields that all operations share.
     ///
-    /// Errors are gRPC statuses with a google.rpc.ErrorInfo of domain "kvnode",
-    /// whose metadata carry "code" (stable, as KV-KEY-001), "cause", "fix",
-    /// "outcome" ("not_done" or "unknown") and, about a key, "key" and "version":
-    /// NOT_FOUND            the key is not there
-    /// ABORTED              the version or value is another than required; a
-    /// kvnode.v1.Conflict is among the details
-    /// FAILED_PRECONDITION  the value has a type that the operation cannot use
-    /// INVALID_ARGUMENT     the request is not well formed
-    /// RESOURCE_EXHAUSTED   a limit on sizes, memory or requests; not done
-    /// UNAVAILABLE          not done: no quorum, or the node is not ready
-    /// DEADLINE_EXCEEDED    not known whether it was done
+    /// Errors are gRPC statuses with a google.rpc.ErrorInfo of domain "kvnode". Its
+    /// metadata has "code" (stable, such as KV-KEY-001), "cause", "fix", "outcome"
+    /// ("not_done" or "unknown") and, for errors about a key, "key" and "version":
+    /// NOT_FOUND            the key does not exist
+    /// ABORTED              the version or value is not the expected one; the
+    /// details include a kvnode.v1.Conflict
+    /// FAILED_PRECONDITION  the operation does not support the value's type
+    /// INVALID_ARGUMENT     the request is malformed
+    /// RESOURCE_EXHAUSTED   not applied: a size, memory or request limit was hit
+    /// UNAVAILABLE          not applied: no quorum, or the node is not ready
+    /// DEADLINE_EXCEEDED    outcome unknown: it may or may not have been applied
     ///
-    /// This holds of errors with that ErrorInfo. The client's own gRPC library makes
-    /// others, without it, that say nothing of the operation: above all
-    /// RESOURCE_EXHAUSTED for an answer longer than it receives, 4 MiB in most
-    /// libraries, when the operation has long been done. Raise that limit to the
-    /// longest value and some more.
+    /// These meanings apply only to errors with that ErrorInfo. Errors from the
+    /// client's own gRPC library lack it and say nothing about the outcome. In
+    /// particular, the library returns RESOURCE_EXHAUSTED for a response above its
+    /// receive limit (usually 4 MiB), although the operation was applied. Set that
+    /// limit somewhat above the size of your largest value.
     #[derive(Debug, Clone)]
     pub struct KvClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1920,7 +1922,7 @@ pub mod kv_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reads a key. NOT_FOUND if it is not there.
+        /// Reads a key. Returns NOT_FOUND if it does not exist.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -1958,8 +1960,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Put"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Removes a key, if its condition holds. Removing a key that is not there
-        /// is no error.
+        /// Deletes a key, if its condition holds. Deleting a key that does not exist
+        /// is not an error.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
@@ -1978,8 +1980,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Delete"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Writes a key if its value is the expected one. NOT_FOUND if it is not
-        /// there.
+        /// Compare-and-swap: writes a key if its value is the expected one. Returns
+        /// NOT_FOUND if it does not exist.
         pub async fn test_and_set(
             &mut self,
             request: impl tonic::IntoRequest<super::TestAndSetRequest>,
@@ -2001,7 +2003,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "TestAndSet"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Adds to a number. A key that is not there counts as zero.
+        /// Adds to a number. A missing key counts as zero.
         pub async fn add_on_number(
             &mut self,
             request: impl tonic::IntoRequest<super::AddOnNumberRequest>,
@@ -2023,8 +2025,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "AddOnNumber"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Adds elements to a list and removes others. A key that is not there
-        /// counts as the empty list.
+        /// Adds elements to a list and removes others. A missing key counts as the
+        /// empty list.
         pub async fn add_del_on_list(
             &mut self,
             request: impl tonic::IntoRequest<super::AddDelOnListRequest>,
@@ -2048,8 +2050,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "AddDelOnList"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Runs operations independent of each other, each with its own result.
-        /// There is no atomicity and no order among them.
+        /// Runs independent operations, each with its own result. A batch is not
+        /// atomic, and its operations may run in any order.
         pub async fn batch(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchRequest>,
@@ -2084,7 +2086,7 @@ pub mod kv_server {
     /// Generated trait containing gRPC methods that should be implemented for use with KvServer.
     #[async_trait]
     pub trait Kv: std::marker::Send + std::marker::Sync + 'static {
-        /// Reads a key. NOT_FOUND if it is not there.
+        /// Reads a key. Returns NOT_FOUND if it does not exist.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
@@ -2094,14 +2096,14 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::PutRequest>,
         ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status>;
-        /// Removes a key, if its condition holds. Removing a key that is not there
-        /// is no error.
+        /// Deletes a key, if its condition holds. Deleting a key that does not exist
+        /// is not an error.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
-        /// Writes a key if its value is the expected one. NOT_FOUND if it is not
-        /// there.
+        /// Compare-and-swap: writes a key if its value is the expected one. Returns
+        /// NOT_FOUND if it does not exist.
         async fn test_and_set(
             &self,
             request: tonic::Request<super::TestAndSetRequest>,
@@ -2109,7 +2111,7 @@ pub mod kv_server {
             tonic::Response<super::TestAndSetResponse>,
             tonic::Status,
         >;
-        /// Adds to a number. A key that is not there counts as zero.
+        /// Adds to a number. A missing key counts as zero.
         async fn add_on_number(
             &self,
             request: tonic::Request<super::AddOnNumberRequest>,
@@ -2117,8 +2119,8 @@ pub mod kv_server {
             tonic::Response<super::AddOnNumberResponse>,
             tonic::Status,
         >;
-        /// Adds elements to a list and removes others. A key that is not there
-        /// counts as the empty list.
+        /// Adds elements to a list and removes others. A missing key counts as the
+        /// empty list.
         async fn add_del_on_list(
             &self,
             request: tonic::Request<super::AddDelOnListRequest>,
@@ -2126,36 +2128,36 @@ pub mod kv_server {
             tonic::Response<super::AddDelOnListResponse>,
             tonic::Status,
         >;
-        /// Runs operations independent of each other, each with its own result.
-        /// There is no atomicity and no order among them.
+        /// Runs independent operations, each with its own result. A batch is not
+        /// atomic, and its operations may run in any order.
         async fn batch(
             &self,
             request: tonic::Request<super::BatchRequest>,
         ) -> std::result::Result<tonic::Response<super::BatchResponse>, tonic::Status>;
     }
-    /// Operations on single keys. Each is linearizable: it takes effect once, at
-    /// one moment between call and answer, for all clients of all nodes.
+    /// Operations on single keys. Each is linearizable: it takes effect exactly
+    /// once, at one point between request and response, for all clients and nodes.
     ///
-    /// Field numbers 1 to 7 belong to each request; 8 to 15 are kept free for what
-    /// all operations may get later.
+    /// Field numbers 1 to 7 are specific to each request; 8 to 15 are reserved for
+    /// future fields that all operations share.
     ///
-    /// Errors are gRPC statuses with a google.rpc.ErrorInfo of domain "kvnode",
-    /// whose metadata carry "code" (stable, as KV-KEY-001), "cause", "fix",
-    /// "outcome" ("not_done" or "unknown") and, about a key, "key" and "version":
-    /// NOT_FOUND            the key is not there
-    /// ABORTED              the version or value is another than required; a
-    /// kvnode.v1.Conflict is among the details
-    /// FAILED_PRECONDITION  the value has a type that the operation cannot use
-    /// INVALID_ARGUMENT     the request is not well formed
-    /// RESOURCE_EXHAUSTED   a limit on sizes, memory or requests; not done
-    /// UNAVAILABLE          not done: no quorum, or the node is not ready
-    /// DEADLINE_EXCEEDED    not known whether it was done
+    /// Errors are gRPC statuses with a google.rpc.ErrorInfo of domain "kvnode". Its
+    /// metadata has "code" (stable, such as KV-KEY-001), "cause", "fix", "outcome"
+    /// ("not_done" or "unknown") and, for errors about a key, "key" and "version":
+    /// NOT_FOUND            the key does not exist
+    /// ABORTED              the version or value is not the expected one; the
+    /// details include a kvnode.v1.Conflict
+    /// FAILED_PRECONDITION  the operation does not support the value's type
+    /// INVALID_ARGUMENT     the request is malformed
+    /// RESOURCE_EXHAUSTED   not applied: a size, memory or request limit was hit
+    /// UNAVAILABLE          not applied: no quorum, or the node is not ready
+    /// DEADLINE_EXCEEDED    outcome unknown: it may or may not have been applied
     ///
-    /// This holds of errors with that ErrorInfo. The client's own gRPC library makes
-    /// others, without it, that say nothing of the operation: above all
-    /// RESOURCE_EXHAUSTED for an answer longer than it receives, 4 MiB in most
-    /// libraries, when the operation has long been done. Raise that limit to the
-    /// longest value and some more.
+    /// These meanings apply only to errors with that ErrorInfo. Errors from the
+    /// client's own gRPC library lack it and say nothing about the outcome. In
+    /// particular, the library returns RESOURCE_EXHAUSTED for a response above its
+    /// receive limit (usually 4 MiB), although the operation was applied. Set that
+    /// limit somewhat above the size of your largest value.
     #[derive(Debug)]
     pub struct KvServer<T> {
         inner: Arc<T>,
@@ -2573,20 +2575,21 @@ pub mod kv_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Asks which collections there are.
+/// The request for List.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {}
-/// Collections by name.
+/// The collections, by name.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListResponse {
-    /// Those in which there is something.
+    /// The collections that are not empty.
     #[prost(message, repeated, tag = "1")]
     pub collections: ::prost::alloc::vec::Vec<CollectionSummary>,
-    /// Whether these are all: not while a member is silent, or leads over 50,000.
+    /// Whether the list is complete. It is not if a member did not respond, or
+    /// leads more than 50,000 collections.
     #[prost(bool, tag = "2")]
     pub is_whole: bool,
 }
-/// A collection in short.
+/// A summary of one collection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CollectionSummary {
     /// Its name.
@@ -2595,145 +2598,146 @@ pub struct CollectionSummary {
     /// Its revision.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// How many keys it has.
+    /// The number of keys.
     #[prost(uint64, tag = "3")]
     pub keys: u64,
-    /// How many leases.
+    /// The number of leases.
     #[prost(uint64, tag = "4")]
     pub leases: u64,
-    /// The memory that it takes with its history, about.
+    /// Approximate memory use, including history.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
 }
-/// Keys that follow each other, by their bytes.
+/// A contiguous range of keys in byte order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Span {
-    /// Which. Without a kind it has all keys.
+    /// If unset, the span contains all keys.
     #[prost(oneof = "span::Kind", tags = "1, 2, 3")]
     pub kind: ::core::option::Option<span::Kind>,
 }
 /// Nested message and enum types in `Span`.
 pub mod span {
-    /// Which. Without a kind it has all keys.
+    /// If unset, the span contains all keys.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         /// One key.
         #[prost(string, tag = "1")]
         Key(::prost::alloc::string::String),
-        /// All keys that begin so.
+        /// All keys with this prefix.
         #[prost(string, tag = "2")]
         Prefix(::prost::alloc::string::String),
-        /// All keys from one on.
+        /// All keys between two bounds.
         #[prost(message, tag = "3")]
         FromTo(super::FromTo),
     }
 }
-/// Keys from one on.
+/// The half-open key range \[from, to).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FromTo {
-    /// The first one.
+    /// The inclusive lower bound.
     #[prost(string, tag = "1")]
     pub from: ::prost::alloc::string::String,
-    /// The first one that is not part of it any more; empty: there is none.
+    /// The exclusive upper bound; empty means unbounded.
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
 }
 /// A key of a collection at some revision.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Item {
-    /// The key. Clients of etcd can write keys that are no text; what is none in
-    /// them is shown as U+FFFD.
+    /// The key. etcd clients can write keys that are not valid UTF-8; their invalid
+    /// bytes are returned as U+FFFD.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Its value. Not there if the key was deleted, or only keys were asked for.
+    /// The value. Unset if the key was deleted, or only keys were requested.
     #[prost(message, optional, tag = "2")]
     pub value: ::core::option::Option<Value>,
-    /// The revision that made the key.
+    /// The revision that created the key (etcd's create_revision).
     #[prost(uint64, tag = "3")]
     pub created: u64,
-    /// The revision that changed it last.
+    /// The revision that last modified the key (etcd's mod_revision).
     #[prost(uint64, tag = "4")]
     pub changed: u64,
-    /// How often it was written since it was made.
+    /// The number of writes since the key was created (etcd's version).
     #[prost(uint32, tag = "5")]
     pub puts: u32,
-    /// The lease with which it ends; 0 if it has none.
+    /// The lease that the key is attached to; 0 if none.
     #[prost(int64, tag = "6")]
     pub lease: i64,
 }
-/// Asks for keys.
+/// Reads a range of keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RangeRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// Which keys.
+    /// The keys to read.
     #[prost(message, optional, tag = "2")]
     pub span: ::core::option::Option<Span>,
-    /// At which revision; 0: as it is now.
+    /// The revision to read at; 0 means the latest.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// At most so many keys; 0: as many as one answer may have.
+    /// The maximum number of keys; 0 means as many as fit into one response.
     #[prost(uint64, tag = "4")]
     pub limit: u64,
-    /// Only keys behind this one: the last one of the page before. Ask for all
-    /// pages at the revision of the first one.
+    /// Returns only keys after this one. To paginate, pass the last key of the
+    /// previous page, and read all pages at the revision of the first.
     #[prost(string, tag = "5")]
     pub after: ::prost::alloc::string::String,
-    /// What is shown of them.
+    /// What to return for each key.
     #[prost(enumeration = "Shows", tag = "6")]
     pub shows: i32,
 }
-/// Keys in their order.
+/// One page of a range, in key order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeResponse {
     /// The keys.
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<Item>,
-    /// How many keys there are in the span, and behind "after".
+    /// The number of keys in the span that come after "after".
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// Whether there are more than "limit".
+    /// Whether more keys follow this page. A page may end before "limit" when it
+    /// would be too large.
     #[prost(bool, tag = "3")]
     pub is_more: bool,
-    /// The revision that is shown.
+    /// The revision that was read.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
 }
-/// Changes keys: does "then" if all conditions hold, else "otherwise".
+/// A transaction: runs "then" if all conditions hold, and "otherwise" if not.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditRequest {
-    /// The collection; left empty where a change is part of another one.
+    /// The collection. Leave it empty in a nested edit.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// The conditions. They see what was there before, also those of a change
-    /// that is part of this one.
+    /// The conditions. All of them, including those of nested edits, see the state
+    /// before the edit.
     #[prost(message, repeated, tag = "2")]
     pub conditions: ::prost::alloc::vec::Vec<Compare>,
-    /// What is done if they hold, in this order.
+    /// The operations to run, in order, if all conditions hold.
     #[prost(message, repeated, tag = "3")]
     pub then: ::prost::alloc::vec::Vec<EditOperation>,
-    /// What is done otherwise.
+    /// The operations to run otherwise.
     #[prost(message, repeated, tag = "4")]
     pub otherwise: ::prost::alloc::vec::Vec<EditOperation>,
 }
-/// A condition, which has to hold for each key of a span. If none is there, it
-/// has to hold for one that is not.
+/// A condition that must hold for every key of a span. If the span has no keys,
+/// it is evaluated for a key that does not exist.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Compare {
     /// The keys.
     #[prost(message, optional, tag = "1")]
     pub span: ::core::option::Option<Span>,
-    /// How.
+    /// The operator.
     #[prost(enumeration = "compare::Relation", tag = "2")]
     pub relation: i32,
-    /// What of the key is compared, and with what.
+    /// The field to compare, and the right operand.
     #[prost(oneof = "compare::Target", tags = "3, 4, 5, 6, 7")]
     pub target: ::core::option::Option<compare::Target>,
 }
 /// Nested message and enum types in `Compare`.
 pub mod compare {
-    /// How the key has to stand to the other side.
+    /// A comparison operator. The key's field is the left operand.
     #[derive(
         Clone,
         Copy,
@@ -2747,9 +2751,9 @@ pub mod compare {
     )]
     #[repr(i32)]
     pub enum Relation {
-        /// The same.
+        /// Equal.
         Equal = 0,
-        /// Another one.
+        /// Not equal.
         NotEqual = 1,
         /// Greater.
         Greater = 2,
@@ -2780,36 +2784,36 @@ pub mod compare {
             }
         }
     }
-    /// What of the key is compared, and with what.
+    /// The field to compare, and the right operand.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Target {
-        /// How often it was written; 0 if it is not there.
+        /// The number of writes to the key; 0 if it does not exist.
         #[prost(uint64, tag = "3")]
         Puts(u64),
-        /// The revision that made it; 0 if it is not there.
+        /// The revision that created the key; 0 if it does not exist.
         #[prost(uint64, tag = "4")]
         Created(u64),
-        /// The revision that changed it last; 0 if it is not there.
+        /// The revision that last modified the key; 0 if it does not exist.
         #[prost(uint64, tag = "5")]
         Changed(u64),
-        /// Its lease; 0 if it has none.
+        /// The key's lease; 0 if it has none.
         #[prost(int64, tag = "6")]
         Lease(i64),
-        /// Its value, by its bytes. Nothing holds of a key that is not there.
+        /// The key's value, compared bytewise. Always false for a missing key.
         #[prost(message, tag = "7")]
         Value(super::Value),
     }
 }
-/// An operation of a change. A key may be written by one of them at most.
+/// One operation of an edit. At most one operation may write a given key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditOperation {
-    /// Which.
+    /// The operation.
     #[prost(oneof = "edit_operation::Kind", tags = "1, 2, 3, 4")]
     pub kind: ::core::option::Option<edit_operation::Kind>,
 }
 /// Nested message and enum types in `EditOperation`.
 pub mod edit_operation {
-    /// Which.
+    /// The operation.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         /// Writes a key.
@@ -2818,10 +2822,10 @@ pub mod edit_operation {
         /// Deletes keys.
         #[prost(message, tag = "2")]
         Delete(super::DeleteItems),
-        /// Reads, with what the operations before it have done.
+        /// Reads a range, including the effects of the preceding operations.
         #[prost(message, tag = "3")]
         Range(super::RangeRequest),
-        /// Another change, as part of this one.
+        /// A nested edit.
         #[prost(message, tag = "4")]
         Edit(super::EditRequest),
     }
@@ -2832,65 +2836,64 @@ pub struct PutItem {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Its value; without one it keeps its own, and has to be there.
+    /// The new value. If unset, the key must exist and keeps its value.
     #[prost(message, optional, tag = "2")]
     pub value: ::core::option::Option<Value>,
-    /// The lease with which it ends; 0: none.
+    /// The lease to attach the key to; 0 for none.
     #[prost(int64, tag = "3")]
     pub lease: i64,
-    /// Whether it keeps its own lease instead, and has to be there.
+    /// If true, "lease" is ignored: the key must exist and keeps its lease.
     #[prost(bool, tag = "4")]
     pub keeps_lease: bool,
-    /// Whether the key is shown as it was before.
+    /// Whether to return the previous version of the key.
     #[prost(bool, tag = "5")]
     pub shows_before: bool,
 }
 /// Deletes keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteItems {
-    /// Which.
+    /// The keys to delete.
     #[prost(message, optional, tag = "1")]
     pub span: ::core::option::Option<Span>,
-    /// Whether they are shown as they were.
+    /// Whether to return the deleted keys and values.
     #[prost(bool, tag = "2")]
     pub shows_before: bool,
 }
-/// What came of a change.
+/// The result of an edit.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditResponse {
     /// Whether all conditions held.
     #[prost(bool, tag = "1")]
     pub succeeded: bool,
-    /// The collection's revision after it: that of the change, if it changed
-    /// anything.
+    /// The collection's revision after the edit. It is new only if a key changed.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// One for each operation that was done.
+    /// One result for each operation that ran.
     #[prost(message, repeated, tag = "3")]
     pub results: ::prost::alloc::vec::Vec<EditResult>,
 }
-/// What came of an operation.
+/// The result of one operation.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditResult {
-    /// Of which.
+    /// Matches the kind of the operation.
     #[prost(oneof = "edit_result::Kind", tags = "1, 2, 3, 4")]
     pub kind: ::core::option::Option<edit_result::Kind>,
 }
 /// Nested message and enum types in `EditResult`.
 pub mod edit_result {
-    /// Of which.
+    /// Matches the kind of the operation.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        /// Of put.
+        /// The result of a put.
         #[prost(message, tag = "1")]
         Put(super::PutItemResult),
-        /// Of delete.
+        /// The result of a delete.
         #[prost(message, tag = "2")]
         Delete(super::DeleteItemsResult),
-        /// Of range.
+        /// The result of a range read.
         #[prost(message, tag = "3")]
         Range(super::RangeResponse),
-        /// Of edit.
+        /// The result of a nested edit.
         #[prost(message, tag = "4")]
         Edit(super::EditResponse),
     }
@@ -2898,37 +2901,37 @@ pub mod edit_result {
 /// A key was written.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutItemResult {
-    /// The key before, if it was there and was asked for.
+    /// The previous version of the key, if it existed and was requested.
     #[prost(message, optional, tag = "1")]
     pub before: ::core::option::Option<Item>,
 }
 /// Keys were deleted.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteItemsResult {
-    /// How many.
+    /// The number of keys deleted.
     #[prost(uint64, tag = "1")]
     pub count: u64,
-    /// They, if they were asked for.
+    /// The deleted keys, if they were requested.
     #[prost(message, repeated, tag = "2")]
     pub before: ::prost::alloc::vec::Vec<Item>,
 }
-/// Makes a lease.
+/// Grants a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GrantRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// How long it lasts without being renewed.
+    /// The lease expires if it is not renewed for this long.
     #[prost(uint32, tag = "2")]
     pub ttl_seconds: u32,
-    /// Its name; 0: one that is drawn.
+    /// The lease's ID; 0 lets the server choose a random one.
     #[prost(int64, tag = "3")]
     pub lease: i64,
 }
-/// A lease was made.
+/// The lease was granted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GrantResponse {
-    /// Its name.
+    /// The lease's ID.
     #[prost(int64, tag = "1")]
     pub lease: i64,
 }
@@ -2938,41 +2941,41 @@ pub struct RenewRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// Its name.
+    /// The lease's ID.
     #[prost(int64, tag = "2")]
     pub lease: i64,
 }
 /// A lease was renewed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewResponse {
-    /// How long it lasts from now on.
+    /// The lease's TTL, counted from now.
     #[prost(uint32, tag = "1")]
     pub ttl_seconds: u32,
 }
-/// Ends a lease.
+/// Revokes a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// Its name.
+    /// The lease's ID.
     #[prost(int64, tag = "2")]
     pub lease: i64,
 }
-/// A lease is over.
+/// The lease was revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeResponse {
-    /// The collection's revision after it.
+    /// The collection's revision after the lease's keys were deleted.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-/// Asks for leases.
+/// Describes or lists leases.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeasesRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// Its name; 0: all, without their keys and times.
+    /// The lease's ID; 0 lists all leases, without their keys and TTLs.
     #[prost(int64, tag = "2")]
     pub lease: i64,
 }
@@ -2986,16 +2989,16 @@ pub struct LeasesResponse {
 /// A lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lease {
-    /// Its name.
+    /// The lease's ID.
     #[prost(int64, tag = "1")]
     pub lease: i64,
-    /// How long it lasts without being renewed.
+    /// The granted TTL.
     #[prost(uint32, tag = "2")]
     pub ttl_seconds: u32,
-    /// How long it still lasts.
+    /// The remaining TTL.
     #[prost(uint64, tag = "3")]
     pub left_milliseconds: u64,
-    /// The keys that end with it.
+    /// The keys attached to the lease.
     #[prost(string, repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -3005,25 +3008,26 @@ pub struct WatchRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// Which keys.
+    /// The keys to watch.
     #[prost(message, optional, tag = "2")]
     pub span: ::core::option::Option<Span>,
-    /// The first revision that is told; 0: the next one.
+    /// The first revision to deliver; 0 starts after the current one.
     #[prost(uint64, tag = "3")]
     pub from: u64,
-    /// Whether each key is shown as it was before, too, as far as that is known.
+    /// Whether events include the previous version of the key, if it is retained.
     #[prost(bool, tag = "4")]
     pub shows_before: bool,
 }
-/// One revision. The first message comes at once and has no events: it tells the
-/// collection's revision. Further ones without events follow every few seconds.
-/// Who was told a revision goes on, at any node, from the next one.
+/// The events of one revision. The first response is sent immediately, has no
+/// events and reports the collection's revision. Progress notifications without
+/// events follow every few seconds. To resume a watch at any node, start from
+/// the revision after the last one received.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
-    /// The revision. Nothing else has changed in the span up to it.
+    /// The revision. All events in the span up to it have been delivered.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// All that it changed in the span; no key twice.
+    /// The revision's events in the span, at most one per key.
     #[prost(message, repeated, tag = "2")]
     pub events: ::prost::alloc::vec::Vec<Event>,
     /// In the first message: the ID of the ring. A recreated ring has another ID
@@ -3035,38 +3039,38 @@ pub struct WatchResponse {
 /// A change of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Event {
-    /// The key after it; without a value if it was deleted.
+    /// The key after the change. It has no value if it was deleted.
     #[prost(message, optional, tag = "1")]
     pub item: ::core::option::Option<Item>,
-    /// The key before it, if it was there, is known and was asked for.
+    /// The key before the change, if requested, and it existed and is retained.
     #[prost(message, optional, tag = "2")]
     pub before: ::core::option::Option<Item>,
 }
-/// Forgets what was.
+/// Compacts a collection's history.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// The first revision that stays.
+    /// The oldest revision that stays readable.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
-/// It is forgotten.
+/// The history was compacted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactResponse {}
-/// Writes a plain key for a time.
+/// Writes a plain key with a TTL.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutForRequest {
-    /// What Kv.Put takes.
+    /// The write, as for Kv.Put.
     #[prost(message, optional, tag = "1")]
     pub put: ::core::option::Option<PutRequest>,
-    /// The key goes after this time, within a second, unless something else is
-    /// written before.
+    /// The key is deleted within a second after this time, unless it is
+    /// overwritten first.
     #[prost(uint64, tag = "2")]
     pub ttl_milliseconds: u64,
 }
-/// What is shown of keys.
+/// What a range read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Shows {
@@ -3074,7 +3078,7 @@ pub enum Shows {
     All = 0,
     /// Keys without their values.
     Keys = 1,
-    /// Only how many there are.
+    /// Only the number of keys.
     Count = 2,
 }
 impl Shows {
@@ -3111,19 +3115,20 @@ pub mod collections_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Collections: keys that have an order, leases and a history.
+    /// Collections: ordered MVCC key spaces with leases and watches, as in etcd.
     ///
-    /// A collection lives whole in one partition of the ring. It has one revision,
-    /// which rises with each change, and shows what it was at earlier revisions
-    /// until they are compacted: after an hour, a million revisions or 128 MiB.
-    /// A collection is there as soon as something is in it. Its keys are apart from
-    /// those of the service Kv, and from those of other collections.
+    /// A collection lives entirely in one partition of the ring. Its revision
+    /// increases with each change. Earlier revisions stay readable until they are
+    /// compacted, which happens after an hour, a million revisions or 128 MiB.
+    /// A collection is created by its first write. Its keys are separate from those
+    /// of the Kv service and of other collections.
     ///
-    /// Errors are those of the service Kv, and:
-    /// OUT_OF_RANGE         the revision was compacted, or has not come yet
-    /// NOT_FOUND            there is no such lease, or no key to keep
-    /// ABORTED              there is a lease of that name
-    /// RESOURCE_EXHAUSTED   a change goes through too much at once
+    /// Errors are those of the Kv service, and:
+    /// OUT_OF_RANGE         the revision is compacted or in the future
+    /// NOT_FOUND            the lease does not exist, or a put keeps the value or
+    /// lease of a key that does not exist
+    /// ABORTED              a lease with that ID already exists
+    /// RESOURCE_EXHAUSTED   an edit scans too many keys or returns too many bytes
     #[derive(Debug, Clone)]
     pub struct CollectionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3193,7 +3198,7 @@ pub mod collections_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Tells which collections there are, as their leaders say.
+        /// Lists the collections, as reported by their partitions' leaders.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRequest>,
@@ -3215,7 +3220,7 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "List"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Reads keys, all as they were at one moment.
+        /// Reads a range of keys at one revision.
         pub async fn range(
             &mut self,
             request: impl tonic::IntoRequest<super::RangeRequest>,
@@ -3237,7 +3242,7 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Range"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Changes any number of keys in one revision, if conditions hold.
+        /// Runs a transaction that changes any number of keys in one revision.
         pub async fn edit(
             &mut self,
             request: impl tonic::IntoRequest<super::EditRequest>,
@@ -3259,8 +3264,8 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Edit"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Makes a lease. Keys that are put with it end with it, in one revision, when
-        /// it is revoked or was not renewed for its time.
+        /// Grants a lease. When it expires or is revoked, the keys attached to it are
+        /// deleted in one revision.
         pub async fn grant(
             &mut self,
             request: impl tonic::IntoRequest<super::GrantRequest>,
@@ -3282,7 +3287,7 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Grant"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Lets a lease last as long as at first, from now on.
+        /// Renews a lease, which restarts its full TTL.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
@@ -3304,7 +3309,7 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Renew"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Ends a lease, and its keys.
+        /// Revokes a lease and deletes its keys.
         pub async fn revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeRequest>,
@@ -3326,7 +3331,7 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Revoke"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Tells of one lease, or which there are.
+        /// Describes one lease, or lists all of them.
         pub async fn leases(
             &mut self,
             request: impl tonic::IntoRequest<super::LeasesRequest>,
@@ -3348,9 +3353,9 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Leases"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Tells every revision that changes something in a span: whole, once, and in
-        /// order. OUT_OF_RANGE ends it where what it had still to tell was compacted,
-        /// as it happens to a watcher that does not take its messages.
+        /// Streams every revision that changes a key in a span: complete, exactly once
+        /// and in order. The stream ends with OUT_OF_RANGE if undelivered revisions are
+        /// compacted, which can happen to a watcher that reads too slowly.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -3375,7 +3380,7 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Forgets what was before a revision.
+        /// Compacts the history before a revision.
         pub async fn compact(
             &mut self,
             request: impl tonic::IntoRequest<super::CompactRequest>,
@@ -3400,8 +3405,8 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Compact"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Writes a plain key of the service Kv that goes after a time by itself, as
-        /// the keys of a lease do.
+        /// Writes a plain key of the Kv service with a TTL, after which it is deleted
+        /// like a key whose lease expired.
         pub async fn put_for(
             &mut self,
             request: impl tonic::IntoRequest<super::PutForRequest>,
@@ -3439,38 +3444,38 @@ pub mod collections_server {
     /// Generated trait containing gRPC methods that should be implemented for use with CollectionsServer.
     #[async_trait]
     pub trait Collections: std::marker::Send + std::marker::Sync + 'static {
-        /// Tells which collections there are, as their leaders say.
+        /// Lists the collections, as reported by their partitions' leaders.
         async fn list(
             &self,
             request: tonic::Request<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListResponse>, tonic::Status>;
-        /// Reads keys, all as they were at one moment.
+        /// Reads a range of keys at one revision.
         async fn range(
             &self,
             request: tonic::Request<super::RangeRequest>,
         ) -> std::result::Result<tonic::Response<super::RangeResponse>, tonic::Status>;
-        /// Changes any number of keys in one revision, if conditions hold.
+        /// Runs a transaction that changes any number of keys in one revision.
         async fn edit(
             &self,
             request: tonic::Request<super::EditRequest>,
         ) -> std::result::Result<tonic::Response<super::EditResponse>, tonic::Status>;
-        /// Makes a lease. Keys that are put with it end with it, in one revision, when
-        /// it is revoked or was not renewed for its time.
+        /// Grants a lease. When it expires or is revoked, the keys attached to it are
+        /// deleted in one revision.
         async fn grant(
             &self,
             request: tonic::Request<super::GrantRequest>,
         ) -> std::result::Result<tonic::Response<super::GrantResponse>, tonic::Status>;
-        /// Lets a lease last as long as at first, from now on.
+        /// Renews a lease, which restarts its full TTL.
         async fn renew(
             &self,
             request: tonic::Request<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status>;
-        /// Ends a lease, and its keys.
+        /// Revokes a lease and deletes its keys.
         async fn revoke(
             &self,
             request: tonic::Request<super::RevokeRequest>,
         ) -> std::result::Result<tonic::Response<super::RevokeResponse>, tonic::Status>;
-        /// Tells of one lease, or which there are.
+        /// Describes one lease, or lists all of them.
         async fn leases(
             &self,
             request: tonic::Request<super::LeasesRequest>,
@@ -3481,38 +3486,39 @@ pub mod collections_server {
             >
             + std::marker::Send
             + 'static;
-        /// Tells every revision that changes something in a span: whole, once, and in
-        /// order. OUT_OF_RANGE ends it where what it had still to tell was compacted,
-        /// as it happens to a watcher that does not take its messages.
+        /// Streams every revision that changes a key in a span: complete, exactly once
+        /// and in order. The stream ends with OUT_OF_RANGE if undelivered revisions are
+        /// compacted, which can happen to a watcher that reads too slowly.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Forgets what was before a revision.
+        /// Compacts the history before a revision.
         async fn compact(
             &self,
             request: tonic::Request<super::CompactRequest>,
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
-        /// Writes a plain key of the service Kv that goes after a time by itself, as
-        /// the keys of a lease do.
+        /// Writes a plain key of the Kv service with a TTL, after which it is deleted
+        /// like a key whose lease expired.
         async fn put_for(
             &self,
             request: tonic::Request<super::PutForRequest>,
         ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status>;
     }
-    /// Collections: keys that have an order, leases and a history.
+    /// Collections: ordered MVCC key spaces with leases and watches, as in etcd.
     ///
-    /// A collection lives whole in one partition of the ring. It has one revision,
-    /// which rises with each change, and shows what it was at earlier revisions
-    /// until they are compacted: after an hour, a million revisions or 128 MiB.
-    /// A collection is there as soon as something is in it. Its keys are apart from
-    /// those of the service Kv, and from those of other collections.
+    /// A collection lives entirely in one partition of the ring. Its revision
+    /// increases with each change. Earlier revisions stay readable until they are
+    /// compacted, which happens after an hour, a million revisions or 128 MiB.
+    /// A collection is created by its first write. Its keys are separate from those
+    /// of the Kv service and of other collections.
     ///
-    /// Errors are those of the service Kv, and:
-    /// OUT_OF_RANGE         the revision was compacted, or has not come yet
-    /// NOT_FOUND            there is no such lease, or no key to keep
-    /// ABORTED              there is a lease of that name
-    /// RESOURCE_EXHAUSTED   a change goes through too much at once
+    /// Errors are those of the Kv service, and:
+    /// OUT_OF_RANGE         the revision is compacted or in the future
+    /// NOT_FOUND            the lease does not exist, or a put keeps the value or
+    /// lease of a key that does not exist
+    /// ABORTED              a lease with that ID already exists
+    /// RESOURCE_EXHAUSTED   an edit scans too many keys or returns too many bytes
     #[derive(Debug)]
     pub struct CollectionsServer<T> {
         inner: Arc<T>,
@@ -4073,7 +4079,7 @@ pub mod collections_server {
 /// A step of a transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecuteRequest {
-    /// The log that the step before returned; empty begins a transaction.
+    /// The log that the previous step returned; empty starts a transaction.
     #[prost(bytes = "bytes", tag = "1")]
     pub log: ::prost::bytes::Bytes,
     /// At most 1000. Values and conditions as in Kv.
@@ -4082,42 +4088,42 @@ pub struct ExecuteRequest {
     /// Commits after the operations.
     #[prost(bool, tag = "3")]
     pub commit: bool,
-    /// 16 random bytes that name the commit, the same in every repetition of it.
-    /// Only with a log that has the keys of all operations, so run them in a call
-    /// before: what the server reads in the same call it could not compare. Without
-    /// it a commit whose answer was lost cannot be asked for. Best commit with no
-    /// operations at all: the log does not carry values above 1 KiB that were only
-    /// read, and the repetition of a commit with operations on them may stay unknown.
+    /// 16 random bytes that make the commit idempotent; use the same for every
+    /// retry. Without it, the outcome of a commit whose response was lost cannot be
+    /// queried. The log must already contain the keys of all operations, because
+    /// the server could not validate what it reads in the same call, so run them in
+    /// an earlier call. It is best to commit with no operations: the log omits
+    /// values above 1 KiB that were only read, and the outcome of a retried commit
+    /// with operations on them may stay unknown.
     #[prost(bytes = "bytes", tag = "4")]
     pub commit_id: ::prost::bytes::Bytes,
-    /// How often this transaction was begun anew after ABORTED. From 1 on it
-    /// takes its locks in the order of its keys, waiting its turn.
+    /// How often this transaction has been retried after ABORTED. If at least 1, it
+    /// takes its locks in key order and waits for conflicting locks.
     #[prost(uint32, tag = "5")]
     pub conflicts: u32,
-    /// Whether a call with this commit_id was sent before, to whatever node.
+    /// Whether a call with this commit_id was sent before, to any node.
     #[prost(bool, tag = "6")]
     pub repeated_commit: bool,
-    /// Whether the transaction will only read, as far as is known. What its first
-    /// call reads is then of one moment, and committing that always succeeds.
-    /// With conflicts from 1 on, changes of those keys wait until it is read.
+    /// A hint that the transaction is read-only. Its first call then reads a
+    /// consistent snapshot, and committing that always succeeds. If conflicts is at
+    /// least 1, writes to those keys wait until the read is complete.
     #[prost(bool, tag = "7")]
     pub only_reads: bool,
 }
 /// The state after the step.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecuteResponse {
-    /// For the next step; opaque, and empty after a commit.
+    /// The opaque log to pass to the next step; empty after a commit.
     #[prost(bytes = "bytes", tag = "1")]
     pub log: ::prost::bytes::Bytes,
-    /// One for each operation, in the order of the request. Versions of what is
-    /// written are 0 until it is committed, and afterwards where this call
-    /// installed them. NOT_FOUND of a get or delete does not stand in the way of
-    /// a commit, nor does RESOURCE_EXHAUSTED of gets whose values have more than
-    /// 64 MiB together; every other error does.
+    /// One for each operation, in request order. Writes have version 0, unless this
+    /// call committed and installed them. Every error prevents the commit, except
+    /// NOT_FOUND of a get or delete, and RESOURCE_EXHAUSTED of gets whose values
+    /// exceed 64 MiB in total.
     #[prost(message, repeated, tag = "2")]
     pub results: ::prost::alloc::vec::Vec<OperationResult>,
-    /// Whether the transaction was committed. It is not if it was not asked for,
-    /// or if an operation of this or an earlier step failed: see failed_key.
+    /// Whether the transaction committed. False if no commit was requested, or if
+    /// an operation of this or an earlier step failed: see failed_key.
     #[prost(bool, tag = "3")]
     pub committed: bool,
     /// The key of the first operation that failed.
@@ -4136,13 +4142,14 @@ pub mod transactions_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Transactions over several keys: strictly serializable, as if each committed
-    /// one ran alone at one moment between its first call and its last answer.
+    /// Multi-key transactions. They are strictly serializable: each committed one
+    /// appears to run alone, at one point between its first request and its last
+    /// response.
     ///
-    /// Nothing is held on the server between calls: the log goes back and forth,
-    /// every node takes every log, and a transaction that is never committed needs
-    /// no end. Reads before the commit may see states that never were together;
-    /// such a transaction does not commit.
+    /// Concurrency control is optimistic, and the server keeps no state between
+    /// calls. The client carries the transaction's log, any node accepts any log,
+    /// and an abandoned transaction needs no rollback. Reads before the commit may
+    /// see an inconsistent state; such a transaction does not commit.
     #[derive(Debug, Clone)]
     pub struct TransactionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4212,16 +4219,17 @@ pub mod transactions_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Runs operations in a transaction, one after the other, each seeing those
-        /// before it, and commits if asked to.
+        /// Runs operations in order, each seeing the effects of those before it, and
+        /// commits if requested.
         ///
-        /// ABORTED: not committed, keys were changed or held by others; a
-        /// kvnode.v1.Conflict for each (the first 16) is among the details. Begin
-        /// anew. A call that is a whole transaction, with an empty log and with
-        /// commit, is begun anew by the server for some seconds before.
-        /// DEADLINE_EXCEEDED, UNKNOWN: not known whether it was committed. If it had a
-        /// commit_id, send the same request again with repeated_commit, to any node, to
-        /// be told; without one it stays unknown.
+        /// ABORTED: not committed, because other transactions changed or locked its
+        /// keys. The details include a kvnode.v1.Conflict for each of the first 16.
+        /// Retry from the start. If the call is a whole transaction (an empty log, and
+        /// commit set), the server first retries it for a few seconds.
+        ///
+        /// DEADLINE_EXCEEDED, UNKNOWN: the outcome is unknown. If the request had a
+        /// commit_id, send it again to any node with repeated_commit set to learn the
+        /// outcome. Without a commit_id, it stays unknown.
         pub async fn execute(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteRequest>,
@@ -4262,28 +4270,30 @@ pub mod transactions_server {
     /// Generated trait containing gRPC methods that should be implemented for use with TransactionsServer.
     #[async_trait]
     pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
-        /// Runs operations in a transaction, one after the other, each seeing those
-        /// before it, and commits if asked to.
+        /// Runs operations in order, each seeing the effects of those before it, and
+        /// commits if requested.
         ///
-        /// ABORTED: not committed, keys were changed or held by others; a
-        /// kvnode.v1.Conflict for each (the first 16) is among the details. Begin
-        /// anew. A call that is a whole transaction, with an empty log and with
-        /// commit, is begun anew by the server for some seconds before.
-        /// DEADLINE_EXCEEDED, UNKNOWN: not known whether it was committed. If it had a
-        /// commit_id, send the same request again with repeated_commit, to any node, to
-        /// be told; without one it stays unknown.
+        /// ABORTED: not committed, because other transactions changed or locked its
+        /// keys. The details include a kvnode.v1.Conflict for each of the first 16.
+        /// Retry from the start. If the call is a whole transaction (an empty log, and
+        /// commit set), the server first retries it for a few seconds.
+        ///
+        /// DEADLINE_EXCEEDED, UNKNOWN: the outcome is unknown. If the request had a
+        /// commit_id, send it again to any node with repeated_commit set to learn the
+        /// outcome. Without a commit_id, it stays unknown.
         async fn execute(
             &self,
             request: tonic::Request<super::ExecuteRequest>,
         ) -> std::result::Result<tonic::Response<super::ExecuteResponse>, tonic::Status>;
     }
-    /// Transactions over several keys: strictly serializable, as if each committed
-    /// one ran alone at one moment between its first call and its last answer.
+    /// Multi-key transactions. They are strictly serializable: each committed one
+    /// appears to run alone, at one point between its first request and its last
+    /// response.
     ///
-    /// Nothing is held on the server between calls: the log goes back and forth,
-    /// every node takes every log, and a transaction that is never committed needs
-    /// no end. Reads before the commit may see states that never were together;
-    /// such a transaction does not commit.
+    /// Concurrency control is optimistic, and the server keeps no state between
+    /// calls. The client carries the transaction's log, any node accepts any log,
+    /// and an abandoned transaction needs no rollback. Reads before the commit may
+    /// see an inconsistent state; such a transaction does not commit.
     #[derive(Debug)]
     pub struct TransactionsServer<T> {
         inner: Arc<T>,

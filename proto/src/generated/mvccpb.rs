@@ -4,18 +4,18 @@
 pub struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// The revision that made the key.
+    /// The revision that created the key.
     #[prost(int64, tag = "2")]
     pub create_revision: i64,
-    /// The revision that changed it last.
+    /// The revision that last modified the key.
     #[prost(int64, tag = "3")]
     pub mod_revision: i64,
-    /// How often it was written since it was made.
+    /// The number of writes since the key was created.
     #[prost(int64, tag = "4")]
     pub version: i64,
     #[prost(bytes = "bytes", tag = "5")]
     pub value: ::prost::bytes::Bytes,
-    /// The lease with which it ends; 0 is none.
+    /// The lease that the key is attached to; 0 if none.
     #[prost(int64, tag = "6")]
     pub lease: i64,
 }
@@ -24,10 +24,10 @@ pub struct KeyValue {
 pub struct Event {
     #[prost(enumeration = "event::EventType", tag = "1")]
     pub r#type: i32,
-    /// The key after it. Of one that was deleted only its name and the revision are told.
+    /// The key after the change. For a deletion, only key and mod_revision are set.
     #[prost(message, optional, tag = "2")]
     pub kv: ::core::option::Option<KeyValue>,
-    /// The key before it, if that was asked for and is still known.
+    /// The key before the change, if requested and not yet compacted.
     #[prost(message, optional, tag = "3")]
     pub prev_kv: ::core::option::Option<KeyValue>,
 }

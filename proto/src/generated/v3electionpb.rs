@@ -5,7 +5,7 @@ pub struct LeaderKey {
     pub name: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
-    /// The revision that made the key.
+    /// The create revision of the key.
     #[prost(int64, tag = "3")]
     pub rev: i64,
     #[prost(int64, tag = "4")]
@@ -142,7 +142,7 @@ pub mod election_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Waits until the caller is the leader. That ends with the lease.
+        /// Blocks until the caller is the leader. Leadership ends with the lease.
         pub async fn campaign(
             &mut self,
             request: impl tonic::IntoRequest<super::CampaignRequest>,
@@ -167,7 +167,7 @@ pub mod election_client {
                 .insert(GrpcMethod::new("v3electionpb.Election", "Campaign"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// The leader says something new.
+        /// Updates the leader's value without a new election.
         pub async fn proclaim(
             &mut self,
             request: impl tonic::IntoRequest<super::ProclaimRequest>,
@@ -213,7 +213,7 @@ pub mod election_client {
                 .insert(GrpcMethod::new("v3electionpb.Election", "Leader"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
-        /// Each leader, and what it says.
+        /// Streams each new leader and each value that it proclaims.
         pub async fn observe(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaderRequest>,
@@ -275,7 +275,7 @@ pub mod election_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ElectionServer.
     #[async_trait]
     pub trait Election: std::marker::Send + std::marker::Sync + 'static {
-        /// Waits until the caller is the leader. That ends with the lease.
+        /// Blocks until the caller is the leader. Leadership ends with the lease.
         async fn campaign(
             &self,
             request: tonic::Request<super::CampaignRequest>,
@@ -283,7 +283,7 @@ pub mod election_server {
             tonic::Response<super::CampaignResponse>,
             tonic::Status,
         >;
-        /// The leader says something new.
+        /// Updates the leader's value without a new election.
         async fn proclaim(
             &self,
             request: tonic::Request<super::ProclaimRequest>,
@@ -301,7 +301,7 @@ pub mod election_server {
             >
             + std::marker::Send
             + 'static;
-        /// Each leader, and what it says.
+        /// Streams each new leader and each value that it proclaims.
         async fn observe(
             &self,
             request: tonic::Request<super::LeaderRequest>,

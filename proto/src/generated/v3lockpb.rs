@@ -10,7 +10,7 @@ pub struct LockRequest {
 pub struct LockResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
-    /// It is there as long as the lock is held.
+    /// This key exists for as long as the lock is held.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
 }
@@ -105,7 +105,7 @@ pub mod lock_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Waits until the lock is held. It ends with the lease.
+        /// Blocks until the lock is acquired. It is released when the lease ends.
         pub async fn lock(
             &mut self,
             request: impl tonic::IntoRequest<super::LockRequest>,
@@ -158,7 +158,7 @@ pub mod lock_server {
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
     #[async_trait]
     pub trait Lock: std::marker::Send + std::marker::Sync + 'static {
-        /// Waits until the lock is held. It ends with the lease.
+        /// Blocks until the lock is acquired. It is released when the lease ends.
         async fn lock(
             &self,
             request: tonic::Request<super::LockRequest>,
