@@ -99,13 +99,15 @@ pub struct Code {
     pub exit: Exit,
     /// Whether the operation may have taken effect.
     pub outcome: Outcome,
+    /// What it means, for the reference page.
+    pub summary: &'static str,
 }
 
 macro_rules! catalogue {
-    ($($(#[$doc:meta])* $name:ident = $code:literal, $grpc:ident, $http:literal, $exit:ident, $outcome:ident;)*) => {
-        $($(#[$doc])* pub const $name: &Code = &Code {
+    ($($(#[doc = $doc:literal])* $name:ident = $code:literal, $grpc:ident, $http:literal, $exit:ident, $outcome:ident;)*) => {
+        $($(#[doc = $doc])* pub const $name: &Code = &Code {
             code: $code, reason: stringify!($name), grpc: Grpc::$grpc, http: $http, exit: Exit::$exit,
-            outcome: Outcome::$outcome,
+            outcome: Outcome::$outcome, summary: concat!($($doc),*).trim_ascii(),
         };)*
         /// All error codes.
         pub const CATALOGUE: &[&Code] = &[$($name),*];
