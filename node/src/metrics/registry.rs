@@ -72,16 +72,16 @@ pub const METRICS: &[Metric] = &[
         &[],
         "1 if every partition has all its replicas on live nodes, as this node sees it",
     ),
-    metric(Gauge, "kvnode_intervals", &[], "Partitions of the ring"),
+    metric(Gauge, "kvnode_partitions", &[], "Partitions of the ring"),
     metric(
         Gauge,
-        "kvnode_intervals_under_replicated",
+        "kvnode_partitions_under_replicated",
         &[],
         "Partitions with fewer live members than they should have",
     ),
     metric(
         Gauge,
-        "kvnode_intervals_without_quorum",
+        "kvnode_partitions_without_quorum",
         &[],
         "Partitions that can be neither read nor written because too few members are alive",
     ),
@@ -105,11 +105,11 @@ pub const METRICS: &[Metric] = &[
     ),
     metric(
         Gauge,
-        "kvnode_pieces",
+        "kvnode_replicas",
         &["state"],
-        "Replicas on this node: active, incomplete (awaiting a snapshot) or stopped (no longer a member); frozen is always 0",
+        "Replicas on this node: active, incomplete (awaiting a snapshot) or stopped (no longer a member)",
     ),
-    metric(Gauge, "kvnode_reigns", &[], "Partitions that this node leads"),
+    metric(Gauge, "kvnode_partitions_led", &[], "Partitions that this node leads"),
     metric(Gauge, "kvnode_keys", &[], "Keys on this node, in all its replicas and collections"),
     metric(Gauge, "kvnode_leases", &[], "Leases on this node, in all its replicas"),
     metric(Gauge, "kvnode_memory_bytes", &[], "Bytes of data in this node's memory"),
@@ -193,6 +193,26 @@ pub const METRICS: &[Metric] = &[
         &["node"],
         "Smoothed round-trip time of pings to a member, 0 to itself",
     ),
+    metric(Gauge, "kvnode_intervals", &[], "Deprecated alias of kvnode_partitions"),
+    metric(
+        Gauge,
+        "kvnode_intervals_under_replicated",
+        &[],
+        "Deprecated alias of kvnode_partitions_under_replicated",
+    ),
+    metric(
+        Gauge,
+        "kvnode_intervals_without_quorum",
+        &[],
+        "Deprecated alias of kvnode_partitions_without_quorum",
+    ),
+    metric(
+        Gauge,
+        "kvnode_pieces",
+        &["state"],
+        "Deprecated alias of kvnode_replicas; the state frozen is always 0",
+    ),
+    metric(Gauge, "kvnode_reigns", &[], "Deprecated alias of kvnode_partitions_led"),
 ];
 
 #[cfg(test)]

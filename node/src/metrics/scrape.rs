@@ -62,7 +62,9 @@ fn status(e: &mut Exposition, s: &NodeStatus) {
     e.count("kvnode_members", &["lost"], to_u64(s.members_lost));
     e.count("kvnode_tolerated_failures", &[], to_u64(s.tolerated_failures));
     e.count("kvnode_fully_replicated", &[], u64::from(s.is_fully_replicated));
-    e.count("kvnode_intervals_without_quorum", &[], to_u64(s.partitions_without_quorum));
+    for name in ["kvnode_partitions_without_quorum", "kvnode_intervals_without_quorum"] {
+        e.count(name, &[], to_u64(s.partitions_without_quorum));
+    }
     e.count("kvnode_lineage", &[], s.recovery_epoch);
     e.count("kvnode_foreign_ring", &[], u64::from(s.foreign_ring.is_some()));
     e.count("kvnode_keys", &[], s.keys);
@@ -72,14 +74,22 @@ fn status(e: &mut Exposition, s: &NodeStatus) {
 }
 
 fn node_stats(e: &mut Exposition, i: &NodeStats) {
-    e.count("kvnode_intervals", &[], to_u64(i.partitions));
-    e.count("kvnode_intervals_under_replicated", &[], to_u64(i.partitions_under_replicated));
+    for name in ["kvnode_partitions", "kvnode_intervals"] {
+        e.count(name, &[], to_u64(i.partitions));
+    }
+    for name in ["kvnode_partitions_under_replicated", "kvnode_intervals_under_replicated"] {
+        e.count(name, &[], to_u64(i.partitions_under_replicated));
+    }
     e.count("kvnode_ring_view_disagreements", &[], to_u64(i.partitions_misplaced));
-    e.count("kvnode_pieces", &["active"], to_u64(i.replicas.members));
-    e.count("kvnode_pieces", &["incomplete"], to_u64(i.replicas.receiving_snapshot));
+    for name in ["kvnode_replicas", "kvnode_pieces"] {
+        e.count(name, &["active"], to_u64(i.replicas.members));
+        e.count(name, &["incomplete"], to_u64(i.replicas.receiving_snapshot));
+        e.count(name, &["stopped"], to_u64(i.replicas.former));
+    }
     e.count("kvnode_pieces", &["frozen"], 0);
-    e.count("kvnode_pieces", &["stopped"], to_u64(i.replicas.former));
-    e.count("kvnode_reigns", &[], to_u64(i.partitions_led));
+    for name in ["kvnode_partitions_led", "kvnode_reigns"] {
+        e.count(name, &[], to_u64(i.partitions_led));
+    }
     e.count("kvnode_operations_open", &[], to_u64(i.operations_open));
     e.count("kvnode_operations_waiting", &[], to_u64(i.operations_waiting));
     e.count("kvnode_records_in_flight", &[], to_u64(i.log_entries));
