@@ -77,7 +77,9 @@ fn a_backlog_of_cancelled_calls_does_not_close_the_connection() {
         backlog.extend(http2::frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
     }
     backlog.extend([http2::call(40_001, PUT), http2::message(40_001, END_STREAM, &put())].concat());
-    assert_eq!(http2::read_messages(&mut http2::send(node.ip, &backlog), 1), [40_001]);
+    let mut socket = http2::send(node.ip, &backlog);
+    // The node may answer a call before it has read its cancellation.
+    while http2::read_messages(&mut socket, 1) != [40_001] {}
 }
 
 #[test]
