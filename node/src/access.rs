@@ -1,9 +1,9 @@
 //! Authentication and authorization on the client port.
 //!
 //! A request passes two checks at the edge, and none in the core:
-//! 1. The CSRF check ([`AccessControl::check_csrf`]) refuses what a browser sent for another site's page. It
+//! 1. The CSRF check (`AccessControl::check_csrf`) refuses what a browser sent for another site's page. It
 //!    applies to everything except plaintext gRPC over HTTP/2, which browsers cannot send.
-//! 2. Authentication ([`AccessControl::authenticate`]), if there is a users file. The permissions of the
+//! 2. Authentication (`AccessControl::authenticate`), if there is a users file. The permissions of the
 //!    [`Caller`] are checked when a request is submitted to the core ([`crate::handle::NodeHandle`]). Handlers
 //!    that bypass the core call [`Caller::authorize`] themselves.
 

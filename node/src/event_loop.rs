@@ -6,12 +6,12 @@
 //!
 //! Invariants:
 //! 1. Only the loop's thread touches the core. Nothing on it blocks on a socket, a client or a long-held
-//!    lock, and slow work is offloaded ([`crate::offload`]).
+//!    lock, and slow work is offloaded (`crate::offload`).
 //! 2. The time passed to the core is monotonic.
 //! 3. Every request completes exactly once: with the core's reply, at its deadline, or when the loop stops.
 //! 4. Each iteration bounds the number of client requests and the time spent on them, so peers never starve.
 //! 5. Outgoing peer messages never wait for a socket or a timer. At most they wait for the iterations that
-//!    start within [`BATCH_TIME_MAX`], plus one.
+//!    start within `BATCH_TIME_MAX`, plus one.
 
 mod admission;
 mod alarm;

@@ -2,7 +2,7 @@
 //!
 //! A connection's first byte shows whether it uses TLS ([`crate::secure`]), and the next bytes identify the
 //! HTTP version. HTTP/2 connections stay on the event loop's thread, which serves `kvnode.v1.Kv` calls on a
-//! fast path ([`http2`]). So do JSON-RPC connections ([`http1_fast_path`]). [`Router`] serves everything else
+//! fast path (`http2`). So do JSON-RPC connections (`http1_fast_path`). `Router` serves everything else
 //! on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small writes.
 
 mod accounted_body;

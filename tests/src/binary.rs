@@ -31,7 +31,7 @@ pub fn kvnode() -> Res<&'static Path> {
 /// The commit whose rings `kvnode copy` reads, beside those of the present version.
 const OLDER: &str = "2134ed3";
 
-/// The program as it was at [`OLDER`]: the one that `WIRE_TEST_OLDER_BINARY` names, or `target/older/kvnode`.
+/// The program as it was at `OLDER`: the one that `WIRE_TEST_OLDER_BINARY` names, or `target/older/kvnode`.
 pub fn older_kvnode() -> Res<PathBuf> {
     let usual = target_dir().join("older").join("kvnode");
     let program = std::env::var_os("WIRE_TEST_OLDER_BINARY").map_or(usual, PathBuf::from);

@@ -60,7 +60,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Creates the state without probing; [`Readiness::run`] probes.
+    /// Creates the state without probing; `Readiness::run` probes.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Readiness {
         Readiness { handle, info, last: Arc::new(watch::Sender::new(None)), has_replicas: Arc::default() }
     }

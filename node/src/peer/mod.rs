@@ -12,7 +12,7 @@
 //! 2. Each send queue is bounded in bytes. Large messages are dropped first, then the oldest. The protocols
 //!    above tolerate loss.
 //! 3. Sending never blocks: what the socket does not accept immediately is queued in the link.
-//! 4. Large frames use a bounded share of the node's memory ([`frame_budget`]).
+//! 4. Large frames use a bounded share of the node's memory (`frame_budget`).
 //!
 //! Assumes: node ids are never reused (`ring::ident`).
 

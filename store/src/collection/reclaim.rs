@@ -10,7 +10,7 @@ use crate::record::Index;
 const EXAMINED_MAX: usize = 10_000;
 
 impl Collection {
-    /// Bytes of history that compaction or [`Collection::release`] may still free.
+    /// Bytes of history that compaction or `Collection::release` may still free.
     pub fn history_bytes(&self) -> usize {
         if self.released == self.revision {
             return 0;
