@@ -13,7 +13,7 @@ mod residue;
 
 pub use residue::Residue;
 
-use crate::coverage::{Coverage, variant};
+use crate::coverage::Coverage;
 use crate::invariants::{InvariantChecker, Violation, violated};
 use crate::machine::Machine;
 use crate::names;
@@ -340,8 +340,8 @@ impl<M: Machine> Cluster<M> {
                 if !p.machine.accepts(ring, &message) {
                     return Ok(());
                 }
-                let (_, name) = names::message(&message);
-                self.transcript.note(self.now, name, &[from.id.0, to.id.0]);
+                let (number, _) = names::message(&message);
+                self.transcript.note(self.now, number, &[from.id.0, to.id.0]);
                 self.transcript.line(self.now, format_args!("{} > {} {message:?}", from.addr, to.addr));
                 p.machine.handle_message(local, from, *message);
             }
@@ -440,7 +440,7 @@ impl<M: Machine> Cluster<M> {
                 format!("{node} replied twice, or to a request that it never received: {reply:?}"),
             );
         }
-        self.transcript.note(self.now, &variant(&reply), &[node.0, id.0]);
+        self.transcript.note(self.now, core::mem::discriminant(&reply), &[node.0, id.0]);
         self.transcript.line(self.now, format_args!("reply {} of {node}: {reply:?}", id.0));
         let has_left = reply == Reply::Left { is_clean: true };
         if reply == (Reply::Left { is_clean: false }) {
@@ -452,7 +452,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     fn announce(&mut self, node: NodeId, event: Event) {
-        self.transcript.note(self.now, &variant(&event), &[node.0]);
+        self.transcript.note(self.now, core::mem::discriminant(&event), &[node.0]);
         self.transcript.line(self.now, format_args!("{node} announces {event:?}"));
         self.coverage.event(&event);
         let Some(p) = self.processes.get_mut(&node) else { return };

@@ -1,7 +1,7 @@
 //! The transcript of a run: a digest for comparing runs, and an optional readable trace.
 
 use core::fmt;
-use core::hash::Hasher;
+use core::hash::{Hash, Hasher};
 use ring::Time;
 use std::hash::DefaultHasher;
 use std::io::Write;
@@ -25,11 +25,12 @@ impl Transcript {
         self.is_printed
     }
 
-    /// Hashes an event into the digest: its time, its kind and its identifying numbers.
-    pub fn note(&mut self, now: Time, kind: &str, numbers: &[u64]) {
+    /// Hashes an event into the digest: its time, its kind and its identifying numbers. For the core's enums,
+    /// `kind` is the discriminant, so that renaming a variant does not change a digest.
+    pub fn note(&mut self, now: Time, kind: impl Hash, numbers: &[u64]) {
         self.events += 1;
         self.hasher.write_u64(now.0);
-        self.hasher.write(kind.as_bytes());
+        kind.hash(&mut self.hasher);
         for n in numbers {
             self.hasher.write_u64(*n);
         }
