@@ -3,8 +3,8 @@
 use benches::{key, put, value};
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use dht::Message;
-use dht::message::{AttemptResult, PartitionOp};
+use messages::Message;
+use messages::message::{AttemptResult, PartitionOp};
 use paxos::{Ballot, Entry, PaxosBody};
 use proto::client_api::{value_from_wire, value_to_wire};
 use proto::peer::{decode_frame, put_ring, put_traced_message};

@@ -4,7 +4,8 @@ use benches::{key, value};
 use bytes::BytesMut;
 use core::time::Duration;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use dht::{Config, DhtNode, Effect, Reply, Request, RequestId};
+use dht::{Config, DhtNode};
+use messages::{Effect, Reply, Request, RequestId};
 use proto::peer::{decode_frame, put_ring, put_traced_message};
 use ring::{NodeId, NodeRef, RingId, Time};
 use store::{Change, Condition};
@@ -97,7 +98,7 @@ impl Ring {
                 Effect::Reply {
                     reply: Reply::Changed { .. } | Reply::Value { value: Some(_), .. }, ..
                 } => self.answered += 1,
-                Effect::Announce(dht::Event::Joined { ring, .. }) => self.ring = Some(ring),
+                Effect::Announce(messages::Event::Joined { ring, .. }) => self.ring = Some(ring),
                 Effect::Reply { .. } | Effect::Announce(_) => {}
             }
         }

@@ -1,12 +1,14 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
 
-use crate::api::{Degradation, Effect, Event, Phase, Reply, RequestId};
+pub(crate) mod refusals;
+
 use crate::config::Config;
-use crate::counters::{Rounds, Totals};
-use crate::message::Message;
-use crate::refusals::RefusedWrites;
-use crate::trace::Trace;
+use crate::context::refusals::RefusedWrites;
 use core::time::Duration;
+use messages::api::{Degradation, Effect, Event, Phase, Reply, RequestId};
+use messages::counters::{Rounds, Totals};
+use messages::message::Message;
+use messages::trace::Trace;
 use paxos::ProcessState;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;

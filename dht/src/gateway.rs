@@ -14,17 +14,18 @@
 //! Source: Lee et al. 2015 (RIFL); `docs/protocol.md`, on client sessions.
 
 mod acks;
+pub(crate) mod limits;
 mod operation;
 mod sessions;
 
-use crate::collections::Query;
 use crate::context::Context;
-use crate::message::{AttemptResult, Message, PartitionOp, Rejection};
 use crate::partition::Partition;
-use crate::replicas::Replicas;
-use crate::trace::Trace;
+use crate::replication::Replicas;
 use acks::Acks;
 use core::time::Duration;
+use messages::collections::Query;
+use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
+use messages::trace::Trace;
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};

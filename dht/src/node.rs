@@ -7,30 +7,32 @@
 //!    [`DhtNode::poll_effect`].
 
 mod dispatch;
+mod stalls;
+mod status;
 
-use crate::api::{Effect, Failure, Phase, Reply, Request, RequestId};
+use crate::admin::forced_recovery::ForcedRecovery;
+use crate::admin::inspection::Inspections;
+use crate::admin::listing::Listings;
 use crate::config::Config;
 use crate::context::Context;
-use crate::death_proof::DeathProofs;
-use crate::forced_recovery::ForcedRecovery;
+use crate::gateway::limits;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
-use crate::inspection::Inspections;
-use crate::joining::Joining;
-use crate::leader_eligibility::LeaderEligibility;
-use crate::leaving::{self, Leaving};
-use crate::limits;
-use crate::listing::Listings;
-use crate::message::Message;
+use crate::membership::death_proof::DeathProofs;
+use crate::membership::joining::Joining;
+use crate::membership::leader_eligibility::LeaderEligibility;
+use crate::membership::leaving::{self, Leaving};
+use crate::membership::routing::Routing;
+use crate::node::stalls::{LATE_AFTER, Stalls};
 use crate::rebalance::Rebalancer;
+use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::reclaim::Reclaim;
-use crate::replicas::Replicas;
-use crate::routing::Routing;
-use crate::snapshot_transfer::SnapshotTransfers;
-use crate::stalls::{LATE_AFTER, Stalls};
-use crate::trace::Trace;
-use crate::tx::Transactions;
-use crate::tx::recovery::TxnRecovery;
-use crate::tx::report::TxReport;
+use crate::replication::Replicas;
+use crate::txn::Transactions;
+use crate::txn::recovery::TxnRecovery;
+use messages::api::{Effect, Failure, Phase, Reply, Request, RequestId};
+use messages::message::Message;
+use messages::trace::Trace;
+use messages::tx::report::TxReport;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};
@@ -419,7 +421,7 @@ impl DhtNode {
     }
 
     /// Answers a query from this node's replica, without a quorum.
-    fn query_local(&mut self, id: RequestId, collection: &store::Key, query: &crate::collections::Query) {
+    fn query_local(&mut self, id: RequestId, collection: &store::Key, query: &messages::collections::Query) {
         let replica = self.replicas.get(self.ctx.partition(collection));
         let reply =
             match (self.not_ready(), replica.and_then(|p| p.query_local(&self.ctx, collection, query))) {

@@ -13,11 +13,10 @@ mod query;
 mod reads;
 
 use crate::context::Context;
-use crate::message::{AttemptResult, Message, PartitionOp, Rejection};
-use crate::replicas::ReplicaUsage;
-use crate::trace::Trace;
 use blocked::{BlockedOp, BlockedRequest};
 use core::time::Duration;
+use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
+use messages::trace::Trace;
 use paxos::{Index, Outbox, Replica, ReplicaEvent};
 use query::ParkedWatch;
 use reads::{PendingRead, ReadTarget};
@@ -45,6 +44,14 @@ impl Caller {
         let (operation, attempt) = (self.operation, self.attempt);
         ctx.send(self.node, Message::AttemptReply { operation, attempt, result: outcome });
     }
+}
+
+/// The recovery epoch is stored in the upper bits of a log index, see `admin::forced_recovery`.
+pub(crate) const RECOVERY_EPOCH_SHIFT: u32 = 52;
+
+/// The recovery epoch of a log index: how many forced recoveries preceded it.
+pub(crate) fn recovery_epoch(index: Index) -> u64 {
+    index >> RECOVERY_EPOCH_SHIFT
 }
 
 /// Larger entries are accounted for individually instead of by the average size.
@@ -81,6 +88,17 @@ struct PendingRequests {
     proposals: BTreeMap<ProposalKey, Vec<Caller>>,
     blocked: Vec<BlockedRequest>,
     watches: Vec<ParkedWatch>,
+}
+
+/// The keys and memory usage of one replica, or of all replicas on a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReplicaUsage {
+    pub(crate) keys: usize,
+    /// Records with their history, and writes that were proposed here and not applied yet.
+    pub(crate) bytes: usize,
+    /// The part of `bytes` that compaction can free.
+    pub(crate) history_bytes: usize,
+    pub(crate) log_bytes: usize,
 }
 
 /// This node's replica of a partition.

@@ -11,12 +11,14 @@
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/protocol.md`, "Members change by an entry".
 
+pub(crate) mod snapshot_transfer;
+
 use crate::context::Context;
-use crate::counters::RoundKind;
-use crate::message::Message;
-use crate::replicas::Replicas;
-use crate::snapshot_transfer::SnapshotTransfers;
+use crate::rebalance::snapshot_transfer::SnapshotTransfers;
+use crate::replication::Replicas;
 use core::time::Duration;
+use messages::counters::RoundKind;
+use messages::message::Message;
 use ring::{NodeId, NodeRef, PartitionId, Time, pick_preferred_leader};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,12 +10,12 @@
 //!
 //! Source: `docs/protocol.md`, "Memory".
 
-use crate::api::Phase;
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
-use crate::replicas::Replicas;
+use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
+use messages::api::Phase;
 use ring::{PartitionId, Time};
 use store::{Action, Edit, Key};
 

@@ -11,7 +11,7 @@ use crate::error::Diagnostic;
 use crate::offload;
 use crate::request_budget;
 use crate::traces::TraceParent;
-use dht::{Reply, Request};
+use messages::{Reply, Request};
 use tokio::sync::{mpsc, oneshot};
 
 /// Cloneable access to the node's event loop on behalf of one caller.

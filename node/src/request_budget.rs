@@ -7,8 +7,8 @@
 use crate::error::Diagnostic;
 use crate::grpc::CONFLICT_VALUE_BYTES_MAX;
 use crate::memory_budget::{ConnectionQuota, MemoryBudget, Reservation};
-use dht::Reply;
-use dht::collections::QueryData;
+use messages::Reply;
+use messages::collections::QueryData;
 use proto::client_api::wire_tree_bytes;
 use scalaris::scan::{self, Array};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::handle::NodeHandle;
 use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
-use dht::{Reply, Request};
+use messages::{Reply, Request};
 use parking_lot::Mutex;
 use ring::members::MemberState;
 use std::collections::BTreeSet;

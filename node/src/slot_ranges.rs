@@ -1,7 +1,7 @@
 //! The ring as clients see it: the owners of each replica slot. Adjacent partitions with the same owner are
 //! merged into one range, which the API calls a piece.
 
-use dht::api::PartitionView;
+use messages::api::PartitionView;
 use ring::{Extent, NodeRef, Slot};
 
 /// A range of partitions in one replica slot, and the node that holds their replicas.

@@ -1,9 +1,9 @@
 //! The operations that a gateway executes, their waiters and their results.
 
 use super::SessionKey;
-use crate::collections::Query;
-use crate::message::{AttemptResult, Rejection};
 use core::time::Duration;
+use messages::collections::Query;
+use messages::message::{AttemptResult, Rejection};
 use ring::PartitionId;
 use store::{Action, Key, SessionSeq, TxId};
 
@@ -11,7 +11,7 @@ use store::{Action, Key, SessionSeq, TxId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Waiter {
     /// A client's request.
-    Client(crate::api::RequestId),
+    Client(messages::api::RequestId),
     /// A transaction coordinator on this node: the id of its job, and the index of the operation in it.
     Coordinator(u64, usize),
     /// This gateway, to open a client session.

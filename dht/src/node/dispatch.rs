@@ -1,18 +1,18 @@
 //! Dispatches peer messages to the node's components, and drains the queues between those components.
 
 use super::DhtNode;
-use crate::api::{Event, Failure, Phase, Reply};
-use crate::death_proof::DeathVerdict;
-use crate::forced_recovery;
+use crate::admin::forced_recovery;
+use crate::admin::inspection;
+use crate::admin::listing;
 use crate::gateway::{OperationResult, Waiter};
-use crate::inspection;
-use crate::leaving;
-use crate::listing;
-use crate::message::{AttemptResult, Message, Rejection};
+use crate::membership::death_proof::DeathVerdict;
+use crate::membership::leaving;
 use crate::partition::Caller;
-use crate::replicas::PartitionNotice;
-use crate::snapshot_transfer::SnapshotTransfers;
+use crate::rebalance::snapshot_transfer::SnapshotTransfers;
+use crate::replication::PartitionNotice;
 use core::time::Duration;
+use messages::api::{Event, Failure, Phase, Reply};
+use messages::message::{AttemptResult, Message, Rejection};
 use ring::members::{MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
 use store::CommandResult;

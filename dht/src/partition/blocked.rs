@@ -6,7 +6,7 @@
 use super::reads::{ReadTarget, read_result};
 use super::{Caller, Partition};
 use crate::context::Context;
-use crate::message::{AttemptResult, Rejection};
+use messages::message::{AttemptResult, Rejection};
 use ring::Time;
 use std::collections::BTreeMap;
 use store::{Action, Command, Key, SessionSeq, TxId, TxnStatus};

@@ -1,11 +1,11 @@
 //! Collection queries, parked watches and expiry in one partition.
 
 use super::{AttemptEffect, Caller, Partition, ReadTarget};
-use crate::collections::{LeaseView, Query, QueryData, QueryResult};
+use super::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use crate::context::Context;
-use crate::message::AttemptResult;
-use crate::status::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use core::time::Duration;
+use messages::collections::{LeaseView, Query, QueryData, QueryResult};
+use messages::message::AttemptResult;
 use paxos::Index;
 use ring::Time;
 use store::collection::{HistoryLimits, RangeEnd};

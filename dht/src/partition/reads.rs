@@ -5,9 +5,9 @@
 
 use super::blocked::{BlockedOp, BlockedRequest};
 use super::{AttemptEffect, Caller, Partition};
-use crate::collections::Query;
 use crate::context::Context;
-use crate::message::AttemptResult;
+use messages::collections::Query;
+use messages::message::AttemptResult;
 use paxos::Index;
 use smallvec::SmallVec;
 use store::{Key, TxId};

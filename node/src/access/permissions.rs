@@ -7,8 +7,8 @@
 use super::users::User;
 use crate::error::{self, Diagnostic, key_text};
 use core::fmt;
-use dht::Request;
-use dht::collections::Query;
+use messages::Request;
+use messages::collections::Query;
 use std::sync::Arc;
 
 /// An action that needs authorization.
@@ -171,8 +171,8 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
 mod tests {
     use super::super::users::{UserEntry, Users, UsersFile, hash_of};
     use super::*;
-    use dht::api::TxRequest;
-    use dht::tx::{Step, TxLog, TxLogEntry};
+    use messages::api::TxRequest;
+    use messages::tx::{Step, TxLog, TxLogEntry};
     use std::collections::BTreeMap;
     use store::{Change, Condition, Key, ObservedState};
 

@@ -4,8 +4,8 @@
 //! leader omits them, and they are fetched here with paged reads at the revision before.
 
 use super::{CollectionError, Collections, WatchBatch};
-use dht::Failure;
-use dht::collections::{Query, QueryData};
+use messages::Failure;
+use messages::collections::{Query, QueryData};
 use std::collections::BTreeMap;
 use store::collection::{CollectionItem, KeyEvent, KeyRange, RangeEnd, RangeQuery, RevisionEvents};
 use store::{Key, StoreError};

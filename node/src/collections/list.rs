@@ -2,7 +2,7 @@
 
 use super::range::{count_fitting, size_bytes};
 use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX};
-use dht::collections::{Query, QueryData};
+use messages::collections::{Query, QueryData};
 use store::collection::{CollectionItem, PageBudget, Projection, RangeQuery};
 use store::{Key, StoreError};
 

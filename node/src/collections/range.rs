@@ -7,7 +7,7 @@
 //! 3. A range without a limit is complete or refused, because its client does not look at `has_more`.
 
 use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page};
-use dht::collections::QueryData;
+use messages::collections::QueryData;
 use store::collection::{
     CollectionItem, KeyRange, Op, Projection, RangeOrder, RangePage, RangeQuery, RangeResult, Txn,
     TxnOpResult, TxnResult,

@@ -8,8 +8,8 @@
 use crate::grpc::{Api, ServerInfo};
 use crate::metrics::Traffic;
 use crate::moment::Moment;
-use dht::api::NodeStatus;
-use dht::{Reply, Request};
+use messages::api::NodeStatus;
+use messages::{Reply, Request};
 use parking_lot::Mutex;
 use proto::v1::{Member, Node, Sample};
 use serde_json::{Value as Json, json};

@@ -1,8 +1,8 @@
 //! Recent ring and membership events on this node, for the dashboard's event feed.
 
 use crate::moment::Moment;
-use dht::Event;
-use dht::api::Degradation;
+use messages::Event;
+use messages::api::Degradation;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use std::collections::VecDeque;

@@ -6,8 +6,8 @@
 use super::hot_keys::HotKeys;
 use crate::moment::Moment;
 use core::time::Duration;
-use dht::Failure;
-use dht::tx::report::{TxEnd, TxReport};
+use messages::Failure;
+use messages::tx::report::{TxEnd, TxReport};
 use parking_lot::Mutex;
 use proto::v1::{HotKey, Node, RecentTransaction, TransactionEnd, TransactionKey, TransactionPhase};
 use ring::Time;
@@ -104,7 +104,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
 
 fn from_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransaction {
     let (end, reason) = outcome_of(r);
-    let phase = |(phase, at): &(dht::tx::report::TxPhase, Time)| TransactionPhase {
+    let phase = |(phase, at): &(messages::tx::report::TxPhase, Time)| TransactionPhase {
         name: phase.name().to_owned(),
         after_microseconds: microseconds(at.since(r.began)),
     };
@@ -231,7 +231,7 @@ fn hottest<'a>(reports: impl Iterator<Item = (&'a str, &'a HotKey)>) -> Vec<Json
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dht::tx::report::TxPhase;
+    use messages::tx::report::TxPhase;
 
     fn report(end: TxEnd) -> TxReport {
         TxReport {

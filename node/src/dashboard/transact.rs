@@ -7,9 +7,9 @@ use super::keys::{JsonResponse, api_error_json, bad_request, reply_json, value_o
 use crate::grpc::{Api, check_log_keys, closed, failure, unexpected};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dht::api::{TxOutcome, TxRequest, TxResponse};
-use dht::tx::{Step, TxLog};
-use dht::{Failure, Reply, Request};
+use messages::api::{TxOutcome, TxRequest, TxResponse};
+use messages::tx::{Step, TxLog};
+use messages::{Failure, Reply, Request};
 use proto::transaction_log;
 use serde_json::{Value as Json, json};
 use store::{Change, CommitId, CommitSessionId, Condition, Key};

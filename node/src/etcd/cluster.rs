@@ -2,8 +2,8 @@
 
 use super::Etcd;
 use super::errors::{NOT_SERVING, TIMED_OUT, not_implemented};
-use dht::api::{KeyLocation, MemberView};
-use dht::{Reply, Request as Ask};
+use messages::api::{KeyLocation, MemberView};
+use messages::{Reply, Request as Ask};
 use proto::etcd::etcdserverpb::cluster_server::Cluster;
 use proto::etcd::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,

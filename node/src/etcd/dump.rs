@@ -3,7 +3,7 @@
 use super::Etcd;
 use super::errors::to_status;
 use crate::collections::CollectionError;
-use dht::collections::{Query, QueryData, QueryResult};
+use messages::collections::{Query, QueryData, QueryResult};
 use sha2::{Digest, Sha256};
 use store::StoreError;
 use store::collection::{CollectionItem, KeyRange, PageBudget, Projection, RangeQuery};

@@ -6,7 +6,7 @@
 use crate::collections::CollectionError;
 use crate::error::NOT_KNOWN;
 use crate::handle::HandleError;
-use dht::Failure;
+use messages::Failure;
 use store::StoreError;
 use store::collection::{KEYS_MAX, RESULT_BYTES_MAX};
 use tonic::Status;

@@ -14,7 +14,7 @@ use crate::http::deadline_exceeded;
 use crate::offload;
 use crate::task;
 use bytes::Bytes;
-use dht::{Reply, Request as Ask};
+use messages::{Reply, Request as Ask};
 use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;

@@ -6,7 +6,7 @@
 //! Source: etcd 3.5's gateway, for paths, codes and the shape of errors.
 
 use super::maintenance::VERSION;
-use super::messages::ResponseReader;
+use super::response_reader::ResponseReader;
 use super::{Etcd, EtcdEndpoint};
 use crate::grpc::{ApiError, request_check};
 use crate::http::{BODY_TIME_MAX, ClientBody, Readiness};

@@ -8,8 +8,8 @@ use crate::collections::Collections;
 use crate::task;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dht::api::NodeStatus;
-use dht::{Reply, Request as Ask};
+use messages::api::NodeStatus;
+use messages::{Reply, Request as Ask};
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use proto::etcd::etcdserverpb::{

@@ -1,7 +1,8 @@
 //! The interface through which the event loop drives a sans-IO core.
 
-use dht::tx::report::TxReport;
-use dht::{DhtNode, Effect, Message, Request, RequestId, Trace};
+use dht::DhtNode;
+use messages::tx::report::TxReport;
+use messages::{Effect, Message, Request, RequestId, Trace};
 use ring::{NodeRef, RingId, Time};
 
 /// A state machine that consumes inputs and emits effects. [`DhtNode`] documents each method.

@@ -9,7 +9,7 @@ use crate::peer::{PeerInputHandler, Peers, serve_peers};
 use crate::task;
 use crate::traces::Tracer;
 use core::fmt;
-use dht::Event;
+use messages::Event;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use crate::http::PROBE_KEY;
 use crate::metrics::OperationKind;
 use crate::traces::OpenSpan;
-use dht::collections::Query;
-use dht::{Reply, Request};
+use messages::collections::Query;
+use messages::{Reply, Request};
 use ring::Time;
 
 /// The request's deadline passed before the core replied.

@@ -6,8 +6,8 @@ use crate::error::{self, Diagnostic};
 use crate::peer::{PACKETS_FIX, PeerError};
 use crate::slot_ranges::{self, SlotRange};
 use base::status::contents;
-use dht::api::{Degradation, MemberView, NodeStatus, Phase};
-use dht::{Reply, Request as Ask};
+use messages::api::{Degradation, MemberView, NodeStatus, Phase};
+use messages::{Reply, Request as Ask};
 use proto::v1::cluster_server::Cluster;
 use proto::v1::member::State;
 use proto::v1::{

@@ -13,8 +13,8 @@ use crate::offload;
 use crate::request_budget;
 use crate::task;
 use core::time::Duration;
-use dht::Reply;
-use dht::collections::{CollectionSummary, LeaseView, Query, QueryData};
+use messages::Reply;
+use messages::collections::{CollectionSummary, LeaseView, Query, QueryData};
 use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
 };
@@ -130,7 +130,7 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
 #[async_trait]
 impl Service for Api {
     async fn list(&self, _: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
-        let reply = self.handle.request(dht::Request::ListCollections).await.map_err(closed)?;
+        let reply = self.handle.request(messages::Request::ListCollections).await.map_err(closed)?;
         let Reply::Collections(listed) = reply else { return Err(unexpected(&reply).into()) };
         let summary = |c: &CollectionSummary| v1::CollectionSummary {
             name: String::from_utf8_lossy(c.name.as_bytes()).into_owned(),
@@ -293,7 +293,7 @@ impl Api {
                     let waited = watch.silence();
                     return collection_error(
                         name,
-                        CollectionError::Failure(dht::Failure::Unavailable { waited }),
+                        CollectionError::Failure(messages::Failure::Unavailable { waited }),
                     );
                 }
                 Err(_) => {

@@ -4,8 +4,8 @@
 
 use crate::error::{self, Code, Diagnostic, duration_text, key_text, size_text};
 use crate::handle::HandleError;
-use dht::Failure;
-use dht::api::{Phase, Reply};
+use messages::Failure;
+use messages::api::{Phase, Reply};
 use prost::Message;
 use proto::client_api::value_to_wire;
 use proto::codec::ERROR_DOMAIN;

@@ -9,7 +9,7 @@ use super::errors::{
 use super::{Api, ApiError};
 use crate::error::{self, Diagnostic, size_text};
 use crate::traces::TraceParent;
-use dht::{Reply, Request as Ask};
+use messages::{Reply, Request as Ask};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
@@ -60,7 +60,8 @@ impl Api {
 
     fn check_key(&self, key: &str) -> Result<Key, ApiError> {
         if key.len() > self.info.key_bytes_max {
-            let f = dht::Failure::KeyTooLong { size_bytes: key.len(), limit_bytes: self.info.key_bytes_max };
+            let f =
+                messages::Failure::KeyTooLong { size_bytes: key.len(), limit_bytes: self.info.key_bytes_max };
             return Err(failure(&f, key));
         }
         Ok(Key::new(key.as_bytes()))

@@ -8,7 +8,7 @@ use super::transactions::{EXECUTE, refusal_before_decoding};
 use super::{ApiError, ServerInfo};
 use crate::etcd::EtcdEndpoint;
 use crate::request_budget;
-use dht::Failure;
+use messages::Failure;
 use proto::codec::malformed;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
 use proto::unary::RequestCheck;

@@ -10,9 +10,9 @@ use crate::error::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED, TOO_MANY_CONNEC
 use crate::request_budget;
 use crate::traces::TraceParent;
 use core::time::Duration;
-use dht::api::{TxOutcome, TxRequest};
-use dht::tx::{Step, TxLog};
-use dht::{Failure, Reply, Request as Ask};
+use messages::api::{TxOutcome, TxRequest};
+use messages::tx::{Step, TxLog};
+use messages::{Failure, Reply, Request as Ask};
 use prost::Message;
 use proto::client_api::WireError;
 use proto::transaction_log;

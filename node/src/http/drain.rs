@@ -10,7 +10,7 @@
 use crate::access::Caller;
 use crate::handle::{HandleError, NodeHandle};
 use core::time::Duration;
-use dht::{Reply, Request};
+use messages::{Reply, Request};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};

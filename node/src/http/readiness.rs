@@ -9,8 +9,8 @@
 
 use crate::grpc::{ServerInfo, phase_text};
 use crate::handle::NodeHandle;
-use dht::api::{NodeStatus, Phase};
-use dht::{Reply, Request};
+use messages::api::{NodeStatus, Phase};
+use messages::{Reply, Request};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

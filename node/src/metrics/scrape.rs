@@ -5,7 +5,7 @@ use super::traffic::{
     ABORT_REASONS, FAILURE_REASONS, LATENCY_BOUNDS_SECONDS, MEMBER_EVENTS, OperationKind, OutcomeKind,
     Traffic,
 };
-use dht::api::{MemberView, NodeStats, NodeStatus, Phase};
+use messages::api::{MemberView, NodeStats, NodeStatus, Phase};
 use ring::members::MemberState;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

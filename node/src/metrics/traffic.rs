@@ -2,10 +2,10 @@
 
 use crate::dashboard::RecentActivity;
 use crate::memory_budget::MemoryBudget;
-use dht::api::TxOutcome;
-use dht::counters::MessageKind;
-use dht::{Event, Failure, Reply};
 use hdrhistogram::Histogram;
+use messages::api::TxOutcome;
+use messages::counters::MessageKind;
+use messages::{Event, Failure, Reply};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 use super::Peers;
 use crate::buffer::rewind;
 use bytes::{BufMut, Bytes, BytesMut};
-use dht::counters::MessageKind;
-use dht::{Message, Trace};
+use messages::counters::MessageKind;
+use messages::{Message, Trace};
 use proto::peer::{
     DecodedFrame, PeerWireError, decode_frame_within, put_padding, put_ring, put_traced_message,
 };

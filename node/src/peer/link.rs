@@ -14,7 +14,7 @@ use bytes::Buf;
 use core::cell::RefCell;
 use core::future::pending;
 use core::time::Duration;
-use dht::{Message, Trace};
+use messages::{Message, Trace};
 use proto::peer::size_estimate;
 use ring::{NodeId, NodeRef};
 use std::collections::VecDeque;

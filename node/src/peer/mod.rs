@@ -31,7 +31,7 @@ pub use transport::{Peers, Transport};
 
 use crate::secure::NodeTls;
 use core::time::Duration;
-use dht::{Message, Trace};
+use messages::{Message, Trace};
 use ring::{NodeRef, RingId};
 use std::rc::Rc;
 use std::sync::Arc;

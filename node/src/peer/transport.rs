@@ -6,7 +6,7 @@ use super::{PeerError, PeerInputHandler, PeerOptions};
 use crate::metrics::Traffic;
 use crate::secure::NodeTls;
 use core::time::Duration;
-use dht::{Message, Trace};
+use messages::{Message, Trace};
 use parking_lot::Mutex;
 use ring::{NodeId, NodeRef, RingId};
 use rustc_hash::FxHashMap;

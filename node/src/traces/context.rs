@@ -3,8 +3,8 @@
 //! Source: W3C Trace Context, section 3.2.
 
 use core::num::NonZeroU64;
-use dht::Trace;
 use http::HeaderMap;
+use messages::Trace;
 use tonic::metadata::MetadataMap;
 
 /// The client's span that an operation is part of.

@@ -20,8 +20,8 @@ use crate::metrics::{OperationKind, OutcomeKind, Traffic};
 use crate::task;
 use core::num::NonZeroU64;
 use core::time::Duration;
-use dht::message::{AttemptResult, Rejection};
-use dht::{Message, Trace};
+use messages::message::{AttemptResult, Rejection};
+use messages::{Message, Trace};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -190,7 +190,7 @@ impl Tracer {
             return None;
         }
         let is_attempt = matches!(message, Message::Attempt { .. });
-        let name = if is_attempt { "home" } else { dht::counters::MessageKind::of(message).name() };
+        let name = if is_attempt { "home" } else { messages::counters::MessageKind::of(message).name() };
         let open = OpenSpan {
             trace: Trace { id: trace.id, span: self.new_span_id() },
             parent: Some(trace.span),

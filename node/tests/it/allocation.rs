@@ -123,9 +123,9 @@ fn logs_values_and_peer_messages_allocate_within_the_bound() {
 /// A message that ends in `txn`, without the head that it has in a frame.
 fn attempt(txn: Txn) -> Vec<u8> {
     let action = store::Action::Edit { collection: store::Key::new(b"c"), edit: store::Edit::Txn(txn) };
-    let work = dht::message::PartitionOp::Execute(store::SessionSeq::default(), action);
+    let work = messages::message::PartitionOp::Execute(store::SessionSeq::default(), action);
     let partition = ring::PartitionId(0);
-    let message = dht::Message::Attempt {
+    let message = messages::Message::Attempt {
         partition,
         operation: 0,
         attempt: 0,

@@ -5,7 +5,7 @@
 use crate::common::{fake_node, fake_node_profiled, http_exchange, http_get, thread_cpu_time};
 use bytes::Bytes;
 use client::{Client, Data, Value};
-use dht::api::Phase;
+use messages::api::Phase;
 use proto::client_api::value_to_wire;
 use std::net::SocketAddr;
 use std::time::Duration;

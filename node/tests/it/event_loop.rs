@@ -3,10 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use core::time::Duration;
-use dht::{Config, DhtNode, Reply, Request};
+use dht::{Config, DhtNode};
 use kvnode::event_loop::{Clock, LoopSetup, start};
 use kvnode::handle::NodeHandle;
 use kvnode::peer::{PeerOptions, Peers};
+use messages::{Reply, Request};
 use ring::{NodeId, NodeRef};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use crate::common::{
     fake_node_with_connection_limit,
 };
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
-use dht::api::Phase;
+use messages::api::Phase;
 use proto::v1;
 use proto::v1::kv_client::KvClient;
 use proto::v1::transactions_client::TransactionsClient;

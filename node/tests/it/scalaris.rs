@@ -11,9 +11,9 @@ use crate::common::in_process_ring::ring_with;
 use crate::common::{
     DEAD_KEY, FakeNode, LOST_KEY, VANISHING_KEY, fake_node, fake_node_on_local_runtime, serve_failing,
 };
-use dht::Failure;
-use dht::api::Phase;
 use kvnode::run::RunSettings;
+use messages::Failure;
+use messages::api::Phase;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use std::cell::RefCell;

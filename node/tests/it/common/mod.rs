@@ -5,18 +5,18 @@
 pub(crate) mod http2;
 pub(crate) mod in_process_ring;
 
-use dht::api::{
-    KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, Phase, ReplicaCounts, ScannedKey,
-    TxOutcome, TxRequest, TxResponse,
-};
-use dht::counters::{Rounds, Totals};
-use dht::tx::{TxLog, TxLogEntry};
-use dht::{Effect, Failure, Reply, Request, RequestId};
 use kvnode::event_loop::{Clock, Core, LoopSetup, LoopThread, run, start};
 use kvnode::grpc::ServerInfo;
 use kvnode::handle::NodeHandle;
 use kvnode::http::ClientServer;
 use kvnode::peer::{PeerOptions, Peers};
+use messages::api::{
+    KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, Phase, ReplicaCounts, ScannedKey,
+    TxOutcome, TxRequest, TxResponse,
+};
+use messages::counters::{Rounds, Totals};
+use messages::tx::{TxLog, TxLogEntry};
+use messages::{Effect, Failure, Reply, Request, RequestId};
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Position, RingId, Space, Time};
 use std::collections::{BTreeMap, VecDeque};

@@ -1,0 +1,5 @@
+//! Operator requests that involve several nodes.
+
+pub(crate) mod forced_recovery;
+pub(crate) mod inspection;
+pub(crate) mod listing;

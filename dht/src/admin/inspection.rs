@@ -1,0 +1,111 @@
+//! Inspection of a key: asks each replica for its local state of the key.
+//!
+//! Invariants:
+//! 1. An inspection is answered within its timeout, with the replies received by then.
+//! 2. The result is each replica's own view. It serves diagnosis only, and no decision depends on it.
+
+use crate::context::Context;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::{InspectedReplica, ReplicaKeyState, Reply, RequestId};
+use messages::message::Message;
+use ring::{NodeRef, Slot, Time};
+use std::collections::BTreeMap;
+use store::Key;
+
+/// How long replicas may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
+/// The most concurrent inspections. Further ones report only the local replica.
+const OPEN_MAX: usize = 64;
+
+#[derive(Debug)]
+struct Inspection {
+    id: RequestId,
+    deadline: Time,
+    replicas: Vec<InspectedReplica>,
+}
+
+/// The inspections in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Inspections {
+    open: BTreeMap<u64, Inspection>,
+}
+
+/// The state of a key in this node's replica.
+pub(crate) fn local_key_state(ctx: &Context, replicas: &Replicas, key: &Key) -> ReplicaKeyState {
+    let (partition, _, _) = ctx.partitions.locate(key.as_bytes());
+    let Some(p) = replicas.get(partition).filter(|p| p.log.is_member(&ctx.process)) else {
+        return ReplicaKeyState::NotMember;
+    };
+    match p.records.lookup(key).record {
+        None => ReplicaKeyState::Absent,
+        Some(r) => ReplicaKeyState::Record { version: r.version, applied: p.log.chosen() },
+    }
+}
+
+impl Inspections {
+    pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId, key: &Key) {
+        let (partition, _, _) = ctx.partitions.locate(key.as_bytes());
+        let members = match replicas.get(partition) {
+            Some(p) => p.log.members().nodes.clone(),
+            None => ctx.table_placement(partition),
+        };
+        let own = local_key_state(ctx, replicas, key);
+        let mut seen: Vec<InspectedReplica> = Vec::new();
+        let mut asked: Vec<NodeRef> = Vec::new();
+        for (slot, node) in (0..Slot::MAX).zip(members) {
+            let is_me = node.id == ctx.me.id;
+            if !is_me && ctx.is_live(node.id) {
+                asked.push(node);
+            }
+            let state = if is_me { own } else { ReplicaKeyState::NoResponse };
+            seen.push(InspectedReplica { slot, owner: Some(node), state });
+        }
+        if asked.is_empty() || self.open.len() >= OPEN_MAX {
+            return ctx.reply(id, Reply::Inspected(seen));
+        }
+        let inspection = ctx.next_id();
+        for node in asked {
+            ctx.send(node, Message::Inspect { inspection, key: key.clone() });
+        }
+        self.open.insert(inspection, Inspection { id, deadline: ctx.now + REPLY_TIMEOUT, replicas: seen });
+    }
+
+    /// Handles a replica's reply.
+    pub(crate) fn on_reply(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        inspection: u64,
+        state: ReplicaKeyState,
+    ) {
+        let Some(i) = self.open.get_mut(&inspection) else { return };
+        for r in i.replicas.iter_mut().filter(|r| r.owner == Some(from)) {
+            r.state = state;
+        }
+        let is_open = |r: &InspectedReplica| {
+            r.state == ReplicaKeyState::NoResponse && r.owner.is_some_and(|o| ctx.is_live(o.id))
+        };
+        if !i.replicas.iter().any(is_open) {
+            self.finish(ctx, inspection);
+        }
+    }
+
+    fn finish(&mut self, ctx: &mut Context, inspection: u64) {
+        if let Some(i) = self.open.remove(&inspection) {
+            ctx.reply(i.id, Reply::Inspected(i.replicas));
+        }
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        let due: Vec<u64> =
+            self.open.iter().filter(|(_, i)| i.deadline <= ctx.now).map(|(n, _)| *n).collect();
+        for inspection in due {
+            self.finish(ctx, inspection);
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.open.values().map(|i| i.deadline).min()
+    }
+}

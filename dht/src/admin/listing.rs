@@ -1,0 +1,132 @@
+//! Lists the collections of a ring. Each member reports those in the partitions that it leads, and in its
+//! partitions that have no live leader.
+//!
+//! Invariants:
+//! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.
+//! 2. The number of members asked is bounded, as are the collections and name bytes in each reply.
+
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::{CollectionListing, Reply, RequestId};
+use messages::collections::CollectionSummary;
+use messages::message::Message;
+use ring::{NodeId, NodeRef, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long members may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
+/// The most concurrent listings. Further ones report only this node's collections.
+const OPEN_MAX: usize = 16;
+/// The most members that are asked.
+const MEMBERS_MAX: usize = 256;
+/// The limits on collections, and on the bytes of their names, in one member's reply.
+const COLLECTIONS_MAX: usize = 50_000;
+const NAME_BYTES_MAX: usize = 2 << 20;
+
+#[derive(Debug)]
+struct PendingListing {
+    id: RequestId,
+    deadline: Time,
+    awaited: BTreeSet<NodeId>,
+    listed: CollectionListing,
+}
+
+/// The listings in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Listings {
+    open: BTreeMap<u64, PendingListing>,
+}
+
+/// This node's part of a listing.
+pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas) -> CollectionListing {
+    let mut listed = CollectionListing { collections: Vec::new(), is_complete: true };
+    let mut name_bytes = 0;
+    // During an election nobody leads, and a listing that claimed to be complete would miss the partition's
+    // collections.
+    let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.is_live(leader.id));
+    let here =
+        replicas.iter().filter(|p| p.log.is_leader() || p.log.is_member(&ctx.process) && is_leaderless(p));
+    for (name, collection) in here.flat_map(|p| p.records.collections().iter()) {
+        let leases = collection.leases().count();
+        if collection.is_empty() && leases == 0 {
+            continue;
+        }
+        name_bytes += name.as_bytes().len();
+        if listed.collections.len() >= COLLECTIONS_MAX || name_bytes > NAME_BYTES_MAX {
+            listed.is_complete = false;
+            break;
+        }
+        let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
+        listed.collections.push(CollectionSummary {
+            name: name.clone(),
+            revision: collection.revision(),
+            keys: count(collection.len()),
+            leases: count(leases),
+            bytes: count(collection.bytes()),
+        });
+    }
+    listed
+}
+
+impl Listings {
+    pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId) {
+        let mut listed = local_listing(ctx, replicas);
+        let me = ctx.me.id;
+        let mut others: Vec<NodeRef> =
+            ctx.members.live_infos().map(|m| m.node).filter(|n| n.id != me).collect();
+        listed.is_complete &= others.len() <= MEMBERS_MAX && ctx.uses_member_table();
+        others.truncate(MEMBERS_MAX);
+        if others.is_empty() || self.open.len() >= OPEN_MAX {
+            listed.is_complete &= others.is_empty();
+            return ctx.reply(id, Reply::Collections(Box::new(listed)));
+        }
+        let listing = ctx.next_id();
+        for to in &others {
+            ctx.send(*to, Message::ListCollections { listing });
+        }
+        let awaited = others.iter().map(|n| n.id).collect();
+        self.open.insert(listing, PendingListing { id, deadline: ctx.now + REPLY_TIMEOUT, awaited, listed });
+    }
+
+    /// Handles a member's reply.
+    pub(crate) fn on_reply(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeId,
+        listing: u64,
+        reply: CollectionListing,
+    ) {
+        let Some(l) = self.open.get_mut(&listing) else { return };
+        if !l.awaited.remove(&from) {
+            return;
+        }
+        l.listed.is_complete &= reply.is_complete;
+        l.listed.collections.extend(reply.collections);
+        if !l.awaited.iter().any(|id| ctx.is_live(*id)) {
+            self.finish(ctx, listing);
+        }
+    }
+
+    fn finish(&mut self, ctx: &mut Context, listing: u64) {
+        let Some(PendingListing { id, awaited, mut listed, .. }) = self.open.remove(&listing) else { return };
+        listed.is_complete &= awaited.is_empty();
+        // During a change of leader, two members may report the same collection.
+        listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(b.revision.cmp(&a.revision)));
+        listed.collections.dedup_by(|a, b| a.name == b.name);
+        ctx.reply(id, Reply::Collections(Box::new(listed)));
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        let due: Vec<u64> =
+            self.open.iter().filter(|(_, l)| l.deadline <= ctx.now).map(|(n, _)| *n).collect();
+        for listing in due {
+            self.finish(ctx, listing);
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.open.values().map(|l| l.deadline).min()
+    }
+}

@@ -1,0 +1,57 @@
+//! Request validation at the gateway, before any message is sent.
+
+use crate::config::Config;
+use messages::api::Failure;
+use store::collection::{Op, Txn};
+use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
+
+/// The reason to reject a request on this collection, if there is one.
+pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>) -> Option<Failure> {
+    let txn = if let Some(Edit::Txn(txn)) = edit { Some(txn) } else { None };
+    let is_sound = txn.is_none_or(Txn::has_disjoint_writes);
+    check(config, collection, None)
+        .or_else(|| txn.and_then(|t| check_ops(config, t)))
+        .or((!is_sound).then_some(Failure::KeyTwice))
+}
+
+fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {
+    txn.success.iter().chain(&txn.failure).find_map(|op| match op {
+        Op::Put(p) => key_too_long(config, &p.key)
+            .or_else(|| value_too_long(config, p.value.as_ref().map_or(0, |v| v.as_bytes().len()))),
+        Op::Txn(t) => check_ops(config, t),
+        Op::Range(_) | Op::Delete { .. } => None,
+    })
+}
+
+fn key_too_long(config: &Config, key: &Key) -> Option<Failure> {
+    let (size_bytes, limit_bytes) = (key.as_bytes().len(), config.key_bytes_max);
+    (size_bytes > limit_bytes).then_some(Failure::KeyTooLong { size_bytes, limit_bytes })
+}
+
+fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
+    let limit_bytes = config.value_bytes_max;
+    (size_bytes > limit_bytes).then_some(Failure::ValueTooLong { size_bytes, limit_bytes })
+}
+
+/// The reason to reject a client's operation on this key, if there is one.
+pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Option<Failure> {
+    if key.is_reserved() {
+        return Some(Failure::KeyReserved);
+    }
+    if let Some(failure) = key_too_long(config, key) {
+        return Some(failure);
+    }
+    let change = change?;
+    let len = |v: &Value| v.as_bytes().len();
+    let size_bytes = match change {
+        Change::Delete { .. } => 0,
+        Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
+        Change::TestAndSet { old, new } => len(old).max(len(new)),
+        Change::AddOnNumber { by } => len(by),
+        Change::AddDelOnList { add, remove } => len(add).max(len(remove)),
+    };
+    let items = change.removed_items();
+    value_too_long(config, size_bytes).or_else(|| {
+        (items > REMOVED_ITEMS_MAX).then_some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX })
+    })
+}

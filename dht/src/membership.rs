@@ -1,0 +1,8 @@
+//! This node's membership of a ring: creating, joining and leaving it, and finding the other members.
+
+pub(crate) mod bootstrap;
+pub(crate) mod death_proof;
+pub(crate) mod joining;
+pub(crate) mod leader_eligibility;
+pub(crate) mod leaving;
+pub(crate) mod routing;

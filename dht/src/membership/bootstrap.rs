@@ -1,0 +1,257 @@
+//! Bootstrapping a ring, so that the nodes present at its start replicate each partition from its first
+//! entry.
+//!
+//! The bootstrapping node makes a founder of every node that is waiting to join. Each founder creates its
+//! initial replicas locally. They are empty, so no snapshot is needed and any minority of the founders may
+//! fail right away. A founder that is still alone in an empty ring bootstraps again with the next nodes to
+//! join.
+//!
+//! Invariants:
+//! 1. A process creates the initial replicas of a ring at most once. Having discarded its promises there, it
+//!    never returns to that ring under the same id.
+//! 2. A ring is bootstrapped again only if no live node has any of its data, and the nodes that had replicas
+//!    are proved dead or could not have decided anything without this node. The one exception is a single
+//!    holder that has been silent for a long time, in a ring of which no live node knows a key.
+//!
+//! Source: `docs/protocol.md`, on bootstrap and rejoin.
+
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::Phase;
+use messages::message::{JoinGrant, Message, RingInfo};
+use rand_core::RngCore;
+use ring::members::{MemberInfo, MemberState};
+use ring::{HashRing, NodeId, NodeRef, Position, RingId, Time, choose_position};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+/// The most applicants that are remembered. The others retry by themselves.
+const APPLICANTS_MAX: usize = 64;
+/// The most ids of replaced rings that are remembered.
+const REPLACED_MAX: usize = 16;
+/// How long a lone founder waits for other nodes that start at the same time.
+const GATHER_WINDOW: Duration = Duration::from_millis(100);
+/// How long to wait for a ring's last, silent holder before bootstrapping again, in units of `dead_after`.
+const SILENT_HOLDER_WAIT_FACTOR: u32 = 30;
+/// If several nodes could bootstrap again, each waits this much longer than the one with the next lower id.
+const REBOOTSTRAP_STAGGER: Duration = Duration::from_secs(1);
+
+/// A node that asked to join while this node could not admit it yet.
+#[derive(Debug)]
+struct Applicant {
+    info: MemberInfo,
+    has_ring: bool,
+    requested_at: Time,
+}
+
+/// The bootstrap state of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Bootstrap {
+    /// The founders of this node's ring and their initial positions. The bootstrapping node is the first.
+    founders: Vec<(Position, NodeRef)>,
+    /// Empty rings that this node's ring has replaced.
+    replaced: Vec<RingId>,
+    /// Rings for which this process has created initial replicas.
+    bootstrapped: BTreeSet<RingId>,
+    applicants: Vec<Applicant>,
+    /// When this node, if it is still alone, bootstraps again with the applicants.
+    gather_deadline: Option<Time>,
+    /// Since when no live node has had any data of this ring.
+    lost_since: Option<Time>,
+}
+
+impl Bootstrap {
+    /// Remembers an applicant. Returns whether this is its first request.
+    pub(crate) fn add_applicant(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) -> bool {
+        let before = self.applicants.len();
+        self.applicants.retain(|a| a.info.node.id != info.node.id);
+        let is_new = self.applicants.len() == before;
+        if self.applicants.len() < APPLICANTS_MAX {
+            self.applicants.push(Applicant { info, has_ring, requested_at: ctx.now });
+        }
+        is_new
+    }
+
+    /// Schedules a lone founder's new bootstrap, late enough to include nodes that start at the same time.
+    pub(crate) fn schedule_rebootstrap(&mut self, ctx: &Context, has_ring: bool) {
+        // An applicant with its own ring admits no node while it waits, and its request expires soon.
+        let wait = if has_ring { Duration::ZERO } else { GATHER_WINDOW };
+        let at = ctx.now + wait;
+        self.gather_deadline = Some(self.gather_deadline.map_or(at, |t| t.min(at)));
+    }
+
+    /// Whether the scheduled bootstrap is due. Clears the deadline if it is.
+    pub(crate) fn take_rebootstrap_due(&mut self, now: Time) -> bool {
+        self.gather_deadline.take_if(|t| *t <= now).is_some()
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.gather_deadline
+    }
+
+    /// Splits the applicants into those that are still waiting for this node, and all others.
+    pub(crate) fn take_applicants(&mut self, ctx: &Context) -> (Vec<MemberInfo>, Vec<NodeRef>) {
+        let mut waiting = Vec::new();
+        let mut others = Vec::new();
+        for a in core::mem::take(&mut self.applicants) {
+            let is_fresh = ctx.now.since(a.requested_at) <= ctx.config.rejoin_probe_interval * 2;
+            // Of two founders on probation, the one with the higher id defers to the other.
+            if is_fresh && (!a.has_ring || a.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
+                waiting.push(a.info);
+            } else {
+                others.push(a.info.node);
+            }
+        }
+        (waiting, others)
+    }
+
+    /// Bootstraps a ring with `others` as co-founders, replacing this node's current ring.
+    pub(crate) fn create_ring(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        others: Vec<MemberInfo>,
+    ) {
+        replicas.clear(ctx);
+        self.replaced.extend(ctx.ring.replace(RingId(ctx.rng.next_u64().max(1))));
+        self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
+        let former: Vec<NodeId> = ctx.members.iter().map(|m| m.info.node.id).collect();
+        former.into_iter().for_each(|id| ctx.members.remove(id));
+        let mut hash_ring = HashRing::new();
+        let mut founders = Vec::new();
+        for node in core::iter::once(ctx.me).chain(others.iter().map(|o| o.node)) {
+            let jitter = ctx.rng.next_u64();
+            let position = choose_position(&hash_ring, &ctx.partitions, node.id, jitter);
+            hash_ring.insert(position, node);
+            founders.push((position, node));
+        }
+        let position_of = |id: NodeId| hash_ring.position(id).unwrap_or_default();
+        let now = ctx.now;
+        ctx.members.update_me(now, |m| (m.position, m.state) = (position_of(m.node.id), MemberState::Alive));
+        ctx.members.set_has_data(false);
+        let new = |o: MemberInfo| MemberInfo {
+            position: position_of(o.node.id),
+            incarnation: 1,
+            state: MemberState::Alive,
+            replicas: 0,
+            ..o
+        };
+        ctx.members.merge(now, others.into_iter().map(new).collect());
+        ctx.refresh_placement();
+        self.enter_ring(ctx, replicas, founders.clone());
+        for (position, node) in founders.into_iter().skip(1) {
+            self.send_join_accepted(ctx, node, position);
+        }
+    }
+
+    /// Records the founders of this node's new ring, and creates the initial replicas if it is one of them.
+    pub(crate) fn enter_ring(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        founders: Vec<(Position, NodeRef)>,
+    ) {
+        let is_founder = founders.iter().any(|f| f.1.id == ctx.me.id);
+        if is_founder && ctx.ring.is_some_and(|r| self.bootstrapped.insert(r)) {
+            replicas.bootstrap(ctx, &founders.iter().copied().collect());
+            let count = u32::try_from(replicas.iter().count()).unwrap_or(u32::MAX);
+            ctx.members.update_me(ctx.now, |m| m.replicas = count);
+        }
+        self.founders = founders;
+        self.lost_since = None;
+    }
+
+    /// The address of the node that bootstrapped this ring.
+    pub(crate) fn first_address(&self) -> Option<SocketAddr> {
+        self.founders.first().map(|(_, node)| node.addr)
+    }
+
+    /// Whether this process has ever created initial replicas of `ring`.
+    pub(crate) fn was_founder_of(&self, ring: RingId) -> bool {
+        self.bootstrapped.contains(&ring)
+    }
+
+    /// Tells a node that it has been admitted to this ring.
+    pub(crate) fn send_join_accepted(&self, ctx: &mut Context, to: NodeRef, position: Position) {
+        let Some(info) = self.ring_info(ctx) else { return };
+        let mut members: Vec<MemberInfo> = ctx.members.live_infos().cloned().collect();
+        members.extend(ctx.members.dead_infos().cloned());
+        members.retain(|m| m.node.id != to.id);
+        let founders = self.founders.clone();
+        ctx.send(to, Message::JoinAccepted(JoinGrant { info, position, members, founders }));
+    }
+
+    /// The description of this node's ring for other nodes.
+    pub(crate) fn ring_info(&self, ctx: &Context) -> Option<RingInfo> {
+        Some(RingInfo {
+            ring: ctx.ring?,
+            replaced: self.replaced.clone(),
+            replication_factor: ctx.partitions.space().replicas(),
+            partitions: ctx.partitions.count(),
+            has_data: ctx.members.has_data(),
+        })
+    }
+
+    /// Whether this node's ring is empty and the ring `by` has replaced it.
+    pub(crate) fn is_replaced(ctx: &Context, replicas: &Replicas, by: &RingInfo) -> bool {
+        ctx.phase == Phase::Member
+            && ctx.ring.is_some_and(|r| by.replaced.contains(&r))
+            && !replicas.may_have_data()
+    }
+
+    /// Whether this node should bootstrap again: no live node has data, and no node with data can return.
+    pub(crate) fn should_rebootstrap(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
+        // A node that was just admitted may have replicas that it has not gossiped yet.
+        let has_something = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
+        let others = ctx.members.live_infos().filter(|m| m.node.id != ctx.me.id);
+        if ctx.phase != Phase::Member
+            || ctx.members.dead_infos().next().is_none()
+            || !(replicas.is_empty() || replicas.iter().any(|p| lacks_quorum(ctx, p)))
+            || others.clone().any(has_something)
+            || !knows_no_data(ctx, replicas)
+        {
+            self.lost_since = None;
+            return false;
+        }
+        let since = ctx.now.since(*self.lost_since.get_or_insert(ctx.now));
+        let unheard = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
+        let wait = if unheard == 0 {
+            Duration::ZERO
+        } else if replicas.is_empty() && unheard == 1 {
+            // The holder may only be stalled, and acknowledge a write when it resumes. Several silent holders
+            // suggest a network partition, which is why this case is limited to one.
+            ctx.config.dead_after * SILENT_HOLDER_WAIT_FACTOR
+        } else if self.is_indispensable_founder(ctx, replicas) {
+            REBOOTSTRAP_STAGGER
+        } else {
+            return false;
+        };
+        let before = u32::try_from(others.filter(|m| m.node.id < ctx.me.id).count()).unwrap_or(u32::MAX);
+        let is_alone = !replicas.is_empty();
+        since >= wait + if is_alone { Duration::ZERO } else { REBOOTSTRAP_STAGGER * before }
+    }
+
+    /// Whether this node bootstrapped the ring and is part of every quorum. The other of two members is part
+    /// of every quorum too, so only the bootstrapping node acts on it.
+    fn is_indispensable_founder(&self, ctx: &Context, replicas: &Replicas) -> bool {
+        self.founders.first().is_some_and(|f| f.1.id == ctx.me.id)
+            && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
+            && replicas.iter().all(|p| p.log.is_indispensable(&ctx.process))
+    }
+}
+
+/// Whether the partition cannot elect a leader while its missing members stay away.
+fn lacks_quorum(ctx: &Context, p: &Partition) -> bool {
+    let members = p.log.members();
+    let count = |is: &dyn Fn(NodeId) -> bool| members.nodes.iter().filter(|n| is(n.id)).count();
+    let dead = count(&|id| ctx.process.is_dead(id));
+    let live = count(&|id| ctx.is_live(id) && !ctx.process.is_dead(id));
+    live < members.quorum() && (live + dead < members.nodes.len() || live == 0 || dead >= members.quorum())
+}
+
+/// Whether this node knows of no acknowledged write in its ring.
+pub(crate) fn knows_no_data(ctx: &Context, replicas: &Replicas) -> bool {
+    !ctx.members.has_data() && !replicas.may_have_data()
+}

@@ -1,0 +1,140 @@
+//! Proofs of death. A timeout cannot prove that a member is dead, but a new process at its address does.
+//!
+//! Invariants:
+//! 1. A proof rests on the reply to a probe that this process sent after the member went missing. Gossip and
+//!    delayed messages prove nothing.
+//! 2. Before it accepts a proof, a process probes its own address in the same way. If another process replies
+//!    there, it is this process that has been replaced.
+//!
+//! Source: `docs/protocol.md`, "Proof of death".
+
+use crate::context::Context;
+use core::time::Duration;
+use messages::message::Message;
+use ring::{NodeId, NodeRef, Time};
+use std::collections::BTreeMap;
+
+/// How long the address of a missing member is probed.
+const PROBE_DURATION: Duration = Duration::from_secs(3600);
+/// In larger rings each node probes less often, so that probes do not overwhelm a member that is only slow.
+const PROBERS_MAX: usize = 16;
+
+/// The number of extra intervals between probes in a ring of this size.
+fn probe_slowdown(ctx: &Context) -> u32 {
+    u32::try_from(ctx.hash_ring.len() / PROBERS_MAX).unwrap_or(u32::MAX)
+}
+
+#[derive(Debug)]
+struct MissingMember {
+    node: NodeRef,
+    since: Time,
+    nonce: u64,
+    /// Whether a different process has replied to this nonce.
+    is_replaced: bool,
+}
+
+/// What the reply to an identity probe proves.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum DeathVerdict {
+    /// Nothing yet.
+    Pending,
+    /// These members are dead.
+    Dead(Vec<NodeRef>),
+    /// Another process listens at this node's address and has replaced it.
+    Replaced(NodeRef),
+}
+
+/// The unresponsive members, and the identity probes sent to their addresses.
+#[derive(Debug, Default)]
+pub(crate) struct DeathProofs {
+    missing: BTreeMap<NodeId, MissingMember>,
+    /// The nonce of the probe to this node's own address, which is sent with each round of probes.
+    own_nonce: u64,
+    owns_address: bool,
+    next_probe: Option<Time>,
+}
+
+impl DeathProofs {
+    /// Starts probing a member that is unresponsive, or at whose address another node has appeared.
+    pub(crate) fn start_probing(&mut self, ctx: &mut Context, node: NodeRef) {
+        if node.id != ctx.me.id && !ctx.process.is_dead(node.id) {
+            self.missing.entry(node.id).or_insert(MissingMember {
+                node,
+                since: ctx.now,
+                nonce: 0,
+                is_replaced: false,
+            });
+            let delay_max = ctx.config.rejoin_probe_interval * 2 * probe_slowdown(ctx);
+            let at = ctx.now + if delay_max.is_zero() { delay_max } else { ctx.random_wait(delay_max) };
+            self.next_probe = Some(self.next_probe.map_or(at, |t| t.min(at)));
+        }
+    }
+
+    /// Resumes probing dead members whose address is in use again: a delayed message may have stopped it.
+    pub(crate) fn probe_replaced(&mut self, ctx: &mut Context) {
+        let is_taken = |n: &NodeRef| ctx.members.iter().any(|m| m.is_in_ring() && m.info.node.addr == n.addr);
+        let lost = ctx.members.dead_infos().map(|m| m.node).filter(|n| !self.missing.contains_key(&n.id));
+        let replaced: Vec<NodeRef> = lost.filter(|n| !ctx.process.is_dead(n.id) && is_taken(n)).collect();
+        replaced.into_iter().for_each(|node| self.start_probing(ctx, node));
+    }
+
+    /// Stops probing a member from which a message has arrived.
+    pub(crate) fn on_contact(&mut self, node: NodeId) {
+        if !self.missing.is_empty() {
+            self.missing.remove(&node);
+        }
+    }
+
+    /// Probes the addresses of the missing members, and this node's own.
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        if self.next_probe.is_none_or(|t| t > ctx.now) {
+            return;
+        }
+        let now = ctx.now;
+        self.missing.retain(|_, m| now.since(m.since) < PROBE_DURATION);
+        if self.missing.is_empty() {
+            self.next_probe = None;
+            return;
+        }
+        (self.own_nonce, self.owns_address) = (ctx.next_id(), false);
+        let own = NodeRef { id: NodeId::ANY, addr: ctx.me.addr };
+        ctx.send(own, Message::IdentityProbe { nonce: self.own_nonce });
+        let mut oldest = Duration::ZERO;
+        for m in self.missing.values_mut() {
+            (m.nonce, m.is_replaced) = (ctx.next_id(), false);
+            ctx.send(
+                NodeRef { id: NodeId::ANY, addr: m.node.addr },
+                Message::IdentityProbe { nonce: m.nonce },
+            );
+            oldest = oldest.max(now.since(m.since));
+        }
+        // Back off over time: a restart usually comes soon, and a late one is not urgent.
+        let wait = (ctx.config.rejoin_probe_interval * (1 + probe_slowdown(ctx))).max(oldest / 16);
+        self.next_probe = Some(now + ctx.jitter(wait));
+    }
+
+    /// Handles the reply to an identity probe.
+    pub(crate) fn on_identity_reply(&mut self, ctx: &Context, from: NodeRef, nonce: u64) -> DeathVerdict {
+        if nonce == self.own_nonce && nonce != 0 {
+            if from.id != ctx.me.id {
+                return DeathVerdict::Replaced(from);
+            }
+            self.owns_address = true;
+        }
+        for m in self.missing.values_mut() {
+            m.is_replaced |= m.nonce == nonce && m.node.addr == from.addr && m.node.id != from.id;
+        }
+        if !self.owns_address {
+            return DeathVerdict::Pending;
+        }
+        let dead: Vec<NodeRef> = self.missing.values().filter(|m| m.is_replaced).map(|m| m.node).collect();
+        for d in &dead {
+            self.missing.remove(&d.id);
+        }
+        if dead.is_empty() { DeathVerdict::Pending } else { DeathVerdict::Dead(dead) }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.next_probe
+    }
+}

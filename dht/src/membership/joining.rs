@@ -1,0 +1,394 @@
+//! Joining or bootstrapping a ring, and bringing restarted nodes back into it.
+//!
+//! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation, so
+//! that a ring which has lost it can reclaim it: members send rejoin probes to the addresses of lost members
+//! and to the join addresses. A probed founder that is alone and has no data asks to join, and abandons its
+//! own ring. Two rings with data never merge automatically.
+//!
+//! Invariants:
+//! 1. A ring ends only while no other node can hold any of it: its single member has all replicas, and no
+//!    key. A node leaves a larger ring for another only if it knows of no acknowledged write.
+//! 2. A serving node abandons its ring only in the step in which it joins the other, so it is always in one.
+//! 3. A node that has asked to join another ring admits no node meanwhile, so two nodes cannot swap rings.
+
+mod rejoin;
+
+use crate::context::Context;
+use crate::membership::bootstrap::{Bootstrap, knows_no_data};
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::{Event, Phase};
+use messages::message::{JoinGrant, JoinRefusal, Message};
+use rand_core::RngCore;
+use ring::members::{MemberInfo, MemberState};
+use ring::{NodeId, NodeRef, Partitions, RingId, Space, Time, choose_position};
+use std::net::SocketAddr;
+
+/// A foreign ring is forgotten after this long without contact. A live one sends several probes per second.
+const FOREIGN_RING_TTL: Duration = Duration::from_secs(10);
+
+/// Another ring with data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ForeignRing {
+    pub(crate) ring: RingId,
+    /// The member of that ring that was in contact last.
+    pub(crate) by: NodeRef,
+    pub(crate) last_contact: Time,
+}
+
+/// The state of joining a ring and of sending rejoin probes.
+#[derive(Debug, Default)]
+pub(crate) struct Joining {
+    seeds: Vec<SocketAddr>,
+    replication_factor: Option<u8>,
+    next_probe: Option<Time>,
+    /// There is no address to probe, so `next_probe` sets no timer and is only checked when another fires.
+    is_probing_idle: bool,
+    probation_until: Time,
+    /// A founder on probation does not serve before this time, because another node may bootstrap the ring.
+    defer_until: Time,
+    /// Until this time a request to join another ring is pending, and a lone member admits no node.
+    join_pending_until: Time,
+    /// Join addresses that were learned rather than configured. They are kept until this node joins a ring.
+    learned_seeds: Vec<SocketAddr>,
+    probe_cursor: usize,
+    foreign: Option<ForeignRing>,
+    refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
+    bootstrap: Bootstrap,
+}
+
+/// Long enough for a ring that has lost this address to notice, and to send two rejoin probes.
+fn probation_period(ctx: &Context) -> Duration {
+    let c = &ctx.config;
+    c.probation.max(c.suspect_after + c.rejoin_probe_interval * 2)
+}
+
+/// Whether this node may abandon its ring: it is the only member, and no write was acknowledged.
+pub(crate) fn may_abandon_ring(ctx: &Context, replicas: &Replicas) -> bool {
+    matches!(ctx.phase, Phase::Probation | Phase::Member)
+        // A node that was admitted but never confirmed its join has joined another ring.
+        && ctx.members.iter().all(|m| m.info.incarnation <= 1 && !ctx.is_live(m.info.node.id))
+        && knows_no_data(ctx, replicas)
+        // None of the co-founders ever took part.
+        && replicas.iter().all(|p| p.log.members().nodes.len() == 1 || p.log.chosen() == 0)
+}
+
+impl Joining {
+    /// Starts to bootstrap or to join.
+    pub(crate) fn start(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        seeds: Vec<SocketAddr>,
+        skip_probation: bool,
+        replication_factor: Option<u8>,
+    ) {
+        if ctx.phase != Phase::Idle {
+            return;
+        }
+        let may_bootstrap = seeds.is_empty() || seeds.contains(&ctx.me.addr);
+        self.seeds = seeds;
+        self.seeds.retain(|a| *a != ctx.me.addr);
+        self.replication_factor = replication_factor;
+        if skip_probation {
+            self.bootstrap.create_ring(ctx, replicas, Vec::new());
+            self.become_member(ctx, true);
+        } else if may_bootstrap {
+            self.begin_probation(ctx, replicas);
+        } else {
+            ctx.phase = Phase::Joining;
+        }
+        self.next_probe = Some(ctx.now);
+        self.probe_if_due(ctx, replicas);
+    }
+
+    fn begin_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        self.bootstrap.create_ring(ctx, replicas, Vec::new());
+        ctx.phase = Phase::Probation;
+        self.probation_until = ctx.now + probation_period(ctx);
+    }
+
+    /// Extends the probation by the length of a stall, during which no rejoin probe could be received.
+    pub(crate) fn on_stall(&mut self, ctx: &Context, stall: Duration) {
+        if ctx.phase == Phase::Probation {
+            self.probation_until = self.probation_until + stall;
+            self.defer_until = self.defer_until + stall;
+        }
+    }
+
+    /// Replaces the configured join addresses after they were resolved again.
+    pub(crate) fn set_seeds(&mut self, ctx: &Context, mut seeds: Vec<SocketAddr>) {
+        seeds.retain(|a| *a != ctx.me.addr);
+        self.seeds = seeds;
+        for addr in self.learned_seeds.clone() {
+            self.remember_seed(ctx, addr);
+        }
+    }
+
+    /// Adds an address at which there was or may be a ring to the join addresses.
+    fn remember_seed(&mut self, ctx: &Context, addr: SocketAddr) {
+        if addr == ctx.me.addr {
+            return;
+        }
+        for list in [&mut self.seeds, &mut self.learned_seeds] {
+            if !list.contains(&addr) {
+                list.push(addr);
+            }
+        }
+    }
+
+    fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
+        ctx.phase = Phase::Member;
+        ctx.refresh_placement();
+        let Some(ring) = ctx.ring else { return };
+        ctx.announce(Event::Joined { ring, is_founder });
+    }
+
+    /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
+    fn end_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let (waiting, others) = self.bootstrap.take_applicants(ctx);
+        if !waiting.is_empty() {
+            self.bootstrap.create_ring(ctx, replicas, waiting);
+        }
+        self.become_member(ctx, true);
+        let members = u32::try_from(ctx.members.live_infos().count()).unwrap_or(u32::MAX);
+        for to in others {
+            self.send_rejoin_probe(ctx, to, members);
+        }
+    }
+
+    fn send_rejoin_probe(&self, ctx: &mut Context, to: NodeRef, members: u32) {
+        if let Some(info) = self.bootstrap.ring_info(ctx) {
+            ctx.send(to, Message::RejoinProbe { info, members });
+        }
+    }
+
+    /// Bootstraps a new ring with `others`, in place of the current one.
+    fn rebootstrap(&mut self, ctx: &mut Context, replicas: &mut Replicas, others: Vec<MemberInfo>) {
+        // Former members that are not among the founders will get rejoin probes.
+        let former: Vec<SocketAddr> = ctx.members.iter().map(|m| m.info.node.addr).collect();
+        former.into_iter().for_each(|addr| self.remember_seed(ctx, addr));
+        let nodes = others.iter().map(|o| o.node).collect();
+        self.bootstrap.create_ring(ctx, replicas, others);
+        if let Some(ring) = ctx.ring {
+            ctx.announce(Event::Rebootstrapped { ring, nodes });
+        }
+    }
+
+    /// Bootstraps again if the ring's replicas are lost and it had no data. Returns whether it did.
+    pub(crate) fn rebootstrap_if_lost(&mut self, ctx: &mut Context, replicas: &mut Replicas) -> bool {
+        let is_lost = self.bootstrap.should_rebootstrap(ctx, replicas);
+        if is_lost {
+            let stays = |m: &&MemberInfo| m.state == MemberState::Alive && m.node.id != ctx.me.id;
+            let others = ctx.members.live_infos().filter(stays).cloned().collect();
+            self.rebootstrap(ctx, replicas, others);
+        }
+        is_lost
+    }
+
+    /// Abandons this node's ring in order to join another.
+    pub(crate) fn abandon_ring(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        if let Some(ring) = ctx.ring.take() {
+            ctx.announce(Event::EmptyRingAbandoned { ring });
+        }
+        let gone: Vec<NodeRef> = ctx.members.iter().map(|m| m.info.node).collect();
+        for node in gone {
+            ctx.members.remove(node.id);
+            // A former member that was only unreachable, or that restarts, can admit this node.
+            self.remember_seed(ctx, node.addr);
+        }
+        replicas.clear(ctx);
+        ctx.members.set_has_data(false);
+        ctx.phase = Phase::Joining;
+        self.next_probe = Some(ctx.now);
+    }
+
+    /// Handles a join request.
+    pub(crate) fn on_join(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        mut info: MemberInfo,
+        replication_factor: Option<u8>,
+        has_ring: bool,
+        admits_while_leaving: bool,
+    ) {
+        let from = info.node;
+        let admits = ctx.phase == Phase::Member || admits_while_leaving;
+        let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
+        if !admits || has_asked || ctx.ring.is_none() {
+            self.remember_applicant(ctx, info, has_ring);
+            let still_has_data = ctx.phase == Phase::Leaving && replicas.may_have_data();
+            let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
+            return ctx.send(from, Message::JoinDenied(refusal));
+        }
+        let own = ctx.partitions.space().replicas();
+        if replication_factor.is_some_and(|r| r != own) {
+            return ctx.send(from, Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: own }));
+        }
+        let known = ctx.members.get(from.id).map(|m| (m.info.node.addr, m.info.position));
+        let position = match known {
+            Some((addr, _)) if addr != from.addr => {
+                return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
+            }
+            Some((_, end)) => {
+                // A retry from a node that was admitted and does not know it yet.
+                ctx.members.record_contact(ctx.now, from.id);
+                end
+            }
+            None if may_abandon_ring(ctx, replicas) => {
+                self.bootstrap.add_applicant(ctx, info, has_ring);
+                return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
+            }
+            None => {
+                let jitter = ctx.rng.next_u64();
+                let position = choose_position(&ctx.hash_ring, &ctx.partitions, from.id, jitter);
+                (info.position, info.incarnation, info.state, info.replicas) =
+                    (position, 1, MemberState::Alive, 0);
+                ctx.members.merge(ctx.now, vec![info]);
+                position
+            }
+        };
+        self.bootstrap.send_join_accepted(ctx, from, position);
+    }
+
+    /// Remembers a node to admit or probe as soon as this node is a member of a ring.
+    fn remember_applicant(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
+        if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
+            return;
+        }
+        let id = info.node.id;
+        let is_new = self.bootstrap.add_applicant(ctx, info, has_ring);
+        // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
+        // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
+        // merge.
+        if is_new && has_ring && id < ctx.me.id && ctx.now < self.probation_until {
+            self.defer_until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
+        }
+    }
+
+    /// Handles the acceptance of a join request. Returns whether this node has joined the ring.
+    pub(crate) fn on_join_accepted(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        by: SocketAddr,
+        grant: JoinGrant,
+    ) -> bool {
+        let JoinGrant { info, position, members, founders } = grant;
+        if self.bootstrap.was_founder_of(info.ring) {
+            if ctx.ring != Some(info.ring) && self.join_pending_until > ctx.now {
+                // This node must not vote there under its old id, so the process restarts it with a new one.
+                ctx.phase = Phase::Left;
+                ctx.announce(Event::RestartRequired { at: by });
+            }
+            return false;
+        }
+        match ctx.phase {
+            Phase::Joining => {}
+            Phase::Probation | Phase::Member
+                if ctx.ring != Some(info.ring)
+                    && knows_no_data(ctx, replicas)
+                    // A serving node only switches to a ring that it has just asked to join.
+                    && (ctx.phase == Phase::Probation || self.join_pending_until > ctx.now) =>
+            {
+                self.abandon_ring(ctx, replicas);
+            }
+            Phase::Member if Bootstrap::is_replaced(ctx, replicas, &info) => self.abandon_ring(ctx, replicas),
+            Phase::Probation | Phase::Idle | Phase::Member | Phase::Leaving | Phase::Left => return false,
+        }
+        let Some(partitions) =
+            Space::new(info.replication_factor).and_then(|s| Partitions::new(s, info.partitions))
+        else {
+            return false;
+        };
+        let (slot, offset) = partitions.space().split(position);
+        let position = partitions.space().position(slot, offset);
+        ctx.partitions = partitions;
+        ctx.ring = Some(info.ring);
+        let now = ctx.now;
+        ctx.members.update_me(now, |m| {
+            (m.position, m.state, m.replicas) = (position, MemberState::Alive, 0);
+            m.incarnation = m.incarnation.max(1);
+        });
+        ctx.members.set_has_data(info.has_data);
+        ctx.members.merge(now, members);
+        self.learned_seeds.clear();
+        self.become_member(ctx, false);
+        self.bootstrap.enter_ring(ctx, replicas, founders);
+        true
+    }
+
+    /// Handles the refusal of a join request.
+    pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
+        self.join_pending_until = ctx.now;
+        if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
+            self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
+        }
+        let should_report = match ctx.phase {
+            Phase::Joining => true,
+            Phase::Probation => refusal != JoinRefusal::NotReady,
+            Phase::Member => !matches!(refusal, JoinRefusal::NotReady | JoinRefusal::FormerRing),
+            Phase::Idle | Phase::Leaving | Phase::Left => false,
+        };
+        if should_report && !self.refusals_reported.contains(&(from.addr, refusal)) {
+            self.refusals_reported.push((from.addr, refusal));
+            ctx.announce(Event::JoinDenied { by: from, refusal });
+        }
+    }
+
+    fn send_join(&mut self, ctx: &mut Context, addr: SocketAddr) {
+        let info = ctx.members.me().clone();
+        let (replication_factor, has_ring) = (self.replication_factor, ctx.ring.is_some());
+        ctx.send(NodeRef { id: NodeId::ANY, addr }, Message::Join { info, replication_factor, has_ring });
+    }
+
+    /// Sends due probes and join requests, and runs a scheduled bootstrap if `is_idle` (no client operation
+    /// is pending). Returns whether that bootstrap replaced this node's ring.
+    pub(crate) fn handle_timeout(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        is_idle: bool,
+    ) -> bool {
+        let mut is_new = false;
+        if self.bootstrap.take_rebootstrap_due(ctx.now) && is_idle && may_abandon_ring(ctx, replicas) {
+            let (waiting, _) = self.bootstrap.take_applicants(ctx);
+            is_new = !waiting.is_empty();
+            if is_new {
+                self.rebootstrap(ctx, replicas, waiting);
+            }
+        }
+        self.probe_if_due(ctx, replicas);
+        is_new
+    }
+
+    fn probe_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let now = ctx.now;
+        if self.next_probe.is_none_or(|t| t > now) {
+            return;
+        }
+        let mut next = now + ctx.config.rejoin_probe_interval;
+        let until = self.probation_until.max(self.defer_until);
+        if ctx.phase == Phase::Probation && until > now {
+            next = next.min(until);
+        }
+        self.next_probe = Some(next);
+        self.is_probing_idle = false;
+        match ctx.phase {
+            Phase::Probation if until <= now => self.end_probation(ctx, replicas),
+            Phase::Joining | Phase::Probation => {
+                for addr in self.seeds.clone() {
+                    self.send_join(ctx, addr);
+                }
+            }
+            Phase::Member => self.is_probing_idle = !self.send_rejoin_probes(ctx, replicas),
+            Phase::Idle | Phase::Leaving | Phase::Left => self.next_probe = None,
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        let next_knock = self.next_probe.filter(|_| !self.is_probing_idle);
+        next_knock.into_iter().chain(self.bootstrap.next_timeout()).min()
+    }
+}

@@ -1,0 +1,182 @@
+//! Rejoin probes: how a ring reclaims lost members, and which of two rings gives way.
+//!
+//! A member probes the addresses of lost members, and the join addresses that have no member. A node whose
+//! ring has no data abandons it for a ring with data. Of two rings without data, the higher id gives way.
+//!
+//! Source: `docs/protocol.md`, on bootstrap and rejoin.
+
+use super::{FOREIGN_RING_TTL, ForeignRing, Joining, may_abandon_ring, probation_period};
+use crate::context::Context;
+use crate::membership::bootstrap::{Bootstrap, knows_no_data};
+use crate::replication::Replicas;
+use messages::api::{Event, Phase};
+use messages::message::{Message, RingInfo};
+use rand_core::RngCore;
+use ring::members::MemberState;
+use ring::{NodeId, NodeRef, RingId};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+/// A node that restarts bootstraps its own ring unless a probe reaches it during probation. So each member
+/// probes up to this many addresses per round. Beyond that, the members share them, several per address.
+const PROBES_MAX: usize = 16;
+const PROBERS_PER_ADDRESS: usize = 4;
+/// Larger rings always share the addresses, so that probes do not overwhelm a member that is only slow.
+const PROBERS_MAX: usize = 16;
+
+/// Whether this node leaves its ring for `to`: it knows of no acknowledged write, and `to` has data or the
+/// lower id. A write that was acknowledged without this node is on a quorum of other nodes, which stay.
+fn should_switch_ring(ctx: &Context, replicas: &Replicas, to: &RingInfo) -> bool {
+    let is_later = ctx.ring.is_some_and(|own| own > to.ring);
+    ctx.phase == Phase::Member && (to.has_data || is_later) && knows_no_data(ctx, replicas)
+}
+
+impl Joining {
+    /// Handles a rejoin probe.
+    pub(crate) fn on_rejoin_probe(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeRef,
+        info: &RingInfo,
+        members: u32,
+    ) {
+        match ctx.phase {
+            Phase::Joining => self.send_join(ctx, from.addr),
+            Phase::Probation | Phase::Member => {
+                let Some(own) = ctx.ring.filter(|r| *r != info.ring) else {
+                    return self.on_probe_from_own_ring(ctx, from);
+                };
+                if Bootstrap::is_replaced(ctx, replicas, info) {
+                    self.abandon_ring(ctx, replicas);
+                    return self.send_join(ctx, from.addr);
+                }
+                // Of two single-node rings without data, the one with the higher id gives way.
+                let is_younger = info.has_data || own > info.ring;
+                if should_switch_ring(ctx, replicas, info) && (members > 1 || info.has_data) {
+                    self.request_ring_switch(ctx, from.addr);
+                } else if !may_abandon_ring(ctx, replicas) {
+                    if let Some(own) = self.bootstrap.ring_info(ctx) {
+                        ctx.send(from, Message::RejoinDenied(own));
+                    }
+                    // An empty single-node ring joins this one by itself. No operator should dissolve ours
+                    // for it.
+                    if members > 1 {
+                        self.report_foreign_ring(ctx, from, info.ring);
+                    }
+                } else if ctx.phase == Phase::Probation && members > 1 {
+                    // Abandon at once: a ring exists, so even if it stops responding there must be no second
+                    // one.
+                    self.abandon_ring(ctx, replicas);
+                    self.request_ring_switch(ctx, from.addr);
+                } else if ctx.phase == Phase::Probation || members > 1 || is_younger {
+                    self.defer_until = ctx.now + probation_period(ctx);
+                    self.request_ring_switch(ctx, from.addr);
+                } else {
+                    // The other ring has to give way, and may not know this node's address.
+                    self.send_rejoin_probe(ctx, from, 1);
+                }
+            }
+            Phase::Idle | Phase::Leaving | Phase::Left => {}
+        }
+    }
+
+    /// Handles a probe from this same ring. After a long network partition both sides may have forgotten the
+    /// other.
+    fn on_probe_from_own_ring(&mut self, ctx: &mut Context, from: NodeRef) {
+        ctx.members.record_contact(ctx.now, from.id);
+        if ctx.phase == Phase::Member && ctx.members.get(from.id).is_none() {
+            let has_data = ctx.members.has_data();
+            let all = ring::members::Gossip::Digest { entries: Vec::new(), has_data };
+            ctx.members.handle_gossip(ctx.now, from, all);
+        }
+    }
+
+    /// Handles the reply of another ring that stays at a probed address.
+    pub(crate) fn on_rejoin_denied(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        from: NodeRef,
+        info: &RingInfo,
+    ) {
+        if ctx.ring.is_none_or(|r| r == info.ring) {
+            return;
+        }
+        if may_abandon_ring(ctx, replicas) || should_switch_ring(ctx, replicas, info) {
+            self.request_ring_switch(ctx, from.addr);
+        } else if ctx.members.get(from.id).is_none() {
+            self.report_foreign_ring(ctx, from, info.ring);
+        }
+    }
+
+    /// Asks to join a ring for which this node may abandon its own. Every probe from it repeats the request.
+    fn request_ring_switch(&mut self, ctx: &mut Context, addr: SocketAddr) {
+        self.remember_seed(ctx, addr);
+        self.join_pending_until = ctx.now + ctx.config.rejoin_probe_interval;
+        self.send_join(ctx, addr);
+    }
+
+    fn report_foreign_ring(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
+        let before = self.foreign.replace(ForeignRing { ring, by, last_contact: ctx.now });
+        if before.is_none_or(|f| f.ring != ring) {
+            ctx.announce(Event::ForeignRing { by, ring });
+        }
+    }
+
+    /// The other ring with data, if it was in contact recently.
+    pub(crate) fn foreign_ring(&self, ctx: &Context) -> Option<ForeignRing> {
+        let is_fresh = |f: &ForeignRing| ctx.now.since(f.last_contact) <= FOREIGN_RING_TTL;
+        self.foreign.filter(is_fresh).filter(|f| Some(f.ring) != ctx.ring)
+    }
+
+    /// Probes the addresses of lost members and join addresses without a member. Returns whether there are
+    /// any.
+    pub(super) fn send_rejoin_probes(&mut self, ctx: &mut Context, replicas: &Replicas) -> bool {
+        let Some(info) = self.bootstrap.ring_info(ctx) else { return false };
+        let is_silent = |id: NodeId| ctx.members.get(id).is_some_and(|m| m.is_suspected || m.is_silent());
+        let infos = || ctx.members.live_infos();
+        let live: Vec<SocketAddr> = infos()
+            .filter(|m| ctx.is_live(m.node.id) && !is_silent(m.node.id))
+            .map(|m| m.node.addr)
+            .collect();
+        let mut at: Vec<SocketAddr> = ctx.members.dead_infos().map(|m| m.node.addr).collect();
+        // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
+        at.extend(infos().filter(|m| is_silent(m.node.id)).map(|m| m.node.addr));
+        at.extend(self.seeds.iter().copied());
+        // The first node's settings tell it to bootstrap a ring, also after a graceful stop.
+        let has_left = |addr: &SocketAddr| {
+            ctx.members.iter().any(|m| m.info.state == MemberState::Left && m.info.node.addr == *addr)
+        };
+        at.extend(self.bootstrap.first_address().filter(has_left));
+        at.sort_unstable();
+        at.dedup();
+        at.retain(|a| !live.contains(a));
+        if at.is_empty() {
+            return false;
+        }
+        let others = live.len() + 1;
+        let count = if others <= PROBERS_MAX {
+            PROBES_MAX.max(PROBERS_PER_ADDRESS * at.len().div_ceil(others)).min(at.len())
+        } else {
+            // Round the fractional share up or down at random.
+            let chance = usize::try_from(ctx.rng.next_u64() >> 33).unwrap_or(0) % others;
+            (PROBERS_PER_ADDRESS * at.len() + chance) / others
+        };
+        let first = self.probe_cursor % at.len();
+        self.probe_cursor = first + count;
+        // A single-node ring with data reports two members, because it stays as a larger ring would.
+        let least = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
+        let members = u32::try_from(live.len().max(least)).unwrap_or(u32::MAX);
+        // Few members know of a suspicion, so the probing of suspects cannot be shared.
+        let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
+        let mut chosen: BTreeSet<SocketAddr> =
+            suspects.filter(|a| at.contains(a)).take(PROBERS_PER_ADDRESS).collect();
+        chosen.extend(at.iter().cycle().skip(first).take(count));
+        for addr in chosen {
+            let to = NodeRef { id: NodeId::ANY, addr };
+            ctx.send(to, Message::RejoinProbe { info: info.clone(), members });
+        }
+        true
+    }
+}

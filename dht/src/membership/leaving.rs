@@ -1,0 +1,163 @@
+//! Leaving a ring gracefully, and dissolving a ring on an operator's command.
+//!
+//! A leaving node gossips its state, which removes it from the target placement. The leaders of its
+//! partitions, possibly including itself, then replace it by ordinary rebalancing. It has left when it has no
+//! replica, or when no node remains that could take one.
+//!
+//! Invariants:
+//! 1. A node that has left holds no data that is still needed, unless no node remained to take it.
+//! 2. Writes that clients started at a leaving node finish before it announces that it has left, because that
+//!    announcement closes its client sessions.
+//! 3. Of two rings with data, one is dissolved only by a command that names it, while the other is in
+//!    contact.
+
+use crate::context::Context;
+use crate::membership::joining::ForeignRing;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::{DissolveReport, Event, Phase, Reply, RequestId};
+use messages::message::Message;
+use ring::members::{Gossip, MemberState};
+use ring::{NodeRef, RingId, Time};
+use std::net::SocketAddr;
+
+/// How long a drained node keeps responding, since other nodes may not know of the handover yet.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// The state of a graceful leave.
+#[derive(Debug, Default)]
+pub(crate) struct Leaving {
+    requests: Vec<RequestId>,
+    since: Time,
+    /// Since when there has been nothing left to hand over.
+    drained_at: Option<Time>,
+}
+
+impl Leaving {
+    pub(crate) fn begin(&mut self, ctx: &mut Context, id: RequestId) {
+        match ctx.phase {
+            Phase::Member | Phase::Probation => {
+                ctx.phase = Phase::Leaving;
+                (self.since, self.drained_at) = (ctx.now, None);
+                let now = ctx.now;
+                ctx.members.update_me(now, |m| m.state = MemberState::Leaving);
+                ctx.refresh_placement();
+                self.requests.push(id);
+            }
+            Phase::Leaving => {
+                self.since = ctx.now;
+                self.requests.push(id);
+            }
+            Phase::Idle | Phase::Joining | Phase::Left => {
+                ctx.phase = Phase::Left;
+                ctx.reply(id, Reply::Left { is_clean: true });
+            }
+        }
+    }
+
+    /// Whether this node admits others while it leaves: a member remains, and has had time to say otherwise.
+    pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
+        ctx.phase == Phase::Leaving
+            && ctx.now.since(self.since) >= ctx.config.suspect_after
+            && ctx.members.iter().any(|m| m.info.state == MemberState::Alive)
+    }
+
+    /// Fails the pending leave requests, because the ring was dissolved with the data still to hand over.
+    pub(crate) fn abort(&mut self, ctx: &mut Context) {
+        for id in core::mem::take(&mut self.requests) {
+            ctx.reply(id, Reply::Left { is_clean: false });
+        }
+    }
+
+    /// Whether the handover is complete, so that clients should use other nodes.
+    pub(crate) fn is_drained(&self, ctx: &Context) -> bool {
+        ctx.phase == Phase::Leaving && self.drained_at.is_some()
+    }
+
+    /// Completes the leave when it is due. `is_idle` means that no client write is pending at this node.
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas, is_idle: bool) {
+        if ctx.phase != Phase::Leaving {
+            return;
+        }
+        // A member that is declared but not proved dead may be behind a network partition, and remain.
+        let stays = |m: &ring::members::Member| match m.info.state {
+            MemberState::Alive => true,
+            MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
+            MemberState::Leaving | MemberState::Left => false,
+        };
+        if !replicas.is_empty() && ctx.members.iter().any(stays) {
+            self.drained_at = None;
+            if ctx.now.since(self.since) >= ctx.config.operation_deadline {
+                // The handover continues. The caller decides whether to keep waiting.
+                for id in core::mem::take(&mut self.requests) {
+                    ctx.reply(id, Reply::Left { is_clean: false });
+                }
+            }
+            return;
+        }
+        let done = *self.drained_at.get_or_insert(ctx.now);
+        let waited = ctx.now.since(done);
+        if waited < LINGER || !is_idle && waited < ctx.config.operation_deadline {
+            return;
+        }
+        self.announce_leave(ctx);
+        ctx.phase = Phase::Left;
+        for id in core::mem::take(&mut self.requests) {
+            ctx.reply(id, Reply::Left { is_clean: true });
+        }
+    }
+
+    fn announce_leave(&self, ctx: &mut Context) {
+        let now = ctx.now;
+        ctx.members.update_me(now, |m| m.state = MemberState::Left);
+        let (info, has_data) = (ctx.members.me().clone(), ctx.members.has_data());
+        let to: Vec<NodeRef> = ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node).collect();
+        for n in to {
+            ctx.send(n, Message::Gossip(Gossip::Table { members: vec![info.clone()], has_data }));
+        }
+    }
+
+    pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
+        let first = self.drained_at.map(|d| d + LINGER).filter(|at| *at > ctx.now);
+        (ctx.phase == Phase::Leaving).then(|| first.unwrap_or(ctx.now + LINGER))
+    }
+}
+
+/// Handles the command to dissolve this node's ring in favour of another ring with data. Without a `named`
+/// ring it is a dry run. Returns whether the ring was dissolved.
+pub(crate) fn on_dissolve_request(
+    ctx: &mut Context,
+    id: RequestId,
+    named: Option<RingId>,
+    other: Option<ForeignRing>,
+    keys: u64,
+) -> bool {
+    let replicas = u64::from(ctx.partitions.space().replicas());
+    let report = DissolveReport {
+        ring: ctx.ring.filter(|_| ctx.phase == Phase::Member),
+        members: ctx.members.live_infos().count(),
+        keys: keys.div_ceil(replicas),
+        other: other.map(|f| (f.ring, f.by.addr)),
+    };
+    let is_meant = report.ring.is_some() && report.ring == named;
+    let is_dissolved = if let (true, Some(ring), Some(other)) = (is_meant, report.ring, other) {
+        dissolve_ring(ctx, ring, other.ring, other.by.addr);
+        true
+    } else {
+        false
+    };
+    ctx.reply(id, Reply::Dissolved(Box::new(report)));
+    is_dissolved
+}
+
+/// Stops this node as a member of `ring`, and tells all known members to do the same.
+pub(crate) fn dissolve_ring(ctx: &mut Context, ring: RingId, other: RingId, at: SocketAddr) {
+    let me = ctx.me.id;
+    let infos = ctx.members.live_infos().chain(ctx.members.dead_infos());
+    let to: Vec<NodeRef> = infos.map(|m| m.node).filter(|n| n.id != me).collect();
+    for n in to {
+        ctx.send(n, Message::Dissolve { ring, other, at });
+    }
+    ctx.phase = Phase::Left;
+    ctx.announce(Event::RingDissolved { ring, other, at });
+}

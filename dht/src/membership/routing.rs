@@ -1,0 +1,202 @@
+//! Drives Chord, which provides the target placement in rings that are too large for the member table.
+//!
+//! In a ring of ordinary size a node knows all members and computes the placement locally. In a larger ring
+//! it looks up the positions of partitions: periodically for those that it has or should have, and on demand
+//! for those that its clients use.
+//!
+//! Invariants:
+//! 1. A lookup result is only a proposal. A partition's actual membership is recorded in its log.
+//!
+//! Source: Stoica et al. 2001, Chord; `ring::chord`.
+
+use crate::context::Context;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::Phase;
+use messages::message::Message;
+use rand_core::RngCore;
+use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
+use ring::lookup_cache::LookupCache;
+use ring::members::{Member, MemberInfo};
+use ring::{NodeId, NodeRef, PartitionId, Position, RingId, Slot, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How often the placement of the local partitions is looked up.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// How often Chord is introduced to a random member, which repairs a ring that has split.
+const INTRODUCE_INTERVAL: Duration = Duration::from_secs(20);
+/// A joining node that gets no response for this long starts its own Chord ring, which merges later.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of unanswered queries after which Chord gives up on a neighbour.
+const TRIES_MAX: u32 = 12;
+/// The most members through which a node tries to join.
+const HOSTS_MAX: usize = 8;
+
+/// This node's Chord state.
+#[derive(Debug, Default)]
+pub(crate) struct Routing {
+    chord: Option<Chord>,
+    /// The ring and position for which `chord` was started.
+    joined_as: Option<(RingId, Position)>,
+    began: Time,
+    /// The partition and slot of each pending lookup.
+    lookups: BTreeMap<u64, (PartitionId, Slot)>,
+    next_refresh: Time,
+}
+
+impl Routing {
+    /// Restarts Chord if this node's ring or position has changed, and starts the requested lookups.
+    pub(crate) fn sync(&mut self, ctx: &mut Context) {
+        let joined_as = ctx.ring.filter(|_| ctx.phase != Phase::Left).map(|r| (r, ctx.members.me().position));
+        if self.joined_as != joined_as {
+            if let Some(mut chord) = self.chord.take() {
+                chord.leave();
+                self.process_outputs(ctx, &mut chord);
+            }
+            *self = Routing { joined_as, ..Routing::default() };
+            ctx.lookup_cache = LookupCache::default();
+            if let Some((_, position)) = joined_as {
+                self.begin(ctx, position, true);
+            }
+        }
+        while let Some(id) = ctx.lookup_cache.poll_pending() {
+            self.look_up(ctx, [id].into());
+        }
+    }
+
+    /// Starts Chord by joining through known members, or alone if there are none or none has responded.
+    fn begin(&mut self, ctx: &mut Context, position: Position, joins: bool) {
+        // The failure detector reports deaths. Under heavy packet loss Chord alone would drop live nodes.
+        let (successors, tries_max) = (ctx.config.successors, TRIES_MAX);
+        let config = ChordConfig { successors, tries_max, ..ChordConfig::default() };
+        let me = Peer { node: ctx.me, position };
+        let mut chord = Chord::new(config, me, ctx.rng.next_u64(), ctx.now);
+        // A node that was just admitted may not know it yet.
+        let is_there = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
+        let there = ctx.members.iter().filter(is_there).take(HOSTS_MAX);
+        if joins {
+            let hosts: Vec<NodeRef> = there.map(|m| m.info.node).collect();
+            if !hosts.is_empty() {
+                chord.join(ctx.now, &hosts);
+            }
+        } else {
+            there.for_each(|m| chord.introduce(ctx.now, peer(&m.info)));
+        }
+        (self.began, self.next_refresh) = (ctx.now, ctx.now);
+        self.process_outputs(ctx, &mut chord);
+        self.chord = Some(chord);
+    }
+
+    /// Applies an input to Chord and processes its outputs.
+    fn drive(&mut self, ctx: &mut Context, input: impl FnOnce(&mut Chord, Time)) {
+        if let Some(mut chord) = self.chord.take() {
+            input(&mut chord, ctx.now);
+            self.process_outputs(ctx, &mut chord);
+            self.chord = Some(chord);
+        }
+    }
+
+    fn process_outputs(&mut self, ctx: &mut Context, chord: &mut Chord) {
+        while let Some(output) = chord.poll_output() {
+            match output {
+                ChordOutput::Send(to, message) => ctx.send(to, Message::Chord(message)),
+                ChordOutput::Found { lookup, successors, .. } => {
+                    if let Some((id, slot)) = self.lookups.remove(&lookup) {
+                        record_lookup(ctx, id, slot, &successors);
+                    }
+                }
+                ChordOutput::Failed { lookup } => {
+                    self.lookups.remove(&lookup);
+                }
+                ChordOutput::NeighboursChanged => self.next_refresh = ctx.now,
+            }
+        }
+    }
+
+    pub(crate) fn on_message(&mut self, ctx: &mut Context, from: NodeRef, message: ChordMessage) {
+        self.drive(ctx, |chord, now| chord.handle_message(now, from, message));
+    }
+
+    /// Tells Chord that a member is dead or has left.
+    pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
+        self.drive(ctx, |chord, now| chord.peer_lost(now, node));
+    }
+
+    /// Introduces a member to Chord, since it may have been on the other side of a network partition.
+    pub(crate) fn introduce(&mut self, ctx: &mut Context, info: &MemberInfo) {
+        let peer = peer(info);
+        self.drive(ctx, |chord, now| chord.introduce(now, peer));
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas) {
+        let now = ctx.now;
+        let Some(chord) = &self.chord else { return };
+        if !chord.is_member() && now.since(self.began) >= JOIN_TIMEOUT {
+            self.begin(ctx, chord.me().position, false);
+        } else if chord.next_timeout().is_some_and(|t| t <= now) {
+            self.drive(ctx, Chord::handle_timeout);
+        }
+        if self.next_refresh > now {
+            return;
+        }
+        self.next_refresh =
+            now + ctx.jitter(if ctx.uses_member_table() { INTRODUCE_INTERVAL } else { REFRESH_INTERVAL });
+        let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % ctx.members.live_infos().count().max(1);
+        let one = ctx.members.live_infos().nth(nth).cloned();
+        one.iter().for_each(|info| self.introduce(ctx, info));
+        if !ctx.uses_member_table() {
+            let here = self.owned_partitions(ctx).chain(replicas.iter().map(|p| p.id)).collect();
+            self.look_up(ctx, here);
+        }
+    }
+
+    /// The partitions that have a position between this node's predecessor and this node.
+    fn owned_partitions<'a>(&self, ctx: &'a Context) -> impl Iterator<Item = PartitionId> + use<'a> {
+        let chord = self.chord.as_ref();
+        let (me, before) = (chord.map_or(0, |c| c.me().position), chord.and_then(Chord::predecessor));
+        let is_here =
+            move |at: Position| before.is_some_and(|p| me.wrapping_sub(at) < me.wrapping_sub(p.position));
+        let p = &ctx.partitions;
+        p.all().filter(move |id| p.space().slots().any(|slot| is_here(p.position(*id, slot))))
+    }
+
+    fn look_up(&mut self, ctx: &mut Context, ids: BTreeSet<PartitionId>) {
+        for id in ids {
+            for slot in ctx.partitions.space().slots() {
+                let place = ctx.partitions.position(id, slot);
+                let Some(mut chord) = self.chord.take() else { return };
+                // A lookup that can be answered locally completes at once.
+                let lookup = chord.lookup(ctx.now, place);
+                self.lookups.insert(lookup, (id, slot));
+                self.process_outputs(ctx, &mut chord);
+                self.chord = Some(chord);
+            }
+        }
+    }
+
+    /// The Chord neighbours, for debugging a failed simulator run.
+    pub(crate) fn describe(&self) -> String {
+        let Some(chord) = &self.chord else { return "none".to_owned() };
+        let name = |p: &Peer| p.node.addr.to_string();
+        let after: Vec<String> = chord.successors().iter().map(name).collect();
+        let before = chord.predecessor().as_ref().map(name);
+        format!("member {} before {before:?} after {}", chord.is_member(), after.join(" "))
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        let chord = self.chord.as_ref()?.next_timeout();
+        chord.into_iter().chain([self.next_refresh]).min()
+    }
+}
+
+fn peer(info: &MemberInfo) -> Peer {
+    Peer { node: info.node, position: info.position }
+}
+
+/// Caches the successors of a partition's position in one slot.
+fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
+    if ctx.lookup_cache.record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect()) {
+        ctx.placement_changed_at = ctx.now;
+        ctx.placement_version += 1;
+    }
+}

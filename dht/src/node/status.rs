@@ -1,0 +1,279 @@
+//! Builds a node's reports: status, statistics, its view of the ring, key locations and local scans.
+
+use crate::context::Context;
+use crate::node::DhtNode;
+use crate::partition::{Partition, recovery_epoch};
+use core::time::Duration;
+use messages::api::{
+    KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, ReplicaCounts, ScannedKey,
+};
+use ring::{NodeRef, Offset, PartitionId, Position};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use store::{Key, Record};
+
+/// The fault tolerance of a set of partitions, as one node sees it.
+#[derive(Clone, Copy, Debug)]
+struct FaultTolerance {
+    /// Nodes that may fail at once without any partition losing its quorum.
+    tolerated: usize,
+    under_replicated: usize,
+    without_quorum: usize,
+}
+
+fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> FaultTolerance {
+    let mut s = FaultTolerance { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
+    let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring.len());
+    for members in partitions {
+        let members = members.as_ref();
+        let alive = members.iter().filter(|n| ctx.is_live(n.id)).count();
+        let quorum = members.len() / 2 + 1;
+        let dead = members.iter().filter(|n| ctx.process.is_dead(n.id)).count();
+        let is_available = alive >= quorum || dead > 0 && dead < quorum && alive + dead == members.len();
+        s.under_replicated += usize::from(alive < full);
+        s.without_quorum += usize::from(!is_available);
+        s.tolerated = s.tolerated.min(alive.saturating_sub(quorum));
+    }
+    if s.tolerated == usize::MAX {
+        s.tolerated = 0;
+    }
+    s
+}
+
+impl DhtNode {
+    /// The members of each partition: the actual ones if this node has a replica, or else the target
+    /// placement. If all nodes are live, a single remote partition represents all remote ones.
+    fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
+        let answers = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
+        let all_answer = !self.ctx.hash_ring.is_empty() && self.ctx.hash_ring.iter().all(|(_, n)| answers(n));
+        let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
+        let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
+        let elsewhere = elsewhere.take(if all_answer { 1 } else { usize::MAX });
+        here.chain(elsewhere.map(|id| Cow::from(self.ctx.table_placement(id))))
+    }
+
+    /// The number of partitions whose target placement includes this node, but of which it is not a member.
+    fn awaited_partitions(&self) -> usize {
+        let ctx = &self.ctx;
+        let is_here = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
+        if ctx.partitions.all().all(is_here) {
+            return 0;
+        }
+        if ctx.uses_member_table() {
+            let targets = ring::partitions_placed_on(&ctx.partitions, ctx.me.id, &ctx.hash_ring);
+            return targets.into_iter().filter(|id| !is_here(*id)).count();
+        }
+        let is_wanted = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
+        ctx.partitions.all().filter(|id| !is_here(*id) && is_wanted(*id)).count()
+    }
+
+    pub(crate) fn status(&self) -> NodeStatus {
+        let ctx = &self.ctx;
+        let alive: Vec<SocketAddr> = ctx.members.live_infos().map(|m| m.node.addr).collect();
+        // Do not count a dead member that a newer process at the same address has replaced.
+        let lost = ctx.members.dead_infos().filter(|m| !alive.contains(&m.node.addr)).count();
+        let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
+        let s = fault_tolerance(ctx, self.all_members());
+        NodeStatus {
+            node: ctx.me,
+            phase: ctx.phase,
+            ring: ctx.ring,
+            replication_factor: ctx.partitions.space().replicas(),
+            members_alive: alive.len(),
+            members_lost: lost + suspected,
+            members_suspected: suspected,
+            degraded: ctx.degraded.clone(),
+            tolerated_failures: s.tolerated,
+            is_fully_replicated: s.under_replicated == 0,
+            partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
+            partitions_without_quorum: s.without_quorum,
+            partitions_awaited: self.awaited_partitions(),
+            keys: u64::try_from(self.replicas.keys()).unwrap_or(0),
+            leases: u64::try_from(self.replicas.leases()).unwrap_or(0),
+            bytes: u64::try_from(self.replicas.bytes()).unwrap_or(0),
+            bytes_max: u64::try_from(ctx.config.memory_bytes_max).unwrap_or(u64::MAX),
+            writes_refused: ctx.refused_writes.recent(ctx.now),
+            replicas: self.replicas.iter().count(),
+            operations_open: self.gateway.count(),
+            foreign_ring: self.joining.foreign_ring(ctx).map(|f| f.ring),
+            recovery_epoch: self
+                .replicas
+                .iter()
+                .map(|p| recovery_epoch(p.log.members().index))
+                .max()
+                .unwrap_or(0),
+        }
+    }
+
+    pub(crate) fn stats(&self) -> NodeStats {
+        let ctx = &self.ctx;
+        let is_member = |p: &&Partition| p.log.is_member(&ctx.process);
+        let led = || self.replicas.iter().filter(|p| p.log.is_leader());
+        let members = self.replicas.iter().filter(is_member).count();
+        NodeStats {
+            replicas: ReplicaCounts {
+                members,
+                receiving_snapshot: self.snapshots.incoming_count(),
+                former: self.replicas.iter().count() - members,
+            },
+            partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
+            partitions_under_replicated: fault_tolerance(ctx, led().map(|p| &p.log.members().nodes))
+                .under_replicated,
+            partitions_led: led().count(),
+            rounds: ctx.rounds,
+            totals: ctx.totals,
+            operations_open: self.gateway.count(),
+            operations_waiting: self.replicas.iter().map(Partition::waiting).sum(),
+            log_entries: self
+                .replicas
+                .iter()
+                .map(|p| usize::try_from(p.log.retained_entries()).unwrap_or(0))
+                .sum(),
+            effects_waiting: ctx.effects.len(),
+            snapshots_outgoing: self.snapshots.outgoing_count(),
+            snapshots_incoming: self.snapshots.incoming_count(),
+            partitions_misplaced: self.rebalancer.pending_count(),
+        }
+    }
+
+    pub(crate) fn member_views(&self) -> Vec<MemberView> {
+        // This node's own figures are more current than its last gossip.
+        let mut info = self.ctx.members.me().clone();
+        info.keys = u64::try_from(self.replicas.keys()).unwrap_or(0);
+        info.bytes = u64::try_from(self.replicas.bytes()).unwrap_or(0);
+        let me = MemberView { info, is_suspected: false, heard_ago: Duration::ZERO, round_trip: None };
+        let others = self.ctx.members.iter().map(|m| MemberView {
+            info: m.info.clone(),
+            is_suspected: m.is_suspected,
+            heard_ago: self.ctx.now.since(m.last_contact),
+            round_trip: m.round_trip,
+        });
+        let mut all: Vec<MemberView> = std::iter::once(me).chain(others).collect();
+        all.sort_by_key(|m| m.info.node);
+        all
+    }
+
+    /// A partition's members, arranged by the slots of the target placement and repeated if there are too
+    /// few.
+    fn members_by_slot(&self, id: PartitionId) -> Vec<NodeRef> {
+        let targets = self.ctx.table_placement(id);
+        let members = match self.replicas.get(id) {
+            Some(p) => p.log.members().nodes.clone(),
+            None => targets.clone(),
+        };
+        let is_there = |n: &NodeRef| members.contains(n);
+        let mut others = members.iter().filter(|n| !targets.contains(n));
+        let mut slots: Vec<NodeRef> = targets
+            .iter()
+            .filter_map(|n| Some(*n).filter(is_there).or_else(|| others.next().copied()))
+            .collect();
+        slots.extend(others);
+        let count = usize::from(self.ctx.partitions.space().replicas());
+        slots.iter().cycle().take(if slots.is_empty() { 0 } else { count }).copied().collect()
+    }
+
+    pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
+        let view = |id| PartitionView {
+            partition: id,
+            extent: self.ctx.partitions.extent(id),
+            members: self.members_by_slot(id).into_iter().map(|n| (n, self.ctx.is_live(n.id))).collect(),
+            leader: self.replicas.get(id).and_then(|p| p.log.leader()),
+        };
+        self.ctx.partitions.all().map(view).collect()
+    }
+
+    pub(crate) fn locate(&self, key: &Key) -> KeyLocation {
+        let (partition, _, offset) = self.ctx.partitions.locate(key.as_bytes());
+        let space = self.ctx.partitions.space();
+        let members = self.members_by_slot(partition);
+        let at = |slot| members.get(usize::from(slot)).copied();
+        let replicas = space.slots().map(|slot| (space.position(slot, offset), at(slot))).collect();
+        KeyLocation { partition, preferred_slot: self.ctx.partitions.preferred_slot(partition), replicas }
+    }
+
+    /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
+    pub(crate) fn scan(
+        &self,
+        from: Position,
+        to: Position,
+        after: Option<&(Position, Key)>,
+    ) -> (Vec<ScannedKey>, bool) {
+        let space = self.ctx.partitions.space();
+        let mut held: BTreeMap<(Position, Key), (&Partition, &Record)> = BTreeMap::new();
+        let mut has_more = false;
+        let held_here: Vec<(&Partition, Vec<NodeRef>)> =
+            self.replicas.iter().map(|p| (p, self.members_by_slot(p.id))).collect();
+        for slot in space.slots() {
+            let is_here = |slots: &Vec<NodeRef>| slots.get(usize::from(slot)) == Some(&self.ctx.me);
+            for (p, _) in held_here.iter().filter(|(_, slots)| is_here(slots)) {
+                let extent = self.ctx.partitions.extent(p.id);
+                let (lo, hi) = (space.position(slot, extent.lo), space.position(slot, extent.hi));
+                let is_past =
+                    held.len() >= SCAN_MAX && held.last_key_value().is_some_and(|((last, _), _)| *last < lo);
+                if hi < from || lo > to || after.is_some_and(|(a, _)| hi < *a) || is_past {
+                    has_more |= is_past;
+                    continue;
+                }
+                for (key, record) in p.records.iter() {
+                    let offset: Offset = self.ctx.partitions.locate(key.as_bytes()).2;
+                    let at = (space.position(slot, offset), key.clone());
+                    if at.0 < from || at.0 > to || after.is_some_and(|a| at <= *a) {
+                        continue;
+                    }
+                    held.insert(at, (*p, record));
+                    if held.len() > SCAN_MAX {
+                        held.pop_last();
+                        has_more = true;
+                    }
+                }
+            }
+        }
+        let view = |((position, key), (p, r)): ((Position, Key), (&Partition, &Record))| {
+            let ttl = p.ttl(&self.ctx, &key);
+            Some(ScannedKey { position, key, value: r.value.clone()?, version: r.version, ttl })
+        };
+        (held.into_iter().filter_map(view).collect(), has_more)
+    }
+
+    /// This node's replicas, for the simulator's checkers.
+    pub fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {
+        self.replicas.iter()
+    }
+
+    /// A summary of this node's state, for debugging a failed simulator run.
+    pub fn describe(&self) -> String {
+        use core::fmt::Write;
+        let ctx = &self.ctx;
+        let mut out = format!("{} {:?} has data {}\n", ctx.me, ctx.phase, ctx.members.has_data());
+        let _ = writeln!(out, "    {}", self.replicas.describe());
+        for p in self.replicas.iter().take(DESCRIBED_MAX) {
+            let members: Vec<String> = p.log.members().nodes.iter().map(|n| n.addr.to_string()).collect();
+            let leader = p.log.leader().map_or_else(|| "nobody".to_owned(), |l| l.addr.to_string());
+            let (chosen, last, promised) = (p.log.chosen(), p.log.last(), p.log.promised());
+            let _ = writeln!(
+                out,
+                "    {} since {} {} leader {leader} chosen {chosen} last {last} promised {promised} keys {} waiting {}",
+                p.id,
+                p.log.members().index,
+                members.join(" "),
+                p.records.len(),
+                p.describe_waiting(),
+            );
+        }
+        let _ = writeln!(out, "    transactions: {}; {:?}", self.tx.describe(), self.tx_recovery);
+        let _ = writeln!(out, "    chord: {}", self.routing.describe());
+        let state = |m: &ring::members::Member| {
+            format!("{}:{:?}{}", m.info.node.addr, m.info.state, if m.is_suspected { "?" } else { "" })
+        };
+        let members: Vec<String> = ctx.members.iter().map(state).collect();
+        let _ = writeln!(out, "    members: {}", members.join(" "));
+        let _ = writeln!(out, "    timers at {:?}: {:?}", ctx.now, self.timers());
+        out
+    }
+}
+
+/// The most keys in one page of a scan.
+const SCAN_MAX: usize = 1000;
+/// The most partitions that `describe` lists.
+const DESCRIBED_MAX: usize = 64;

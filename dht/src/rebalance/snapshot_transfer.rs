@@ -1,0 +1,308 @@
+//! Snapshot transfer: sends a partition's records and log state to a learner, or to a member that needs
+//! truncated entries.
+//!
+//! The sender pushes one chunk at a time, and the receiver acknowledges how many it has. The last chunk gives
+//! the log index of the snapshot. The receiver keeps its old replica until the snapshot is complete.
+//!
+//! Invariants:
+//! 1. A transfer has one sender and numbered chunks, each of which is applied once.
+//! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
+//!
+//! Source: `docs/protocol.md`, "Members change by an entry".
+
+use crate::context::Context;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::message::Message;
+use paxos::{Index, LogSnapshot};
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::BTreeMap;
+use store::{IncomingSnapshot, SnapshotChunk};
+
+/// An unacknowledged chunk is retransmitted after this long.
+const RETRANSMIT_AFTER: Duration = Duration::from_millis(300);
+
+#[derive(Debug)]
+struct OutgoingTransfer {
+    id: u64,
+    to: NodeRef,
+    chunk: SnapshotChunk,
+    snapshot: Option<LogSnapshot>,
+    sent: Time,
+    last_ack: Time,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct IncomingTransfer {
+    id: u64,
+    from: NodeRef,
+    receiver: IncomingSnapshot,
+    bytes: usize,
+    last_chunk: Time,
+}
+
+/// The outgoing and incoming snapshot transfers of one node.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotTransfers {
+    outgoing: BTreeMap<(PartitionId, NodeId), OutgoingTransfer>,
+    incoming: BTreeMap<PartitionId, IncomingTransfer>,
+    /// Recently completed incoming transfers, kept in case the final ack is lost.
+    completed: BTreeMap<PartitionId, (u64, u32, Index)>,
+    /// When this node last requested a snapshot of each partition.
+    requested: BTreeMap<PartitionId, Time>,
+    /// Bytes reserved for the unacknowledged chunks of outgoing transfers.
+    outgoing_bytes: usize,
+    /// Bytes received for incomplete incoming transfers.
+    incoming_bytes: usize,
+    next_check: Option<Time>,
+}
+
+impl SnapshotTransfers {
+    pub(crate) fn outgoing_count(&self) -> usize {
+        self.outgoing.len()
+    }
+
+    pub(crate) fn incoming_count(&self) -> usize {
+        self.incoming.len()
+    }
+
+    /// Bytes that have been received but not yet installed in a replica.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.incoming_bytes
+    }
+
+    /// Whether a snapshot of the partition is being sent to `to`.
+    pub(crate) fn is_sending(&self, id: PartitionId, to: NodeId) -> bool {
+        self.outgoing.contains_key(&(id, to))
+    }
+
+    /// Starts sending a snapshot if the in-flight limit allows it. Returns whether a transfer is running.
+    pub(crate) fn start_sending(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        to: NodeRef,
+    ) -> bool {
+        if self.outgoing.contains_key(&(id, to.id)) {
+            return true;
+        }
+        let Some(p) = replicas.get_mut(id) else { return false };
+        let bytes = p.records.bytes().min(ctx.config.snapshot_chunk_bytes_max) + 256;
+        if self.outgoing_bytes > 0 && self.outgoing_bytes + bytes > ctx.config.snapshot_in_flight_bytes_max {
+            return false;
+        }
+        let transfer = ctx.next_id();
+        p.records.begin_snapshot(transfer);
+        let empty = SnapshotChunk { number: 0, records: Vec::new(), histories: Vec::new(), metadata: None };
+        let outgoing = OutgoingTransfer {
+            id: transfer,
+            to,
+            chunk: empty,
+            snapshot: None,
+            sent: ctx.now,
+            last_ack: ctx.now,
+            bytes,
+        };
+        self.outgoing_bytes += bytes;
+        self.outgoing.insert((id, to.id), outgoing);
+        self.send_next(ctx, replicas, id, to.id);
+        self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
+        true
+    }
+
+    fn send_next(&mut self, ctx: &mut Context, replicas: &mut Replicas, id: PartitionId, to: NodeId) {
+        let Some(g) = self.outgoing.get_mut(&(id, to)) else { return };
+        let next = replicas.get_mut(id).and_then(|p| {
+            let chunk = p.records.next_chunk(g.id, ctx.config.snapshot_chunk_bytes_max)?;
+            let snapshot = chunk.metadata.as_ref().map(|_| {
+                // Retain the entries decided from here on, so that the receiver can catch up from the log.
+                p.log.add_learner(g.to);
+                p.log.snapshot()
+            });
+            Some((chunk, snapshot))
+        });
+        match next {
+            Some((chunk, snapshot)) => {
+                (g.chunk, g.snapshot) = (chunk, snapshot);
+                self.send(ctx, id, to);
+            }
+            None => self.stop_sending(replicas, id, to),
+        }
+    }
+
+    fn send(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) {
+        let Some(g) = self.outgoing.get_mut(&(id, to)) else { return };
+        g.sent = ctx.now;
+        let (chunk, snapshot) = (g.chunk.clone(), g.snapshot.clone());
+        ctx.send(g.to, Message::SnapshotChunk { partition: id, transfer: g.id, chunk, snapshot });
+    }
+
+    fn stop_sending(&mut self, replicas: &mut Replicas, id: PartitionId, to: NodeId) {
+        if let Some(g) = self.outgoing.remove(&(id, to)) {
+            self.outgoing_bytes = self.outgoing_bytes.saturating_sub(g.bytes);
+            if let Some(p) = replicas.get_mut(id) {
+                p.records.end_snapshot(g.id);
+            }
+        }
+    }
+
+    fn fail(&mut self, replicas: &mut Replicas, id: PartitionId, to: NodeId) {
+        self.stop_sending(replicas, id, to);
+        if let Some(p) = replicas.get_mut(id) {
+            p.log.remove_learner(to);
+        }
+    }
+
+    /// Handles an ack. Returns whether the receiver has installed the snapshot.
+    pub(crate) fn on_ack(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeRef,
+        (id, transfer): (PartitionId, u64),
+        chunks: u32,
+        installed_at: Option<Index>,
+    ) -> bool {
+        let Some(g) = self.outgoing.get_mut(&(id, from.id)).filter(|g| g.id == transfer) else {
+            return false;
+        };
+        g.last_ack = ctx.now;
+        if let Some(index) = installed_at {
+            if let Some(p) = replicas.get_mut(id) {
+                p.log.mark_learner_ready(from, index);
+            }
+            ctx.totals.snapshots_sent += 1;
+            ctx.totals.snapshot_keys_sent +=
+                replicas.get(id).map_or(0, |p| u64::try_from(p.records.len()).unwrap_or(0));
+            self.stop_sending(replicas, id, from.id);
+            return true;
+        }
+        if chunks == g.chunk.number + 1 {
+            self.send_next(ctx, replicas, id, from.id);
+        } else if chunks < g.chunk.number {
+            // The receiver dropped this transfer and started over. Earlier chunks cannot be sent again.
+            self.fail(replicas, id, from.id);
+        }
+        false
+    }
+
+    /// Handles a chunk, and installs the snapshot after the last one.
+    pub(crate) fn on_chunk(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeRef,
+        (id, transfer): (PartitionId, u64),
+        chunk: SnapshotChunk,
+        snapshot: Option<LogSnapshot>,
+    ) {
+        let ack =
+            |chunks, installed_at| Message::SnapshotAck { partition: id, transfer, chunks, installed_at };
+        if let Some((of, chunks, index)) = self.completed.get(&id)
+            && *of == transfer
+        {
+            return ctx.send(from, ack(*chunks, Some(*index)));
+        }
+        let timeout = ctx.config.snapshot_timeout;
+        let is_other = |t: &IncomingTransfer| t.id != transfer || t.from != from;
+        if let Some(t) = self.incoming.get(&id)
+            && is_other(t)
+            && (chunk.number > 0
+                || t.from != from && ctx.now.since(t.last_chunk) < timeout && ctx.is_live(t.from.id))
+        {
+            return;
+        }
+        if self.incoming.get(&id).is_none_or(is_other) {
+            if chunk.number > 0 {
+                return;
+            }
+            let fresh = IncomingTransfer {
+                id: transfer,
+                from,
+                receiver: IncomingSnapshot::default(),
+                bytes: 0,
+                last_chunk: ctx.now,
+            };
+            self.incoming.insert(id, fresh);
+            self.recount_incoming_bytes();
+            self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
+        }
+        let Some(t) = self.incoming.get_mut(&id) else { return };
+        t.last_chunk = ctx.now;
+        let bytes = chunk.size_bytes();
+        t.bytes += bytes;
+        self.incoming_bytes += bytes;
+        let complete = t.receiver.receive(chunk);
+        let chunks = t.receiver.chunks_received();
+        let Some((records, snapshot)) = complete.zip(snapshot) else {
+            return ctx.send(from, ack(chunks, None));
+        };
+        self.incoming.remove(&id);
+        self.recount_incoming_bytes();
+        self.requested.remove(&id);
+        let index = snapshot.index;
+        if replicas.install(ctx, id, snapshot, records) {
+            ctx.totals.snapshots_installed += 1;
+            self.completed.insert(id, (transfer, chunks, index));
+            self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
+            ctx.send(from, ack(chunks, Some(index)));
+        }
+    }
+
+    /// Requests a snapshot from a node that has truncated entries which the local replica needs.
+    pub(crate) fn request_snapshot(&mut self, ctx: &mut Context, id: PartitionId, from: NodeRef) {
+        let is_new = self.requested.get(&id).is_none_or(|t| ctx.now.since(*t) >= RETRANSMIT_AFTER);
+        if is_new && !self.incoming.contains_key(&id) {
+            self.requested.insert(id, ctx.now);
+            self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
+            ctx.send(from, Message::SnapshotRequest { partition: id });
+        }
+    }
+
+    /// Aborts the transfers to and from a node that is suspected or gone.
+    pub(crate) fn on_node_lost(&mut self, replicas: &mut Replicas, node: NodeId) {
+        let lost: Vec<(PartitionId, NodeId)> =
+            self.outgoing.keys().filter(|(_, to)| *to == node).copied().collect();
+        for (id, to) in lost {
+            self.fail(replicas, id, to);
+        }
+        self.incoming.retain(|_, t| t.from.id != node);
+        self.recount_incoming_bytes();
+    }
+
+    fn recount_incoming_bytes(&mut self) {
+        self.incoming_bytes = self.incoming.values().map(|t| t.bytes).sum();
+    }
+
+    /// Retransmits unacknowledged chunks, and aborts transfers that have timed out.
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        if self.next_check.is_none_or(|t| t > ctx.now) {
+            return;
+        }
+        let (now, timeout) = (ctx.now, ctx.config.snapshot_timeout);
+        let keys: Vec<(PartitionId, NodeId)> = self.outgoing.keys().copied().collect();
+        for (id, to) in keys {
+            let Some(g) = self.outgoing.get(&(id, to)) else { continue };
+            if now.since(g.last_ack) >= timeout {
+                self.fail(replicas, id, to);
+            } else if now.since(g.sent) >= RETRANSMIT_AFTER {
+                self.send(ctx, id, to);
+            }
+        }
+        self.incoming.retain(|_, t| now.since(t.last_chunk) < timeout * 2);
+        self.recount_incoming_bytes();
+        self.requested.retain(|_, t| now.since(*t) < timeout);
+        if self.outgoing.is_empty() && self.incoming.is_empty() && self.requested.is_empty() {
+            self.completed.clear();
+            self.next_check = None;
+        } else {
+            self.next_check = Some(now + RETRANSMIT_AFTER);
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.next_check
+    }
+}

@@ -1,0 +1,477 @@
+//! All replicas on this node: routes Paxos messages to them, and runs their elections, leadership checks and
+//! batched replication.
+//!
+//! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one
+//! of three sets: those without a leader, those with a lagging member, and those with pending reads.
+//!
+//! Invariants:
+//! 1. A removed replica never returns with a state older than its removal ([`Replicas::install`]).
+//! 2. If this node is a member of a partition and knows no leader, an election is scheduled for it.
+//!
+//! Source: `docs/protocol.md`, "A partition's log".
+
+mod election;
+mod expiry;
+mod flush;
+mod memory;
+
+use crate::context::Context;
+use crate::partition::{AttemptEffect, Caller, Partition, ReplicaUsage};
+use core::time::Duration;
+use flush::FlushQueue;
+use messages::message::{AttemptResult, PartitionOp, Rejection};
+use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
+use ring::{HashRing, NodeId, NodeRef, PartitionId, PartitionMap, Time};
+use std::collections::{BTreeMap, BTreeSet};
+use store::{Command, Records};
+
+/// A log this short is not truncated for size, since a snapshot would cost more than a few entries.
+const LOG_RETAINED_ENTRIES_MIN: u64 = 16;
+/// The same threshold in bytes. A log that exceeds either one may be truncated.
+const LOG_RETAINED_BYTES_MIN: usize = 1 << 20;
+/// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
+/// unnoticed.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A notification from the replicas to the node's other components.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum PartitionNotice {
+    /// The local replica needs entries that the given node has truncated.
+    NeedsSnapshot(PartitionId, NodeRef),
+    /// The partition's membership or leader has changed.
+    Changed(PartitionId),
+    /// A partition that this node leads holds transaction state.
+    Transactions(PartitionId),
+}
+
+/// The replicas of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Replicas {
+    all: PartitionMap<Partition>,
+    /// The index at which each former replica was removed. Older snapshots are rejected.
+    removed_at: BTreeMap<PartitionId, Index>,
+    /// The leaders of partitions of which this node is a target member without a replica yet.
+    leader_hints: BTreeMap<PartitionId, NodeRef>,
+    /// When this node will campaign in each partition without a leader.
+    elections: BTreeMap<PartitionId, Time>,
+    next_election: Option<Time>,
+    /// How often this node has campaigned since the partition last had a leader.
+    election_attempts: BTreeMap<PartitionId, u32>,
+    /// Partitions led by this node in which a member may be lagging.
+    ticking: BTreeSet<PartitionId>,
+    next_tick: Option<Time>,
+    /// The next expiry in each partition that this node leads.
+    expiries: BTreeMap<PartitionId, Time>,
+    next_expiry: Option<Time>,
+    flush_queue: FlushQueue,
+    usage: ReplicaUsage,
+    /// The largest write that waits for history or log to be freed.
+    pub(crate) deferred_bytes: usize,
+    pub(crate) notices: Vec<PartitionNotice>,
+    out: Outbox<Command>,
+}
+
+impl Replicas {
+    pub(crate) fn get(&self, id: PartitionId) -> Option<&Partition> {
+        self.all.get(id)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        self.all.get_mut(id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Partition> + Clone {
+        self.all.values()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Bytes of all records.
+    pub(crate) fn bytes(&self) -> usize {
+        self.usage.bytes
+    }
+
+    /// Bytes of all retained log entries.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.usage.log_bytes
+    }
+
+    /// Keys of all replicas, those of collections included.
+    pub(crate) fn keys(&self) -> usize {
+        self.usage.keys
+    }
+
+    /// Leases of all replicas.
+    pub(crate) fn leases(&self) -> usize {
+        self.iter().map(|p| p.records.collections().lease_count()).sum()
+    }
+
+    /// Whether any replica holds client data, decided or not.
+    pub(crate) fn may_have_data(&self) -> bool {
+        self.iter().any(Partition::may_have_data)
+    }
+
+    /// Creates this founder's share of the initial replicas of a new ring.
+    pub(crate) fn bootstrap(&mut self, ctx: &mut Context, founders: &HashRing) {
+        for id in ctx.partitions.all() {
+            let nodes = ring::placement::compute_placement(&ctx.partitions, id, founders);
+            if nodes.iter().all(|n| n.id != ctx.me.id) {
+                continue;
+            }
+            let is_alone = nodes.len() == 1;
+            self.all.insert(id, Partition::new(id, Replica::bootstrap(nodes), Records::default()));
+            if is_alone {
+                self.campaign(ctx, id);
+            } else {
+                self.schedule_election(ctx, id, ElectionDelay::RandomUnlessFirst);
+            }
+        }
+    }
+
+    /// Drops all replicas and fails their pending requests.
+    pub(crate) fn clear(&mut self, ctx: &mut Context) {
+        for mut p in core::mem::take(&mut self.all).into_values() {
+            p.fail_pending(ctx);
+        }
+        *self = Replicas::default();
+    }
+
+    /// Installs a complete snapshot. An existing replica keeps its promises and accepted entries.
+    pub(crate) fn install(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        snapshot: LogSnapshot,
+        records: Records,
+    ) -> bool {
+        if self.removed_at.get(&id).is_some_and(|removed_at| snapshot.index < *removed_at) {
+            return false;
+        }
+        let mut out = core::mem::take(&mut self.out);
+        match self.all.get_mut(id) {
+            Some(p) => {
+                if p.log.install_snapshot(snapshot, &mut out) {
+                    p.records = records;
+                }
+            }
+            None => {
+                self.leader_hints.remove(&id);
+                self.all.insert(id, Partition::new(id, Replica::from_snapshot(snapshot), records));
+                self.schedule_election(ctx, id, ElectionDelay::Random);
+            }
+        }
+        self.process_outputs(ctx, id, out);
+        true
+    }
+
+    /// Restarts a partition from the local replica, with this node as only member. Returns its number of
+    /// keys.
+    pub(crate) fn force_recover(&mut self, ctx: &mut Context, id: PartitionId, start_index: Index) -> usize {
+        let mut records = Records::default();
+        if let Some(p) = self.remove(ctx, id) {
+            records = p.records;
+            for (index, entry) in p.log.undecided() {
+                if let paxos::EntryPayload::Apply(command) = &entry.command {
+                    records.apply(index, command);
+                }
+            }
+        }
+        let keys = records.len();
+        let members = Membership { index: start_index, nodes: vec![ctx.me] };
+        let snapshot = LogSnapshot { index: start_index, members, led_by: paxos::Ballot::default() };
+        self.all.insert(id, Partition::new(id, Replica::from_snapshot(snapshot), records));
+        self.campaign(ctx, id);
+        keys
+    }
+
+    fn remove(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
+        let mut p = self.all.remove(id)?;
+        self.usage.replace(p.counted, ReplicaUsage::default());
+        p.fail_pending(ctx);
+        Some(p)
+    }
+
+    /// Passes the result of a transaction status check to a partition.
+    pub(crate) fn on_txn_status(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        tx: store::TxId,
+        status: store::TxnStatus,
+        asked: Time,
+    ) {
+        let Some(p) = self.all.get_mut(id) else { return };
+        p.on_txn_status(ctx, tx, status, asked);
+        self.flush_queue.enqueue(p);
+    }
+
+    /// Closes the client sessions of gateways that are gone, if this node leads the partition.
+    pub(crate) fn close_dead_sessions(&mut self, ctx: &Context, id: PartitionId) {
+        let Some(p) = self.all.get(id).filter(|p| p.log.is_leader()) else { return };
+        let gone = p.records.sessions().iter().filter(|(_, t)| ctx.is_gone(t.gateway));
+        for table in gone.map(|(index, _)| index).collect::<Vec<_>>() {
+            self.propose(id, Command::CloseSession { session: table });
+        }
+    }
+
+    /// Closes the client sessions of gateways that are gone, in all partitions that this node leads.
+    pub(crate) fn close_all_dead_sessions(&mut self, ctx: &Context) {
+        let led: Vec<PartitionId> = self.iter().filter(|p| p.log.is_leader()).map(|p| p.id).collect();
+        for id in led {
+            self.close_dead_sessions(ctx, id);
+        }
+    }
+
+    /// Handles an attempt from a gateway.
+    pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
+        let rejection =
+            if let PartitionOp::Execute(_, action) = &op { self.admit(ctx, id, action) } else { None };
+        let Some(p) = self.all.get_mut(id) else {
+            let leader = self.leader_hints.get(&id).copied().filter(|l| ctx.is_live(l.id));
+            let hint = leader.or_else(|| ctx.target_members(id).first().copied());
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(hint)));
+        };
+        if !p.log.is_leader() {
+            // Name only a live leader. Redirects between members would loop without backoff while there is
+            // none.
+            let leader = p.log.leader().filter(|l| ctx.is_live(l.id));
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(leader)));
+        }
+        if let Some(rejection) = rejection {
+            if rejection == Rejection::Full {
+                ctx.refused_writes.record(ctx.now);
+            }
+            return caller.respond(ctx, AttemptResult::Rejected(rejection));
+        }
+        match p.handle_attempt(ctx, caller, op) {
+            AttemptEffect::Proposed => {
+                self.flush_queue.proposed.push(id);
+                // Count the write now, so that admission control sees it before it is applied.
+                self.usage.recount(p);
+            }
+            AttemptEffect::ReadQueued => {
+                self.flush_queue.needs_check = true;
+                if self.flush_queue.reading.last() != Some(&id) {
+                    self.flush_queue.reading.push(id);
+                }
+            }
+            AttemptEffect::Nothing => {}
+        }
+        self.schedule_expiry(ctx, id);
+    }
+
+    /// Records the leader of partitions of which this node is a target member.
+    pub(crate) fn on_leader_hint(&mut self, ctx: &Context, from: NodeRef, partitions: Vec<PartitionId>) {
+        let hinted =
+            partitions.into_iter().filter(|id| ctx.partitions.contains(*id) && !self.all.contains(*id));
+        self.leader_hints.extend(hinted.map(|id| (id, from)));
+    }
+
+    /// Proposes a command that has no caller. Returns false unless this node leads the partition.
+    pub(crate) fn propose(&mut self, id: PartitionId, command: Command) -> bool {
+        let is_proposed = self.all.get_mut(id).is_some_and(|p| p.propose_internal(command));
+        if is_proposed {
+            self.flush_queue.proposed.push(id);
+        }
+        is_proposed
+    }
+
+    /// Queues a partition for the next flush after an entry was proposed directly to its log.
+    pub(crate) fn mark_unsent(&mut self, id: PartitionId) {
+        if let Some(p) = self.all.get_mut(id) {
+            p.has_unsent = true;
+            self.flush_queue.proposed.push(id);
+        }
+    }
+
+    /// Starts a leadership transfer. Returns whether the request was sent.
+    pub(crate) fn transfer_leadership(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) -> bool {
+        let mut is_sent = false;
+        self.drive(ctx, id, |p, _, out| is_sent = p.log.transfer_leadership(to, out));
+        is_sent
+    }
+
+    /// Applies an input to a partition and processes its outputs.
+    fn drive(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        input: impl FnOnce(&mut Partition, &mut Context, &mut Outbox<Command>),
+    ) {
+        let mut out = core::mem::take(&mut self.out);
+        if let Some(p) = self.all.get_mut(id) {
+            input(p, ctx, &mut out);
+        }
+        self.process_outputs(ctx, id, out);
+    }
+
+    /// Schedules a check for lagging members of a partition.
+    fn schedule_tick(&mut self, ctx: &Context, id: PartitionId) {
+        self.ticking.insert(id);
+        self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
+    }
+
+    /// Handles a Paxos message from another replica.
+    pub(crate) fn on_log(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        id: PartitionId,
+        message: paxos::PaxosMessage<Command>,
+    ) {
+        let mut out = core::mem::take(&mut self.out);
+        match self.all.get_mut(id) {
+            Some(p) => p.log.handle(&mut ctx.process, from, message, &mut out),
+            None => {
+                // The sender counts this node as a member, and does not know that it has no replica.
+                if message.requires_replica(self.removed_at.get(&id).copied().unwrap_or(0)) {
+                    self.notices.push(PartitionNotice::NeedsSnapshot(id, from));
+                }
+            }
+        }
+        self.process_outputs(ctx, id, out);
+    }
+
+    /// Sends the log's messages, applies its decided entries and handles its events.
+    fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId, mut out: Outbox<Command>) {
+        let events = Partition::drain_outbox(id, ctx, &mut out);
+        self.out = out;
+        let Some(p) = self.all.get_mut(id) else { return };
+        p.apply_decided(ctx);
+        // Votes confirm leadership just as replies to a leadership check do.
+        p.answer_reads(ctx);
+        if p.log.is_leader() && !p.log.is_serving() {
+            // The new leader's first entry may be lost and need retransmission.
+            self.ticking.insert(id);
+            self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
+        }
+        if !ctx.members.has_data() && p.may_have_data() {
+            ctx.members.set_has_data(true);
+        }
+        let is_long = p.log.retained_entries() > LOG_RETAINED_ENTRIES_MIN
+            || p.counted.log_bytes > LOG_RETAINED_BYTES_MIN;
+        if self.usage.log_bytes > ctx.config.log_bytes_max && is_long {
+            // The lagging member for which these entries were retained gets a snapshot instead.
+            p.log.truncate_log(p.log.retained_entries() / 2);
+        }
+        self.usage.recount(p);
+        self.flush_queue.enqueue(p);
+        if !p.records.has_no_transaction_state() && p.log.is_leader() {
+            self.notices.push(PartitionNotice::Transactions(id));
+        }
+        for event in events {
+            self.on_event(ctx, id, event);
+        }
+        self.schedule_expiry(ctx, id);
+    }
+
+    fn on_event(&mut self, ctx: &mut Context, id: PartitionId, event: ReplicaEvent) {
+        let Some(p) = self.all.get_mut(id) else { return };
+        match event {
+            ReplicaEvent::Elected => {
+                ctx.totals.elections_won += 1;
+                p.start_expiry(ctx);
+                self.end_election(id);
+                self.schedule_tick(ctx, id);
+                self.notices.push(PartitionNotice::Changed(id));
+            }
+            ReplicaEvent::Follows(_) => {
+                self.end_election(id);
+                self.notices.push(PartitionNotice::Changed(id));
+            }
+            ReplicaEvent::Leaderless(wait) => {
+                if !p.log.is_leader() {
+                    p.fail_pending(ctx);
+                    p.sent_since_tick = false;
+                    self.ticking.remove(&id);
+                }
+                self.schedule_election(ctx, id, wait);
+            }
+            ReplicaEvent::MembershipChanged => self.notices.push(PartitionNotice::Changed(id)),
+            ReplicaEvent::NeedsSnapshot(node) => self.notices.push(PartitionNotice::NeedsSnapshot(id, node)),
+            ReplicaEvent::Removed(members) => self.on_removed(ctx, id, &members),
+        }
+    }
+
+    fn end_election(&mut self, id: PartitionId) {
+        self.elections.remove(&id);
+        self.election_attempts.remove(&id);
+    }
+
+    /// Drops the replica once the next membership, which excludes this node, has decided an entry.
+    fn on_removed(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
+        if let Some(p) = self.remove(ctx, id) {
+            let removed_at = self.removed_at.entry(id).or_default();
+            *removed_at = (*removed_at).max(members.index).max(p.log.chosen());
+            self.end_election(id);
+            self.ticking.remove(&id);
+            self.notices.push(PartitionNotice::Changed(id));
+        }
+    }
+
+    /// Runs the elections, leader ticks and expiries that are due.
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        let now = ctx.now;
+        if self.next_election.is_some_and(|t| t <= now) {
+            self.next_election = None;
+            let due: Vec<PartitionId> =
+                self.elections.iter().filter(|(_, t)| **t <= now).map(|(id, _)| *id).collect();
+            for id in due {
+                self.campaign(ctx, id);
+                let is_open = self.all.get(id).is_some_and(|p| p.log.leader().is_none());
+                if is_open {
+                    self.schedule_election(ctx, id, ElectionDelay::Random);
+                } else {
+                    self.elections.remove(&id);
+                }
+            }
+            let first = self.elections.values().min().copied();
+            self.next_election = first;
+        }
+        if self.next_tick.is_some_and(|t| t <= now) {
+            self.next_tick = None;
+            for id in core::mem::take(&mut self.ticking) {
+                self.tick(ctx, id);
+            }
+            self.answer_reads(ctx);
+            for id in self.flush_queue.reading.clone() {
+                self.drive(ctx, id, |p, ctx, out| p.log.send_empty_accepts(&ctx.process, out));
+            }
+            if !self.ticking.is_empty() || !self.flush_queue.reading.is_empty() {
+                self.next_tick = Some(now + ctx.config.leader_tick_interval);
+            }
+        }
+        self.expire_due(ctx);
+    }
+
+    fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
+        let mut out = core::mem::take(&mut self.out);
+        // While entries are being replicated, a lagging member reports its gap by itself.
+        let needs_tick =
+            |p: &mut Partition| core::mem::take(&mut p.sent_since_tick) || p.log.tick(&ctx.process, &mut out);
+        if self.all.get_mut(id).is_some_and(needs_tick) {
+            self.ticking.insert(id);
+        }
+        self.process_outputs(ctx, id, out);
+    }
+
+    pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
+        // A clock jump is only detected if a timer was due during it.
+        let next_end = self
+            .next_expiry
+            .map(|at| at.min(ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2)));
+        self.next_election.into_iter().chain(self.next_tick).chain(next_end).min()
+    }
+
+    /// A summary of the pending work, for debugging a failed simulator run.
+    pub(crate) fn describe(&self) -> String {
+        let (e, t, r) = (self.elections.len(), self.ticking.len(), self.flush_queue.reading.len());
+        format!(
+            "{} replicas, {e} electing, {t} ticking, {r} reading, {} removed",
+            self.all.len(),
+            self.removed_at.len()
+        )
+    }
+}

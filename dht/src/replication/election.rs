@@ -1,0 +1,115 @@
+//! Schedules elections, and asks peers for catch-up when a replica knows no leader.
+
+use super::Replicas;
+use crate::context::Context;
+use crate::partition::Partition;
+use core::time::Duration;
+use messages::counters::RoundKind;
+use paxos::{ElectionDelay, Outbox};
+use ring::{NodeId, NodeRef, PartitionId};
+use std::collections::BTreeSet;
+use store::Command;
+
+/// The most doublings of the election delay while no candidate wins.
+const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+
+impl Replicas {
+    /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
+    pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
+        let Some(p) = self.all.get(id) else { return };
+        let is_first = || {
+            let nodes = &p.log.members().nodes;
+            let preferred = usize::try_from(id.0).unwrap_or(0) % nodes.len().max(1);
+            let first =
+                nodes.iter().cycle().skip(preferred).take(nodes.len()).find(|n| ctx.is_eligible_leader(n.id));
+            first.is_some_and(|n| n.id == ctx.me.id)
+        };
+        let at = if !p.log.is_member(&ctx.process) {
+            // A non-member waits to be added, or to learn that it has been removed.
+            ctx.now + ctx.config.snapshot_timeout
+        } else if wait == ElectionDelay::None || wait == ElectionDelay::RandomUnlessFirst && is_first() {
+            ctx.now
+        } else {
+            let max = self.election_wait(ctx, id);
+            ctx.now + max / 3 + ctx.random_wait(max)
+        };
+        self.elections.insert(id, at);
+        self.next_election = Some(self.next_election.map_or(at, |n| n.min(at)));
+    }
+
+    /// The upper bound of the random election delay. It grows with round-trip time and failed attempts, so
+    /// that one candidate can win before the next starts, however slow the nodes and the network are.
+    pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
+        let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
+        let trip = members.filter_map(|n| ctx.members.get(n.id)?.round_trip).max().unwrap_or_default();
+        // Cap the round trip: an outlier caused by a stall says nothing about the network, and a member that
+        // is always this slow gets suspected.
+        let trip = trip.min(ctx.config.suspect_after);
+        let tries = self.election_attempts.get(&id).copied().unwrap_or(0).min(BACKOFF_DOUBLINGS_MAX);
+        ctx.config.election_wait_max.max(trip * 3) * (1 << tries)
+    }
+
+    pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
+        *self.election_attempts.entry(id).or_default() += 1;
+        self.drive(ctx, id, |p, ctx, out| {
+            let is_member = p.log.is_member(&ctx.process);
+            if !is_member || p.log.is_candidate() {
+                // The other members may have moved on to a later membership and dropped this one.
+                request_catch_up(ctx, p, out);
+            }
+            if is_member {
+                ctx.rounds.record(RoundKind::Elect);
+                p.log.campaign(&mut ctx.process, out);
+            }
+        });
+    }
+
+    /// Asks about the local replicas whose target placement excludes this node, since it may have been
+    /// removed without being notified. Returns whether there are any.
+    pub(crate) fn check_strays(&mut self, ctx: &mut Context) -> bool {
+        let is_stray = |p: &&Partition| {
+            let targets = ctx.target_members(p.id);
+            !targets.is_empty() && !targets.iter().any(|n| n.id == ctx.me.id)
+        };
+        let strays: Vec<PartitionId> = self.iter().filter(is_stray).map(|p| p.id).collect();
+        for id in &strays {
+            // A leader asks too: the other members may have reconfigured without it, and be gone.
+            self.drive(ctx, *id, |p, ctx, out| request_catch_up(ctx, p, out));
+        }
+        !strays.is_empty()
+    }
+
+    /// Triggers elections in the partitions whose leader is now suspected or gone.
+    pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
+        let led: Vec<PartitionId> =
+            self.iter().filter(|p| p.log.leader().is_some_and(|l| l.id == node)).map(|p| p.id).collect();
+        for id in led {
+            self.drive(ctx, id, |p, _, out| p.log.suspect_leader(out));
+        }
+    }
+
+    /// Rechecks the partitions of a member that was proved dead, because fewer votes may now suffice.
+    pub(crate) fn on_proved_dead(&mut self, ctx: &mut Context, node: NodeId) {
+        let of = |p: &&Partition| p.log.members().contains(node);
+        let ids: Vec<PartitionId> = self.iter().filter(of).map(|p| p.id).collect();
+        for id in ids {
+            let Some(p) = self.all.get_mut(id) else { continue };
+            if p.log.is_leader() {
+                self.ticking.insert(id);
+                self.next_tick = Some(ctx.now);
+            } else if p.log.leader().is_none() {
+                self.campaign(ctx, id);
+            }
+        }
+    }
+}
+
+/// Asks the known members and the target members for newer decided entries, or for a removal notice.
+fn request_catch_up(ctx: &Context, p: &Partition, out: &mut Outbox<Command>) {
+    let known = p.log.members().nodes.iter().copied();
+    let asked: BTreeSet<NodeRef> =
+        known.chain(ctx.target_members(p.id)).filter(|n| n.id != ctx.me.id).collect();
+    for node in asked {
+        p.log.request_catch_up(node, out);
+    }
+}

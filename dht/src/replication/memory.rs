@@ -1,0 +1,116 @@
+//! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log
+//! may stay.
+//!
+//! Source: `docs/protocol.md`, "Memory".
+
+use super::Replicas;
+use crate::context::Context;
+use crate::partition::{Partition, ReplicaUsage};
+use core::cmp::Reverse;
+use messages::message::Rejection;
+use ring::PartitionId;
+use store::{Action, Command, Edit, Key};
+
+/// A write of tiny keys takes up to this many times its own size in memory.
+const OVERHEAD_FACTOR: usize = 9;
+
+impl ReplicaUsage {
+    /// Replaces a partition's contribution to a node's total.
+    pub(super) fn replace(&mut self, before: ReplicaUsage, now: ReplicaUsage) {
+        self.keys = self.keys + now.keys - before.keys;
+        self.bytes = self.bytes + now.bytes - before.bytes;
+        self.history_bytes = self.history_bytes + now.history_bytes - before.history_bytes;
+        self.log_bytes = self.log_bytes + now.log_bytes - before.log_bytes;
+    }
+
+    /// Updates a node's total with the current usage of one partition.
+    pub(super) fn recount(&mut self, p: &mut Partition) {
+        let now = p.usage();
+        self.replace(core::mem::replace(&mut p.counted, now), now);
+    }
+}
+
+impl Replicas {
+    /// Bytes of history and retained log.
+    pub(crate) fn reclaimable_bytes(&self) -> usize {
+        self.usage.history_bytes + self.usage.log_bytes
+    }
+
+    /// The headroom: the memory limit minus live data, requests and responses.
+    fn headroom_bytes(&self, ctx: &Context) -> usize {
+        let live = self.usage.bytes.saturating_sub(self.usage.history_bytes);
+        ctx.config
+            .memory_bytes_max
+            .saturating_sub(live + ctx.in_flight_bytes)
+            .saturating_sub(ctx.external_bytes)
+    }
+
+    /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
+    /// of the headroom. The rest absorbs the writes that arrive during a compaction.
+    pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
+        let headroom = self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes);
+        (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4))
+    }
+
+    /// Whether nothing more would fit even without history and retained log.
+    pub(crate) fn is_full(&self, ctx: &Context) -> bool {
+        self.headroom_bytes(ctx) == 0
+    }
+
+    /// Admission control at the leader: why a write is not proposed now. Gateways retry [`Rejection::Busy`].
+    pub(super) fn admit(&mut self, ctx: &Context, id: PartitionId, action: &Action) -> Option<Rejection> {
+        let p = self.all.get(id).filter(|p| p.log.is_leader())?;
+        let (size, headroom) = (action.size_bytes(), self.headroom_bytes(ctx));
+        let is_member_full =
+            ctx.members.iter().any(|m| m.info.is_full && p.log.members().contains(m.info.node.id));
+        let fits = !is_member_full && size + self.reclaimable_bytes() < headroom;
+        if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
+            None
+        } else if is_member_full || size >= headroom {
+            Some(Rejection::Full)
+        } else {
+            self.deferred_bytes = self.deferred_bytes.max(size);
+            Some(Rejection::Busy)
+        }
+    }
+
+    /// Drops decided log entries, the largest logs first, until about `bytes_max` are left. A member that
+    /// lacks them gets a snapshot.
+    pub(crate) fn trim_logs(&mut self, bytes_max: usize) {
+        if self.usage.log_bytes <= bytes_max {
+            return;
+        }
+        let mut logs: Vec<(usize, PartitionId)> =
+            self.iter().map(|p| (p.counted.log_bytes, p.id)).filter(|(bytes, _)| *bytes > 0).collect();
+        logs.sort_unstable_by_key(|log| Reverse(*log));
+        for (_, id) in logs {
+            let Some(p) = self.all.get_mut(id).filter(|_| self.usage.log_bytes > bytes_max) else { break };
+            p.log.truncate_log(0);
+            self.usage.recount(p);
+        }
+    }
+
+    /// Frees what is left of a collection's history after it was compacted up to its latest revision.
+    pub(crate) fn release_history(&mut self, id: PartitionId, name: &Key) {
+        let Some(p) = self.all.get_mut(id) else { return };
+        p.records.release_history(name);
+        self.usage.recount(p);
+        let collection = p.records.collections().get(name);
+        if collection.is_empty() && collection.lease_count() == 0 {
+            // Only the leader can propose this. It drops the collection with its tombstones.
+            let compact = Command::Compact { collection: name.clone(), first: collection.revision() + 1 };
+            self.propose(id, compact);
+        }
+    }
+}
+
+/// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be
+/// compacted. Without this exception, deleting many small keys at once would leave a full node full.
+fn unpins_tombstones(p: &Partition, action: &Action) -> bool {
+    let Action::Edit { collection, edit: Edit::Txn(_) } = action else { return false };
+    p.log.last() == p.log.chosen()
+        && p.records
+            .collections()
+            .get(collection)
+            .has_pinned_tombstones(action.size_bytes() * OVERHEAD_FACTOR)
+}

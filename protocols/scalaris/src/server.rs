@@ -1,0 +1,219 @@
+//! Executes JSON-RPC calls against a node's core.
+//!
+//! Keys, values and versions are shared with the gRPC API: each interface reads what the other writes.
+//!
+//! Invariants:
+//! 1. Every call is answered in bounded time: operations by the core's deadline, a batch by `BATCH_TIME_MAX`.
+//! 2. "Not applied" and "outcome unknown" never share a response. The first is `abort` or an error whose
+//!    `data.outcome` is `not_done`; the second is `timeout` or `unknown`.
+//!
+//! Differences from Scalaris: see `docs/scalaris.md`.
+
+mod benchmark;
+mod cluster;
+mod commit;
+mod fast_path;
+mod latencies;
+mod operations;
+mod page;
+mod range;
+mod vm;
+
+pub use page::refusal;
+
+use crate::call::{AutoscaleCall, Call};
+use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
+use crate::error::{NODE_BUSY, is_unknown, refused};
+use crate::json::Json;
+use crate::node::{Node, ScalarisSettings};
+use crate::outcome::Outcome;
+use core::time::Duration;
+use latencies::Latencies;
+use messages::api::NodeStatus;
+use messages::{Failure, Reply, Request as Ask};
+use std::sync::Arc;
+use store::{Change, ChangeRefusal, Key, Value};
+use tokio::time::Instant;
+
+/// Calls of a batch that have not started after this time are not executed.
+const BATCH_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The remaining calls of a batch are not executed once its responses exceed this size.
+const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// The JSON-RPC server of a node, for one caller.
+#[derive(Debug)]
+pub struct Server<N> {
+    node: N,
+    shared: Arc<Shared>,
+}
+
+/// State shared by all callers.
+#[derive(Debug)]
+struct Shared {
+    facts: ScalarisSettings,
+    latencies: Latencies,
+}
+
+/// The result of a write.
+enum WriteResult {
+    Done,
+    Refused { refusal: ChangeRefusal, version: u64, value: Option<Value> },
+    Failed(Failure),
+}
+
+impl<N: Node> Server<N> {
+    /// Creates a server for `node`.
+    pub fn new(node: N, facts: ScalarisSettings) -> Server<N> {
+        Server { node, shared: Arc::new(Shared { facts, latencies: Latencies::default() }) }
+    }
+
+    /// The node that executes the calls.
+    pub fn node(&self) -> &N {
+        &self.node
+    }
+
+    /// Returns the same server for another caller, on whose behalf `node` acts.
+    pub fn with(&self, node: N) -> Server<N> {
+        Server { node, shared: Arc::clone(&self.shared) }
+    }
+
+    fn facts(&self) -> &ScalarisSettings {
+        &self.shared.facts
+    }
+
+    /// Executes the calls of a body sequentially.
+    async fn execute_calls(&self, calls: Calls) -> RpcResponses {
+        match calls {
+            Calls::One(item) => RpcResponses::One(self.item(item, None).await),
+            Calls::Batch(items) => {
+                let deadline = Instant::now() + BATCH_TIME_MAX;
+                let mut answers = Vec::with_capacity(items.len());
+                let mut bytes = 0;
+                for item in items {
+                    let is_over = Instant::now() >= deadline || bytes > BATCH_BYTES_MAX;
+                    let answer = self.item(item, is_over.then(batch_too_long)).await;
+                    bytes += answer.as_ref().map_or(0, Json::size);
+                    answers.extend(answer);
+                }
+                RpcResponses::Batch(answers)
+            }
+        }
+    }
+
+    async fn item(&self, item: Item, refusal: Option<Error>) -> Option<Json> {
+        match item {
+            Item::Call { id, call } => {
+                let result = if let Some(e) = refusal { Err(e) } else { self.call(call).await };
+                Some(answer(id, result))
+            }
+            Item::Error { id, error } => Some(answer(id, Err(error))),
+            Item::Notification => None,
+        }
+    }
+
+    /// Large futures are boxed: otherwise every call would have, and move, a future as large as the largest.
+    async fn call(&self, call: Call) -> Result<Json, Error> {
+        self.node.authorize(&call)?;
+        match call {
+            Call::Nop => Ok(Json::string("ok")),
+            Call::Single(key, operation) => self.single(&key, &operation).await,
+            Call::ReqList(log, requests) => Box::pin(self.req_list(log, &requests)).await,
+            Call::ReqListCommitEach(operations) => Box::pin(self.commit_each(operations)).await,
+            Call::Delete { key, timeout_ms } => {
+                Box::pin(self.delete(&key, Duration::from_millis(timeout_ms))).await
+            }
+            Call::RangeRead { from, to } => Box::pin(self.range_read(from, to)).await,
+            Call::RangeReadHere { from, to } => Box::pin(self.range_read_here(from, to)).await,
+            Call::RbrWrite(key, value) => Box::pin(self.rbr_write(&key, value)).await,
+            Call::GetReplicationFactor => Ok(ok(Json::integer(self.status().await?.replication_factor))),
+            Call::Vm(call) => Box::pin(self.vm(call)).await,
+            Call::Monitor(call) => Box::pin(self.monitor(call)).await,
+            Call::Autoscale(call) => Ok(autoscale(call)),
+            Call::GetRingSize { timeout_ms } => Ok(self.ring_size(Duration::from_millis(timeout_ms)).await),
+            Call::WaitForRingSize { size, timeout_ms } => {
+                Ok(self.wait_for_ring_size(size, Duration::from_millis(timeout_ms)).await)
+            }
+            Call::Benchmark(call) => Box::pin(self.benchmark(call)).await,
+            Call::Unknown => Ok(Json::object([("failure", Json::string("unknownreq"))])),
+        }
+    }
+
+    /// Submits a request to the core and waits for the reply.
+    async fn request_core(&self, ask: Ask) -> Result<Reply, Error> {
+        self.node.submit(ask).await?.await
+    }
+
+    async fn status(&self) -> Result<NodeStatus, Error> {
+        let reply = self.request_core(Ask::Status).await?;
+        if let Reply::Status(s) = reply { Ok(*s) } else { Err(self.unexpected(&reply)) }
+    }
+
+    /// Submits one write, without retries.
+    async fn change(&self, key: &str, change: Change) -> Result<WriteResult, Error> {
+        let reply = self.request_core(Ask::Change { key: Key::new(key.as_bytes()), change }).await?;
+        if let Reply::Changed { .. } = reply {
+            return Ok(WriteResult::Done);
+        }
+        if let Reply::Refused { refusal, version, value } = reply {
+            return Ok(WriteResult::Refused { refusal, version, value });
+        }
+        if let Reply::Failed(f) = reply { Ok(WriteResult::Failed(f)) } else { Err(self.unexpected(&reply)) }
+    }
+
+    /// Maps a failed write to `timeout` if it may have been applied, or to `abort` if a retry may succeed.
+    fn change_failed(&self, f: Failure, key: &str) -> Result<Outcome, Error> {
+        if matches!(f, Failure::Unknown { .. }) {
+            return Ok(Outcome::Timeout);
+        }
+        if matches!(f, Failure::Unavailable { .. } | Failure::Busy) {
+            return Ok(Outcome::Abort(vec![key.to_owned()]));
+        }
+        Err(self.node.explain(key, &Reply::Failed(f)))
+    }
+
+    /// Maps a failed read, which is always safe to retry.
+    fn read_failed(&self, f: Failure, key: &str) -> Result<Outcome, Error> {
+        if matches!(f, Failure::Unknown { .. } | Failure::Unavailable { .. } | Failure::Busy) {
+            return Ok(Outcome::Timeout);
+        }
+        Err(self.node.explain(key, &Reply::Failed(f)))
+    }
+
+    /// The error for a reply that does not match its request.
+    fn unexpected(&self, reply: &Reply) -> Error {
+        self.node.explain("", reply)
+    }
+}
+
+/// Converts an error to an outcome, for responses that cannot hold an error object.
+fn as_outcome(outcome: Result<Outcome, Error>, key: &str) -> Outcome {
+    outcome.unwrap_or_else(|e| {
+        if is_unknown(&e) { Outcome::Timeout } else { Outcome::Abort(vec![key.to_owned()]) }
+    })
+}
+
+fn ok(value: Json) -> Json {
+    Json::object([("status", Json::string("ok")), ("value", value)])
+}
+
+fn batch_too_long() -> Error {
+    let (seconds, mebibytes) = (BATCH_TIME_MAX.as_secs(), BATCH_BYTES_MAX >> 20);
+    refused(
+        NODE_BUSY,
+        "the batch is too large; this call was not executed",
+        &format!("the calls before it took more than {seconds} s, or their responses exceed {mebibytes} MiB"),
+        "send smaller batches",
+    )
+}
+
+/// kvnode does not start or stop machines, so autoscaling is always reported as disabled.
+fn autoscale(call: AutoscaleCall) -> Json {
+    let error = ("status", Json::string("error"));
+    match call {
+        AutoscaleCall::CheckConfig => Json::object([error]),
+        AutoscaleCall::PullScaleReq | AutoscaleCall::LockScaleReq | AutoscaleCall::UnlockScaleReq => {
+            Json::object([error, ("reason", Json::string("autoscale_false"))])
+        }
+    }
+}

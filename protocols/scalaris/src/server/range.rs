@@ -1,0 +1,227 @@
+//! `range_read`: lists the replicas' contents between two ring positions, across all processes.
+//!
+//! Each process reports its own nodes (`range_read_here`, a kvnode extension), and the process that received the
+//! call merges the results. It works below the replication layer: a key is listed once per replica.
+
+use super::Server;
+use crate::call::Page;
+use crate::envelope::Error;
+use crate::error::{VALUE_TOO_LONG, refused, unrepresentable_error};
+use crate::json::{Json, parse};
+use crate::node::Node;
+use crate::value::typed_of_value;
+use core::time::Duration;
+use messages::api::ScannedKey;
+use messages::{Reply, Request as Ask};
+use ring::Position;
+use tokio::time::timeout;
+
+/// How long the other processes may take.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long one process may take to read its own memory.
+const TIMEOUT_HERE: Duration = Duration::from_secs(4);
+/// A result with more entries or bytes is rejected; the client must split the range.
+const ENTRIES_MAX: usize = 100_000;
+const BYTES_MAX: usize = 32 << 20;
+
+/// The entries so far, and whether every node answered in time.
+struct RangeScan {
+    entries: Vec<(Position, Json)>,
+    /// The approximate size of the values.
+    bytes: usize,
+    is_complete: bool,
+}
+
+impl<N: Node> Server<N> {
+    /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
+    pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
+        let mut found = self.scan_local_nodes(from, to).await?;
+        let mut asked = vec![self.facts().client_addr];
+        let mut waiting = Vec::new();
+        for m in self.members_alive().await? {
+            match m.info.client_addr {
+                Some(client) if !asked.contains(&client) => {
+                    asked.push(client);
+                    let body = format!(
+                        r#"{{"jsonrpc":"2.0","method":"range_read_here","params":[{from},{to}],"id":0}}"#
+                    );
+                    let answer = self.node.forward_to_process(client, Page::DhtRaw, body, 4 * BYTES_MAX);
+                    waiting.push(tokio::spawn(timeout(TIMEOUT, answer)));
+                }
+                Some(_) => {}
+                None => found.is_complete = false,
+            }
+        }
+        let reply = self.request_core(Ask::Ring).await?;
+        let Reply::Ring(partitions) = reply else { return Err(self.unexpected(&reply)) };
+        found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
+        for answer in waiting {
+            let Ok(Ok(Some(answer))) = answer.await else {
+                found.is_complete = false;
+                continue;
+            };
+            self.node.convert(answer.len()).await;
+            match understood(answer) {
+                Some(theirs) => {
+                    let theirs = theirs?;
+                    found.is_complete &= theirs.is_complete;
+                    found.bytes += theirs.bytes;
+                    found.entries.extend(theirs.entries);
+                    check_size(&found)?;
+                }
+                None => found.is_complete = false,
+            }
+        }
+        Ok(range_result(found))
+    }
+
+    /// Lists the entries on the nodes of this process.
+    pub(super) async fn range_read_here(&self, from: Position, to: Position) -> Result<Json, Error> {
+        Ok(range_result(self.scan_local_nodes(from, to).await?))
+    }
+
+    async fn scan_local_nodes(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
+        // A range that starts after its end wraps around the ring.
+        let ranges = match from < to {
+            true => vec![(from, to)],
+            false if from == to => vec![(0, Position::MAX)],
+            false => vec![(from, Position::MAX), (0, to)],
+        };
+        let mut found = RangeScan { entries: Vec::new(), bytes: 0, is_complete: true };
+        for node in self.node.local_nodes() {
+            for (from, to) in &ranges {
+                let some = timeout(TIMEOUT_HERE, scan(&node, *from, *to, &mut found)).await;
+                found.is_complete &= some.unwrap_or(Ok(false))?;
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Scans one node page by page. Returns false if the node stopped during the scan.
+async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut RangeScan) -> Result<bool, Error> {
+    let mut after = None;
+    loop {
+        let Ok(pending) = node.submit(Ask::Scan { from, to, after }).await else { return Ok(false) };
+        let Ok(reply) = pending.await else { return Ok(false) };
+        let Reply::Scanned { keys: held, has_more: is_more } = reply else {
+            return Err(node.explain("", &reply));
+        };
+        after = held.last().map(|h| (h.position, h.key.clone()));
+        for h in held {
+            found.bytes += h.value.as_bytes().len();
+            found.entries.push((h.position, entry(&h)?));
+        }
+        check_size(found)?;
+        if !is_more || after.is_none() {
+            return Ok(true);
+        }
+    }
+}
+
+fn entry(h: &ScannedKey) -> Result<Json, Error> {
+    let value = typed_of_value(&h.value).map_err(|e| {
+        let key = String::from_utf8_lossy(h.key.as_bytes());
+        let short: String = key.chars().take(80).flat_map(char::escape_debug).collect();
+        let more = if key.chars().nth(80).is_some() { "…" } else { "" };
+        Error {
+            message: format!("the value of key \"{short}{more}\" cannot be shown as JSON"),
+            ..unrepresentable_error(e)
+        }
+    })?;
+    Ok(Json::object([
+        ("key", Json::integer(h.position)),
+        ("value", value),
+        ("version", Json::integer(h.version)),
+    ]))
+}
+
+fn check_size(found: &RangeScan) -> Result<(), Error> {
+    if found.entries.len() <= ENTRIES_MAX && found.bytes <= BYTES_MAX {
+        return Ok(());
+    }
+    Err(refused(
+        VALUE_TOO_LONG,
+        "the range holds too much data for one response",
+        &format!("it is more than {ENTRIES_MAX} entries or {BYTES_MAX} bytes"),
+        "read smaller ranges, from one position to the next",
+    ))
+}
+
+fn range_result(mut found: RangeScan) -> Json {
+    found.entries.sort_by_key(|(position, _)| *position);
+    let entries = found.entries.into_iter().map(|(_, json)| json).collect();
+    Json::object([
+        ("status", Json::string(if found.is_complete { "ok" } else { "timeout" })),
+        ("value", Json::Array(entries)),
+    ])
+}
+
+/// Parses another process's HTTP response into entries or its error. Returns `None` if it is malformed.
+fn understood(answer: Vec<u8>) -> Option<Result<RangeScan, Error>> {
+    let text = String::from_utf8(answer).ok()?;
+    let (head, body) = text.split_once("\r\n\r\n")?;
+    if !head.starts_with("HTTP/1.1 200") {
+        return None;
+    }
+    let mut answer = members(parse(body).ok()?)?;
+    if let Some(error) = take(&mut answer, "error") {
+        return refusal(error).map(Err);
+    }
+    let mut result = members(take(&mut answer, "result")?)?;
+    let is_whole = take(&mut result, "status")? == Json::string("ok");
+    let Json::Array(entries) = take(&mut result, "value")? else { return None };
+    let positioned = entries.into_iter().map(|e| {
+        let Json::Object(members) = &e else { return None };
+        let (_, Json::Number(position)) = members.iter().find(|(name, _)| name == "key")? else {
+            return None;
+        };
+        Some((position.parse().ok()?, e))
+    });
+    Some(Ok(RangeScan {
+        entries: positioned.collect::<Option<_>>()?,
+        bytes: body.len(),
+        is_complete: is_whole,
+    }))
+}
+
+/// Parses another process's error, to pass it on unchanged.
+fn refusal(error: Json) -> Option<Error> {
+    let mut error = members(error)?;
+    let Json::Number(code) = take(&mut error, "code")? else { return None };
+    let Json::String(message) = take(&mut error, "message")? else { return None };
+    Some(Error { code: code.parse().ok()?, message, data: take(&mut error, "data") })
+}
+
+fn members(json: Json) -> Option<Vec<(String, Json)>> {
+    if let Json::Object(members) = json { Some(members) } else { None }
+}
+
+fn take(members: &mut Vec<(String, Json)>, name: &str) -> Option<Json> {
+    let at = members.iter().position(|(n, _)| n == name)?;
+    Some(members.swap_remove(at).1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn understood(body: &str) -> Option<Result<RangeScan, Error>> {
+        super::understood(format!("HTTP/1.1 200 OK\r\n\r\n{body}\n").into_bytes())
+    }
+
+    #[test]
+    fn what_another_process_says_is_taken_as_it_is() {
+        let entry = r#"{"key":7,"value":{"type":"as_is","value":"x"},"version":1}"#;
+        let body = format!(r#"{{"result":{{"status":"ok","value":[{entry}]}},"id":0,"jsonrpc":"2.0"}}"#);
+        let Some(Ok(found)) = understood(&body) else { panic!("{body}") };
+        assert!(found.is_complete && found.entries == [(7, parse(entry).expect("JSON"))]);
+        let error =
+            r#"{"jsonrpc":"2.0","id":0,"error":{"code":-32000,"message":"too much","data":{"cause":"x"}}}"#;
+        let Some(Err(error)) = understood(error) else { panic!("{error}") };
+        assert!(error.code == -32000 && error.message == "too much" && error.data.is_some(), "{error:?}");
+        for other in ["", "{}", r#"{"result":{"failure":"unknownreq"},"id":0,"jsonrpc":"2.0"}"#] {
+            assert!(understood(other).is_none(), "{other}");
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The page `vm`: the nodes of this process, and the other processes of the ring.
+
+use super::cluster::ERLANG_VERSION;
+use super::{Server, ok};
+use crate::call::{NodeSelector, VmCall};
+use crate::envelope::Error;
+use crate::error::{NOT_IMPLEMENTED, refused};
+use crate::json::Json;
+use crate::node::{Node, Process};
+use messages::api::NodeStatus;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+fn names(names: Vec<String>) -> Json {
+    Json::Array(names.into_iter().map(Json::String).collect())
+}
+
+fn status(word: &str) -> Json {
+    Json::object([("status", Json::string(word))])
+}
+
+/// Formats a process name like an Erlang node name, from the overlay address.
+fn process_name(overlay: SocketAddr) -> Json {
+    Json::String(format!("kvnode_{}@{}", overlay.port(), overlay.ip()))
+}
+
+impl<N: Node> Server<N> {
+    pub(super) async fn vm(&self, call: VmCall) -> Result<Json, Error> {
+        match call {
+            VmCall::GetVersion => Ok(ok(self.version())),
+            VmCall::GetInfo => Ok(ok(self.process_info())),
+            VmCall::NumberOfNodes => Ok(ok(Json::integer(self.nodes_here()))),
+            VmCall::GetNodes => {
+                let mut all = vec![self.status().await?.node.id.to_string()];
+                all.extend(self.node.process().into_iter().flat_map(|p| p.names()));
+                Ok(ok(names(all)))
+            }
+            VmCall::AddNodes(n) => {
+                let (added, failed) = self.process()?.add(n).await;
+                Ok(Json::object([
+                    ("status", Json::string("ok")),
+                    ("ok", names(added)),
+                    ("failed", names(failed)),
+                ]))
+            }
+            VmCall::ShutdownNodes(which) | VmCall::KillNodes(which) => self.end_nodes(which).await,
+            VmCall::GetOtherVms(max) => self.other_processes(max).await,
+            VmCall::ShutdownVm => {
+                let process = self.process()?;
+                if self.others_in_ring().await? == 0 {
+                    return Ok(status("no_partner_found"));
+                }
+                process.shut_down();
+                Ok(status("ok"))
+            }
+            VmCall::KillVm => {
+                self.process()?.kill();
+                Ok(status("ok"))
+            }
+        }
+    }
+
+    fn process(&self) -> Result<&Arc<N::Process>, Error> {
+        self.node.process().ok_or_else(|| {
+            refused(
+                NOT_IMPLEMENTED,
+                "this server does not start or stop nodes; nothing was changed",
+                "it was started without a process manager",
+                "use a node that 'kvnode' runs",
+            )
+        })
+    }
+
+    fn process_info(&self) -> Json {
+        let (overlay, client) = (self.facts().overlay_addr, self.facts().client_addr);
+        let uptime = self.facts().started.elapsed().as_millis();
+        Json::object([
+            ("scalaris_version", self.version()),
+            ("erlang_version", Json::string(ERLANG_VERSION)),
+            ("mem_total", Json::integer(resident_bytes())),
+            ("uptime", Json::integer(uptime)),
+            ("erlang_node", process_name(overlay)),
+            ("ip", Json::String(overlay.ip().to_string())),
+            ("port", Json::integer(overlay.port())),
+            ("yaws_port", Json::integer(client.port())),
+        ])
+    }
+
+    async fn other_processes(&self, max: usize) -> Result<Json, Error> {
+        let mut seen = vec![self.facts().client_addr];
+        let mut others = Vec::new();
+        for m in self.members_alive().await? {
+            let Some(client) = m.info.client_addr.filter(|a| !seen.contains(a)) else { continue };
+            seen.push(client);
+            let overlay = m.info.node.addr;
+            others.push(Json::object([
+                ("erlang_node", process_name(overlay)),
+                ("ip", Json::String(client.ip().to_string())),
+                ("port", Json::integer(overlay.port())),
+                ("yaws_port", Json::integer(client.port())),
+            ]));
+            if others.len() == max {
+                break;
+            }
+        }
+        Ok(ok(Json::Array(others)))
+    }
+
+    /// How many nodes of other processes could take this one's data.
+    async fn others_in_ring(&self) -> Result<usize, Error> {
+        let here = self.facts().client_addr;
+        let members = self.members_alive().await?;
+        Ok(members.iter().filter(|m| m.info.client_addr != Some(here)).count())
+    }
+
+    async fn end_nodes(&self, which: NodeSelector) -> Result<Json, Error> {
+        let nodes = self.process()?;
+        let own = self.status().await?;
+        let wanted = match which {
+            NodeSelector::Name(name) if is_own(&own, &name) => return Err(own_node(&name)),
+            NodeSelector::Name(name) => {
+                let ended = nodes.stop_nodes(vec![name]).await;
+                return Ok(status(if ended.is_empty() { "not_found" } else { "ok" }));
+            }
+            NodeSelector::Count(n) => {
+                let ended = nodes.stop_any_nodes(n).await;
+                return Ok(Json::object([("status", Json::string("ok")), ("ok", names(ended))]));
+            }
+            NodeSelector::Names(wanted) => wanted,
+        };
+        if let Some(name) = wanted.iter().find(|n| is_own(&own, n)) {
+            return Err(own_node(name));
+        }
+        let ended = nodes.stop_nodes(wanted).await;
+        Ok(Json::object([
+            ("status", Json::string("ok")),
+            ("ok", names(ended)),
+            ("not_found", Json::Array(Vec::new())),
+        ]))
+    }
+}
+
+fn is_own(own: &NodeStatus, name: &str) -> bool {
+    own.node.id.to_string() == name
+}
+
+/// A process serves clients through its first node, which therefore cannot be stopped alone.
+fn own_node(name: &str) -> Error {
+    refused(
+        NOT_IMPLEMENTED,
+        "the first node of a process ends with the process; nothing was changed",
+        &format!("{name} is the node through which this process serves clients"),
+        "stop the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
+    )
+}
+
+/// The resident set size of the process, or 0 if the kernel does not report it.
+fn resident_bytes() -> u64 {
+    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or_default();
+    let kib = line.trim().strip_suffix("kB").and_then(|k| k.trim().parse::<u64>().ok());
+    kib.unwrap_or(0) << 10
+}

@@ -1,0 +1,55 @@
+//! The dashboard in a real Chromium, with a real ring.
+
+use harness::binary::{kvnode, scratch, workspace};
+use harness::process::{Node, ensure_free, loopback, start_ring_with};
+use harness::python::{BROWSER, interpreter, run};
+use harness::{Res, cli, large_ring};
+use std::process::Command;
+
+/// Why no browser can be driven here.
+pub(crate) fn missing() -> Option<String> {
+    let out = Command::new("chromium").arg("--version").output();
+    match out {
+        Ok(o) if o.status.success() => None,
+        Ok(o) => Some(format!("chromium --version: {}", o.status)),
+        Err(e) => Some(format!("chromium: {e}")),
+    }
+}
+
+/// Covers keys on two nodes' dashboards, a conflict between two tabs, hostile values, a node that dies and
+/// is replaced, and a drained node. The script itself kills the third node and starts the replacement.
+pub(crate) fn dashboard() -> Res<()> {
+    let nodes = start_ring_with(3, &[("KVNODE_ALLOW_BENCH", "true")])?;
+    let spare = loopback(9);
+    ensure_free(spare)?;
+    let large = large_ring::start(loopback(10))?.to_string();
+    let program = kvnode()?.to_string_lossy().into_owned();
+    let mut arguments =
+        vec![scratch("screens")?.to_string_lossy().into_owned(), program, spare.to_string(), large];
+    arguments.extend(nodes.iter().map(|n| format!("{}={}", n.endpoint(), n.pid())));
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let script = workspace().join("tests/e2e/wire").join("browser").join("main.py");
+    print!("{}", run(&interpreter(BROWSER)?, &script, &arguments)?);
+    Ok(())
+}
+
+/// Cross-site requests, including DNS rebinding, and the login at a node with users.
+pub(crate) fn csrf_and_login() -> Res<()> {
+    let users = scratch("users")?.join(format!("{}.toml", std::process::id()));
+    let path = users.to_string_lossy();
+    let root = cli::run(&["user", "--users", &path, "add", "root", "--write", "", "--administer"])?;
+    if root.code != Some(0) {
+        return Err(format!("no user was made: {}", root.stderr));
+    }
+    let mut open = Node::start(loopback(2), loopback(2))?;
+    let closed = loopback(3);
+    ensure_free(closed)?;
+    let mut closed = Node::start_with(closed, &["--listen", &closed.to_string(), "--users", &path], &[])?;
+    open.wait_ready()?;
+    closed.wait_ready()?;
+    let script = workspace().join("tests/e2e/wire").join("browser").join("doors.py");
+    let arguments = [open.endpoint(), closed.endpoint(), root.stdout];
+    let done = run(&interpreter(BROWSER)?, &script, &arguments.each_ref().map(String::as_str));
+    std::fs::remove_file(&users).map_err(|e| format!("cannot remove {path}: {e}"))?;
+    done.map(drop)
+}

@@ -1,0 +1,215 @@
+//! etcd's JSON gateway, used as Patroni uses it: a leader key that expires with its lease.
+
+use harness::http::{get, post};
+use harness::poll::{ensure, until};
+use harness::process::{Node, bare_command, loopback, start_ring};
+use harness::{Res, binary};
+use serde_json::{Value as Json, json};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// `/leader`, `one` and `two` in base64.
+const LEADER: &str = "L2xlYWRlcg==";
+const ONE: &str = "b25l";
+const TWO: &str = "dHdv";
+/// Seconds of a leader's lease.
+const TTL: &str = "2";
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// The JSON in a body, which may be in chunks.
+fn parsed(body: &str) -> Res<Json> {
+    let text = body.find('{').zip(body.rfind('}')).and_then(|(from, to)| body.get(from..=to));
+    serde_json::from_str(text.unwrap_or_default()).map_err(|e| format!("{body:?} is not JSON: {e}"))
+}
+
+fn ask(node: &Node, path: &str, body: &Json) -> Res<Json> {
+    match post(node.client_addr(), path, &body.to_string())? {
+        (200, body) => parsed(&body),
+        (status, body) => Err(format!("{path} {body} says {status}")),
+    }
+}
+
+/// A candidate creates the leader key if it is absent, and otherwise checks whether it holds the key.
+fn campaign(node: &Node, name: &str, lease: &Json) -> Res<Json> {
+    let value = json!({ "key": LEADER, "target": "VALUE", "value": name });
+    let own = json!({ "compare": [value], "success": [{ "request_range": { "key": LEADER } }] });
+    let txn = json!({
+        "compare": [{ "key": LEADER, "target": "CREATE", "create_revision": "0" }],
+        "success": [{ "request_put": { "key": LEADER, "value": name, "lease": lease } }],
+        "failure": [{ "request_txn": own }],
+    });
+    ask(node, "/v3/kv/txn", &txn)
+}
+
+/// A watch of the leader's key from a revision on.
+fn watch(at: SocketAddr, revision: &Json) -> Res<TcpStream> {
+    let fail = |e: std::io::Error| format!("cannot watch at {at}: {e}");
+    let body = json!({ "create_request": { "key": LEADER, "start_revision": revision } }).to_string();
+    let mut stream = TcpStream::connect(at).map_err(fail)?;
+    stream.set_read_timeout(Some(PATIENCE)).map_err(fail)?;
+    let length = body.len();
+    write!(stream, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{body}")
+        .map_err(fail)?;
+    Ok(stream)
+}
+
+/// Reads until all of `wanted` has arrived, in this order.
+fn expect_in_stream(stream: &mut TcpStream, wanted: &[&str]) -> Res<()> {
+    let (mut heard, mut part) = (String::new(), [0; 4096]);
+    loop {
+        let rest = wanted.iter().try_fold(heard.as_str(), |rest, w| rest.split_once(w).map(|(_, rest)| rest));
+        if rest.is_some() {
+            return Ok(());
+        }
+        match stream.read(&mut part) {
+            Ok(n @ 1..) => heard.push_str(&String::from_utf8_lossy(&part[..n])),
+            ended => return Err(format!("a watch told {heard:?} and not {wanted:?}, and then: {ended:?}")),
+        }
+    }
+}
+
+pub(crate) fn leader() -> Res<()> {
+    let mut nodes = start_ring(3)?;
+    let (first, second) = (&nodes[0], &nodes[1]);
+    let version = parsed(&get(first.client_addr(), "/version")?.1)?;
+    ensure(version["etcdcluster"] == "3.5.0", || format!("/version says {version}"))?;
+    until("it is healthy", PATIENCE, || match get(first.client_addr(), "/health")? {
+        (200, body) if parsed(&body)?["health"] == "true" => Ok(()),
+        other => Err(format!("/health says {other:?}")),
+    })?;
+
+    let grant = json!({ "TTL": TTL });
+    let (one, two) = (ask(first, "/v3/lease/grant", &grant)?, ask(second, "/v3/lease/grant", &grant)?);
+    let won = campaign(first, ONE, &one["ID"])?;
+    ensure(won["succeeded"] == true, || format!("nobody had the key, and the answer was {won}"))?;
+    let since = &won["header"]["revision"];
+    let mut told = watch(second.client_addr(), since)?;
+    expect_in_stream(&mut told, &["\"created\":true", "\"kv\":", "\n"])?;
+
+    let lost = campaign(second, TWO, &two["ID"])?;
+    let nested = &lost["responses"][0]["response_txn"];
+    let is_absent = lost.get("succeeded").is_none() && nested.get("succeeded").is_none();
+    ensure(is_absent && nested.is_object(), || {
+        format!("another one had the key, and the answer was {lost}")
+    })?;
+    let again = campaign(second, ONE, &one["ID"])?;
+    let found = &again["responses"][0]["response_txn"]["responses"][0]["response_range"]["kvs"][0];
+    ensure(found["create_revision"] == *since && found["lease"] == one["ID"], || format!("it is {again}"))?;
+
+    let renewed = ask(second, "/v3/lease/keepalive", &json!({ "ID": one["ID"] }))?;
+    ensure(renewed["result"]["TTL"] == TTL, || format!("a renewal says {renewed}"))?;
+    let (status, body) = post(first.client_addr(), "/v3beta/kv/lease/revoke", "{\"ID\":7}")?;
+    let refusal = parsed(&body)?;
+    let text = "etcdserver: requested lease not found";
+    ensure(status == 404 && refusal["error"] == text && refusal["code"] == 5, || format!("{status} {body}"))?;
+    let (status, body) = post(first.client_addr(), "/v3/kv/range", "{\"key\":\"?\"}")?;
+    ensure(status == 400, || format!("what is not base64 is answered {status} {body}"))?;
+
+    // Nobody renews the leader's lease any more, and the node that it used is gone.
+    nodes.remove(0).kill()?;
+    expect_in_stream(&mut told, &["\"type\":\"DELETE\""])?;
+    let lease = ask(&nodes[0], "/v3/lease/grant", &grant)?;
+    let won = campaign(&nodes[0], TWO, &lease["ID"])?;
+    ensure(won["succeeded"] == true, || format!("the key was gone, and the answer was {won}"))
+}
+
+/// A member of a real etcd cluster. Dropping it kills the process.
+struct EtcdMember {
+    child: Child,
+    url: String,
+}
+
+impl Drop for EtcdMember {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Starts an empty etcd cluster with one member at the address of each node.
+fn start_etcd(nodes: &[Node]) -> Res<Vec<EtcdMember>> {
+    let cluster: Vec<String> = nodes.iter().map(|n| format!("{0}=http://{0}:2380", n.ip())).collect();
+    let data = binary::scratch("etcd-data")?;
+    // Data from an earlier run would be compared, too.
+    std::fs::remove_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
+    let mut members = Vec::new();
+    for ip in nodes.iter().map(|n| n.ip().to_string()) {
+        let (url, peer) = (format!("http://{ip}:2379"), format!("http://{ip}:2380"));
+        let mut command = Command::new("etcd");
+        command
+            .args(["--name", &ip, "--initial-cluster", &cluster.join(",")])
+            .arg("--data-dir")
+            .arg(data.join(&ip));
+        command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        let child =
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map_err(|e| format!("etcd: {e}"))?;
+        members.push(EtcdMember { child, url });
+    }
+    for node in nodes {
+        until("etcd is healthy", PATIENCE, || match get(SocketAddr::from((node.ip(), 2379)), "/health")? {
+            (200, _) => Ok(()),
+            other => Err(format!("/health says {other:?}")),
+        })?;
+    }
+    Ok(members)
+}
+
+fn url(node: &Node) -> String {
+    format!("http://{}", node.endpoint())
+}
+
+fn run_script(name: &str, args: &[&str]) -> Res<()> {
+    let script = binary::workspace().join("tests/e2e/wire").join(name);
+    print!("{}", harness::python::run("python3".as_ref(), &script, args)?);
+    Ok(())
+}
+
+/// The same random calls to Debian's etcd and to a ring.
+pub(crate) fn compared() -> Res<()> {
+    let nodes = start_ring(3)?;
+    let etcd = start_etcd(&nodes[..1])?;
+    run_script("etcd_compared.py", &[&etcd[0].url, &url(&nodes[1]), "500", "1"])
+}
+
+/// The same calls to an etcd member and to a node, each of which has lost its two peers.
+pub(crate) fn compared_without_quorum() -> Res<()> {
+    let nodes = start_ring(3)?;
+    let etcd = start_etcd(&nodes)?;
+    let peers =
+        [etcd[1].child.id(), etcd[2].child.id(), nodes[1].pid(), nodes[2].pid()].map(|pid| pid.to_string());
+    let own = url(&nodes[0]);
+    let mut args = vec!["quorum", &etcd[0].url, &own];
+    args.extend(peers.iter().map(String::as_str));
+    run_script("etcd_scenarios.py", &args)
+}
+
+/// The same calls by users with the same permissions.
+pub(crate) fn compared_with_users() -> Res<()> {
+    let file = binary::scratch("etcd-users")?.join(format!("{}.toml", std::process::id()));
+    let path = file.to_string_lossy();
+    let mut users = Vec::new();
+    for args in
+        [["reader", "--read", "etcd"], ["writer", "--write", "etcd"], ["outsider", "--read", "elsewhere"]]
+    {
+        let added = bare_command()?.args(["user", "--users", &path, "add"]).args(args).output();
+        let added = added.map_err(|e| format!("kvnode user add: {e}"))?;
+        ensure(added.status.success(), || format!("kvnode user add: {added:?}"))?;
+        users.push(format!("{}={}", args[0], String::from_utf8_lossy(&added.stdout).trim()));
+    }
+    let ip = loopback(2);
+    let address = ip.to_string();
+    let mut nodes =
+        [Node::start_with(ip, &["--listen", &address, "--join", &address, "--users", &path], &[])?];
+    nodes[0].wait_ready()?;
+    let etcd = start_etcd(&nodes)?;
+    let own = url(&nodes[0]);
+    let mut args = vec!["users", &etcd[0].url, &own];
+    args.extend(users.iter().map(String::as_str));
+    let compared = run_script("etcd_scenarios.py", &args);
+    std::fs::remove_file(&file).map_err(|e| format!("{path}: {e}"))?;
+    compared
+}

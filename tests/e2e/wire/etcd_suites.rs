@@ -1,0 +1,93 @@
+//! Unmodified etcd clients: their own test suites, and a service discovery library.
+
+use harness::Res;
+use harness::binary::{kvnode, scratch, workspace};
+use harness::process::start_ring;
+use harness::python::{self, Packages, interpreter};
+use std::path::Path;
+use std::process::Command;
+
+/// Two clients in Python, what their tests need, and a library by which services find each other.
+pub(crate) const CLIENTS: Packages = Packages {
+    names: &[
+        "aetcd==1.0.0",
+        "etcd3==0.12.0",
+        "hypothesis==5.40",
+        "mock",
+        "pytest",
+        "pytest-asyncio",
+        "pytest-mock",
+        "tenacity==8.5",
+        "tooz[etcd3gw]==9.1.0",
+    ],
+    modules: "aetcd, hypothesis, mock, pytest, pytest_asyncio, pytest_mock, tenacity, tooz.drivers.etcd3gw",
+};
+
+/// Excluded are tests that need particular member names, port 2379, etcd's database file or manually set
+/// alarms; the lock tests of `etcd3`, which fail in the client; and slow tests that repeat a call with a
+/// hundred values. One more test finds server processes by name and stops them: it must never run.
+const AETCD: [&str; 4] = ["test_kv.py", "test_lease.py", "test_lock.py", "test_watch.py"];
+const ETCD3: &str = "TestEtcd3 and not lock and not establishment and not serializable and \
+    (watch or transaction or lease or compact or replace or range or prefix or status)";
+
+fn run(command: &mut Command) -> Res<String> {
+    let out = command.output().map_err(|e| format!("cannot run {command:?}: {e}"))?;
+    let text = String::from_utf8_lossy(&out.stdout).into_owned();
+    if out.status.success() {
+        return Ok(text);
+    }
+    Err(format!("{command:?}: {}\n{text}{}", out.status, String::from_utf8_lossy(&out.stderr)))
+}
+
+/// The published source of a package, in which its tests are.
+fn unpacked(python: &Path, dir: &Path, name: &str, version: &str) -> Res<std::path::PathBuf> {
+    let folder = dir.join(format!("{name}-{version}"));
+    if !folder.join("tests").is_dir() {
+        let wanted = format!("{name}=={version}");
+        let mut pip = Command::new(python);
+        pip.args(["-m", "pip", "download", "--quiet", "--no-deps", "--no-binary", name, &wanted, "--dest"])
+            .arg(dir);
+        run(&mut pip)?;
+        let archive = dir.join(format!("{name}-{version}.tar.gz"));
+        run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir))?;
+    }
+    Ok(folder)
+}
+
+pub(crate) fn clients() -> Res<()> {
+    let nodes = start_ring(3)?;
+    let at = format!("http://{}", nodes[1].endpoint());
+    let (python, dir) = (interpreter(CLIENTS)?, scratch("etcd-suites")?);
+    let pytest = |folder: &Path| {
+        let mut command = Command::new(&python);
+        command.current_dir(folder).args(["-B", "-m", "pytest", "--quiet", "-p", "no:cacheprovider"]);
+        command.env("TEST_ETCD_HTTP_URL", &at).env("PYTHON_ETCD_HTTP_URL", &at);
+        command
+    };
+    // This suite runs first, because it expects that nothing has been compacted.
+    let etcd3 = unpacked(&python, &dir, "etcd3", "0.12.0")?;
+    let mut command = pytest(&etcd3);
+    // Its generated code is too old for protobuf's native decoder.
+    command.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
+    let said = run(command.args(["tests/test_etcd3.py", "-k", ETCD3]))?;
+    println!("etcd3: {}", said.lines().last().unwrap_or_default());
+    let aetcd = unpacked(&python, &dir, "aetcd", "1.0.0")?;
+    let files = AETCD.iter().map(|f| format!("tests/integration/{f}"));
+    let said = run(pytest(&aetcd)
+        .args(["-o", "addopts=", "-o", "asyncio_mode=auto", "-k", "not serializable"])
+        .args(files))?;
+    println!("aetcd: {}", said.lines().last().unwrap_or_default());
+    let script = workspace().join("tests/e2e/wire").join("etcd_discovery.py");
+    let said = python::run(&python, &script, &[&nodes[0].endpoint(), &nodes[2].endpoint()])?;
+    print!("tooz: {said}");
+    Ok(())
+}
+
+/// The tests of the Rust client `etcd-client`, which are built here.
+pub(crate) fn rust_client() -> Res<()> {
+    let script = workspace().join("tests").join("etcd-client.sh");
+    let said = run(Command::new("bash").arg(script).arg(kvnode()?))?;
+    let passed = said.lines().filter(|l| l.starts_with("test result: ok."));
+    passed.for_each(|line| println!("etcd-client: {line}"));
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Read-only views of the cluster for the driver.
+
+use super::Cluster;
+use crate::health::ReplicationHealth;
+use crate::machine::Machine;
+use crate::process::Process;
+use core::time::Duration;
+use messages::RequestId;
+use ring::{NodeId, NodeRef, RingId};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl<M: Machine> Cluster<M> {
+    /// The processes that exist, paused ones too.
+    pub fn processes(&self) -> impl Iterator<Item = &Process<M>> {
+        self.processes.values()
+    }
+
+    /// The processes that serve clients.
+    pub fn serving(&self) -> Vec<NodeRef> {
+        self.processes.values().filter(|p| p.is_serving()).map(|p| p.me).collect()
+    }
+
+    /// The summed uptime of all processes, past and present.
+    pub fn total_uptime(&self) -> Duration {
+        self.processes.values().fold(self.uptime, |sum, p| sum + p.age(self.now))
+    }
+
+    /// The oldest request to a running process that has been pending for longer than `deadline`.
+    pub fn overdue(&self, deadline: Duration) -> Option<(RequestId, NodeId)> {
+        let is_running = |n: &NodeId| self.processes.get(n).is_some_and(|p| !p.is_paused);
+        self.requests
+            .iter()
+            .find(|(_, (node, asked))| self.now.since(*asked) > deadline && is_running(node))
+            .map(|(id, (node, _))| (*id, *node))
+    }
+
+    /// The replication health of the largest ring, as if the nodes in `without` were down.
+    pub fn replication_health(&self, without: &BTreeSet<NodeId>) -> ReplicationHealth {
+        let ring = self.ring();
+        let in_ring = self.processes.values().filter(|p| ring.is_some() && p.ring == ring);
+        let nodes: Vec<_> = in_ring.map(|p| (p.me.id, p.machine.partitions().collect())).collect();
+        let stay = self.processes.values().filter(|p| p.ring == ring && !p.is_leaving).count();
+        let members = usize::from(self.settings.config.replication_factor).min(stay.max(1));
+        ReplicationHealth::of(&nodes, without, self.settings.config.partitions, members)
+    }
+
+    /// The ring that most processes are in.
+    pub fn ring(&self) -> Option<RingId> {
+        let mut votes: BTreeMap<RingId, usize> = BTreeMap::new();
+        for ring in self.processes.values().filter_map(|p| p.ring) {
+            *votes.entry(ring).or_default() += 1;
+        }
+        votes.into_iter().max_by_key(|v| v.1).map(|v| v.0)
+    }
+}

@@ -1,0 +1,68 @@
+//! Mutations of collection requests and query results.
+
+use crate::mutation::Rule;
+use messages::Message;
+use messages::collections::{Query, QueryData};
+use messages::message::{AttemptResult, PartitionOp};
+use ring::{NodeId, NodeRef};
+use std::collections::BTreeMap;
+use store::collection::{CollectionItem, RangePage, RevisionEvents};
+use store::{Action, Edit, Key};
+
+/// Per-node state of the collection mutations.
+#[derive(Debug, Default)]
+pub(crate) struct CollectionMutator {
+    /// The collection of each pending range read, by gateway and operation.
+    asked: BTreeMap<(NodeId, u64), Key>,
+    pages: BTreeMap<Key, Vec<CollectionItem>>,
+}
+
+impl CollectionMutator {
+    /// Records an inbound range read.
+    pub(crate) fn observe_inbound(&mut self, from: NodeRef, message: &Message) {
+        if let Message::Attempt { operation, op: PartitionOp::Query(name, Query::Page(..)), .. } = message {
+            self.asked.insert((from.id, *operation), name.clone());
+        }
+    }
+
+    /// Alters an outbound message so that it violates `rule`.
+    pub(crate) fn mutate_outbound(&mut self, rule: Rule, to: NodeRef, message: &mut Message) {
+        if let Message::Attempt { op: PartitionOp::Execute(_, Action::Edit { edit, .. }), .. } = message
+            && let (Rule::LeasesLast, Edit::Grant { ttl_s, .. }) = (rule, edit)
+        {
+            *ttl_s = 1;
+        } else if let Message::AttemptReply { operation, result: AttemptResult::Queried(looked), .. } =
+            message
+            && let Ok(looked) = &mut **looked
+        {
+            if let QueryData::Changes { revisions, .. } = &mut looked.data {
+                misorder(rule, revisions);
+            } else if let QueryData::Page(page) = &mut looked.data
+                && let Some(name) = self.asked.remove(&(to.id, *operation))
+                && rule == Rule::RangesOneMoment
+            {
+                self.mix(name, page);
+            }
+        }
+    }
+
+    fn mix(&mut self, name: Key, page: &mut RangePage) {
+        let before = self.pages.insert(name, page.items.clone()).unwrap_or_default();
+        let half = page.items.len() / 2;
+        for item in page.items.iter_mut().take(half) {
+            if let Some(old) = before.iter().find(|i| i.key == item.key) {
+                *item = old.clone();
+            }
+        }
+    }
+}
+
+fn misorder(rule: Rule, revisions: &mut Vec<RevisionEvents>) {
+    if rule == Rule::EventsOnce {
+        revisions.extend(revisions.last().cloned());
+    } else if revisions.len() > 1 && rule == Rule::EventsAll {
+        revisions.remove(0);
+    } else if rule == Rule::EventsOrdered {
+        revisions.reverse();
+    }
+}

@@ -1,0 +1,163 @@
+//! Protocol coverage: counts the messages and events that a run produced.
+//!
+//! Invariants:
+//! 1. [`EXPECTED`] lists the points that a thorough campaign must reach; the report prints those it missed.
+
+#![allow(clippy::wildcard_enum_match_arm, reason = "few of the messages are counted one by one")]
+
+use crate::names::{self, MESSAGES};
+use core::fmt::{self, Debug, Write};
+use messages::Event;
+use messages::message::{AttemptResult, Message};
+use std::collections::BTreeMap;
+
+/// The coverage points that a thorough campaign must reach.
+pub const EXPECTED: &[&str] = &[
+    "an entry proposed again by another leader",
+    "result LeadershipLost",
+    "result of a closed session",
+    "retried attempt",
+    "rejected Busy",
+    "rejected Locked",
+    "rejected NotLeader",
+    "event EmptyRingAbandoned",
+    "event Joined",
+    "event MemberDead",
+    "event MemberLeft",
+    "event MemberSuspected",
+    "event MemberUp",
+    "event ProvedDead",
+    "snapshot in several chunks",
+    "message Accept",
+    "message CatchUpHint",
+    "message CatchUpRequest",
+    "message LeadershipCheck",
+    "message Decided",
+    "message SnapshotRequest",
+    "message Gossip",
+    "message Join",
+    "message JoinDenied",
+    "message RejoinProbe",
+    "message Removed",
+    "message SnapshotChunk",
+    "message Prepare",
+    "message Promise",
+    "message Nack",
+    "message TransferLeadership",
+];
+
+/// How often each point was reached.
+#[derive(Clone, Debug)]
+pub struct Coverage {
+    /// Indexed like `MESSAGES`, because every message is counted.
+    messages: [u64; MESSAGES.len()],
+    others: BTreeMap<String, u64>,
+}
+
+impl Default for Coverage {
+    fn default() -> Coverage {
+        Coverage { messages: [0; MESSAGES.len()], others: BTreeMap::new() }
+    }
+}
+
+/// The name of an enum's variant, from the beginning of its debug text.
+pub fn variant(value: &impl Debug) -> String {
+    struct Head(String);
+    impl Write for Head {
+        fn write_str(&mut self, s: &str) -> fmt::Result {
+            for c in s.chars() {
+                if !c.is_alphanumeric() {
+                    return Err(fmt::Error);
+                }
+                self.0.push(c);
+            }
+            Ok(())
+        }
+    }
+    let mut head = Head(String::new());
+    // The writer returns an error to stop formatting after the name.
+    let _ = write!(head, "{value:?}");
+    head.0
+}
+
+impl Coverage {
+    /// Counts a point.
+    pub fn count(&mut self, point: &str) {
+        match self.others.get_mut(point) {
+            Some(n) => *n += 1,
+            None => {
+                self.others.insert(point.to_owned(), 1);
+            }
+        }
+    }
+
+    /// Counts a message and the coverage points that it implies.
+    pub fn message(&mut self, message: &Message) {
+        if let Some(n) = self.messages.get_mut(names::message(message).0) {
+            *n += 1;
+        }
+        match message {
+            Message::Log { message, .. } => {
+                if let paxos::PaxosBody::Accept { ballot, entries, .. } = &message.body
+                    && entries.iter().any(|e| e.created_by != *ballot)
+                {
+                    self.count("an entry proposed again by another leader");
+                }
+            }
+            Message::Attempt { attempt, .. } if *attempt > 1 => self.count("retried attempt"),
+            Message::AttemptReply { result: AttemptResult::Rejected(d), .. } => {
+                self.count(&format!("rejected {}", variant(d)));
+            }
+            Message::AttemptReply { result: AttemptResult::LeadershipLost, .. } => {
+                self.count("result LeadershipLost")
+            }
+            Message::AttemptReply {
+                result: AttemptResult::Applied(store::CommandResult::Closed), ..
+            } => {
+                self.count("result of a closed session");
+            }
+            Message::SnapshotChunk { chunk: part, .. } if part.number == 1 => {
+                self.count("snapshot in several chunks")
+            }
+            _ => {}
+        }
+    }
+
+    /// Counts an event.
+    pub fn event(&mut self, event: &Event) {
+        self.count(&format!("event {}", variant(event)));
+    }
+
+    /// Adds the counts of another run.
+    pub fn merge(&mut self, other: &Coverage) {
+        for (a, b) in self.messages.iter_mut().zip(&other.messages) {
+            *a += b;
+        }
+        for (k, n) in &other.others {
+            *self.others.entry(k.clone()).or_default() += n;
+        }
+    }
+
+    /// The points that were reached, by name.
+    pub fn reached(&self) -> BTreeMap<&str, u64> {
+        let listed = MESSAGES.iter().copied().zip(self.messages);
+        let others = self.others.iter().map(|(k, n)| (k.as_str(), *n));
+        listed.chain(others).filter(|(_, n)| *n > 0).collect()
+    }
+
+    /// The expected points that were not reached.
+    pub fn never_reached(&self) -> Vec<&'static str> {
+        let reached = self.reached();
+        EXPECTED.iter().filter(|e| !reached.contains_key(**e)).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variant_is_named_without_its_fields() {
+        assert_eq!(variant(&Message::IdentityReply { nonce: 1 }), "IdentityReply");
+    }
+}

@@ -1,0 +1,363 @@
+//! One run: bootstrap, a safety phase with clients and faults, a liveness phase after healing, and the
+//! history checks.
+//!
+//! Invariants:
+//! 1. The settings alone determine the run.
+//! 2. After faults stop there is one ring, every partition has its members and a leader, every request is
+//!    answered, and every key accepts a read, a write and another read (I6).
+//! 3. Outside outage windows at least half of the operations are answered; without faults, 90 %.
+
+mod clients;
+mod healed;
+mod scripts;
+
+use crate::cluster::{Cluster, Residue, SimTimer};
+use crate::collections;
+use crate::coverage::Coverage;
+use crate::history::{self, ClientAction, History};
+use crate::invariants::{Violation, violated};
+use crate::machine::Machine;
+use crate::mutation::MutantNode;
+use crate::nemesis::Nemesis;
+use crate::network::NetworkStats;
+use crate::order;
+use crate::rng::{RngStream, SimRng};
+use crate::settings::{Scenario, Settings};
+use crate::transactions::workload::{PendingTxn, TxnClients};
+use crate::workload::Workload;
+use core::time::Duration;
+use dht::DhtNode;
+use messages::api::RecoveryReport;
+use messages::{Request, RequestId};
+use std::collections::{BTreeMap, BTreeSet};
+use store::Key;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const FORM_TIME: Duration = Duration::from_secs(120);
+const LOAD_TIME: Duration = Duration::from_secs(900);
+const HEAL_TIME: Duration = Duration::from_secs(120);
+/// The time allowed for lagging replicas to catch up after faults have ended.
+const SWEEP_TIME: Duration = Duration::from_secs(60);
+/// High enough for twenty nodes that ping each other every few milliseconds.
+const EVENTS_MAX: u64 = 20_000_000;
+const TRIES_MAX: usize = 5;
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct SimOutcome {
+    /// The run's settings.
+    pub settings: Settings,
+    /// The violation, if there was one.
+    pub violation: Option<Violation>,
+    /// Operations by outcome: answered, refused by the key's state, failed, unknown.
+    pub ops: [u64; 4],
+    /// Transactions by outcome: committed, aborted, unknown.
+    pub transactions: [u64; 3],
+    /// Operations outside outage windows: (total, answered).
+    pub undisturbed: (u64, u64),
+    /// Faults of the nemesis that took effect.
+    pub faults: BTreeMap<&'static str, u64>,
+    /// Faults of the network that took effect.
+    pub network: NetworkStats,
+    /// Protocol points reached.
+    pub coverage: Coverage,
+    /// The hash of the transcript.
+    pub digest: u64,
+    /// How many events there were.
+    pub events: u64,
+    /// The summed uptime of all nodes.
+    pub uptime: Duration,
+    /// The part of the uptime with an active fault, a recovery from one, or an unreliable network.
+    pub uptime_under_faults: Duration,
+    /// Keys for which the linearizability search was inconclusive.
+    pub undecided: usize,
+    /// Replicas and log entries that remain at the end.
+    pub residue: Residue,
+    /// The client history.
+    pub history: History,
+}
+
+/// Executes one run with machines of type `M`.
+pub fn run<M: Machine>(settings: &Settings, is_printed: bool) -> SimOutcome {
+    let mut run = Run::<M>::new(settings, is_printed);
+    let violation = run.all().err();
+    run.outcome(violation)
+}
+
+/// Executes one run with real nodes, mutated if the settings say so.
+pub fn run_nodes(settings: &Settings, is_printed: bool) -> SimOutcome {
+    match settings.mutation {
+        None => run::<DhtNode>(settings, is_printed),
+        Some(_) => run::<MutantNode>(settings, is_printed),
+    }
+}
+
+#[derive(Debug)]
+struct Run<M> {
+    settings: Settings,
+    cluster: Cluster<M>,
+    workload: Workload,
+    nemesis: Nemesis,
+    history: History,
+    /// The open requests of clients: (operation, client, key, action).
+    open: BTreeMap<RequestId, (usize, usize, Key, ClientAction)>,
+    clients: TxnClients,
+    /// The open requests of transactional clients.
+    open_txns: BTreeMap<RequestId, PendingTxn>,
+    /// Follow-up calls of transactions that are yet to be sent.
+    next_calls: Vec<(PendingTxn, Request)>,
+    collections: collections::CollectionClients,
+    /// The open requests of clients of collections.
+    open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
+    issued: usize,
+    is_loading: bool,
+    /// Whether every collection request in the current round got a result.
+    are_queries_answered: bool,
+    undecided: usize,
+    uptime_under_faults: Duration,
+    /// The report of the last forced recovery.
+    recovery_report: Option<RecoveryReport>,
+}
+
+impl<M: Machine> Run<M> {
+    fn new(settings: &Settings, is_printed: bool) -> Run<M> {
+        let seed = settings.seed;
+        Run {
+            settings: settings.clone(),
+            cluster: Cluster::new(settings, is_printed),
+            workload: Workload::new(
+                SimRng::new(seed, RngStream::Workload),
+                settings.cold_keys,
+                settings.scenario == Scenario::Hot,
+            )
+            .keeping_keys(settings.scenario == Scenario::GrowShrink),
+            nemesis: Nemesis::new(settings, SimRng::new(seed, RngStream::Nemesis)),
+            history: History::default(),
+            open: BTreeMap::new(),
+            clients: TxnClients::new(SimRng::new(seed, RngStream::Transactions)),
+            open_txns: BTreeMap::new(),
+            next_calls: Vec::new(),
+            collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
+            open_collection_calls: BTreeMap::new(),
+            issued: 0,
+            is_loading: false,
+            are_queries_answered: true,
+            undecided: 0,
+            uptime_under_faults: Duration::ZERO,
+            recovery_report: None,
+        }
+    }
+
+    fn all(&mut self) -> Result<(), Violation> {
+        self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
+        match self.settings.scenario {
+            Scenario::Load | Scenario::Hot | Scenario::Transactions | Scenario::Collections => {
+                self.form(self.settings.nodes)?;
+                self.start_load();
+                let limit = self.settings.stretched(LOAD_TIME)
+                    * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
+                if !self.is_in_time(limit, Run::is_load_over)? {
+                    // Faults can make each reply take half a minute. Let the pending requests finish without them.
+                    self.is_loading = false;
+                    self.nemesis.suspend(&mut self.cluster, limit)?;
+                    self.until(limit, "the clients did not finish", Run::is_answered_now)?;
+                }
+            }
+            Scenario::GrowShrink => self.grow_and_shrink()?,
+            Scenario::Salvage => self.lose_and_salvage()?,
+        }
+        self.is_loading = false;
+        self.nemesis.heal(&mut self.cluster)?;
+        let heal_time = self.settings.stretched(HEAL_TIME);
+        self.until(heal_time, "the ring did not heal", |r| {
+            r.is_answered() && r.why_not_converged().is_none()
+        })?;
+        let keys: Vec<Key> = self.history.by_key().into_keys().collect();
+        self.require_success(&keys, |_, _| ClientAction::Get)?;
+        self.require_success(&keys, |w, k| ClientAction::Change(w.plain(k)))?;
+        self.require_success(&keys, |_, _| ClientAction::Get)?;
+        self.final_transaction_reads()?;
+        self.check_collections()?;
+        self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
+        self.cluster.check_all_records()?;
+        self.check_serializability()?;
+        self.undecided = order::check(&self.history)?;
+        self.check_availability()
+    }
+
+    /// Starts `nodes` nodes one after another and waits until they form one fully replicated ring.
+    fn form(&mut self, nodes: u8) -> Result<(), Violation> {
+        if self.settings.has_faults_at_start {
+            self.cluster.network().set_conditions(self.settings.network);
+        }
+        let at_once = self.workload.draw().chance(500);
+        self.cluster.start(1, &[1], at_once)?;
+        for host in 2..=u16::from(nodes) {
+            let pause = self.workload.draw().millis(0, 800);
+            let until = self.cluster.now() + pause;
+            self.until(pause + POLL_INTERVAL * 2, "simulated time did not advance", |r| {
+                r.cluster.now() >= until
+            })?;
+            self.cluster.start(host, &[1], false)?;
+        }
+        self.until(self.settings.stretched(FORM_TIME), "the ring did not form", |r| {
+            r.why_not_converged().is_none()
+        })
+    }
+
+    fn start_load(&mut self) {
+        self.cluster.network().set_conditions(self.settings.network);
+        self.is_loading = true;
+        for client in 0..self.settings.clients {
+            self.schedule_client(client);
+        }
+        self.cluster.schedule(self.settings.fault_interval, SimTimer::Nemesis);
+    }
+
+    /// Advances simulated time.
+    fn run_for(&mut self, time: Duration) -> Result<(), Violation> {
+        let end = self.cluster.now() + time;
+        self.until(time + POLL_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= end)
+    }
+
+    fn is_load_over(&mut self) -> bool {
+        self.issued >= self.settings.ops && self.is_answered()
+    }
+
+    /// Why the ring is not yet fully replicated and idle, or `None` if it is.
+    fn why_not_converged(&self) -> Option<String> {
+        if let Some(p) = self.cluster.processes().find(|p| p.is_leaving || p.is_paused) {
+            return Some(format!("{} is still leaving or paused", p.me));
+        }
+        let now = self.cluster.now();
+        if let Some(p) = self.cluster.processes().find(|p| p.clock.is_frozen(now)) {
+            return Some(format!("the clock of {} is still frozen, so its timers cannot fire", p.me));
+        }
+        let ring = self.cluster.ring();
+        if let Some(p) = self.cluster.processes().find(|p| p.ring.is_none() || p.ring != ring) {
+            return Some(format!("{} is in {:?}, others are in {ring:?}", p.me, p.ring));
+        }
+        if let Some((id, node)) = self.cluster.overdue(self.settings.config.operation_deadline * 3) {
+            return Some(format!("request {} was never answered by {node}", id.0));
+        }
+        if !M::IS_REPLICATED {
+            return None;
+        }
+        if self.issued >= self.settings.ops
+            && self.is_answered()
+            && let Some(why) = self.cluster.unfinished()
+        {
+            return Some(why);
+        }
+        let strength = self.cluster.replication_health(&BTreeSet::new());
+        strength.gap.or(strength.mixed)
+    }
+
+    /// Runs until `is_done`. Exceeding `limit` is a liveness violation.
+    fn until(
+        &mut self,
+        limit: Duration,
+        otherwise: &str,
+        is_done: impl Fn(&mut Run<M>) -> bool,
+    ) -> Result<(), Violation> {
+        if self.is_in_time(limit, is_done)? {
+            return Ok(());
+        }
+        let why =
+            self.why_not_converged().unwrap_or_else(|| format!("{} operations are open", self.open.len()));
+        let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
+        violated("I6", format!("{otherwise}: {why}\n{nodes}"))
+    }
+
+    /// Runs until `is_done`. Returns false if `limit` elapses first.
+    fn is_in_time(
+        &mut self,
+        limit: Duration,
+        is_done: impl Fn(&mut Run<M>) -> bool,
+    ) -> Result<bool, Violation> {
+        let end = self.cluster.now() + limit;
+        let events_max = EVENTS_MAX * u64::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
+        loop {
+            if self.advance()? && is_done(self) {
+                return Ok(true);
+            }
+            if self.cluster.now() > end {
+                return Ok(false);
+            }
+            if self.cluster.transcript().events() > events_max {
+                let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
+                return violated("I6", format!("the event limit was exceeded (livelock)\n{nodes}"));
+            }
+        }
+    }
+
+    /// Runs the next event. Returns true if the wait condition should be evaluated now.
+    fn advance(&mut self) -> Result<bool, Violation> {
+        let note = self.cluster.step()?;
+        self.complete();
+        self.issue_next_calls()?;
+        match note {
+            None => return Ok(false),
+            Some(SimTimer::Poll) => {
+                self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
+                if self.is_loading
+                    && (self.settings.network.is_faulty() || self.nemesis.is_fault_recent(self.cluster.now()))
+                {
+                    let nodes = u32::try_from(self.cluster.processes().count()).unwrap_or(u32::MAX);
+                    self.uptime_under_faults += POLL_INTERVAL * nodes;
+                }
+                return Ok(true);
+            }
+            Some(SimTimer::Client(client)) => self.issue_next(client)?,
+            Some(SimTimer::Nemesis) if self.is_loading => {
+                self.nemesis.act(&mut self.cluster)?;
+                let next = self.workload.draw().heavy_tailed(self.settings.fault_interval);
+                self.cluster.schedule(next, SimTimer::Nemesis);
+            }
+            Some(SimTimer::Nemesis) => {}
+            Some(SimTimer::RetryLeave(node)) => {
+                if self.cluster.processes().any(|p| p.me.id == node) {
+                    self.cluster.request(node, Request::Leave)?;
+                }
+            }
+            Some(SimTimer::FaultEnds(fault)) => self.nemesis.end(&mut self.cluster, fault)?,
+        }
+        self.complete();
+        self.issue_next_calls()?;
+        Ok(false)
+    }
+
+    fn is_answered_now(&mut self) -> bool {
+        self.is_answered()
+    }
+
+    fn outcome(mut self, violation: Option<Violation>) -> SimOutcome {
+        let mut ops = [0; 4];
+        for (_, op) in self.history.iter() {
+            let [answered, refused, failed, unknown] = &mut ops;
+            *match op.outcome {
+                history::ClientOutcome::Value { .. } | history::ClientOutcome::Changed { .. } => answered,
+                history::ClientOutcome::Refused { .. } => refused,
+                history::ClientOutcome::Failed(_) => failed,
+                history::ClientOutcome::Unknown => unknown,
+            } += 1;
+        }
+        SimOutcome {
+            violation,
+            ops,
+            transactions: self.clients.fates,
+            undisturbed: self.undisturbed(),
+            faults: self.nemesis.tally().clone(),
+            network: self.cluster.network().tally(),
+            coverage: self.cluster.coverage().clone(),
+            digest: self.cluster.transcript().digest(),
+            events: self.cluster.transcript().events(),
+            uptime: self.cluster.total_uptime(),
+            uptime_under_faults: self.uptime_under_faults,
+            undecided: self.undecided,
+            residue: self.cluster.residue(),
+            history: self.history,
+            settings: self.settings,
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The client side of a run: issues requests and records their completions.
+
+use super::Run;
+use crate::cluster::SimTimer;
+use crate::history::{self, ClientAction};
+use crate::invariants::Violation;
+use crate::machine::Machine;
+use crate::settings::Scenario;
+use crate::transactions::workload::PendingTxn;
+use messages::Request;
+use store::Key;
+
+impl<M: Machine> Run<M> {
+    pub(super) fn schedule_client(&mut self, client: usize) {
+        let think = self.workload.draw().heavy_tailed(self.settings.think_time);
+        self.cluster.schedule(think, SimTimer::Client(client));
+    }
+
+    pub(super) fn issue_next(&mut self, client: usize) -> Result<(), Violation> {
+        let is_endless = self.settings.scenario == Scenario::GrowShrink;
+        if !self.is_loading || (self.issued >= self.settings.ops && !is_endless) {
+            return Ok(());
+        }
+        let serving = self.cluster.serving();
+        // Two thirds of the clients stick to one node; the others pick a random node for each request.
+        let node = if client.is_multiple_of(3) {
+            self.workload.draw().pick(&serving)
+        } else {
+            serving.get(client % serving.len().max(1)).copied()
+        };
+        let Some(node) = node else {
+            self.schedule_client(client);
+            return Ok(());
+        };
+        self.issued += 1;
+        if self.settings.scenario == Scenario::Transactions {
+            let at = self.cluster.moment().0;
+            let (open, request) = self.clients.begin(client, at);
+            return self.issue_txn(open, request, node.id);
+        }
+        if self.settings.scenario == Scenario::Collections {
+            let (open, request) = self.collections.begin(client, self.cluster.moment());
+            let id = self.cluster.request(node.id, request)?;
+            self.open_collection_calls.insert(id, open);
+            return Ok(());
+        }
+        let (key, action) = self.workload.next(client);
+        if self.workload.draw().chance(15) {
+            // A burst on one key exercises queueing and batching.
+            for i in 1..=12 {
+                let more = if i % 3 == 0 {
+                    ClientAction::Get
+                } else {
+                    ClientAction::Change(self.workload.plain(&key))
+                };
+                self.issue(self.settings.clients + i, key.clone(), more, node.id)?;
+            }
+        }
+        self.issue(client, key, action, node.id)
+    }
+
+    pub(super) fn issue(
+        &mut self,
+        client: usize,
+        key: Key,
+        action: ClientAction,
+        node: ring::NodeId,
+    ) -> Result<(), Violation> {
+        let request = match &action {
+            ClientAction::Get => Request::Get { key: key.clone() },
+            ClientAction::Change(change) => Request::Change { key: key.clone(), change: change.clone() },
+        };
+        let at = self.cluster.moment();
+        let op = self.history.invoke(client, key.clone(), action.clone(), at);
+        let id = self.cluster.request(node, request)?;
+        self.open.insert(id, (op, client, key, action));
+        Ok(())
+    }
+
+    pub(super) fn is_answered(&self) -> bool {
+        let has_no_txns = self.open_txns.is_empty() && self.next_calls.is_empty();
+        self.open.is_empty() && has_no_txns && self.open_collection_calls.is_empty()
+    }
+
+    pub(super) fn issue_txn(
+        &mut self,
+        open: PendingTxn,
+        request: Request,
+        node: ring::NodeId,
+    ) -> Result<(), Violation> {
+        let id = self.cluster.request(node, request)?;
+        if self.is_loading && open.can_retry_commit() && self.workload.draw().chance(30) {
+            // Simulate a lost connection: the client retries elsewhere while this node continues the commit.
+            self.complete_txn(open, None);
+        } else {
+            self.open_txns.insert(id, open);
+        }
+        Ok(())
+    }
+
+    /// Sends the follow-up calls of transactions, each to a random serving node.
+    pub(super) fn issue_next_calls(&mut self) -> Result<(), Violation> {
+        for (open, request) in core::mem::take(&mut self.next_calls) {
+            // Delay the retry of an in-doubt commit, so that other transactions can run in between.
+            if open.is_in_doubt() && self.is_loading && self.workload.draw().chance(995) {
+                self.next_calls.push((open, request));
+                continue;
+            }
+            let serving = self.cluster.serving();
+            match self.workload.draw().pick(&serving) {
+                Some(node) => self.issue_txn(open, request, node.id)?,
+                None => self.clients.give_up(open),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn complete_txn(&mut self, open: PendingTxn, reply: Option<messages::Reply>) {
+        let at = self.cluster.moment().0;
+        let client = open.client();
+        match self.clients.on_reply(open, reply, at) {
+            Some(next) => self.next_calls.push(next),
+            None if client < self.settings.clients && self.is_loading => self.schedule_client(client),
+            None => {}
+        }
+    }
+
+    pub(super) fn complete(&mut self) {
+        while let Some(done) = self.cluster.poll_completion() {
+            if let Some(messages::Reply::Recovered(report)) = done.reply {
+                self.recovery_report = Some(*report);
+                continue;
+            }
+            if let Some(open) = self.open_txns.remove(&done.id) {
+                self.complete_txn(open, done.reply);
+                continue;
+            }
+            let at = self.cluster.moment();
+            if let Some(open) = self.open_collection_calls.remove(&done.id) {
+                self.are_queries_answered &= self.collections.on_reply(&open, done.reply, at);
+                if open.client() < self.settings.clients && self.is_loading {
+                    self.schedule_client(open.client());
+                }
+                continue;
+            }
+            let Some((op, client, key, action)) = self.open.remove(&done.id) else { continue };
+            let outcome = history::ClientOutcome::of(done.reply);
+            self.workload.saw(client, &key, &action, &outcome);
+            self.history.complete(op, outcome, at);
+            if client < self.settings.clients && self.is_loading {
+                self.schedule_client(client);
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Routing by Chord alone, and large rings.
+
+use core::time::Duration;
+use dht::Config;
+use messages::{Reply, Request};
+use sim::hosts::{Hosts, PARTITIONS, get, put};
+use sim::network::NetworkConditions;
+use std::collections::BTreeSet;
+
+/// No routing by member table, no leader cache, and a successor list that covers little of the ring.
+fn chord_alone() -> Config {
+    Config {
+        partitions: PARTITIONS,
+        table_members_max: 0,
+        caches_leaders: false,
+        successors: 6,
+        ..Config::default()
+    }
+}
+
+fn grow(h: &mut Hosts, count: u16, pause: u64) {
+    for host in 1..=count {
+        h.start(host, &[1.max(host / 2)], host == 1);
+        h.advance_ms(pause);
+    }
+}
+
+#[test]
+fn a_ring_works_without_table_and_cache() {
+    for seed in 1..=4 {
+        let mut h = Hosts::with(seed, chord_alone());
+        grow(&mut h, 24, 100);
+        let took = h.until("the ring formed", |h| h.is_fully_replicated(24));
+        println!("seed {seed}: fully replicated {took:?} after the last join");
+        let keys: Vec<String> = (0..60).map(|i| format!("key-{i}")).collect();
+        for (key, host) in keys.iter().zip((1..=24).cycle()) {
+            h.write(host, key);
+        }
+        for host in [3, 11, 19] {
+            h.crash(host);
+            h.until("it was replaced", |h| h.cluster.replication_health(&BTreeSet::new()).is_settled());
+        }
+        (25..=28).for_each(|host| {
+            h.start(host, &[2], false);
+        });
+        h.until("the new nodes have their replicas", |h| h.is_fully_replicated(25));
+        for host in [1, 24, 28] {
+            let took = h.time_to_read(host, &keys);
+            println!("seed {seed}: host {host} read {} keys in {took:?}", keys.len());
+        }
+    }
+}
+
+#[test]
+fn no_replica_is_given_up_for_a_lookup_that_missed_a_newcomer() {
+    for seed in 0..20 {
+        let mut h = Hosts::with(seed, chord_alone());
+        (1..=3).for_each(|host| {
+            h.start(host, &[1], false);
+        });
+        let third = [1, 2].map(|host| (sim::cluster::address(3), sim::cluster::address(host)));
+        h.cluster.network().mute_kind(third.into(), "message Chord");
+        h.until("the ring is founded", |h| h.cluster.serving().len() == 3);
+        for _ in 0..300 {
+            h.advance_ms(10);
+            let mut replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
+            assert!(replicas.all(|p| p.log.members().nodes.len() == 3), "seed {seed}");
+        }
+    }
+}
+
+struct Figures {
+    /// Time from the last join to full replication.
+    converged_after: Duration,
+    /// Messages per second that an idle node sends.
+    idle_messages: f64,
+    /// Messages per operation, with equal numbers of reads and writes.
+    messages_per_op: f64,
+}
+
+/// Returns the reply to a request without advancing time beyond it.
+fn at_once(h: &mut Hosts, host: u16, request: Request) -> Reply {
+    let id = h.ask(host, request);
+    loop {
+        match h.take(id) {
+            Some(reply) => return reply.expect("nobody dies"),
+            None => h.step(),
+        }
+    }
+}
+
+/// Measures a ring whose nodes all join within one minute.
+fn measure(nodes: u16) -> Figures {
+    const OPERATIONS: u16 = 400;
+    let f = |n: u64| f64::from(u32::try_from(n).expect("small"));
+    // Keep the count low, because every replica is checked after every event.
+    let partitions = u32::from(nodes).next_power_of_two().max(PARTITIONS);
+    let mut h = Hosts::with(7, Config { partitions, ..Config::default() });
+    grow(&mut h, nodes, 60_000 / u64::from(nodes));
+    let came = h.cluster.now();
+    while !h.is_fully_replicated(usize::from(nodes)) {
+        h.advance_ms(500);
+        assert!(
+            h.cluster.now().since(came) < Duration::from_secs(60),
+            "{:?}",
+            h.cluster.replication_health(&BTreeSet::new())
+        );
+    }
+    let whole_after = h.cluster.now().since(came);
+    h.advance_ms(20_000);
+    let before = h.cluster.network().tally().sent;
+    h.advance_ms(10_000);
+    let at_rest = f(h.cluster.network().tally().sent - before) / 10.0 / f64::from(nodes);
+    let kinds =
+        ["Attempt", "AttemptReply", "Accept", "Accepted", "LeadershipCheck", "LeadershipCheckReply", "Chord"];
+    let sent = |h: &mut Hosts| -> u64 {
+        let counted = h.cluster.coverage().reached();
+        kinds.iter().filter_map(|k| counted.get(format!("message {k}").as_str())).sum()
+    };
+    // Use near-zero latency, so that background messages are not attributed to the operations.
+    h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_micros(2)));
+    h.advance_ms(1000);
+    // The first pass is a warm-up, in which gateways find leaders and open client sessions.
+    let work = |h: &mut Hosts| {
+        for i in 0..OPERATIONS {
+            let host = 1 + i % nodes.min(10);
+            let key = format!("key-{}", i % 20);
+            assert!(matches!(at_once(h, host, put(&key)), Reply::Changed { .. }));
+            assert!(matches!(at_once(h, host, get(&key)), Reply::Value { value: Some(_), .. }));
+        }
+    };
+    work(&mut h);
+    let before = sent(&mut h);
+    work(&mut h);
+    let for_each = f(sent(&mut h) - before) / f(2 * u64::from(OPERATIONS));
+    Figures { converged_after: whole_after, idle_messages: at_rest, messages_per_op: for_each }
+}
+
+fn print(sizes: &[u16]) {
+    println!("| nodes | fully replicated after | idle messages per node per second | per operation |");
+    for nodes in sizes {
+        let f = measure(*nodes);
+        println!(
+            "| {nodes} | {:.1?} | {:.0} | {:.1} |",
+            f.converged_after, f.idle_messages, f.messages_per_op
+        );
+        assert!(
+            f.idle_messages < 150.0 && f.messages_per_op < 8.0,
+            "message rates must not grow with the ring"
+        );
+    }
+}
+
+#[test]
+fn messages_per_operation_do_not_grow_with_the_ring() {
+    print(&[10, 60]);
+}
+
+/// A node that has promised other ballots since its last leadership check reply confirms a read with a vote.
+/// Once that read is answered, the leader must stop asking for votes.
+#[test]
+fn nobody_is_asked_for_votes_once_a_read_is_answered() {
+    for seed in 0..5 {
+        let mut h = Hosts::ring(seed, 3);
+        let keys: Vec<String> = (0..20).map(|i| format!("key-{i}")).collect();
+        keys.iter().for_each(|key| h.write(1, key));
+        assert!(keys.iter().all(|key| h.has(1, key)));
+        h.start(4, &[1], false);
+        h.until("the ring is fully replicated", |h| h.is_fully_replicated(4));
+        h.advance_ms(3000);
+        let accepts = |h: &mut Hosts| h.cluster.coverage().reached().get("message Accept").copied();
+        for key in &keys {
+            h.write(1, key);
+            h.advance_ms(1000);
+            assert!(h.has(1, key));
+            h.advance_ms(500);
+            let before = accepts(&mut h);
+            assert!(before.is_some());
+            h.advance_ms(2000);
+            assert_eq!(accepts(&mut h), before, "seed {seed}, {key}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "takes minutes: docs/simulation.md has the command"]
+fn a_thousand_nodes_come_within_a_minute() {
+    print(&[10, 100, 300, 1000]);
+}
