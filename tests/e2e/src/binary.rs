@@ -20,7 +20,7 @@ pub fn target_dir() -> PathBuf {
 
 /// Creates a scratch directory for a test if it is missing.
 pub fn scratch(name: &str) -> Res<PathBuf> {
-    let dir = target_dir().join("wire").join(name);
+    let dir = target_dir().join("e2e").join(name);
     std::fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
     Ok(dir)
 }

@@ -77,7 +77,7 @@ pub(crate) fn clients() -> Res<()> {
         .args(["-o", "addopts=", "-o", "asyncio_mode=auto", "-k", "not serializable"])
         .args(files))?;
     println!("aetcd: {}", said.lines().last().unwrap_or_default());
-    let script = workspace().join("tests/e2e/wire").join("etcd_discovery.py");
+    let script = workspace().join("tests/e2e/suite").join("etcd_discovery.py");
     let said = python::run(&python, &script, &[&nodes[0].endpoint(), &nodes[2].endpoint()])?;
     print!("tooz: {said}");
     Ok(())

@@ -163,7 +163,7 @@ fn url(node: &Node) -> String {
 }
 
 fn run_script(name: &str, args: &[&str]) -> Res<()> {
-    let script = binary::workspace().join("tests/e2e/wire").join(name);
+    let script = binary::workspace().join("tests/e2e/suite").join(name);
     print!("{}", harness::python::run("python3".as_ref(), &script, args)?);
     Ok(())
 }

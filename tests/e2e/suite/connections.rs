@@ -9,7 +9,7 @@ pub(crate) fn grpcio() -> Res<()> {
     let nodes = start_ring(3)?;
     let endpoints = nodes.iter().map(Node::endpoint).collect::<Vec<_>>().join(",");
     let pid = nodes.last().ok_or("the ring has no node")?.pid().to_string();
-    let script = binary::workspace().join("tests/e2e/wire").join("connections.py");
+    let script = binary::workspace().join("tests/e2e/suite").join("connections.py");
     print!("{}", run(&interpreter(GRPC)?, &script, &[&endpoints, &pid])?);
     Ok(())
 }

@@ -17,7 +17,7 @@ fn texts(value: &Value) -> Vec<&str> {
 
 /// Validates the manifest and returns the pod's variables, probes and hooks.
 fn pod() -> Res<Value> {
-    let (script, file) = ("tests/e2e/wire/manifest.py", "deploy/kubernetes/kvnode.yaml");
+    let (script, file) = ("tests/e2e/suite/manifest.py", "deploy/kubernetes/kvnode.yaml");
     let file = binary::workspace().join(file).to_string_lossy().into_owned();
     let told = run(&interpreter(MANIFESTS)?, &binary::workspace().join(script), &[&file, OLDEST])?;
     serde_json::from_str(&told).map_err(|e| format!("{script}: {e}: {told}"))

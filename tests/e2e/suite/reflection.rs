@@ -9,7 +9,7 @@ pub(crate) fn learns() -> Res<()> {
     let nodes = start_ring(3)?;
     let endpoints: Vec<String> = nodes.iter().map(harness::process::Node::endpoint).collect();
     let arguments: Vec<&str> = endpoints.iter().map(String::as_str).collect();
-    let script = binary::workspace().join("tests/e2e/wire").join("reflection.py");
+    let script = binary::workspace().join("tests/e2e/suite").join("reflection.py");
     print!("{}", run(&interpreter(GRPC)?, &script, &arguments)?);
     Ok(())
 }

@@ -28,7 +28,7 @@ pub(crate) fn dashboard() -> Res<()> {
         vec![scratch("screens")?.to_string_lossy().into_owned(), program, spare.to_string(), large];
     arguments.extend(nodes.iter().map(|n| format!("{}={}", n.endpoint(), n.pid())));
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let script = workspace().join("tests/e2e/wire").join("browser").join("main.py");
+    let script = workspace().join("tests/e2e/suite").join("browser").join("main.py");
     print!("{}", run(&interpreter(BROWSER)?, &script, &arguments)?);
     Ok(())
 }
@@ -47,7 +47,7 @@ pub(crate) fn csrf_and_login() -> Res<()> {
     let mut closed = Node::start_with(closed, &["--listen", &closed.to_string(), "--users", &path], &[])?;
     open.wait_ready()?;
     closed.wait_ready()?;
-    let script = workspace().join("tests/e2e/wire").join("browser").join("doors.py");
+    let script = workspace().join("tests/e2e/suite").join("browser").join("doors.py");
     let arguments = [open.endpoint(), closed.endpoint(), root.stdout];
     let done = run(&interpreter(BROWSER)?, &script, &arguments.each_ref().map(String::as_str));
     std::fs::remove_file(&users).map_err(|e| format!("cannot remove {path}: {e}"))?;
