@@ -7,6 +7,7 @@ pub mod api;
 pub mod collections;
 pub mod counters;
 pub mod message;
+pub mod storage;
 pub mod trace;
 pub mod tx;
 

@@ -15,5 +15,7 @@ mod replica;
 
 pub use entry::{Ballot, Entry, EntryPayload, Index, Membership};
 pub use message::{PaxosBody, PaxosMessage};
-pub use process::ProcessState;
-pub use replica::{ElectionDelay, LogSnapshot, Outbox, ReconfigError, Replica, ReplicaEvent};
+pub use process::{BOOT_SHIFT, ProcessState};
+pub use replica::{
+    ElectionDelay, LogSnapshot, LogUpdate, Outbox, ReconfigError, Replica, ReplicaEvent, SyncPoint,
+};

@@ -29,12 +29,29 @@ const IDLE_CAPACITY_MAX: usize = 8;
 pub(crate) struct Log<C> {
     truncated: Index,
     entries: VecDeque<AcceptedEntry<C>>,
+    /// The lowest index that has changed since [`Log::mark_written`], or `Index::MAX`. `None` if the log is
+    /// never written.
+    changed_from: Option<Index>,
 }
 
 impl<C> Log<C> {
     /// An empty log whose first entry will have index `truncated + 1`.
     pub(crate) fn new(truncated: Index) -> Log<C> {
-        Log { truncated, entries: VecDeque::new() }
+        Log { truncated, entries: VecDeque::new(), changed_from: None }
+    }
+
+    /// The lowest index that has changed since the log was last written.
+    pub(crate) fn changed_from(&self) -> Option<Index> {
+        self.changed_from.filter(|index| *index != Index::MAX)
+    }
+
+    /// Records that the whole log is written, and tracks changes from now on.
+    pub(crate) fn mark_written(&mut self) {
+        self.changed_from = Some(Index::MAX);
+    }
+
+    fn mark_changed(&mut self, index: Index) {
+        self.changed_from = self.changed_from.map(|from| from.min(index));
     }
 
     /// The last index of the truncated prefix.
@@ -64,6 +81,7 @@ impl<C> Log<C> {
     /// Overwrites the entry at `index`, or appends if `index` is `last() + 1`. Ignores a truncated index.
     pub(crate) fn put(&mut self, index: Index, ballot: Ballot, entry: Arc<Entry<C>>) {
         let Some(i) = self.offset_of(index) else { return };
+        self.mark_changed(index);
         let new = AcceptedEntry { ballot, entry };
         match self.entries.get_mut(i) {
             Some(old) => *old = new,
@@ -76,11 +94,15 @@ impl<C> Log<C> {
 
     /// Drops all entries after `index`.
     pub(crate) fn truncate_suffix(&mut self, index: Index) {
+        if index < self.last() {
+            self.mark_changed(index.max(self.truncated) + 1);
+        }
         self.entries.truncate(usize::try_from(index.saturating_sub(self.truncated)).unwrap_or(usize::MAX));
     }
 
-    /// Drops all entries up to and including `index`.
+    /// Drops all entries up to and including `index`, except those that are still to be written.
     pub(crate) fn truncate_prefix(&mut self, index: Index) {
+        let index = self.changed_from.map_or(index, |from| index.min(from - 1));
         while self.truncated < index && self.entries.pop_front().is_some() {
             self.truncated += 1;
         }

@@ -101,6 +101,14 @@ pub enum PaxosBody<C> {
     TransferLeadership,
 }
 
+impl<C> PaxosBody<C> {
+    /// Whether a durable replica must sync its state before it sends this. A `Prepare` waits so that the
+    /// candidate's own promise is synced before it counts, and so that no ballot is used twice.
+    pub fn requires_sync(&self) -> bool {
+        matches!(self, PaxosBody::Prepare { .. } | PaxosBody::Promise { .. } | PaxosBody::Accepted { .. })
+    }
+}
+
 impl<C> PaxosMessage<C> {
     /// Whether a process that has no replica of this partition should request a snapshot from the sender.
     /// `removed_at` is the index at which the process dropped its last replica of the partition, or 0.

@@ -17,6 +17,10 @@
 use ring::{NodeId, NodeRef};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Peers still hold the counters of a durable node's earlier boots, so each boot counts from its number shifted
+/// left by this many bits.
+pub const BOOT_SHIFT: u32 = 40;
+
 /// State shared by all replicas of one process.
 #[derive(Clone, Debug)]
 pub struct ProcessState {
@@ -24,6 +28,8 @@ pub struct ProcessState {
     pub me: NodeRef,
     dead: BTreeSet<NodeId>,
     promise_counts: BTreeMap<NodeId, u64>,
+    /// The value at which counters start in this boot.
+    counter_base: u64,
     check_id: u64,
     /// Per peer: the latest leadership check that it answered, and the promise count in that reply.
     check_replies: BTreeMap<NodeId, (u64, u64)>,
@@ -32,11 +38,17 @@ pub struct ProcessState {
 impl ProcessState {
     /// The state of a process that has just started.
     pub fn new(me: NodeRef) -> ProcessState {
+        ProcessState::restarted(me, 0)
+    }
+
+    /// The state of a durable node that was started `boot` times before.
+    pub fn restarted(me: NodeRef, boot: u64) -> ProcessState {
         ProcessState {
             me,
             dead: BTreeSet::new(),
             promise_counts: BTreeMap::new(),
-            check_id: 0,
+            counter_base: boot << BOOT_SHIFT,
+            check_id: boot << BOOT_SHIFT,
             check_replies: BTreeMap::new(),
         }
     }
@@ -49,6 +61,11 @@ impl ProcessState {
     /// Whether `node` is proved dead.
     pub fn is_dead(&self, node: NodeId) -> bool {
         self.dead.contains(&node)
+    }
+
+    /// The nodes that are proved dead.
+    pub fn dead(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.dead.iter().copied()
     }
 
     /// Starts a leadership check for the pending reads. The caller sends the returned id to their voters.
@@ -64,7 +81,7 @@ impl ProcessState {
 
     /// How often a replica of this process has promised a ballot that superseded one of `leader`.
     pub fn promise_count(&self, leader: NodeId) -> u64 {
-        self.promise_counts.get(&leader).copied().unwrap_or(0)
+        self.counter_base + self.promise_counts.get(&leader).copied().unwrap_or(0)
     }
 
     /// Called before a local replica promises a ballot that supersedes one of `leader`.

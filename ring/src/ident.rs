@@ -1,6 +1,10 @@
 //! Identifiers of nodes and rings.
 //!
-//! Invariant: a node id is generated at process start and never reused, so a restarted process is a new node.
+//! Invariants:
+//! 1. A node id is never reused. A memory-only node draws one at every start, so a restarted process is a new
+//!    node. A durable node keeps its id in its data directory.
+//! 2. An id tells its node's [`NodeKind`]. Whoever finds an id in a log or a message therefore knows whether
+//!    that node can return from a restart, without ever having been in contact with it.
 //!
 //! Source: `docs/protocol.md`.
 
@@ -8,18 +12,70 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// A process id: 64 random bits generated at start. Zero is reserved for [`NodeId::ANY`].
+/// The low bits of an id that may mark its kind. A node of peer protocol 2 draws all 64 bits at random. The one in
+/// a million that looks durable is merely never proved dead.
+const KIND_MASK: u64 = 0xf_ffff;
+const DURABLE_MARK: u64 = 0xd_15c0;
+const GATEWAY_MARK: u64 = 0x6_a7e0;
+
+/// Where a node keeps its replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeKind {
+    /// In memory only.
+    Memory,
+    /// In memory and in a data directory.
+    Durable,
+    /// It holds no replicas and only forwards operations.
+    Gateway,
+}
+
+/// A node's id: random bits, of which the lowest may mark its kind. Zero is reserved for [`NodeId::ANY`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
 impl NodeId {
     /// A wildcard for whichever process listens at an address, used until its id is known.
     pub const ANY: NodeId = NodeId(0);
+
+    /// An id of this kind, made from random bits.
+    pub fn new(kind: NodeKind, random: u64) -> NodeId {
+        match kind {
+            // Both marks are even.
+            NodeKind::Memory => NodeId(random | 1),
+            NodeKind::Durable => NodeId(random & !KIND_MASK | DURABLE_MARK),
+            NodeKind::Gateway => NodeId(random & !KIND_MASK | GATEWAY_MARK),
+        }
+    }
+
+    /// Where this node keeps its replicas.
+    #[inline]
+    pub fn kind(self) -> NodeKind {
+        match self.0 & KIND_MASK {
+            DURABLE_MARK => NodeKind::Durable,
+            GATEWAY_MARK => NodeKind::Gateway,
+            _ => NodeKind::Memory,
+        }
+    }
+
+    /// Whether this node has a data directory.
+    #[inline]
+    pub fn is_durable(self) -> bool {
+        self.kind() == NodeKind::Durable
+    }
 }
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "n-{:016x}", self.0)
+    }
+}
+
+impl core::str::FromStr for NodeId {
+    type Err = core::num::ParseIntError;
+
+    /// Parses the `Display` format. The `n-` prefix is optional.
+    fn from_str(text: &str) -> Result<NodeId, Self::Err> {
+        u64::from_str_radix(text.strip_prefix("n-").unwrap_or(text), 16).map(NodeId)
     }
 }
 

@@ -14,7 +14,7 @@ pub mod space;
 pub mod time;
 
 pub use chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
-pub use ident::{NodeId, NodeRef, RingId};
+pub use ident::{NodeId, NodeKind, NodeRef, RingId};
 pub use partition::{PartitionId, Partitions};
 pub use partition_map::PartitionMap;
 pub use placement::{

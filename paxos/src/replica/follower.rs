@@ -4,7 +4,7 @@ use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
 use crate::entry::{Ballot, Entry, Index, Membership};
 use crate::message::PaxosBody;
 use crate::process::ProcessState;
-use ring::NodeRef;
+use ring::{NodeId, NodeRef};
 use std::sync::Arc;
 
 /// Maximum number of entries in one catch-up response.
@@ -45,6 +45,7 @@ impl<C> Replica<C> {
         }
         let membership = self.members.index;
         let has_gap = after > self.accepted_up_to;
+        self.has_gap = has_gap;
         if !has_gap {
             let mut index = after;
             for entry in entries {
@@ -57,7 +58,7 @@ impl<C> Replica<C> {
         }
         let up_to = self.accepted_up_to;
         // With a quorum of two, the leader's vote and this one decide the entries.
-        let decided = if self.members.quorum() <= 2 { up_to } else { chosen.min(up_to) };
+        let decided = if self.decides_on_arrival(from.id, process.me.id) { up_to } else { chosen.min(up_to) };
         self.advance(decided, out);
         let promise_count = process.promise_count(from.id);
         let body =
@@ -65,6 +66,12 @@ impl<C> Replica<C> {
         out.messages.push((from, crate::PaxosMessage { membership, body }));
         self.chosen_by_all = self.chosen_by_all.max(chosen_by_all);
         self.truncate_unneeded();
+    }
+
+    /// Whether an `Accept` from `leader` is decided when it arrives at `follower`. A durable leader sends it while
+    /// it syncs, so it implies no vote, and a durable follower has not voted before it has synced.
+    pub(super) fn decides_on_arrival(&self, leader: NodeId, follower: NodeId) -> bool {
+        self.members.quorum() <= 2 && !leader.is_durable() && !follower.is_durable()
     }
 
     /// Truncates the delivered entries that no member or learner needs, and those beyond the retention limit.

@@ -89,6 +89,8 @@ pub(super) struct Leader {
     /// Whether the last entry is a reconfiguration. Nothing is proposed after it.
     pub(super) is_sealed: bool,
     pub(super) followers: Followers,
+    /// The leader's own vote. It covers every entry at once on a memory-only node.
+    pub(super) synced_up_to: Index,
 }
 
 impl Leader {
@@ -99,7 +101,8 @@ impl Leader {
         is_sealed: bool,
         followers: Followers,
     ) -> Leader {
-        Leader { me, ballot, first_index, is_sealed, followers }
+        let synced_up_to = if me.id.is_durable() { 0 } else { Index::MAX };
+        Leader { me, ballot, first_index, is_sealed, followers, synced_up_to }
     }
 }
 
@@ -189,6 +192,7 @@ impl<C> Replica<C> {
         // A learner that held back truncation may have been removed.
         self.update_chosen_by_all(process);
         let mut has_pending_work = self.is_serving() && self.notify_removed(out);
+        has_pending_work |= self.is_leader() && self.synced_chosen() < self.chosen;
         let header = self.accept_header(process);
         let Role::Leader(l) = &mut self.role else { return self.is_candidate() };
         let last = self.log.last();
@@ -215,6 +219,17 @@ impl<C> Replica<C> {
         for f in l.followers.iter().filter(|f| !process.is_dead(f.node.id)) {
             out.messages.push((f.node, header.accept(f.sent, Vec::new())));
         }
+    }
+
+    /// Forgets the progress of a member that has restarted from its disk, and tells it who leads. Returns whether
+    /// this replica leads that member, in which case the caller must tick it.
+    pub fn on_member_restarted(&mut self, process: &ProcessState, id: NodeId, out: &mut Outbox<C>) -> bool {
+        let header = self.accept_header(process);
+        let Role::Leader(l) = &mut self.role else { return false };
+        let Some(f) = l.followers.iter_mut().find(|f| f.node.id == id) else { return false };
+        *f = FollowerProgress { is_paused: true, ..FollowerProgress::new(f.node, f.sent) };
+        out.messages.push((f.node, header.accept(self.log.last(), Vec::new())));
+        true
     }
 
     pub(super) fn on_accepted(
@@ -253,15 +268,20 @@ impl<C> Replica<C> {
         self.update_chosen_by_all(process);
     }
 
+    /// The highest index that this replica would still know to be decided after a restart.
+    fn synced_chosen(&self) -> Index {
+        self.written.as_ref().map_or(self.chosen, |w| w.synced_chosen.min(self.chosen))
+    }
+
     /// Advances the index that all live members know to be decided and all learners have, then truncates.
-    fn update_chosen_by_all(&mut self, process: &ProcessState) {
+    pub(super) fn update_chosen_by_all(&mut self, process: &ProcessState) {
         let Role::Leader(l) = &self.role else { return };
         let living = l.followers.iter().filter(|f| !process.is_dead(f.node.id));
         let known = living
             .map(|f| f.chosen)
             .min()
             .unwrap_or(self.chosen)
-            .min(self.chosen)
+            .min(self.synced_chosen())
             .min(self.learner_index_min());
         if known > self.chosen_by_all {
             self.chosen_by_all = known;
@@ -278,7 +298,7 @@ impl<C> Replica<C> {
         }
         let up_to = |id: NodeId| {
             if id == process.me.id {
-                last
+                last.min(l.synced_up_to)
             } else {
                 l.followers.iter().find(|f| f.node.id == id).map_or(0, |f| f.up_to)
             }
@@ -317,10 +337,14 @@ impl<C> Replica<C> {
             && (are_two_enough || self.has_quorum(process, |id| id == process.me.id || follows(id)))
     }
 
-    /// The highest index sent to any follower. A follower may learn that it is decided before the leader
-    /// does, so a read that starts now must wait for this index.
+    /// The highest index that a follower may know to be decided before the leader does, which is the highest
+    /// index sent. A read that starts now must wait for it. The followers of a durable leader learn decisions
+    /// only from that leader, so its reads never wait for a disk.
     pub fn highest_sent(&self) -> Index {
         let Role::Leader(l) = &self.role else { return self.chosen };
+        if l.me.id.is_durable() {
+            return self.chosen;
+        }
         l.followers.iter().map(|f| f.sent).fold(self.chosen, Index::max)
     }
 
@@ -329,7 +353,7 @@ impl<C> Replica<C> {
     pub fn is_learnt_by(&self, id: NodeId, index: Index) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         let gets = |f: &FollowerProgress| f.node.id == id && f.sent >= index && !f.is_paused;
-        self.members.quorum() <= 2 && l.followers.iter().any(gets)
+        self.decides_on_arrival(l.me.id, id) && l.followers.iter().any(gets)
     }
 
     /// Whether a leadership check would fail even if every peer replied, because the promise counts in the

@@ -11,13 +11,15 @@
 //! 5. A vote under a ballot covers only the contiguous entries after `chosen` that were all accepted under
 //!    that ballot.
 //!
-//! Assumes: a message's sender and receiver are authentic, and a restarted process has a new id.
+//! Assumes: a message's sender and receiver are authentic, and a restarted process either has a new id or
+//! has replayed what its replica synced (`persistence`).
 //!
 //! Source: Lamport 2001, Paxos made simple; Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine.
 
 mod election;
 mod follower;
 mod leader;
+mod persistence;
 mod reconfiguration;
 
 use crate::entry::{Ballot, Entry, EntryPayload, Index, Membership};
@@ -26,10 +28,12 @@ use crate::message::{PaxosBody, PaxosMessage};
 use crate::process::ProcessState;
 use election::Candidate;
 use leader::Leader;
+use persistence::Written;
 use reconfiguration::Learner;
 use ring::{NodeId, NodeRef};
 use std::sync::Arc;
 
+pub use persistence::{LogUpdate, SyncPoint};
 pub use reconfiguration::ReconfigError;
 
 /// Collects a replica's outgoing messages and events. One outbox is reused for many replicas.
@@ -117,6 +121,9 @@ pub struct LogSnapshot {
 /// 7. If the replica is not a member, or has had no leader for a long time, call
 ///    [`Replica::check_if_removed`], and [`Replica::request_catch_up`] for the nodes of the target placement.
 /// 8. Accept a proof of death only after checking that this process still answers at its own address.
+/// 9. On a durable node, call [`Replica::take_checkpoint`] for a new replica. Write what
+///    [`Replica::take_update`] returns, and call [`Replica::on_synced`] when it is synced. Until then, hold
+///    back the messages for which [`PaxosBody::requires_sync`] holds.
 #[derive(Clone, Debug)]
 pub struct Replica<C> {
     members: Membership,
@@ -133,6 +140,8 @@ pub struct Replica<C> {
     chosen: Index,
     /// All entries after `chosen` up to this index were accepted under `promised`.
     accepted_up_to: Index,
+    /// Whether the latest `Accept` did not continue this log.
+    has_gap: bool,
     /// The last index delivered to the state machine.
     delivered: Index,
     /// The ballot of the last delivered [`EntryPayload::NewLeader`].
@@ -141,6 +150,8 @@ pub struct Replica<C> {
     chosen_by_all: Index,
     log: Log<C>,
     role: Role<C>,
+    /// `None` on a memory-only node.
+    written: Option<Box<Written>>,
 }
 
 impl<C> Replica<C> {
@@ -162,11 +173,13 @@ impl<C> Replica<C> {
             round: 0,
             chosen: snapshot.index,
             accepted_up_to: snapshot.index,
+            has_gap: false,
             delivered: snapshot.index,
             delivered_led_by: snapshot.led_by,
             chosen_by_all: 0,
             log: Log::new(snapshot.index),
             role: Role::Follower { leader: None },
+            written: None,
         }
     }
 
@@ -179,6 +192,10 @@ impl<C> Replica<C> {
         }
         let is_same_membership = snapshot.members.index == self.members.index;
         let last = self.log.last();
+        if self.written.is_some() {
+            // The checkpoint that follows replaces the unwritten entries.
+            self.log.mark_written();
+        }
         if is_same_membership && last > snapshot.index {
             self.log.truncate_prefix(snapshot.index);
         } else {
@@ -224,6 +241,12 @@ impl<C> Replica<C> {
     /// The index of the last entry, decided or not.
     pub fn last(&self) -> Index {
         self.log.last()
+    }
+
+    /// Whether this replica serves as leader, or has accepted its leader's entries up to the latest one that
+    /// was decided under that leader's ballot.
+    pub fn is_current(&self) -> bool {
+        self.is_serving() || self.leader().is_some() && self.led_by == self.promised && !self.has_gap
     }
 
     /// The highest ballot promised.

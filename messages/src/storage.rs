@@ -1,0 +1,125 @@
+//! What a durable node writes to its write-ahead log (WAL).
+//!
+//! The WAL is one sequence of batches. It holds the changes to the Paxos logs of all partitions, and also their
+//! snapshots: a *checkpoint* writes a partition's state again, after which its older records are obsolete.
+//!
+//! Invariants:
+//! 1. A batch is atomic: after a crash, all of its records exist or none.
+//! 2. Batches are numbered from 1 without gaps, and the next one is issued only when the last is synced.
+//!
+//! Source: `docs/protocol.md`, "Durability".
+
+use crate::message::RingInfo;
+use paxos::{Index, LogSnapshot, LogUpdate};
+use ring::members::MemberInfo;
+use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
+use serde::{Deserialize, Serialize};
+use store::{Command, SnapshotChunk};
+
+/// The newest feature level that this release supports. Level 0 is that of peer protocol 2, and level 1 adds
+/// durable nodes.
+pub const FEATURE_LEVEL_MAX: u32 = 1;
+
+/// The records of one group commit.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WriteBatch {
+    /// The number of the batch.
+    pub number: u64,
+    /// Once this batch is synced, the batches with lower numbers than this are obsolete. It never decreases.
+    pub retain_from: u64,
+    /// The records, in the order in which they apply.
+    pub records: Vec<WalRecord>,
+}
+
+/// One record of the WAL.
+#[derive(Clone, Debug, PartialEq)]
+pub enum WalRecord {
+    /// The state of the node apart from its replicas. It replaces the previous such record.
+    Node(Box<NodeRecord>),
+    /// A change to a replica's log.
+    Log {
+        /// The partition.
+        partition: PartitionId,
+        /// The change.
+        update: LogUpdate<Command>,
+    },
+    /// A part of a snapshot, which takes effect with the `Checkpoint` that names its stream. A reader skips a
+    /// damaged chunk, which costs only that partition's data.
+    Chunk {
+        /// The partition.
+        partition: PartitionId,
+        /// The id of the snapshot, unique in this WAL.
+        stream: u64,
+        /// The chunk.
+        chunk: SnapshotChunk,
+    },
+    /// The whole state of a replica. It directly follows the last chunk of its stream.
+    Checkpoint {
+        /// The partition.
+        partition: PartitionId,
+        /// The snapshot that has the data. No chunk has stream 0: it marks a replica whose data is damaged.
+        stream: u64,
+        /// The index and membership of the snapshot.
+        snapshot: LogSnapshot,
+        /// The promise, and the entries after the snapshot.
+        update: LogUpdate<Command>,
+    },
+    /// Drops a replica.
+    Remove {
+        /// The partition.
+        partition: PartitionId,
+    },
+    /// Drops all replicas, because the node has abandoned a ring without data.
+    Clear,
+}
+
+/// A point in the history of a data directory. Peers remember it, to recognise an older copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootMark {
+    /// The boot count: how often the node had been started before.
+    pub boot: u64,
+    /// A random number drawn at that start.
+    pub token: u64,
+    /// The last batch that was synced in that boot.
+    pub batch: u64,
+}
+
+/// The state of a durable node apart from its replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeRecord {
+    /// The node.
+    pub id: NodeId,
+    /// The latest boots, oldest first. The last one wrote this record.
+    pub boots: Vec<BootMark>,
+    /// Whether a peer has shown that this directory is an old copy. The node must not vote again.
+    pub is_outdated: bool,
+    /// Whether the node has handed over all replicas and left its ring.
+    pub has_left: bool,
+    /// The feature level of its ring.
+    pub feature_level: u32,
+    /// Its ring, once it is a member.
+    pub ring: Option<RingRecord>,
+    /// The rings for which it has created initial replicas.
+    pub bootstrapped: Vec<RingId>,
+    /// Memory-only nodes that it has proved dead.
+    pub dead: Vec<NodeId>,
+    /// Nodes that have left or were removed.
+    pub retired: Vec<NodeId>,
+}
+
+/// What a durable node stores about its ring.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RingRecord {
+    /// The ring's identity and parameters.
+    pub info: RingInfo,
+    /// This node's position.
+    pub position: Position,
+    /// The nodes that created the ring's initial replicas, with their positions at bootstrap.
+    pub founders: Vec<(Position, NodeRef)>,
+    /// The other members, with their last known addresses.
+    pub members: Vec<MemberInfo>,
+    /// The latest point that each durable peer has reported.
+    pub peer_marks: Vec<(NodeId, BootMark)>,
+    /// The index at which each former replica was removed.
+    pub removed_at: Vec<(PartitionId, Index)>,
+}
