@@ -6,7 +6,7 @@ use crate::record::Record;
 use crate::value::{Data, Value};
 use num_bigint::{BigInt, Sign};
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 /// Size limit of a sum. The client session caches each sum until its gateway acknowledges it.
 pub const NUMBER_BYTES_MAX: usize = 1 << 16;
@@ -285,7 +285,7 @@ fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutc
         Some(Ok(l)) => Some(l),
         Some(Err(v)) => return wrong(v),
     };
-    let mut left: HashMap<&[u8], usize> = HashMap::new();
+    let mut left: BTreeMap<&[u8], usize> = BTreeMap::new();
     for d in del {
         *left.entry(d).or_default() += 1;
     }
