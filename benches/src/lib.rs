@@ -2,8 +2,6 @@
 //!
 //! Keys have 16 bytes and values 128, as in the benchmarks of other systems that kvnode is compared with.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
-
 pub mod closed_loop;
 pub mod echo;
 pub mod json_rpc;

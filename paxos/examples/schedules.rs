@@ -4,7 +4,7 @@
 //! - `one SEED [BREACH]` runs one seed and traces every event.
 //! - `breaches COUNT [BREACH]` checks that the oracle detects each deliberately broken rule.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock to report the elapsed time")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "reads its arguments and the clock")]
 
 #[path = "../tests/support/mod.rs"]
 mod support;

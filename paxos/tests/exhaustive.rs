@@ -8,7 +8,7 @@ mod support;
 use core::fmt::Write;
 use core::hash::Hasher;
 use paxos::{Entry, Index, Outbox, PaxosMessage, ProcessState, Replica};
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
 use std::sync::Arc;
 use support::scripted::{A, B, C, ScriptedGroup, node};
@@ -126,7 +126,7 @@ fn search(changes: &[usize]) -> usize {
         writes: Vec::new(),
         changes: changes.to_vec(),
     };
-    let (mut seen, mut queue) = (HashSet::new(), vec![start]);
+    let (mut seen, mut queue) = (BTreeSet::new(), vec![start]);
     let mut changed = 0;
     while let Some(state) = queue.pop() {
         state.check();

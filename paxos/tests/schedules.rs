@@ -25,6 +25,7 @@ fn the_oracle_detects_falsified_votes() {
 
 #[test]
 #[ignore = "takes a minute with optimisation, and many without"]
+#[allow(clippy::disallowed_methods, reason = "each thread runs its own schedules")]
 fn the_oracle_detects_every_injected_breach() {
     // In parallel, so that one undetected breach does not hide another.
     std::thread::scope(|all| {

@@ -9,8 +9,6 @@
 //! nodes and to the echo server. `--only` selects workloads, so that a profiler sees nothing else. `--beside` names
 //! another build of kvnode, which runs the same workloads in a second ring, alternating with the first.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
-
 use benches::closed_loop::{BenchWorkload, LoadResult, LoadShape, Servers, preload, run};
 use benches::usage::{CpuClock, resident_bytes};
 use benches::{KEY_BYTES, VALUE_BYTES};

@@ -6,8 +6,6 @@
 //! Starts a ring of processes on this machine. Each hot-key run is repeated with AddOnNumber, which needs no
 //! transaction, as a baseline.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
-
 use client::{Client, Condition, Data, Error, Operation, Transaction, Value};
 use harness::Res;
 use harness::process::{Node, start_ring};

@@ -6,8 +6,6 @@
 //! clients. etcd fsyncs each change, so its data is in `/dev/shm` to keep the disk out of the comparison. The figure
 //! to compare is the CPU time, user and system, of all three servers per successful call.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
-
 use benches::VALUE_BYTES;
 use benches::closed_loop::{Keys, LoadResult, repeat};
 use benches::key_text;

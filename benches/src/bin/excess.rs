@@ -5,8 +5,6 @@
 //!
 //! Starts one node. A background client repeatedly writes a small key; its latency shows the impact on others.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
-
 use benches::usage::resident_bytes;
 use client::{Client, Collection, Edit, Range, Span, Value};
 use harness::Res;

@@ -5,8 +5,6 @@
 //! All clients use one node of three. 64 clients saturate the CPUs; then ten and a hundred times as many follow.
 //! The run fails if any node suspects another.
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark uses real time")]
-
 use benches::closed_loop::{BenchWorkload, LoadShape, Servers, preload, run};
 use harness::poll::ensure;
 use harness::process::{Node, start_ring};

@@ -3,8 +3,6 @@
 //! The simulator's checkers verify the histories: each key is linearizable, additions are applied exactly once,
 //! lists lose no element, and an operation reported as not applied never takes effect.
 
-#![allow(clippy::disallowed_methods, reason = "this program uses real time and real threads")]
-
 mod bank;
 mod campaign;
 mod cold_keys;
