@@ -1,9 +1,8 @@
 # The image of kvnode: one static program and nothing else.
 #
 #   docker build -t kvnode .                      compiles in a container
-#   docker build -t kvnode --target prebuilt \
-#     --build-arg BINARY=target/x86_64-unknown-linux-gnu/dist/kvnode .
-#                                                 takes a static program that was built beside this file
+#   cargo xtask image                             compiles outside, and builds the stage `prebuilt`, which copies
+#                                                 ./kvnode, or the static program that --build-arg BINARY=PATH names
 #
 # The classic builder runs every stage above the target, so what needs no base image stands first.
 

@@ -1,5 +1,5 @@
-//! Short chaos runs for the test suite. Where namespaces are unavailable, all of them are ignored and the reason
-//! is printed.
+//! Short chaos runs. They are system tests, which run when `WIRE_TEST_BINARY` names a release build. Otherwise, or where
+//! namespaces are unavailable, all of them are ignored and the reason is printed.
 
 use harness::binary;
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -45,6 +45,9 @@ fn run(args: &str) -> Result<(), Failed> {
 
 /// Why nothing can be run here.
 fn missing() -> Option<String> {
+    if binary::given().is_none() {
+        return Some(binary::SYSTEM_TESTS_HINT.to_owned());
+    }
     match Command::new(PROGRAM).arg("--can-run").output() {
         Ok(out) if out.status.success() => None,
         Ok(out) => Some(String::from_utf8_lossy(&out.stdout).trim().to_owned()),

@@ -1,9 +1,16 @@
-//! The program under test: a static release build, as in the image, built once per test run.
+//! The programs under test, and the directories in which tests may write.
 
 use crate::Res;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+
+/// The variable that names a prebuilt program under test.
+pub const BINARY_VARIABLE: &str = "WIRE_TEST_BINARY";
+/// The variable that gives a process its own directory for [`scratch`].
+pub const SCRATCH_VARIABLE: &str = "WIRE_TEST_SCRATCH";
+/// Why system tests are skipped when no program is [`given`].
+pub const SYSTEM_TESTS_HINT: &str = "system tests need a release build: run `cargo xtask test`";
 
 /// The root of the workspace.
 pub fn workspace() -> &'static Path {
@@ -18,17 +25,29 @@ pub fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), |d| workspace().join(d))
 }
 
-/// Creates a scratch directory for a test if it is missing.
+/// Creates a scratch directory if it is missing. Each end-to-end case has its own, under `target/e2e`.
 pub fn scratch(name: &str) -> Res<PathBuf> {
-    let dir = target_dir().join("e2e").join(name);
+    let root = std::env::var_os(SCRATCH_VARIABLE).map_or_else(|| target_dir().join("e2e"), PathBuf::from);
+    let dir = root.join(name);
     std::fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
     Ok(dir)
 }
 
-/// The static `kvnode` binary, built on first use. `WIRE_TEST_BINARY` names a prebuilt one instead.
+/// The program that [`BINARY_VARIABLE`] names.
+pub fn given() -> Option<PathBuf> {
+    std::env::var_os(BINARY_VARIABLE).map(PathBuf::from)
+}
+
+/// The program under test: the one that is [`given`], or else a static release build, made on first use.
 pub fn kvnode() -> Res<&'static Path> {
     static BUILT: OnceLock<Res<PathBuf>> = OnceLock::new();
-    BUILT.get_or_init(build).as_deref().map_err(Clone::clone)
+    BUILT.get_or_init(|| given().map_or_else(build_release, Ok)).as_deref().map_err(Clone::clone)
+}
+
+/// The dynamically linked debug build that `cargo test --workspace` makes, brought up to date on first use.
+pub fn debug_kvnode() -> Res<&'static Path> {
+    static BUILT: OnceLock<Res<PathBuf>> = OnceLock::new();
+    BUILT.get_or_init(build_debug).as_deref().map_err(Clone::clone)
 }
 
 /// The commit whose rings `kvnode copy` reads, beside those of the present version.
@@ -60,31 +79,39 @@ pub fn previous_release() -> Res<PathBuf> {
     ))
 }
 
-fn build() -> Res<PathBuf> {
-    if let Some(given) = std::env::var_os("WIRE_TEST_BINARY") {
-        return Ok(PathBuf::from(given));
-    }
+fn build_debug() -> Res<PathBuf> {
+    // With a test among the targets, cargo selects the same features as for `cargo test`, and reuses that build.
+    build(cargo_build().args(["--workspace", "--profile", "test", "--bin", "kvnode", "--test", "e2e"]))?;
+    Ok(target_dir().join("debug").join("kvnode"))
+}
+
+fn build_release() -> Res<PathBuf> {
     let host = host()?;
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     // With --target the flags reach the program but not the procedural macros, which cannot be static.
-    let mut command = Command::new(cargo);
+    build(
+        cargo_build()
+            .args(["--release", "--package", "kvnode", "--target", &host])
+            .env("RUSTFLAGS", "-C target-feature=+crt-static")
+            .env_remove("CARGO_ENCODED_RUSTFLAGS"),
+    )?;
+    Ok(target_dir().join(host).join("release").join("kvnode"))
+}
+
+fn cargo_build() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // Cargo sets these variables for tests. Build scripts would see them as a change and cause a rebuild.
     let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    names.filter(|name| of_package(name)).for_each(|name| {
+    for name in names.filter(|name| of_package(name)) {
         command.env_remove(name);
-    });
-    let status = command
-        .args(["build", "--release", "--locked", "--package", "kvnode", "--target", &host])
-        .current_dir(workspace())
-        .env("RUSTFLAGS", "-C target-feature=+crt-static")
-        .env_remove("CARGO_ENCODED_RUSTFLAGS")
-        .status()
-        .map_err(|e| format!("cannot run cargo: {e}"))?;
-    if !status.success() {
-        return Err(format!("building the program under test failed: {status}"));
     }
-    Ok(target_dir().join(host).join("release").join("kvnode"))
+    command.args(["build", "--locked"]).current_dir(workspace());
+    command
+}
+
+fn build(command: &mut Command) -> Res<()> {
+    let status = command.status().map_err(|e| format!("cannot run cargo: {e}"))?;
+    if status.success() { Ok(()) } else { Err(format!("building the program under test failed: {status}")) }
 }
 
 fn host() -> Res<String> {

@@ -18,7 +18,7 @@ pub fn output(command: &mut Command) -> Res<String> {
     Err(format!("{program} ended with {}: {} {}", out.status, text(&out.stderr), text(&out.stdout)))
 }
 
-/// A background process whose output goes to a file in `target/e2e/logs`. It is killed when dropped.
+/// A background process whose output goes to a file in the scratch directory `logs`. It is killed when dropped.
 #[derive(Debug)]
 pub struct Daemon {
     child: Child,

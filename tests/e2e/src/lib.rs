@@ -8,8 +8,6 @@
 //! Assumes: `cargo` is available to build the program under test ([`binary`]). Other prerequisites, such as
 //! a container engine, are detected at run time.
 
-#![allow(clippy::disallowed_methods, reason = "these tests use real time and real threads")]
-
 pub mod binary;
 pub mod cli;
 pub mod daemon;

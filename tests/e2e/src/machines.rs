@@ -2,7 +2,7 @@
 //! isolated network and consist of namespaces, which the kernel removes with everything in them.
 
 use crate::Res;
-use crate::binary::{kvnode, workspace};
+use crate::binary::workspace;
 use crate::poll::until;
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -10,8 +10,6 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// The first argument of a test binary that was re-executed inside the machines' network.
-pub const PRIVATE_NETWORK_FLAG: &str = "--beside-machines";
 /// Generous, because a restarted engine first waits for the other engines.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -50,16 +48,11 @@ fn missing(programs: &str) -> Option<String> {
     tried.err().map(|e| format!("no machines of namespaces (they need root): {e}"))
 }
 
-/// Re-executes this test binary inside the machines' network to run the test `name`.
-pub fn run_in_private_network(name: &str) -> Res<()> {
-    let me = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
+/// A command that runs `program` inside a new private network, in which machines can be started.
+pub fn in_private_network(program: &Path) -> Command {
     let mut command = script();
-    command.arg("network").arg(me).args([PRIVATE_NETWORK_FLAG, name]).env("WIRE_TEST_BINARY", kvnode()?);
-    match command.stdin(Stdio::null()).status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("{status}; the reason stands above")),
-        Err(e) => Err(format!("cannot run it: {e}")),
-    }
+    command.arg("network").arg(program);
+    command
 }
 
 /// A running machine. Dropping it acts like a power failure: the disk is kept.

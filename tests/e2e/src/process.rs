@@ -46,11 +46,11 @@ fn command_of(program: &Path) -> Command {
     command
 }
 
-/// The loopback address with this last octet, in a part of 127.0.0.0/8 private to this test run, so that
-/// concurrent runs and a developer's own rings do not collide.
+/// The loopback address with this last octet, in a part of 127.0.0.0/8 private to this process, so that
+/// concurrent tests and a developer's own rings do not collide.
 pub fn loopback(last: u8) -> Ipv4Addr {
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, high.max(1), low, last)
+    let [_, _, high, low] = (std::process::id() % 0xff00).to_be_bytes();
+    Ipv4Addr::new(127, high + 1, low, last)
 }
 
 /// Checks that the node's ports are free. Another listener would answer in the node's place.

@@ -1,7 +1,7 @@
-//! A Python virtual environment under the target directory, with the packages the tests need.
+//! Python virtual environments under the target directory, with the packages the tests need.
 
 use crate::Res;
-use crate::binary::scratch;
+use crate::binary::target_dir;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -43,7 +43,9 @@ fn runs(program: &Path, args: &[&str]) -> Res<()> {
 
 /// A Python interpreter that has these packages, or why there is none.
 pub fn interpreter(packages: Packages) -> Res<PathBuf> {
-    let dir = scratch("python")?;
+    // One environment for each set, so that no installation changes the packages of a test that is running.
+    let first_module = packages.modules.split([',', '.']).next().unwrap_or_default();
+    let dir = target_dir().join("python").join(first_module);
     let python = dir.join("bin").join("python");
     let import = format!("import {}", packages.modules);
     let check = ["-c", &import];

@@ -1,6 +1,6 @@
 //! Clock jumps under a running node, as when the time is set or a machine resumes after a pause.
 
-use harness::binary::{scratch, target_dir};
+use harness::binary::{debug_kvnode, scratch};
 use harness::grpc::Grpc;
 use harness::http::{get, post};
 use harness::poll::{ensure, until};
@@ -19,21 +19,15 @@ const LOCK: &str = "L2xvY2s=";
 /// Each node's clock jump, and whether it affects only the wall clock.
 const JUMPS: [(&str, bool); 3] = [("+3600s", false), ("-3600s", true), ("+86400s", true)];
 
-/// libfaketime, and a dynamically linked binary into which it can be preloaded.
-fn parts() -> Res<(PathBuf, PathBuf)> {
+fn libfaketime() -> Res<PathBuf> {
     let folders = std::fs::read_dir("/usr/lib").map_err(|e| e.to_string())?;
     let mut found = folders.flatten().map(|f| f.path().join("faketime/libfaketimeMT.so.1"));
-    let library = found.find(|p| p.is_file()).ok_or("there is no libfaketime (Debian: faketime)")?;
-    let program = target_dir().join("debug").join("kvnode");
-    if !program.is_file() {
-        return Err(format!("there is no {}: `cargo build` makes it", program.display()));
-    }
-    Ok((library, program))
+    found.find(|p| p.is_file()).ok_or_else(|| "there is no libfaketime (Debian: faketime)".to_owned())
 }
 
 /// Why it cannot be tried here.
 pub(crate) fn missing() -> Option<String> {
-    parts().err()
+    libfaketime().err()
 }
 
 /// The node whose clock jumps.
@@ -44,7 +38,8 @@ struct Shifted {
 }
 
 fn start(last: u8, by_day_only: bool) -> Res<Shifted> {
-    let ((library, program), ip) = (parts()?, loopback(last));
+    // Nothing can be preloaded into the static build.
+    let (library, program, ip) = (libfaketime()?, debug_kvnode()?, loopback(last));
     ensure_free(ip)?;
     let shift = scratch("clocks")?.join(ip.to_string());
     set(&shift, "+0s")?;
@@ -56,7 +51,7 @@ fn start(last: u8, by_day_only: bool) -> Res<Shifted> {
         ("FAKETIME_DONT_FAKE_MONOTONIC", if by_day_only { "1" } else { "0" }),
     ];
     let args = ["--listen", &ip.to_string(), "--join", &loopback(2).to_string()];
-    let node = Node::start_program(&program, ip, &args, &env)?;
+    let node = Node::start_program(program, ip, &args, &env)?;
     Ok(Shifted { node, shift })
 }
 

@@ -1,0 +1,160 @@
+//! Selects, schedules and isolates the cases.
+//!
+//! Invariants:
+//! 1. Each case runs in a process of its own, and so has its own loopback addresses and scratch directory.
+//! 2. Nothing runs at the same time as an exclusive case.
+//! 3. Prerequisites are checked, and Python packages installed, before the first case starts.
+
+use crate::{Need, unmet};
+use harness::{Res, binary, machines};
+use libtest_mimic::{Arguments, Failed, Trial};
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::{PoisonError, RwLock};
+use std::time::Instant;
+
+/// Followed by a name: runs that case in this process.
+const CASE_FLAG: &str = "--run-case";
+/// Installs what the cases need, and runs none. CI does this while it is still compiling.
+const INSTALL_FLAG: &str = "--install";
+
+/// A test, and what it needs that a machine may not have.
+pub(crate) struct Case {
+    name: &'static str,
+    run: fn() -> Res<()>,
+    needs: Need,
+    class: Class,
+}
+
+/// In the order in which they run. The quick cases fill the time until the longest concurrent one ends.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Concurrent,
+    Quick,
+    Exclusive,
+}
+
+/// A system test that runs alone, because it uses a fixed address, needs the CPU, or asserts a time or a memory size.
+pub(crate) const fn case(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
+    Case { name, run, needs, class: Class::Exclusive }
+}
+
+/// A system test that mostly waits, and runs beside others.
+pub(crate) const fn concurrent(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
+    Case { name, run, needs, class: Class::Concurrent }
+}
+
+/// A test that takes seconds with a debug build, and runs beside others. A plain `cargo test` runs only these.
+pub(crate) const fn quick(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
+    Case { name, run, needs, class: Class::Quick }
+}
+
+impl Case {
+    fn run_in_turn(&self) -> Res<()> {
+        static MACHINE: RwLock<()> = RwLock::new(());
+        if self.class == Class::Exclusive {
+            let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+            self.run_in_child()
+        } else {
+            let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+            self.run_in_child()
+        }
+    }
+
+    fn run_in_child(&self) -> Res<()> {
+        let program = binary::given().map_or_else(|| binary::debug_kvnode().map(PathBuf::from), Ok)?;
+        let scratch = binary::scratch(&self.name.replace("::", "/"))?;
+        // A pipe would stay open as long as any process that the case left behind.
+        let path = scratch.join("output.log");
+        let failed =
+            |e: std::io::Error| format!("cannot run the case with its output in {}: {e}", path.display());
+        let output = File::create(&path).map_err(failed)?;
+        let suite = std::env::current_exe().map_err(failed)?;
+        let mut command = if self.needs.has_private_network() {
+            machines::in_private_network(&suite)
+        } else {
+            Command::new(suite)
+        };
+        command.args([CASE_FLAG, self.name]);
+        command.env(binary::BINARY_VARIABLE, program).env(binary::SCRATCH_VARIABLE, &scratch);
+        command.stdin(Stdio::null()).stdout(output.try_clone().map_err(failed)?).stderr(output);
+
+        println!("started: {}", self.name);
+        let began = Instant::now();
+        let status = command.status().map_err(failed)?;
+        let printed = std::fs::read(&path).map_err(failed)?;
+        let printed = String::from_utf8_lossy(&printed);
+        println!("{printed}{} s: {}", began.elapsed().as_secs(), self.name);
+        if status.success() {
+            return Ok(());
+        }
+        Err(format!("{printed}{status}; the logs are in {}", scratch.display()))
+    }
+}
+
+fn run_here(cases: &[Case], name: &str) -> ExitCode {
+    let case = cases.iter().find(|c| c.name == name);
+    match case.map_or_else(|| Err(format!("there is no test {name}")), |c| (c.run)()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(why) => {
+            eprintln!("{why}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The cases that this machine cannot run, with the reason. Each need is checked once.
+fn unrunnable<'a>(cases: impl IntoIterator<Item = &'a Case>) -> Vec<(&'static str, String)> {
+    let mut checked: Vec<(Need, Option<String>)> = Vec::new();
+    let mut reason = |needs: Need| {
+        if let Some((_, reason)) = checked.iter().find(|(need, _)| *need == needs) {
+            return reason.clone();
+        }
+        let reason = unmet(needs);
+        checked.push((needs, reason.clone()));
+        reason
+    };
+    cases.into_iter().filter_map(|c| Some((c.name, reason(c.needs)?))).collect()
+}
+
+fn run_suite(cases: &'static [Case]) -> ExitCode {
+    let mut arguments = Arguments::from_args();
+    // Concurrent cases mostly wait, but too many at once would starve the nodes' failure detectors.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    arguments.test_threads.get_or_insert(cores + 1);
+
+    let mut cases: Vec<&Case> = cases.iter().collect();
+    cases.sort_by_key(|c| c.class);
+    let trial = |c: &'static Case| Trial::test(c.name, move || c.run_in_turn().map_err(Failed::from));
+    let selected = cases.iter().copied().filter(|c| !arguments.list && !arguments.is_filtered_out(&trial(c)));
+    let (wanted, system): (Vec<&Case>, Vec<&Case>) =
+        selected.partition(|c| c.class == Class::Quick || binary::given().is_some());
+    let skipped = unrunnable(wanted);
+
+    let is_ignored =
+        |name| system.iter().any(|c| c.name == name) || skipped.iter().any(|(other, _)| *other == name);
+    let trials = cases.iter().map(|c| trial(c).with_ignored_flag(is_ignored(c.name)));
+    let conclusion = libtest_mimic::run(&arguments, trials.collect());
+    for (name, reason) in skipped {
+        println!("skipped: {name}: {reason}");
+    }
+    if !system.is_empty() {
+        println!("skipped: {} tests: {}", system.len(), binary::SYSTEM_TESTS_HINT);
+    }
+    conclusion.exit_code()
+}
+
+pub(crate) fn main(cases: &'static [Case]) -> ExitCode {
+    let words: Vec<String> = std::env::args().collect();
+    match words.as_slice() {
+        [_, flag, name] if flag == CASE_FLAG => run_here(cases, name),
+        [_, flag] if flag == INSTALL_FLAG => {
+            for (name, reason) in unrunnable(cases) {
+                println!("unavailable: {name}: {reason}");
+            }
+            ExitCode::SUCCESS
+        }
+        _ => run_suite(cases),
+    }
+}

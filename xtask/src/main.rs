@@ -1,0 +1,172 @@
+//! Project chores, run with `cargo xtask`. Each task prints the commands that it runs.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
+
+  dist             build the static binary that is shipped, and print its path
+  image [TAG]      build a container image from that binary, without a registry (default tag: kvnode)
+  packages         build the archive and the Debian package from that binary, into target/packages
+  test [ARGS]      run all tests, including the system tests; ARGS go to cargo test
+  sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
+  chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
+  mixed-versions   upgrade a ring of the last release and roll it back, then inject faults into a mixed ring
+
+test, chaos and mixed-versions build a static release binary, unless WIRE_TEST_BINARY names one.";
+
+enum Error {
+    /// The task could not be carried out.
+    Message(String),
+    /// A command failed with this exit code, and has printed why.
+    Exit(u8),
+}
+
+type Result<T = ()> = std::result::Result<T, Error>;
+
+fn main() -> ExitCode {
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let result = match words.as_slice() {
+        [] | ["help" | "--help" | "-h"] => {
+            println!("{USAGE}");
+            Ok(())
+        }
+        ["dist"] => build_static("dist").map(|binary| println!("{}", binary.display())),
+        ["image"] => image("kvnode"),
+        ["image", tag] if !tag.starts_with('-') => image(tag),
+        ["packages"] => packages(),
+        ["test", args @ ..] => test(args),
+        ["sim", args @ ..] => run_release("kvnode-sim", args),
+        ["chaos", args @ ..] => run_release("kvnode-chaos", args),
+        ["mixed-versions"] => mixed_versions(),
+        _ => {
+            eprintln!("error: unknown task or arguments: {}\n\n{USAGE}", words.join(" "));
+            Err(Error::Exit(2))
+        }
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(Error::Exit(code)) => ExitCode::from(code),
+        Err(Error::Message(message)) => {
+            eprintln!("error: {message}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Builds `kvnode` with the C library linked in, and returns its path.
+fn build_static(profile: &str) -> Result<PathBuf> {
+    let host = host()?;
+    // With --target the flags reach the program but not the procedural macros, which cannot be static.
+    run(cargo()
+        .args(["build", "--locked", "--profile", profile, "--package", "kvnode", "--target", &host])
+        .env("RUSTFLAGS", "-C target-feature=+crt-static")
+        .env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
+    Ok(target_dir().join(host).join(profile).join("kvnode"))
+}
+
+fn image(tag: &str) -> Result {
+    let binary = build_static("dist")?;
+    // A context of its own, because the target directory may be outside the workspace.
+    let context = target_dir().join("image");
+    run(command("install").arg("-D").arg("-t").arg(&context).arg(binary).arg("LICENSE"))?;
+    run(command("docker")
+        .args(["build", "--file", "Dockerfile", "--target", "prebuilt", "--tag", tag])
+        .arg(context))
+}
+
+fn packages() -> Result {
+    let (binary, folder) = (build_static("dist")?, target_dir().join("packages"));
+    run(script("deploy/archive").args([&binary, &folder]))?;
+    run(script("deploy/debian/build").args([&binary, &folder]))
+}
+
+fn test(args: &[&str]) -> Result {
+    let binary = match std::env::var_os("WIRE_TEST_BINARY") {
+        Some(given) => PathBuf::from(given),
+        None => build_static("release")?,
+    };
+    if build_previous("dev").is_err() {
+        eprintln!("warning: the last release did not build, so the tests that need it are skipped");
+    }
+    run(cargo()
+        .args(["test", "--workspace", "--locked", "--no-fail-fast"])
+        .args(args)
+        .env("WIRE_TEST_BINARY", binary))
+}
+
+fn mixed_versions() -> Result {
+    build_previous("release")?;
+    run_release("kvnode-chaos", &["--fault", "upgrade", "--rounds", "5"])?;
+    run_release("kvnode-chaos", &["--fault", "all", "--versions", "mixed"])
+}
+
+fn build_previous(profile: &str) -> Result {
+    if std::env::var_os("WIRE_TEST_PREVIOUS_BINARY").is_some() {
+        return Ok(());
+    }
+    run(script("tests/build-previous").arg(profile))
+}
+
+fn run_release(package: &str, args: &[&str]) -> Result {
+    run(cargo().args(["run", "--locked", "--release", "--package", package, "--"]).args(args))
+}
+
+fn workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a folder of the workspace")
+}
+
+fn target_dir() -> PathBuf {
+    workspace().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+fn host() -> Result<String> {
+    let output = command("rustc").args(["--print", "host-tuple"]).output();
+    match output {
+        Ok(output) if output.status.success() => {
+            Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        }
+        Ok(output) => {
+            Err(Error::Message(format!("rustc failed: {}", String::from_utf8_lossy(&output.stderr))))
+        }
+        Err(e) => Err(Error::Message(format!("cannot run rustc: {e}"))),
+    }
+}
+
+fn cargo() -> Command {
+    command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+fn script(path: &str) -> Command {
+    command(workspace().join(path))
+}
+
+/// A command that runs in the root of the workspace.
+fn command(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(workspace());
+    // `cargo run` sets these variables. Build scripts would see them as a change and cause a rebuild.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|n| n.starts_with("CARGO_PKG_") || n.starts_with("CARGO_MANIFEST_")) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+fn run(command: &mut Command) -> Result {
+    let program = command.get_program().display().to_string();
+    let variables = command.get_envs().filter_map(|(name, value)| Some((name.display(), value?.display())));
+    let mut words: Vec<String> = variables.map(|(name, value)| format!("{name}='{value}'")).collect();
+    words.push(program.clone());
+    words.extend(command.get_args().map(|arg| arg.display().to_string()));
+    eprintln!("$ {}", words.join(" "));
+
+    let status = command.status().map_err(|e| Error::Message(format!("cannot run {program}: {e}")))?;
+    match status.code().and_then(|code| u8::try_from(code).ok()) {
+        Some(0) => Ok(()),
+        Some(code) => Err(Error::Exit(code)),
+        None => Err(Error::Message(format!("{program} ended with {status}"))),
+    }
+}
