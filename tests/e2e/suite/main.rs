@@ -182,7 +182,7 @@ const CASES: &[Case] = &[
     concurrent("dns::unbound_resolves_through_faults", resolvers::unbound, Need::Dns(&["unbound", "-V"])),
     concurrent("dns::dnsmasq_resolves_and_fails_over", resolvers::dnsmasq, Need::Dns(&["dnsmasq", "-v"])),
     concurrent("dns::haproxy_follows_srv_records", resolvers::haproxy, Need::Dns(&["haproxy", "-v"])),
-    quick("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
+    concurrent("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
     concurrent("copy_command::an_older_ring_can_be_the_source", copy_command::older_version, Need::Older),
     concurrent(
         "copy_command::collections_leases_and_ttls_are_copied",
