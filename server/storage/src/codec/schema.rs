@@ -1,0 +1,219 @@
+//! The protobuf messages of storage format 1. Each mirrors the core type of a similar name.
+//!
+//! A tag is never reused. Readers skip unknown fields, so a field that must not be ignored needs a new record
+//! kind or a new format version.
+
+use bytes::Bytes;
+use prost::{Message, Oneof};
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Record {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7")]
+    pub kind: Option<Kind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(super) enum Kind {
+    #[prost(message, tag = "2")]
+    Node(Box<Node>),
+    #[prost(message, tag = "3")]
+    Log(LogUpdate),
+    #[prost(message, tag = "4")]
+    Chunk(Chunk),
+    #[prost(message, tag = "5")]
+    Checkpoint(Box<Checkpoint>),
+    #[prost(message, tag = "6")]
+    Remove(()),
+    #[prost(message, tag = "7")]
+    Clear(()),
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Ballot {
+    #[prost(uint64, tag = "1")]
+    pub round: u64,
+    #[prost(fixed64, tag = "2")]
+    pub node: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LogUpdate {
+    #[prost(message, required, tag = "1")]
+    pub promised: Ballot,
+    #[prost(uint64, tag = "2")]
+    pub chosen: u64,
+    #[prost(uint64, tag = "3")]
+    pub chosen_by_all: u64,
+    #[prost(uint64, tag = "4")]
+    pub accepted_up_to: u64,
+    #[prost(uint64, tag = "5")]
+    pub after: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub entries: Vec<Entry>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Entry {
+    /// Absent if it equals the update's `promised`.
+    #[prost(message, optional, tag = "1")]
+    pub accepted_by: Option<Ballot>,
+    /// Absent if it equals `accepted_by`.
+    #[prost(message, optional, tag = "2")]
+    pub created_by: Option<Ballot>,
+    /// An `EntryPayload` as in peer protocol 2.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub payload: Bytes,
+}
+
+/// Describes the next bytes of the batch's chunk section: a `SnapshotChunk` as in peer protocol 2.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Chunk {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    #[prost(fixed32, tag = "3")]
+    pub checksum: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Checkpoint {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(uint64, tag = "3")]
+    pub membership_index: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub members: Vec<NodeRef>,
+    #[prost(message, required, tag = "5")]
+    pub led_by: Ballot,
+    #[prost(message, required, tag = "6")]
+    pub update: LogUpdate,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct NodeRef {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// `IP:PORT`, with an IPv6 address in brackets.
+    #[prost(string, tag = "2")]
+    pub addr: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Position {
+    #[prost(fixed64, tag = "1")]
+    pub high: u64,
+    #[prost(fixed64, tag = "2")]
+    pub low: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct BootMark {
+    #[prost(uint64, tag = "1")]
+    pub boot: u64,
+    #[prost(fixed64, tag = "2")]
+    pub token: u64,
+    #[prost(uint64, tag = "3")]
+    pub batch: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Node {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub boots: Vec<BootMark>,
+    #[prost(bool, tag = "3")]
+    pub is_outdated: bool,
+    #[prost(bool, tag = "4")]
+    pub has_left: bool,
+    #[prost(uint32, tag = "5")]
+    pub feature_level: u32,
+    #[prost(message, optional, tag = "6")]
+    pub ring: Option<Ring>,
+    #[prost(fixed64, repeated, tag = "7")]
+    pub bootstrapped: Vec<u64>,
+    #[prost(fixed64, repeated, tag = "8")]
+    pub dead: Vec<u64>,
+    #[prost(fixed64, repeated, tag = "9")]
+    pub retired: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Ring {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub replaced: Vec<u64>,
+    #[prost(uint32, tag = "3")]
+    pub replication_factor: u32,
+    #[prost(uint32, tag = "4")]
+    pub partitions: u32,
+    #[prost(bool, tag = "5")]
+    pub has_data: bool,
+    #[prost(message, required, tag = "6")]
+    pub position: Position,
+    #[prost(message, repeated, tag = "7")]
+    pub founders: Vec<Founder>,
+    #[prost(message, repeated, tag = "8")]
+    pub members: Vec<Member>,
+    #[prost(message, repeated, tag = "9")]
+    pub peer_marks: Vec<PeerMark>,
+    #[prost(message, repeated, tag = "10")]
+    pub removed_at: Vec<Removal>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Founder {
+    #[prost(message, required, tag = "1")]
+    pub position: Position,
+    #[prost(message, required, tag = "2")]
+    pub node: NodeRef,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Member {
+    #[prost(message, required, tag = "1")]
+    pub node: NodeRef,
+    #[prost(string, optional, tag = "2")]
+    pub client_addr: Option<String>,
+    #[prost(uint64, tag = "3")]
+    pub incarnation: u64,
+    /// 0 alive, 1 leaving, 2 left, 3 dead.
+    #[prost(uint32, tag = "4")]
+    pub state: u32,
+    #[prost(message, required, tag = "5")]
+    pub position: Position,
+    #[prost(uint32, tag = "6")]
+    pub replicas: u32,
+    #[prost(uint64, tag = "7")]
+    pub keys: u64,
+    #[prost(uint64, tag = "8")]
+    pub bytes: u64,
+    #[prost(bool, tag = "9")]
+    pub is_full: bool,
+    #[prost(uint32, tag = "10")]
+    pub scheduling_delay_ms: u32,
+    #[prost(uint32, tag = "11")]
+    pub packet_bytes_max: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct PeerMark {
+    #[prost(fixed64, tag = "1")]
+    pub node: u64,
+    #[prost(message, required, tag = "2")]
+    pub mark: BootMark,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Removal {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}

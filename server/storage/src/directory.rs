@@ -1,0 +1,200 @@
+//! A locked data directory.
+
+use crate::disk::{Access, Disk, DiskLock};
+use crate::error::{Damage, DamageKind, Error, IoContext};
+use crate::header::FileHeader;
+use crate::layout::{Folder, IDENTITY, IDENTITY_PENDING, RECOVERED_PENDING, segment_name};
+use crate::relocate;
+use crate::scan::{Found, LogState, Progress, Report, Scanner};
+use crate::wal::{Wal, usable_segment_bytes};
+use messages::storage::WriteBatch;
+use ring::NodeId;
+use std::fmt::Display;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A locked data directory. The lock is held until all clones, and everything made from them, are dropped.
+///
+/// At most one [`Wal`] of a directory may exist, and none during [`DataDir::set_aside`], [`DataDir::reset`] or
+/// [`DataDir::install`].
+#[derive(Clone, Debug)]
+pub struct DataDir {
+    pub(crate) folder: Folder,
+    is_writable: bool,
+    lock: Arc<DiskLock>,
+}
+
+impl DataDir {
+    /// Opens a directory for writing, and creates it if it is missing. Finishes an interrupted
+    /// [`DataDir::set_aside`] or [`DataDir::install`], and modifies nothing else.
+    pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<DataDir, Error> {
+        let folder = Folder { disk, path: path.to_owned() };
+        folder.create().map_err(|error| error.or_read_only(path))?;
+        let dir = DataDir::lock(folder, true)?;
+        let folder = &dir.folder;
+        folder.disk.check_writable(path).context("access", path).map_err(|error| error.or_read_only(path))?;
+        for name in folder.list()?.segments().into_iter().map(segment_name) {
+            folder.open(&name, Access::Write).map_err(|error| error.or_read_only(&path.join(&name)))?;
+        }
+        relocate::finish_interrupted(folder)?;
+        Ok(dir)
+    }
+
+    /// Opens an existing directory for reading.
+    pub fn open_read_only(disk: Arc<dyn Disk>, path: &Path) -> Result<DataDir, Error> {
+        let dir = DataDir::lock(Folder { disk, path: path.to_owned() }, false)?;
+        if relocate::is_interrupted(&dir.folder.list()?) {
+            return Err(Error::Interrupted { path: path.to_owned() });
+        }
+        Ok(dir)
+    }
+
+    fn lock(folder: Folder, is_writable: bool) -> Result<DataDir, Error> {
+        let path = folder.path.clone();
+        let lock = match folder.disk.lock(&path) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(Error::Locked { path }),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::NotFound { path }),
+            result => result.context("lock", &path)?,
+        };
+        if let Some(entry) = folder.list()?.foreign_entry() {
+            return Err(Error::Foreign { path, entry: entry.to_string_lossy().into_owned() });
+        }
+        Ok(DataDir { folder, is_writable, lock: Arc::new(lock) })
+    }
+
+    /// The path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.folder.path
+    }
+
+    /// The node that owns the directory, or `None` if it has no log. Reads only the identity file.
+    pub fn node_id(&self) -> Result<Option<NodeId>, Error> {
+        let listing = self.folder.list()?;
+        if listing.has(IDENTITY) {
+            Ok(Some(FileHeader::read(&self.folder.open(IDENTITY, Access::Read)?)?.node))
+        } else if listing.has(IDENTITY_PENDING) || listing.segments().is_empty() {
+            Ok(None)
+        } else {
+            Err(Damage::new(&self.path().join(IDENTITY), 0, DamageKind::MissingFile).into())
+        }
+    }
+
+    /// Creates an empty log for `node`. Fails if the directory has a log.
+    pub fn create(&self, node: NodeId, segment_bytes: u64) -> Result<Wal, Error> {
+        self.check_writable()?;
+        if self.node_id()?.is_some() {
+            return Err(ErrorKind::AlreadyExists.into()).context("create a log in", self.path());
+        }
+        let segment_bytes = usable_segment_bytes(segment_bytes);
+        relocate::create_log(&self.folder, node, segment_bytes)?;
+        Wal::new(self.clone(), node, LogState::empty(segment_bytes), segment_bytes)
+    }
+
+    /// Passes every batch to `apply` in order, with its end position. Stops at the first damage, and modifies
+    /// nothing. Only one batch is in memory at a time.
+    pub fn replay<E: Display>(
+        &self,
+        mut apply: impl FnMut(WriteBatch, u64, Progress) -> Result<(), E>,
+    ) -> Result<Replayed, Error> {
+        let node = self.node_id()?.ok_or_else(|| self.not_found())?;
+        let (report, state) = Scanner::run(&self.folder, Some(node), &mut |found, location| match found {
+            Found::Batch { batch, end_position, progress } => apply(batch, end_position, progress)
+                .map_err(|error| Error::Rejected { location: location(), reason: error.to_string() }),
+            Found::Damage(damage) => Err(damage.into()),
+        })?;
+        Ok(Replayed { dir: self.clone(), node, report, state })
+    }
+
+    /// Like [`DataDir::replay`], but reports damage to `visit` and continues at the next intact batch.
+    pub fn scan(&self, mut visit: impl FnMut(Found)) -> Result<Report, Error> {
+        let node = match self.node_id() {
+            Err(Error::Damaged(damage)) => {
+                visit(Found::Damage(damage));
+                None
+            }
+            result => Some(result?.ok_or_else(|| self.not_found())?),
+        };
+        let (report, _) = Scanner::run(&self.folder, node, &mut |found, _| {
+            visit(found);
+            Ok(())
+        })?;
+        Ok(report)
+    }
+
+    /// Moves the contents into a new subfolder, and returns its path, or `None` if there were no contents.
+    pub fn set_aside(&self) -> Result<Option<PathBuf>, Error> {
+        self.check_replaceable()?;
+        relocate::set_aside(&self.folder)
+    }
+
+    /// Deletes the identity and the log. Fails if the identity is damaged.
+    pub fn reset(&self) -> Result<(), Error> {
+        self.check_writable()?;
+        self.node_id()?;
+        relocate::delete_log(&self.folder)
+    }
+
+    /// Writes `batches`, numbered from 1, as a new log of `node`, and then replaces the contents of the directory
+    /// by it. Returns where the old contents were set aside.
+    pub fn install(
+        &self,
+        node: NodeId,
+        batches: impl IntoIterator<Item = WriteBatch>,
+        segment_bytes: u64,
+    ) -> Result<Option<PathBuf>, Error> {
+        self.check_replaceable()?;
+        let folder = self.folder.child(RECOVERED_PENDING);
+        folder.create()?;
+        let staging = DataDir { folder, is_writable: true, lock: self.lock.clone() };
+        relocate::delete_log(&staging.folder)?;
+        let written = staging
+            .create(node, segment_bytes)
+            .and_then(|mut wal| batches.into_iter().try_for_each(|batch| wal.append(&batch).map(drop)));
+        if matches!(written, Err(Error::Full { .. })) {
+            relocate::delete_log(&staging.folder)?;
+        }
+        written?;
+        relocate::install_recovered(&self.folder)
+    }
+
+    fn not_found(&self) -> Error {
+        Error::NotFound { path: self.path().to_owned() }
+    }
+
+    fn check_writable(&self) -> Result<(), Error> {
+        if self.is_writable { Ok(()) } else { Err(Error::ReadOnly { path: self.path().to_owned() }) }
+    }
+
+    /// A damaged log may be replaced, but one of a newer format may not.
+    fn check_replaceable(&self) -> Result<(), Error> {
+        self.check_writable()?;
+        match self.node_id() {
+            Ok(_) | Err(Error::Damaged(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// A log that was read to its end without damage.
+#[derive(Debug)]
+pub struct Replayed {
+    dir: DataDir,
+    node: NodeId,
+    report: Report,
+    state: LogState,
+}
+
+impl Replayed {
+    /// What was read.
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Opens the log for appending. Cuts off a torn tail, and makes everything that was replayed durable.
+    pub fn into_wal(self, segment_bytes: u64) -> Result<Wal, Error> {
+        self.dir.check_writable()?;
+        crate::wal::repair_tail(&self.dir.folder, &self.state)?;
+        Wal::new(self.dir, self.node, self.state, usable_segment_bytes(segment_bytes))
+    }
+}

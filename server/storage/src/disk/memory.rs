@@ -1,0 +1,343 @@
+//! A deterministic disk in memory with fault injection, for tests and the simulator.
+
+use super::volume::{FileData, Inode, Loss, Volume, survival};
+use super::{Access, Disk, DiskFile, DiskLock};
+use crate::{to_u64, to_usize};
+use parking_lot::{Mutex, MutexGuard};
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// A deterministic disk in memory. A clone is another handle on the same disk.
+///
+/// The functions that damage a file do nothing if the file or the offset does not exist.
+#[derive(Clone)]
+pub struct MemoryDisk(Arc<Mutex<State>>);
+
+impl fmt::Debug for MemoryDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemoryDisk").finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone)]
+struct State {
+    volume: Volume,
+    rng: ChaCha8Rng,
+    capacity_bytes: Option<u64>,
+    is_read_only: bool,
+    operations: u64,
+    /// Counts kills. Files and locks of an earlier process are void.
+    process: u64,
+    locked: BTreeSet<Inode>,
+    operations_until_crash: Option<u64>,
+    has_crashed: bool,
+    syncs_until_failure: Option<u64>,
+}
+
+/// Counts down, and returns true once, when the count is used up.
+fn is_due(countdown: &mut Option<u64>) -> bool {
+    let is_due = *countdown == Some(0);
+    *countdown = countdown.and_then(|left| left.checked_sub(1));
+    is_due
+}
+
+fn crashed() -> io::Error {
+    io::Error::other("the simulated process has crashed")
+}
+
+impl State {
+    fn kill(&mut self) {
+        self.process += 1;
+        self.locked.clear();
+        self.operations_until_crash = None;
+        self.has_crashed = false;
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.capacity_bytes.unwrap_or(u64::MAX).saturating_sub(to_u64(self.volume.used_bytes()))
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        if self.is_read_only { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(()) }
+    }
+
+    fn extend(&mut self, inode: Inode, size: u64) -> io::Result<()> {
+        let growth = size.saturating_sub(to_u64(self.volume.file(inode)?.cached.len()));
+        if growth > 0 {
+            if growth > self.free_bytes() {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            self.volume.file(inode)?.cached.resize(to_usize(size), 0);
+        }
+        Ok(())
+    }
+}
+
+impl MemoryDisk {
+    /// An empty disk of unlimited size. The seed decides what power cuts and failed syncs lose.
+    pub fn new(seed: u64) -> MemoryDisk {
+        MemoryDisk(Arc::new(Mutex::new(State {
+            volume: Volume::default(),
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            capacity_bytes: None,
+            is_read_only: false,
+            operations: 0,
+            process: 0,
+            locked: BTreeSet::new(),
+            operations_until_crash: None,
+            has_crashed: false,
+            syncs_until_failure: None,
+        })))
+    }
+
+    /// An independent copy, with all writes that are pending now on disk.
+    pub fn fork(&self) -> MemoryDisk {
+        let state = State { syncs_until_failure: None, ..self.0.lock().clone() };
+        let copy = MemoryDisk(Arc::new(Mutex::new(state)));
+        copy.power_cut(Loss::Nothing);
+        copy
+    }
+
+    /// Ends the process that uses the disk. Its open files and locks become void, and the page cache stays.
+    pub fn kill(&self) {
+        self.0.lock().kill();
+    }
+
+    /// Ends the process, and drops the page cache.
+    pub fn power_cut(&self, loss: Loss) {
+        let state = &mut *self.0.lock();
+        state.kill();
+        state.volume.power_cut(&mut survival(loss, &mut state.rng));
+    }
+
+    /// Lets that many more modifying operations succeed. Then everything fails until the next kill or power cut.
+    pub fn crash_after(&self, operations: u64) {
+        self.0.lock().operations_until_crash = Some(operations);
+    }
+
+    /// The number of modifying operations so far, including syncs.
+    pub fn operations(&self) -> u64 {
+        self.0.lock().operations
+    }
+
+    /// Lets that many more file syncs succeed. The next one fails: it writes a random subset of the dirty sectors
+    /// and marks all of them clean.
+    pub fn fail_sync_after(&self, syncs: u64) {
+        self.0.lock().syncs_until_failure = Some(syncs);
+    }
+
+    /// Limits the total size of the files, or removes the limit.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.0.lock().capacity_bytes = bytes;
+    }
+
+    /// The total size of the files.
+    pub fn used_bytes(&self) -> u64 {
+        to_u64(self.0.lock().volume.used_bytes())
+    }
+
+    /// Makes all modifying operations fail, or succeed again.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        self.0.lock().is_read_only = is_read_only;
+    }
+
+    /// The absolute path and the size of every file, sorted by path.
+    pub fn files(&self) -> Vec<(PathBuf, u64)> {
+        self.0
+            .lock()
+            .volume
+            .walk()
+            .into_iter()
+            .map(|(path, file)| (path, to_u64(file.cached.len())))
+            .collect()
+    }
+
+    /// The contents of a file.
+    pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
+        self.with_file(path, |file| file.cached.clone())
+    }
+
+    /// Inverts one bit of a file, counted from its start.
+    pub fn flip_bit(&self, path: &Path, bit: u64) {
+        self.with_file(path, |file| file.corrupt(to_usize(bit / 8), |byte| byte ^ (1 << (bit % 8))));
+    }
+
+    /// Replaces bytes of a file.
+    pub fn overwrite(&self, path: &Path, offset: u64, bytes: &[u8]) {
+        self.with_file(path, |file| {
+            bytes.iter().zip(to_usize(offset)..).for_each(|(byte, at)| file.corrupt(at, |_| *byte));
+        });
+    }
+
+    /// Shortens a file.
+    pub fn truncate(&self, path: &Path, size: u64) {
+        self.with_file(path, |file| file.truncate(to_usize(size)));
+    }
+
+    /// Deletes a file, or a directory with its contents.
+    pub fn delete(&self, path: &Path) {
+        self.0.lock().volume.destroy(path).ok();
+    }
+
+    fn with_file<T>(&self, path: &Path, action: impl FnOnce(&mut FileData) -> T) -> Option<T> {
+        let volume = &mut self.0.lock().volume;
+        let inode = volume.resolve(path).ok()?;
+        volume.file(inode).ok().map(action)
+    }
+
+    fn read(&self) -> io::Result<MutexGuard<'_, State>> {
+        let state = self.0.lock();
+        if state.has_crashed { Err(crashed()) } else { Ok(state) }
+    }
+
+    fn modify(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.read()?;
+        state.check_writable()?;
+        if is_due(&mut state.operations_until_crash) {
+            state.has_crashed = true;
+            return Err(crashed());
+        }
+        state.operations += 1;
+        Ok(state)
+    }
+}
+
+impl Disk for MemoryDisk {
+    fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn DiskFile>> {
+        let mut state = if access == Access::Create { self.modify()? } else { self.read()? };
+        if access == Access::Write {
+            state.check_writable()?;
+        }
+        if access == Access::Create {
+            let inode = state.volume.create(path)?;
+            state.volume.files.insert(inode, FileData::default());
+        }
+        let inode = state.volume.resolve(path)?;
+        state.volume.file(inode)?;
+        Ok(Box::new(MemoryFile { disk: self.clone(), inode, access, process: state.process }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.modify()?.volume.rename(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.modify()?.volume.remove(path)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.modify()?.volume.create(path).map(drop)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.modify()?.volume.remove(path)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<OsString>> {
+        let volume = &self.read()?.volume;
+        Ok(volume.entries(volume.directory(path)?).map(|(name, _)| name.clone()).collect())
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        let volume = &mut self.modify()?.volume;
+        volume.sync_dir(volume.directory(path)?);
+        Ok(())
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<DiskLock> {
+        let mut state = self.read()?;
+        let inode = state.volume.directory(path)?;
+        if !state.locked.insert(inode) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        Ok(Box::new(MemoryLock { disk: self.clone(), inode, process: state.process }))
+    }
+
+    fn check_writable(&self, _: &Path) -> io::Result<()> {
+        self.read()?.check_writable()
+    }
+
+    fn free_bytes(&self, _: &Path) -> io::Result<u64> {
+        Ok(self.read()?.free_bytes())
+    }
+}
+
+#[derive(Debug)]
+struct MemoryLock {
+    disk: MemoryDisk,
+    inode: Inode,
+    process: u64,
+}
+
+impl Drop for MemoryLock {
+    fn drop(&mut self) {
+        let mut state = self.disk.0.lock();
+        if state.process == self.process {
+            state.locked.remove(&self.inode);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct MemoryFile {
+    disk: MemoryDisk,
+    inode: Inode,
+    access: Access,
+    process: u64,
+}
+
+impl MemoryFile {
+    fn read(&self) -> io::Result<MutexGuard<'_, State>> {
+        let state = self.disk.read()?;
+        if state.process == self.process { Ok(state) } else { Err(crashed()) }
+    }
+
+    fn modify(&self) -> io::Result<MutexGuard<'_, State>> {
+        drop(self.read()?);
+        if self.access == Access::Read {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        self.disk.modify()
+    }
+}
+
+impl DiskFile for MemoryFile {
+    fn size(&self) -> io::Result<u64> {
+        Ok(to_u64(self.read()?.volume.file(self.inode)?.cached.len()))
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let mut state = self.read()?;
+        let rest = state.volume.file(self.inode)?.cached.get(to_usize(offset)..);
+        let bytes = rest.and_then(|rest| rest.get(..buffer.len())).ok_or(io::ErrorKind::UnexpectedEof)?;
+        buffer.copy_from_slice(bytes);
+        Ok(())
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.modify()?;
+        state.extend(self.inode, offset + to_u64(bytes.len()))?;
+        state.volume.file(self.inode)?.write(to_usize(offset), bytes);
+        Ok(())
+    }
+
+    fn allocate(&self, size: u64) -> io::Result<()> {
+        self.modify()?.extend(self.inode, size)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let state = &mut *self.modify()?;
+        let file = state.volume.file(self.inode)?;
+        if is_due(&mut state.syncs_until_failure) {
+            file.fail_sync(&mut survival(Loss::Random, &mut state.rng));
+            return Err(io::Error::other("simulated input/output error"));
+        }
+        file.sync();
+        Ok(())
+    }
+}

@@ -1,0 +1,151 @@
+//! The names in a data directory, and operations on them.
+
+use crate::disk::{Access, Disk};
+use crate::error::{Error, IoContext};
+use crate::file::OpenFile;
+use std::ffi::{OsStr, OsString};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub(crate) const IDENTITY: &str = "identity";
+/// The identity file while a log is created or deleted. The segments beside it hold nothing of value.
+pub(crate) const IDENTITY_PENDING: &str = "identity.tmp";
+/// The next segment, prepared in the background.
+pub(crate) const SPARE_SEGMENT: &str = "spare.tmp";
+/// The next segment, prepared by the writer because no spare one was ready.
+pub(crate) const NEXT_SEGMENT: &str = "next.tmp";
+/// Receives the contents of the directory, and is then renamed to `set-aside-N`.
+pub(crate) const SET_ASIDE_PENDING: &str = "set-aside.tmp";
+pub(crate) const SET_ASIDE_PREFIX: &str = "set-aside-";
+/// Holds a recovered log while it is written.
+pub(crate) const RECOVERED_PENDING: &str = "recovered.tmp";
+/// Holds a complete recovered log while the old one is set aside.
+pub(crate) const RECOVERED_COMPLETE: &str = "recovered.complete";
+/// Holds the files of a recovered log that are not yet moved into place.
+pub(crate) const RECOVERED_MOVING: &str = "recovered.moving";
+
+pub(crate) fn segment_name(number: u64) -> String {
+    format!("{number:016x}.wal")
+}
+
+fn segment_number(name: &OsStr) -> Option<u64> {
+    let number = u64::from_str_radix(name.to_str()?.strip_suffix(".wal")?, 16).ok()?;
+    (*name == *segment_name(number)).then_some(number)
+}
+
+/// The sorted names in a directory.
+#[derive(Debug)]
+pub(crate) struct Listing(Vec<OsString>);
+
+impl Listing {
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|entry| entry == name)
+    }
+
+    /// The numbers of the segments, in ascending order.
+    pub(crate) fn segments(&self) -> Vec<u64> {
+        self.0.iter().filter_map(|name| segment_number(name)).collect()
+    }
+
+    /// All entries except `lost+found` and the folders of set-aside and recovered logs.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = &OsString> {
+        let folders =
+            ["lost+found", SET_ASIDE_PENDING, RECOVERED_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING];
+        self.0.iter().filter(move |name| {
+            !folders.iter().any(|folder| name == folder)
+                && !name.to_string_lossy().starts_with(SET_ASIDE_PREFIX)
+        })
+    }
+
+    /// An entry that shows that the directory belongs to another program.
+    pub(crate) fn foreign_entry(&self) -> Option<&OsString> {
+        if self.has(IDENTITY) || self.has(SET_ASIDE_PENDING) || !self.segments().is_empty() {
+            return None;
+        }
+        let files = [IDENTITY_PENDING, SPARE_SEGMENT, NEXT_SEGMENT];
+        self.contents().find(|name| !files.iter().any(|file| name == file))
+    }
+}
+
+/// A directory on a disk. Its errors name the file.
+#[derive(Clone, Debug)]
+pub(crate) struct Folder {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) path: PathBuf,
+}
+
+impl Folder {
+    pub(crate) fn child(&self, name: &str) -> Folder {
+        Folder { disk: self.disk.clone(), path: self.path.join(name) }
+    }
+
+    pub(crate) fn list(&self) -> Result<Listing, Error> {
+        let mut names = self.disk.list(&self.path).context("list", &self.path)?;
+        names.sort();
+        Ok(Listing(names))
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.disk.sync_dir(&self.path).context("sync", &self.path)
+    }
+
+    pub(crate) fn open(&self, name: &str, access: Access) -> Result<OpenFile, Error> {
+        let path = self.path.join(name);
+        let operation = if access == Access::Create { "create" } else { "open" };
+        Ok(OpenFile { file: self.disk.open(&path, access).context(operation, &path)?, path })
+    }
+
+    /// Deletes a file if it exists.
+    pub(crate) fn remove(&self, name: &str) -> Result<(), Error> {
+        let path = self.path.join(name);
+        match self.disk.remove_file(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result.context("delete", &path),
+        }
+    }
+
+    pub(crate) fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<(), Error> {
+        let from = self.path.join(from);
+        self.disk.rename(&from, &self.path.join(to)).context("rename", &from)
+    }
+
+    /// Creates a file of `size` zeros, without syncing it. Leaves no file behind on a full disk.
+    pub(crate) fn create_zeroed(&self, name: &str, size: u64) -> Result<OpenFile, Error> {
+        let created = self.open(name, Access::Create).and_then(|file| file.allocate(size).map(|()| file));
+        let created = created.map_err(|error| error.or_full(&self.path.join(name)));
+        if matches!(created, Err(Error::Full { .. })) {
+            self.remove(name)?;
+        }
+        created
+    }
+
+    /// Creates the directory and its parents, where they are missing.
+    pub(crate) fn create(&self) -> Result<(), Error> {
+        let is_missing = |path: &&Path| self.disk.list(path).is_err_and(|e| e.kind() == ErrorKind::NotFound);
+        let ancestors = self.path.ancestors().filter(|path| !path.as_os_str().is_empty());
+        let missing: Vec<&Path> = ancestors.take_while(is_missing).collect();
+        for path in missing.into_iter().rev() {
+            match self.disk.create_dir(path) {
+                // Nodes that start together may share a missing parent.
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                result => result.context("create", path)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the directory's own name durable, and those of its parents.
+    pub(crate) fn sync_ancestors(&self) -> Result<(), Error> {
+        use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+        for path in self.path.ancestors().skip(1) {
+            let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+            match self.disk.sync_dir(path) {
+                // This process cannot have created anything in such a directory.
+                Err(e) if matches!(e.kind(), InvalidInput | PermissionDenied | ReadOnlyFilesystem) => {}
+                result => result.context("sync", path)?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,46 @@
+//! The data directory of a durable node: its identity and its write-ahead log (WAL).
+//!
+//! [`DataDir`] locks and replays a directory, and [`Wal`] appends the core's batches to it. All IO blocks and
+//! goes through the [`Disk`] trait. There is no thread and no clock, so the simulator runs this code on a
+//! [`MemoryDisk`].
+//!
+//! Invariants:
+//! 1. A batch is atomic, and durable after one sync.
+//! 2. A batch is cut off only if it can be the torn last write. Any other bad batch is damage.
+//! 3. A directory that is foreign, newer, read-only or damaged is not modified unless the caller asks for that.
+//! 4. A failed write or sync is never retried.
+//! 5. Bytes from the disk reach no assertion, and allocate at most in proportion to the size of their file.
+//!
+//! Source: `docs/storage-format.md`; Rebello et al. 2020, Can applications recover from fsync failures?;
+//! Alagappan et al. 2018, Protocol-aware recovery for consensus-based storage.
+
+pub mod codec;
+mod directory;
+mod disk;
+mod error;
+mod file;
+mod frame;
+mod header;
+mod layout;
+mod maintenance;
+mod relocate;
+mod scan;
+mod wal;
+
+pub use directory::{DataDir, Replayed};
+pub use disk::{Access, Disk, DiskFile, DiskLock, Loss, MemoryDisk, OsDisk, SECTOR_BYTES};
+pub use error::{Damage, DamageKind, Error, Location};
+pub use header::FORMAT_VERSION;
+pub use maintenance::Maintenance;
+pub use scan::{DamagedChunk, Found, Progress, Report};
+pub use wal::{SEGMENT_BYTES_DEFAULT, Wal};
+
+/// A length in memory as a length on disk.
+fn to_u64(length: usize) -> u64 {
+    u64::try_from(length).unwrap_or(u64::MAX)
+}
+
+/// A length on disk as a length in memory. It saturates, so that a bounds check fails.
+fn to_usize(length: u64) -> usize {
+    usize::try_from(length).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,130 @@
+//! Deletes obsolete segments and prepares the next one, off the commit path.
+//!
+//! Invariants:
+//! 1. Segments are deleted oldest first, each durably before the next, so a crash leaves no gap.
+//! 2. No IO happens under the mutex that the writer takes.
+
+use crate::directory::DataDir;
+use crate::error::Error;
+use crate::layout::{SPARE_SEGMENT, segment_name};
+use crate::scan::Segment;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The background work of a [`Wal`](crate::Wal). It may run on another thread, at the same time as appends.
+///
+/// Without it, no segment is deleted, and a commit that fills a segment waits for the next one to be allocated.
+#[derive(Clone, Debug)]
+pub struct Maintenance(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    dir: DataDir,
+    segment_bytes: u64,
+    state: Mutex<State>,
+    /// Serialises calls of [`Maintenance::run`].
+    running: Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    sealed: VecDeque<Segment>,
+    retain_from: u64,
+    wants_spare: bool,
+    /// While this is true, the spare file belongs to the writer.
+    has_spare: bool,
+    is_poisoned: bool,
+}
+
+impl State {
+    fn oldest_obsolete(&self) -> Option<Segment> {
+        self.sealed.front().copied().filter(|segment| segment.last_batch < self.retain_from)
+    }
+
+    fn needs_spare(&self) -> bool {
+        self.wants_spare && !self.has_spare
+    }
+}
+
+impl Maintenance {
+    pub(crate) fn new(dir: DataDir, sealed: Vec<Segment>, segment_bytes: u64) -> Maintenance {
+        let state = Mutex::new(State { sealed: sealed.into(), ..State::default() });
+        Maintenance(Arc::new(Shared { dir, segment_bytes, state, running: Mutex::new(()) }))
+    }
+
+    /// Whether [`Maintenance::run`] has work to do. It does no IO.
+    pub fn is_due(&self) -> bool {
+        let state = self.0.state.lock();
+        !state.is_poisoned && (state.needs_spare() || state.oldest_obsolete().is_some())
+    }
+
+    /// Does the work that is due. Every error except [`Error::Full`] poisons the log.
+    pub fn run(&self) -> Result<(), Error> {
+        let _running = self.0.running.lock();
+        self.check_not_poisoned()?;
+        self.poison_on_error(self.delete_obsolete().and_then(|()| self.prepare_spare()))
+    }
+
+    fn delete_obsolete(&self) -> Result<(), Error> {
+        let folder = &self.0.dir.folder;
+        loop {
+            let Some(segment) = self.0.state.lock().oldest_obsolete() else { return Ok(()) };
+            folder.remove(&segment_name(segment.number))?;
+            folder.sync()?;
+            self.0.state.lock().sealed.pop_front();
+        }
+    }
+
+    fn prepare_spare(&self) -> Result<(), Error> {
+        if !self.0.state.lock().needs_spare() {
+            return Ok(());
+        }
+        self.0.dir.folder.create_zeroed(SPARE_SEGMENT, self.0.segment_bytes)?.sync()?;
+        self.0.state.lock().has_spare = true;
+        Ok(())
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.0.segment_bytes
+    }
+
+    pub(crate) fn update(&self, retain_from: u64, wants_spare: bool) {
+        let mut state = self.0.state.lock();
+        state.retain_from = retain_from;
+        state.wants_spare = wants_spare;
+    }
+
+    pub(crate) fn add_sealed(&self, segment: Segment) {
+        let mut state = self.0.state.lock();
+        state.sealed.push_back(segment);
+        state.wants_spare = false;
+    }
+
+    pub(crate) fn has_spare(&self) -> bool {
+        self.0.state.lock().has_spare
+    }
+
+    /// Called once the spare file is renamed or deleted.
+    pub(crate) fn forget_spare(&self) {
+        self.0.state.lock().has_spare = false;
+    }
+
+    /// The size of the sealed segments and the spare one.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        let state = self.0.state.lock();
+        let spare_bytes = if state.has_spare { self.0.segment_bytes } else { 0 };
+        spare_bytes + state.sealed.iter().map(|segment| segment.bytes).sum::<u64>()
+    }
+
+    pub(crate) fn check_not_poisoned(&self) -> Result<(), Error> {
+        if self.0.state.lock().is_poisoned { Err(Error::Poisoned) } else { Ok(()) }
+    }
+
+    pub(crate) fn poison_on_error(&self, result: Result<(), Error>) -> Result<(), Error> {
+        if !matches!(result, Ok(()) | Err(Error::Full { .. })) {
+            self.0.state.lock().is_poisoned = true;
+        }
+        result
+    }
+}

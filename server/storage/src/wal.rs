@@ -1,0 +1,194 @@
+//! Appends batches to the log.
+//!
+//! Invariants:
+//! 1. At most one frame is unsynced.
+//! 2. The active segment is durably zero after its last frame, and has room for a seal.
+//! 3. A segment gets its name only when its header and size are durable.
+
+use crate::codec;
+use crate::directory::DataDir;
+use crate::disk::Access;
+use crate::error::{Error, IoContext};
+use crate::file::{OpenFile, SECTOR};
+use crate::frame::{self, BatchHeader};
+use crate::header::FileHeader;
+use crate::layout::{Folder, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
+use crate::maintenance::Maintenance;
+use crate::scan::{LogState, Segment};
+use crate::to_u64;
+use messages::storage::WriteBatch;
+use ring::NodeId;
+
+/// The size of a segment outside tests.
+pub const SEGMENT_BYTES_DEFAULT: u64 = 16 << 20;
+
+/// A segment's header and its seal.
+const SEGMENT_OVERHEAD_BYTES: u64 = 2 * SECTOR;
+
+/// Rounds a requested size up to whole sectors, with room for one batch.
+pub(crate) fn usable_segment_bytes(bytes: u64) -> u64 {
+    bytes.next_multiple_of(SECTOR).max(SEGMENT_OVERHEAD_BYTES + SECTOR)
+}
+
+/// Makes the disk agree with what was replayed.
+///
+/// After a failed sync, the page cache can hold data that is marked clean but is not on disk. So the last frame
+/// and the zeros after it are written again, however they look.
+pub(crate) fn repair_tail(folder: &Folder, state: &LogState) -> Result<(), Error> {
+    folder.remove(SPARE_SEGMENT)?;
+    folder.remove(NEXT_SEGMENT)?;
+    if let Some(number) = state.unused_segment {
+        folder.remove(&segment_name(number))?;
+    }
+    folder.sync()?;
+    if let Some((segment, extent)) = &state.last_frame {
+        let file = folder.open(&segment_name(*segment), Access::Write)?;
+        file.rewrite(extent.clone())?;
+        file.sync()?;
+    }
+    let active = folder.open(&segment_name(state.active.number), Access::Write)?;
+    active.write_zeros(state.offset..state.active.bytes)?;
+    active.sync()
+}
+
+/// The write-ahead log of a node, open for appending.
+///
+/// Every error except [`Error::Full`] poisons it: all later writes fail, and the process must exit.
+#[derive(Debug)]
+pub struct Wal {
+    dir: DataDir,
+    node: NodeId,
+    maintenance: Maintenance,
+    active: Segment,
+    file: OpenFile,
+    /// Where the next frame goes in `file`.
+    offset: u64,
+    last_header: BatchHeader,
+    has_unsynced_batch: bool,
+}
+
+impl Wal {
+    pub(crate) fn new(dir: DataDir, node: NodeId, state: LogState, segment_bytes: u64) -> Result<Wal, Error> {
+        let wal = Wal {
+            file: dir.folder.open(&segment_name(state.active.number), Access::Write)?,
+            maintenance: Maintenance::new(dir.clone(), state.sealed, segment_bytes),
+            dir,
+            node,
+            active: state.active,
+            offset: state.offset,
+            last_header: state.last_header,
+            has_unsynced_batch: false,
+        };
+        wal.update_maintenance();
+        Ok(wal)
+    }
+
+    /// Writes and syncs a batch, and returns its end position.
+    ///
+    /// # Panics
+    /// As [`Wal::write`].
+    pub fn append(&mut self, batch: &WriteBatch) -> Result<u64, Error> {
+        self.write(batch)?;
+        self.sync()
+    }
+
+    /// Writes a batch. It is durable only after [`Wal::sync`].
+    ///
+    /// # Panics
+    /// If the previous batch is not synced, or `batch` does not have the next number.
+    pub fn write(&mut self, batch: &WriteBatch) -> Result<(), Error> {
+        self.maintenance.check_not_poisoned()?;
+        assert!(!self.has_unsynced_batch, "the previous batch is not synced");
+        assert_eq!(batch.number.checked_sub(1), Some(self.last_header.number), "batch numbers have a gap");
+        let result = self.write_frame(batch);
+        self.maintenance.poison_on_error(result)
+    }
+
+    /// Makes the written batch durable. Returns its end position: the bytes of all batches ever written.
+    pub fn sync(&mut self) -> Result<u64, Error> {
+        self.maintenance.check_not_poisoned()?;
+        self.maintenance.poison_on_error(self.file.sync())?;
+        self.has_unsynced_batch = false;
+        self.update_maintenance();
+        Ok(self.last_header.end_position)
+    }
+
+    /// The work that must run beside the appends.
+    pub fn maintenance(&self) -> Maintenance {
+        self.maintenance.clone()
+    }
+
+    /// The size of the segments, including preallocated space.
+    pub fn used_bytes(&self) -> u64 {
+        self.active.bytes + self.maintenance.used_bytes()
+    }
+
+    /// The space that is left on the file system.
+    pub fn free_bytes(&self) -> Result<u64, Error> {
+        self.dir.folder.disk.free_bytes(self.dir.path()).context("read the free space of", self.dir.path())
+    }
+
+    fn update_maintenance(&self) {
+        let retain_from = self.last_header.retain_from.min(self.last_header.number);
+        self.maintenance.update(retain_from, self.offset >= self.active.bytes / 2);
+    }
+
+    fn write_frame(&mut self, batch: &WriteBatch) -> Result<(), Error> {
+        let encoded = codec::encode(&batch.records);
+        let mut header = BatchHeader {
+            number: batch.number,
+            retain_from: batch.retain_from,
+            end_position: 0,
+            records_bytes: to_u64(encoded.records.len()),
+            chunks_bytes: to_u64(encoded.chunks.len()),
+            records_checksum: crc32fast::hash(&encoded.records),
+        };
+        let frame_bytes = header.frame_bytes();
+        header.end_position = self.last_header.end_position.saturating_add(frame_bytes);
+        if self.offset + frame_bytes + SECTOR > self.active.bytes {
+            self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
+        }
+        frame::write_batch(&self.file, self.offset, &header, &encoded)?;
+        self.offset += frame_bytes;
+        self.active.last_batch = batch.number;
+        self.last_header = header;
+        self.has_unsynced_batch = true;
+        Ok(())
+    }
+
+    /// Seals the active segment, and continues in a new one of at least `bytes_min`.
+    fn start_segment(&mut self, bytes_min: u64) -> Result<(), Error> {
+        let folder = &self.dir.folder;
+        let bytes = bytes_min.max(self.maintenance.segment_bytes());
+        let number = self.active.number.saturating_add(1);
+        let has_spare = self.maintenance.has_spare();
+        let mut file = if has_spare {
+            let spare = folder.open(SPARE_SEGMENT, Access::Write)?;
+            if let Err(error) = spare.allocate(bytes) {
+                // A failed allocation may have extended the file in part.
+                folder.remove(SPARE_SEGMENT)?;
+                self.maintenance.forget_spare();
+                return Err(error.or_full(&spare.path));
+            }
+            spare
+        } else {
+            folder.create_zeroed(NEXT_SEGMENT, bytes)?
+        };
+        file.write_at(0, &FileHeader { node: self.node, segment: number, file_bytes: bytes }.encode())?;
+        file.sync()?;
+        folder.rename(if has_spare { SPARE_SEGMENT } else { NEXT_SEGMENT }, segment_name(number))?;
+        file.path = folder.path.join(segment_name(number));
+        folder.sync()?;
+        frame::write_seal(&self.file, self.offset)?;
+        self.file.sync()?;
+
+        self.maintenance.add_sealed(self.active);
+        if has_spare {
+            self.maintenance.forget_spare();
+        }
+        self.active = Segment { number, bytes, ..self.active };
+        self.file = file;
+        self.offset = SECTOR;
+        Ok(())
+    }
+}
