@@ -1,9 +1,9 @@
 //! Argument handling beyond clap: non-UTF-8 arguments, and values that look like flags.
 
 use super::Cli;
-use base::error::{self, Diagnostic};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory};
+use errors::Diagnostic;
 use std::ffi::OsString;
 
 /// Flags that consume the next argument as their value.
@@ -114,7 +114,7 @@ pub(super) fn invalid_utf_8(args: &[OsString]) -> Diagnostic {
     let wrong = args.iter().skip(1).find(|a| a.to_str().is_none());
     let shown = wrong.map_or_else(|| "an argument".to_owned(), |a| format!("{a:?}"));
     Diagnostic::new(
-        error::USAGE,
+        errors::USAGE,
         "an argument is not UTF-8",
         format!("{shown} contains an invalid byte; the command was not run"),
         "use UTF-8 in the terminal and in files; to store binary data, use 'kvnode put KEY --file FILE'",

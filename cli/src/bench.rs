@@ -1,13 +1,13 @@
-//! `bench`: the command-line front end of `base::load`.
+//! `bench`: the command-line front end of `service::load`.
 
 use super::ClientOptions;
 use super::client_error::diagnose;
 use super::output::{Output, rows};
-use base::error::{self, Diagnostic};
-use base::load::{BenchLoad, LoadStats, OperationStats};
 use clap::Args;
 use client::Client;
+use errors::Diagnostic;
 use serde_json::{Value as Json, json};
+use service::load::{BenchLoad, LoadStats, OperationStats};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ pub(super) struct Bench {
     #[arg(long, default_value_t = 64, value_name = "N")]
     clients: u32,
     /// Duration of the measurement
-    #[arg(long, default_value = "10s", value_name = "TIME", value_parser = base::config::duration)]
+    #[arg(long, default_value = "10s", value_name = "TIME", value_parser = config::duration)]
     duration: Duration,
     /// Fraction of reads, from 0 to 1
     #[arg(long, default_value_t = 0.5, value_name = "RATIO")]
@@ -64,7 +64,7 @@ impl Bench {
     fn check(&self) -> Result<(), Diagnostic> {
         let wrong = |what: &str, cause: String| {
             Err(Diagnostic::new(
-                error::USAGE,
+                errors::USAGE,
                 format!("--{what} is not valid"),
                 cause,
                 "see 'kvnode bench --help'",

@@ -5,8 +5,8 @@
 //! 2. Each file is written atomically, the key before its certificate, since nodes reload them on change.
 
 use super::output::{Output, rows};
-use base::error::{self, Code, Diagnostic};
 use clap::{Args, Subcommand};
+use errors::{Code, Diagnostic};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
@@ -88,7 +88,7 @@ fn failed(code: &'static Code, cause: impl ToString, fix: &str) -> Diagnostic {
 }
 
 fn rcgen_error(e: rcgen::Error) -> Diagnostic {
-    failed(error::INTERNAL, e, "check the names and the CA files")
+    failed(errors::INTERNAL, e, "check the names and the CA files")
 }
 
 impl Certs {
@@ -105,7 +105,7 @@ impl Certs {
                 all.extend(LOOPBACK_NAMES.iter().map(|n| (*n).to_owned()).filter(|n| !names.contains(n)));
                 let mut params = CertificateParams::new(all).map_err(|e| {
                     failed(
-                        error::USAGE,
+                        errors::USAGE,
                         format!("a name is not valid in a certificate: {e}"),
                         "use IP addresses or host names, such as 10.2.1.3",
                     )
@@ -133,7 +133,7 @@ fn common_name(name: String) -> DistinguishedName {
 
 fn set_validity(params: &mut CertificateParams, days: u32) -> Result<(), Diagnostic> {
     let now = OffsetDateTime::from_unix_timestamp(tls::now());
-    let now = now.map_err(|e| failed(error::INTERNAL, e, "correct the system clock"))?;
+    let now = now.map_err(|e| failed(errors::INTERNAL, e, "correct the system clock"))?;
     params.not_before = now - BACKDATED;
     params.not_after = now + Duration::days(i64::from(days));
     Ok(())
@@ -141,7 +141,7 @@ fn set_validity(params: &mut CertificateParams, days: u32) -> Result<(), Diagnos
 
 fn authority() -> Result<CertificateParams, Diagnostic> {
     // A random name distinguishes this CA from others in error messages.
-    let number = getrandom::u32().map_err(|e| failed(error::INTERNAL, e, "retry the command"))?;
+    let number = getrandom::u32().map_err(|e| failed(errors::INTERNAL, e, "retry the command"))?;
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(format!("kvnode authority {number:08x}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -159,7 +159,7 @@ impl LeafOptions {
         let read = |path: PathBuf| {
             let fix = "create a CA with 'kvnode certs authority', or pass its directory with --dir";
             fs::read_to_string(&path)
-                .map_err(|e| failed(error::FILE_UNREADABLE, format!("{}: {e}", path.display()), fix))
+                .map_err(|e| failed(errors::FILE_UNREADABLE, format!("{}: {e}", path.display()), fix))
         };
         let [certificate, key] = self.place.paths(AUTHORITY);
         let (certificate, key) = (read(certificate)?, KeyPair::from_pem(&read(key)?).map_err(rcgen_error)?);
@@ -178,9 +178,9 @@ impl OutputOptions {
 
     fn write(&self, name: &str, key: &KeyPair, certificate: &str) -> Result<Output, Diagnostic> {
         if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
-            let cause = format!("\"{}\" is not a valid file name", error::abbreviate(name));
+            let cause = format!("\"{}\" is not a valid file name", errors::abbreviate(name));
             return Err(failed(
-                error::USAGE,
+                errors::USAGE,
                 cause,
                 "choose another name, and pass the directory with --dir",
             ));
@@ -189,7 +189,7 @@ impl OutputOptions {
         if let Some(there) = [&key_path, &certificate_path].into_iter().find(|p| !self.force && p.exists()) {
             let cause = format!("{} already exists", there.display());
             return Err(failed(
-                error::FILE_UNREADABLE,
+                errors::FILE_UNREADABLE,
                 cause,
                 "keep it, pass another directory with --dir, or overwrite it with --force",
             ));
@@ -199,7 +199,7 @@ impl OutputOptions {
             .and_then(|()| write(&certificate_path, certificate.as_bytes(), 0o644));
         written.map_err(|e| {
             let cause = format!("{} cannot be written: {e}", self.dir.display());
-            failed(error::FILE_UNREADABLE, cause, "pass a writable directory with --dir")
+            failed(errors::FILE_UNREADABLE, cause, "pass a writable directory with --dir")
         })?;
         let [certificate, key] = [certificate_path, key_path].map(|p| p.display().to_string());
         let table = vec![vec![certificate.clone(), key.clone()]];

@@ -27,8 +27,8 @@ pub(super) use exec::RunUnder;
 pub(super) use guard::{GRACE, Guard};
 
 use super::output::print_stderr;
-use base::error::{Diagnostic, Exit};
 use control::{Channel, GuardCommand, GuardEvent};
+use errors::{Diagnostic, Exit};
 use exec::{cannot_run, this_program};
 use rustix::process::Signal;
 use signals::Signals;

@@ -1,7 +1,7 @@
 //! Converts client errors into diagnostics.
 
-use base::error::{self, Code, Diagnostic};
 use client::{Detail, Error};
+use errors::{Code, Diagnostic};
 
 /// The diagnostic for a failed client operation.
 pub(super) fn diagnose(e: Error) -> Diagnostic {
@@ -9,23 +9,23 @@ pub(super) fn diagnose(e: Error) -> Diagnostic {
         Error::CannotConnect { tried } => {
             let all: Vec<String> = tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
             Diagnostic::new(
-                error::CANNOT_CONNECT,
+                errors::CANNOT_CONNECT,
                 "cannot connect to a server",
                 if all.is_empty() { "there is no endpoint".to_owned() } else { all.join("; ") },
                 "start a server with 'kvnode', or pass its address with --endpoint HOST:PORT (KVNODE_ENDPOINT)",
             )
         }
-        Error::NotFound(d) => from_detail(*d, error::KEY_NOT_FOUND),
-        Error::Conflict { detail, .. } => from_detail(*detail, error::VALUE_DIFFERS),
-        Error::WrongType(d) => from_detail(*d, error::VALUE_WRONG_TYPE),
-        Error::Rejected(d) => from_detail(*d, error::REQUEST_MALFORMED),
-        Error::Unavailable(d) => from_detail(*d, error::NO_QUORUM),
-        Error::Unknown(d) => from_detail(*d, error::OUTCOME_UNKNOWN),
+        Error::NotFound(d) => from_detail(*d, errors::KEY_NOT_FOUND),
+        Error::Conflict { detail, .. } => from_detail(*detail, errors::VALUE_DIFFERS),
+        Error::WrongType(d) => from_detail(*d, errors::VALUE_WRONG_TYPE),
+        Error::Rejected(d) => from_detail(*d, errors::REQUEST_MALFORMED),
+        Error::Unavailable(d) => from_detail(*d, errors::NO_QUORUM),
+        Error::Unknown(d) => from_detail(*d, errors::OUTCOME_UNKNOWN),
     }
 }
 
 fn from_detail(d: Detail, otherwise: &'static Code) -> Diagnostic {
-    let code = error::lookup(&d.code).unwrap_or(otherwise);
+    let code = errors::lookup(&d.code).unwrap_or(otherwise);
     let mut report = Diagnostic::new(code, d.message, d.cause, d.fix).with("endpoint", &d.endpoint);
     for (name, value) in d.metadata {
         if !matches!(name.as_str(), "code" | "cause" | "fix" | "outcome") {
@@ -37,9 +37,9 @@ fn from_detail(d: Detail, otherwise: &'static Code) -> Diagnostic {
 
 /// The diagnostic for a missing key.
 pub(super) fn not_found(key: &str) -> Diagnostic {
-    let name = error::key_text(key);
+    let name = errors::key_text(key);
     let message = format!("key \"{name}\" not found");
     let fix = "check the spelling, or write it with 'kvnode put KEY VALUE'";
-    Diagnostic::new(error::KEY_NOT_FOUND, message, "it was never written or has been deleted", fix)
+    Diagnostic::new(errors::KEY_NOT_FOUND, message, "it was never written or has been deleted", fix)
         .with("key", name)
 }

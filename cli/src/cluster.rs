@@ -3,10 +3,10 @@
 use super::ClientOptions;
 use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
-use base::error::{self, Diagnostic, Exit};
-use base::status::{self, address_of, id_of, phase_name, state_name};
 use clap::Args;
+use errors::{Diagnostic, Exit};
 use serde_json::json;
+use service::status::{self, address_of, id_of, phase_name, state_name};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -38,7 +38,7 @@ pub(super) struct Locate {
 #[command(after_help = "Examples:\n  kvnode leave\n  kvnode leave --endpoint 10.2.1.4:8000 --timeout 1m")]
 pub(super) struct Leave {
     /// Wait this long first, so that load balancers can drain the node
-    #[arg(long, value_name = "TIME", default_value = "0", value_parser = base::config::duration)]
+    #[arg(long, value_name = "TIME", default_value = "0", value_parser = config::duration)]
     after: Duration,
 }
 
@@ -180,7 +180,7 @@ impl Leave {
         }
         if !is_clean {
             return Err(Diagnostic::new(
-                error::LEAVE_UNCLEAN,
+                errors::LEAVE_UNCLEAN,
                 "the node is leaving, but has not yet handed over all of its data",
                 "other nodes did not take over its replicas in time",
                 "the handover continues: wait with 'kvnode leave --timeout 10m' before stopping the node",

@@ -3,12 +3,12 @@
 use super::client_error::diagnose;
 use super::output::{Format, Output, print_stderr, rows};
 use super::{ClientOptions, cannot_print, json};
-use base::error::{self, Diagnostic, Exit, key_text};
 use clap::Args;
 use client::{
     Client, Collection, Compare, Condition, Deleted, Edit, EditOutcome, Entry, Item, Range, Revision, Span,
     Summary, Value,
 };
+use errors::{Diagnostic, Exit, key_text};
 use serde_json::{Value as Json, json};
 use std::io::{ErrorKind, Write};
 use std::time::Duration;
@@ -36,9 +36,9 @@ fn compare(key: &str, condition: Condition) -> Option<Compare> {
 fn condition_failed(key: &str, condition: Condition, revision: u64) -> Diagnostic {
     let name = key_text(key);
     let (code, message) = match condition {
-        Condition::Absent => (error::KEY_EXISTS, format!("key \"{name}\" already exists")),
+        Condition::Absent => (errors::KEY_EXISTS, format!("key \"{name}\" already exists")),
         Condition::Always | Condition::Version(_) => {
-            (error::VERSION_DIFFERS, format!("key \"{name}\" has a different version or does not exist"))
+            (errors::VERSION_DIFFERS, format!("key \"{name}\" has a different version or does not exist"))
         }
     };
     let cause = format!("the condition did not hold at revision {revision} of its collection");

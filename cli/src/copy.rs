@@ -20,10 +20,10 @@ mod writer;
 use super::client_error::diagnose;
 use super::output::{Output, rows};
 use super::{ClientOptions, endpoint};
-use base::error::{self, Diagnostic, Exit};
 use clap::Args;
 use client::Client;
 use collections::CollectionCopier;
+use errors::{Diagnostic, Exit};
 use keys::{KeyCopier, KeyOutcome, KeyTask};
 use listing::{Expiry, KeyScanner, Listing};
 use progress::ProgressBar;
@@ -108,7 +108,7 @@ impl KeyLedger {
             changed: self.changed.len(),
             removed: self.removed,
             differing: self.differing.len(),
-            first_differing: self.differing.keys().next().map(|k| format!("\"{}\"", error::key_text(k))),
+            first_differing: self.differing.keys().next().map(|k| format!("\"{}\"", errors::key_text(k))),
             bytes: self.bytes,
             ..Counts::default()
         };
@@ -226,7 +226,7 @@ async fn ring_of(client: &Client, flag: &str) -> Result<String, Diagnostic> {
     if ring.is_empty() {
         let message = format!("the node given by --{flag} is not in a ring");
         return Err(Diagnostic::new(
-            error::NODE_NOT_READY,
+            errors::NODE_NOT_READY,
             message,
             "it has not joined yet",
             "use another node",
@@ -247,7 +247,7 @@ impl Copy {
         let rings = (ring_of(&from, "from").await?, ring_of(&to, "to").await?);
         if rings.0 == rings.1 {
             return Err(Diagnostic::new(
-                error::USAGE,
+                errors::USAGE,
                 "a ring cannot be copied into itself",
                 format!("both addresses belong to ring {}", rings.0),
                 "pass a node of another ring with --to",
@@ -385,7 +385,7 @@ async fn copy_all(
         }
         let Some(done) = running.join_next().await else { return Ok(()) };
         let ended = |e: tokio::task::JoinError| {
-            Diagnostic::new(error::INTERNAL, "a copy task failed", e.to_string(), "run the command again")
+            Diagnostic::new(errors::INTERNAL, "a copy task failed", e.to_string(), "run the command again")
         };
         let done = done.map_err(ended)??;
         progress.add(done.len());

@@ -3,8 +3,8 @@
 use super::ClientOptions;
 use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
-use base::error::{self, Diagnostic, Exit};
 use clap::Args;
+use errors::{Diagnostic, Exit};
 use serde_json::json;
 
 /// Resolve a split brain: discard this ring's data and join the other ring.
@@ -32,7 +32,7 @@ impl Dissolve {
         let r = target.connect().await?.dissolve(ring).await.map_err(diagnose)?;
         if let Some(named) = self.ring.filter(|n| !r.executed && *n != r.ring) {
             return Err(Diagnostic::new(
-                error::DISSOLVE_REFUSED,
+                errors::DISSOLVE_REFUSED,
                 "the ring was not dissolved",
                 format!("the node is a member of ring {}, not of {named}", r.ring),
                 "connect to a member of the ring to discard; 'kvnode status' shows a node's ring",

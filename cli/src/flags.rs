@@ -1,10 +1,10 @@
 //! The server's flags, generated from the settings table.
 
-use base::config::{Layers, SETTINGS, SHARED_SETTINGS, env_value, environment, files};
-use base::error::Diagnostic;
-use base::text::trimmed;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use config::{Layers, SETTINGS, SHARED_SETTINGS, env_value, environment, files};
+use errors::Diagnostic;
+use errors::text::trimmed;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tls::Files;

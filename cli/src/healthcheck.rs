@@ -3,9 +3,9 @@
 use super::flags::ServerFlags;
 use super::output::{Output, rows};
 use super::{ClientOptions, local_node};
-use base::config::{Host, Settings};
-use base::error::{Diagnostic, Exit};
 use clap::Args;
+use config::{Host, Settings};
+use errors::{Diagnostic, Exit};
 use serde_json::json;
 use std::io;
 use std::time::Duration;

@@ -3,10 +3,10 @@
 use super::client_error::{diagnose, not_found};
 use super::output::{Output, rows};
 use super::{ClientOptions, collection, json};
-use base::error::{self, Diagnostic};
-use base::text::decode;
 use clap::Args;
 use client::{Client, Condition, Data, Error, Value};
+use errors::Diagnostic;
+use errors::text::decode;
 use serde_json::json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
     read.map(|_| bytes).map_err(|e| {
         let message = format!("cannot read {}", path.display());
         Diagnostic::new(
-            error::FILE_UNREADABLE,
+            errors::FILE_UNREADABLE,
             message,
             e.to_string(),
             "pass a readable file, or '-' for stdin",
@@ -34,7 +34,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
 pub(super) fn read_text(path: &Path) -> Result<String, Diagnostic> {
     decode(&read_file(path)?).map_err(|e| {
         let message = format!("{} is not UTF-8 text", path.display());
-        Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), e.fix())
+        Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), e.fix())
     })
 }
 
@@ -45,7 +45,7 @@ pub(super) fn text_as_bytes(value: &Value) -> Option<Value> {
 
 /// Describes a value for an error message: `the string "5"`.
 fn describe_value(value: &Value) -> String {
-    let shown = error::abbreviate(&json::to_json(&value.decode()).to_string());
+    let shown = errors::abbreviate(&json::to_json(&value.decode()).to_string());
     match value.type_name() {
         "string" => format!("the string {shown}"),
         kind => format!("{shown}, of type {kind}"),
@@ -169,7 +169,7 @@ fn value(text: &str, is_json: bool) -> Result<Value, Diagnostic> {
     }
     json::parse(text).map_err(|e| {
         Diagnostic::new(
-            error::VALUE_MALFORMED,
+            errors::VALUE_MALFORMED,
             "the value is not JSON",
             e,
             "quote it for the shell: '\"text\"', or drop --json",
@@ -192,7 +192,7 @@ fn plain(data: &Data) -> Vec<u8> {
 
 fn written(what: &str, key: &str, version: u64) -> Output {
     let json = json!({ "key": key, "version": version });
-    let table = rows(&["KEY", "VERSION"], vec![vec![error::key_text(key), version.to_string()]]);
+    let table = rows(&["KEY", "VERSION"], vec![vec![errors::key_text(key), version.to_string()]]);
     let mut output = Output::new("", json, table);
     output.notes.push(format!("{what}, version {version}"));
     output.has_changed = true;
@@ -212,7 +212,7 @@ impl Get {
         let shown = json::to_json(&data);
         let json = json!({ "key": self.key, "version": entry.version, "type": kind, "value": shown });
         let row =
-            vec![error::key_text(&self.key), entry.version.to_string(), kind.to_owned(), shown.to_string()];
+            vec![errors::key_text(&self.key), entry.version.to_string(), kind.to_owned(), shown.to_string()];
         let table = rows(&["KEY", "VERSION", "TYPE", "VALUE"], vec![row]);
         Ok(Output { plain: plain(&data), ..Output::new("", json, table) })
     }
@@ -275,7 +275,7 @@ impl Cas {
         };
         // The write was not applied. `put --file` stores bytes, so retry with the strings as bytes.
         if let (Error::Conflict { detail, value, .. }, Some(old_bytes)) = (&first, text_as_bytes(&old))
-            && detail.code == error::VALUE_DIFFERS.code
+            && detail.code == errors::VALUE_DIFFERS.code
             && value.as_ref().is_none_or(|there| *there == old_bytes)
         {
             let new = text_as_bytes(&new).unwrap_or(new);
@@ -293,7 +293,7 @@ impl Incr {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let by = json::number(self.by.trim()).map_err(|e| {
             Diagnostic::new(
-                error::USAGE,
+                errors::USAGE,
                 "the amount is not a number",
                 e,
                 "give an integer or a double: kvnode incr KEY 5",
@@ -305,7 +305,7 @@ impl Incr {
         let sum = sum.map(|s| json::to_json(&s.decode()));
         let shown = sum.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         let json = json!({ "key": self.key, "version": version, "value": sum });
-        let row = vec![error::key_text(&self.key), version.to_string(), shown.clone()];
+        let row = vec![errors::key_text(&self.key), version.to_string(), shown.clone()];
         Ok(Output {
             has_changed: true,
             ..Output::new(shown, json, rows(&["KEY", "VERSION", "VALUE"], vec![row]))

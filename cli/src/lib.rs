@@ -25,18 +25,18 @@ mod show;
 mod txn;
 mod user;
 
-use base::config::CLIENT_PORT;
-use base::config::EffectiveSetting;
-use base::config::effective_settings;
-use base::config::{Settings, check_client_variables, env_value, environment};
-use base::error::{self, Diagnostic, Exit};
-use base::json;
-use base::text::trimmed;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use config::{
+    CLIENT_PORT, EffectiveSetting, Settings, check_client_variables, effective_settings, env_value,
+    environment,
+};
+use errors::text::trimmed;
+use errors::{Diagnostic, Exit};
 use flags::ServerFlags;
 use output::{Format, Output, print_error, print_stderr};
+use service::json;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -115,12 +115,12 @@ fn endpoint(text: &str) -> Result<String, String> {
             "\"{address}\" has an IPv6 zone, which gRPC does not support; use another address of the node"
         ));
     }
-    base::config::host(address, CLIENT_PORT).map(|h| format!("{scheme}{h}"))
+    config::host(address, CLIENT_PORT).map(|h| format!("{scheme}{h}"))
 }
 
 /// Parses a non-zero duration.
 fn time(text: &str) -> Result<Duration, String> {
-    match base::config::duration(trimmed(text))? {
+    match config::duration(trimmed(text))? {
         Duration::ZERO => Err("it must be above 0".to_owned()),
         time => Ok(time),
     }
@@ -135,7 +135,7 @@ fn from_env<T>(
     let Some(text) = env_value(env, name) else { return Ok(None) };
     parse(text).map(Some).map_err(|cause| {
         let fix = format!("set {name} to a valid value, or unset it; see 'kvnode --help'");
-        Diagnostic::new(error::SETTING_INVALID, format!("the variable {name} is not valid"), cause, fix)
+        Diagnostic::new(errors::SETTING_INVALID, format!("the variable {name} is not valid"), cause, fix)
     })
 }
 
@@ -158,7 +158,7 @@ impl ClientOptions {
             let token = std::fs::read_to_string(path).map_err(|e| {
                 let message = format!("cannot read the token in {}", path.display());
                 let fix = "pass a readable file with --token-file FILE (KVNODE_TOKEN_FILE)";
-                Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
+                Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)
             })?;
             self.token = Some(token);
         }
@@ -302,7 +302,7 @@ fn run(
     };
     if let Some(flag) = cli.server.first() {
         return Err(Diagnostic::new(
-            error::USAGE,
+            errors::USAGE,
             format!("--{flag} is a server flag"),
             "it was combined with a client command",
             "remove the flag, or remove the command to start a server",
@@ -357,7 +357,7 @@ fn print(output: &Output, format: Format) -> Result<Exit, Diagnostic> {
 }
 
 fn cannot_print(e: &std::io::Error) -> Diagnostic {
-    Diagnostic::new(error::INTERNAL, "cannot print the result", e.to_string(), "check where stdout goes")
+    Diagnostic::new(errors::INTERNAL, "cannot print the result", e.to_string(), "check where stdout goes")
 }
 
 fn block_on<T>(is_parallel: bool, work: impl Future<Output = T>) -> Result<T, Diagnostic> {
@@ -368,7 +368,7 @@ fn block_on<T>(is_parallel: bool, work: impl Future<Output = T>) -> Result<T, Di
     };
     let runtime = builder.enable_all().build().map_err(|e| {
         Diagnostic::new(
-            error::INTERNAL,
+            errors::INTERNAL,
             "cannot start the runtime",
             e.to_string(),
             "check the limits on threads and files",
@@ -430,7 +430,7 @@ fn usage_error(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
         (Some(hint), Some(tip)) => format!("{tip}; {hint}"),
         (Some(hint), None) => format!("{hint}; otherwise {fix}"),
     };
-    print_error(&Diagnostic::new(error::USAGE, message, cause, fix), format)
+    print_error(&Diagnostic::new(errors::USAGE, message, cause, fix), format)
 }
 
 #[cfg(test)]

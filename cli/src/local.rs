@@ -4,9 +4,9 @@
 //! in the caller's own settings. The machine is never searched for one, since any local user can start a process called `kvnode`.
 
 use super::{ClientOptions, local_node};
-use base::config::{Layers, Settings};
-use base::error::{self, Diagnostic};
-use base::users::UsersFile;
+use auth::users_file::UsersFile;
+use config::{Layers, Settings};
+use errors::Diagnostic;
 use std::path::{Path, PathBuf};
 
 /// The node's settings, and the directory that their relative paths start from.
@@ -17,7 +17,7 @@ fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Diagnostic> {
     let process = Path::new("/proc").join(pid.to_string());
     let layers = local_node::read_layers(&process).ok_or_else(|| {
         Diagnostic::new(
-            error::CANNOT_CONNECT,
+            errors::CANNOT_CONNECT,
             format!("cannot read the settings of process {pid}"),
             "it is not a running kvnode server, or it belongs to another user",
             "give the server's process id, and run this as root or as the server's user",

@@ -2,9 +2,9 @@
 //! can see the node's arguments only through `/proc`.
 
 use super::{Cli, ServerFlags};
-use base::config::{Layers, Listen, Settings};
-use base::error::Diagnostic;
 use clap::Parser;
+use config::{Layers, Listen, Settings};
+use errors::Diagnostic;
 use std::ffi::OsString;
 use std::fs::{read, read_dir, read_link, read_to_string};
 use std::os::unix::ffi::OsStringExt;

@@ -6,9 +6,9 @@ use super::ClientOptions;
 use super::child::{Deadline, Forward, GRACE, Running};
 use super::client_error::diagnose;
 use super::output::print_stderr;
-use base::error::{self, Diagnostic, Exit, key_text};
-use base::signals::StopSignals;
 use clap::Args;
+use errors::{Diagnostic, Exit, key_text};
+use runtime::signals::StopSignals;
 use std::ffi::OsString;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -116,7 +116,7 @@ impl Lock {
         let message = format!("lost the lock \"{}\"; the command was stopped", key_text(&self.name));
         let (cause, fix) = match loss {
             Loss::NotRenewed => (
-                format!("its lease of {} could not be renewed in time", error::duration_text(ttl)),
+                format!("its lease of {} could not be renewed in time", errors::duration_text(ttl)),
                 "check 'kvnode status'; a longer --ttl survives longer outages",
             ),
             Loss::Removed => (
@@ -124,6 +124,6 @@ impl Lock {
                 "check what the command left unfinished, then run it again",
             ),
         };
-        Diagnostic::new(error::LOCK_LOST, message, cause, fix)
+        Diagnostic::new(errors::LOCK_LOST, message, cause, fix)
     }
 }

@@ -5,8 +5,8 @@
 
 use super::json;
 use super::kv::text_as_bytes;
-use base::error::{self, Diagnostic};
 use client::{Condition, Data, Detail, Error, Operation, Value};
+use errors::Diagnostic;
 use serde_json::Value as Json;
 
 /// An operation with its key.
@@ -23,7 +23,8 @@ impl ParsedOperation {
     /// Whether `e` reports a value mismatch on this operation's key.
     pub(super) fn is_refused_by(&self, e: &Error) -> bool {
         let is_it = |d: &Detail| {
-            d.code == error::VALUE_DIFFERS.code && d.metadata.get("key") == Some(&error::key_text(&self.key))
+            d.code == errors::VALUE_DIFFERS.code
+                && d.metadata.get("key") == Some(&errors::key_text(&self.key))
         };
         e.detail().is_some_and(is_it)
     }
@@ -37,7 +38,12 @@ impl ParsedOperation {
 fn invalid_operation(text: &str, why: &str) -> Diagnostic {
     let fix = "use get KEY, put KEY VALUE, del KEY, incr KEY [N] or cas KEY OLD NEW; for spaces in a key or around a \
                value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
-    Diagnostic::new(error::USAGE, format!("'{}' is not a valid operation", error::abbreviate(text)), why, fix)
+    Diagnostic::new(
+        errors::USAGE,
+        format!("'{}' is not a valid operation", errors::abbreviate(text)),
+        why,
+        fix,
+    )
 }
 
 /// Parses one operation. Values are strings, or JSON with `is_json`. Trailing whitespace is part of a value.
@@ -215,7 +221,7 @@ mod tests {
             r#"["incr", "a", "1"]"#,
         ] {
             let e = operation(bad, false).map(drop).expect_err(bad);
-            assert_eq!(e.code.exit, error::Exit::Usage);
+            assert_eq!(e.code.exit, errors::Exit::Usage);
         }
         assert!(operation("put a {\"x\": 1}", true).is_ok());
         assert!(operation("put a {", true).is_err());

@@ -7,10 +7,10 @@
 //! 4. A failed write to stderr is ignored. A failed write to stdout does not turn an applied change into a
 //!    failure.
 
-use base::error::{Diagnostic, Exit};
-use base::text::escape_for_terminal;
 use clap::ValueEnum;
 use core::fmt;
+use errors::text::escape_for_terminal;
+use errors::{Diagnostic, Exit};
 use serde_json::{Value as Json, json};
 use std::io::{self, IsTerminal, Write};
 

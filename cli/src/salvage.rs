@@ -3,8 +3,8 @@
 use super::ClientOptions;
 use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
-use base::error::{Diagnostic, Exit};
 use clap::Args;
+use errors::{Diagnostic, Exit};
 use serde_json::json;
 
 /// Force recovery of partitions that have lost their quorum.

@@ -7,14 +7,14 @@ use super::ClientOptions;
 use super::child::{Forward, Progress, Running};
 use super::client_error::diagnose;
 use super::output::{Output, rows};
-use base::error::{self, Diagnostic, Exit, key_text};
-use base::services::{COLLECTION, check_name, check_of, instance_of, key_of, value_of};
-use base::signals::StopSignals;
 use clap::Args;
 use client::{Error, Span};
+use errors::{Diagnostic, Exit, key_text};
 use health::HealthCheck;
 use registration::{Health, Registration};
+use runtime::signals::StopSignals;
 use serde_json::json;
+use service::discovery::{COLLECTION, check_name, check_of, instance_of, key_of, value_of};
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -53,7 +53,7 @@ impl Register {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
         check_name(&self.name).map_err(|cause| {
             let message = format!("\"{}\" is not a valid service name", key_text(&self.name));
-            Diagnostic::new(error::USAGE, message, cause, "choose a name such as web or mail-2")
+            Diagnostic::new(errors::USAGE, message, cause, "choose a name such as web or mail-2")
         })?;
         let registration = Registration::new(
             target.connect().await?.collection(COLLECTION),
@@ -72,7 +72,7 @@ impl Register {
     async fn run_alone(&self, mut registration: Registration, files: &Files) -> Result<Exit, Diagnostic> {
         let mut signals = StopSignals::new().map_err(|e| {
             Diagnostic::new(
-                error::INTERNAL,
+                errors::INTERNAL,
                 "cannot handle signals",
                 e.to_string(),
                 "check the limit on open files",
@@ -156,7 +156,7 @@ impl Services {
             let message = format!("there is no healthy service \"{}\"", key_text(name));
             let cause = "it is not registered, or its health checks fail";
             let fix = "'kvnode services' lists all services; 'kvnode register' registers one";
-            return Err(Diagnostic::new(error::SERVICE_NOT_FOUND, message, cause, fix));
+            return Err(Diagnostic::new(errors::SERVICE_NOT_FOUND, message, cause, fix));
         }
         let mut output = Output::new(plain, json!(all), rows(&["NAME", "ADDRESS", "CHECK"], table));
         if all.is_empty() {

@@ -2,9 +2,9 @@
 
 use super::flags::ServerFlags;
 use super::output::{Output, columns, rows};
-use base::config::{SETTINGS, Settings};
-use base::error::Diagnostic;
 use clap::{Args, Subcommand};
+use config::{SETTINGS, Settings};
+use errors::Diagnostic;
 use serde_json::{Map, json};
 
 /// Inspect the server configuration.

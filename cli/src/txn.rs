@@ -5,9 +5,9 @@ use super::kv::{read_text, with_type_hint};
 use super::operation::{ParsedOperation, operation, parse_lines};
 use super::output::{Output, rows};
 use super::{ClientOptions, json};
-use base::error::{Diagnostic, key_text};
 use clap::Args;
 use client::{Answer, Client, Error, Operation};
+use errors::{Diagnostic, key_text};
 use serde_json::{Value as Json, json};
 use std::path::PathBuf;
 

@@ -1,10 +1,10 @@
 //! `user`: edits the users file.
 
 use super::output::{Output, columns, rows};
-use base::config::env_value;
-use base::error::{self, Diagnostic};
-use base::users::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
+use auth::users_file::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
 use clap::{Args, Subcommand};
+use config::env_value;
+use errors::Diagnostic;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -103,7 +103,12 @@ fn unknown(file: &UsersFile, name: &str) -> Diagnostic {
     let names: Vec<&str> = file.users.keys().map(String::as_str).collect();
     let cause =
         format!("the file has {}", if names.is_empty() { "none".to_owned() } else { names.join(", ") });
-    Diagnostic::new(error::USAGE, format!("there is no user {name}"), cause, "add one with 'kvnode user add'")
+    Diagnostic::new(
+        errors::USAGE,
+        format!("there is no user {name}"),
+        cause,
+        "add one with 'kvnode user add'",
+    )
 }
 
 /// Generates a token and stores its hash in the entry.
@@ -129,7 +134,7 @@ impl User {
         let path =
             self.file.or_else(|| env_value(env, "KVNODE_USERS").map(PathBuf::from)).ok_or_else(|| {
                 Diagnostic::new(
-                    error::USAGE,
+                    errors::USAGE,
                     "no users file was given",
                     "neither --users nor KVNODE_USERS is set",
                     "pass it with --users FILE (KVNODE_USERS)",
@@ -148,7 +153,7 @@ impl User {
                 let name = named.name.clone();
                 if file.users.contains_key(&name) {
                     return Err(Diagnostic::new(
-                        error::USAGE,
+                        errors::USAGE,
                         format!("the user {name} already exists"),
                         "user names must be unique",
                         "change its permissions with 'kvnode user set'",
@@ -280,6 +285,6 @@ fn write(path: &Path, file: &UsersFile) -> Result<(), Diagnostic> {
         let _ = std::fs::remove_file(&temporary);
         let message = format!("cannot write the users file {}", path.display());
         let fix = "run this as root or as the file's owner, with write access to its directory";
-        Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), fix)
+        Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)
     })
 }

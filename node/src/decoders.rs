@@ -3,13 +3,12 @@
 //! The program itself does not use this; `tests/fuzz/` and the allocation test do. Both assert [`allocation_bytes_max`]. Decoders of
 //! requests run under a memory budget that is proportional to the input, so one that allocates without reserving exceeds it.
 
-use crate::access::{parse_credentials, users::UsersFile};
-use crate::config::{Layers, SETTINGS, Settings, parse_file};
-use crate::text::trimmed;
-use crate::{etcd, grpc, request_budget};
-use base::json;
+use auth::parse_credentials;
+use auth::users_file::UsersFile;
 use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
+use config::{Layers, SETTINGS, Settings, parse_file};
+use errors::text::trimmed;
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use prost::Message;
@@ -20,8 +19,10 @@ use proto::etcd::etcdserverpb::{MemberAddRequest, TxnRequest};
 use proto::peer::{Hello, PeerWireError, Welcome, decode_frame_within};
 use proto::scan::Schema;
 use proto::{transaction_log, v1};
+use runtime::request_budget;
 use scalaris::envelope::{Calls, Error, Item, RpcResponses, answer, body_of, calls_within};
 use scalaris::{Json, Page, body};
+use service::json;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use store::Value;
@@ -72,7 +73,7 @@ pub const ALL: [(&str, Decoder); 11] = [
     ("messages", messages),
     ("settings", settings),
     ("users", users),
-    ("dns", crate::dns::fuzz),
+    ("dns", dns::fuzz),
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.
@@ -104,7 +105,11 @@ fn grpc_request(bytes: &[u8]) {
     let (path, decode) = GRPC_METHODS[usize::from(*selector) % GRPC_METHODS.len()];
     // The node does not scan small requests, but the scan must accept any bytes.
     let _ = Schema::get().scan(path, message);
-    if budgeted(bytes, || grpc::admit(path, message, OPERATIONS_MAX)).is_ok() {
+    let admit = || match path.starts_with("/kvnode.") {
+        true => grpc::admit(path, message, OPERATIONS_MAX),
+        false => etcd::admit(path, message),
+    };
+    if budgeted(bytes, admit).is_ok() {
         decode(message);
     }
 }

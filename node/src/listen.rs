@@ -1,14 +1,13 @@
 //! Finding and binding the addresses of a node.
 
-use crate::config::AutoAddress;
-use crate::dns;
-use crate::run::{CLIENT_PORT, Listen, RunSettings};
 use crate::run_error::RunError;
 use crate::seeds::{HostPort, resolve};
+use crate::settings::{Listen, RunSettings};
+use config::{AutoAddress, CLIENT_PORT};
 use core::time::Duration;
-use rustix::io::Errno;
+use runtime::listener;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -52,7 +51,7 @@ impl Sockets {
             None => None,
         };
         let dns = match settings.dns_listen {
-            Some(addr) => Some(dns::Server::bind(addr).await?),
+            Some(addr) => Some(bind_dns(addr).await?),
             None => None,
         };
         Ok(Sockets { overlay, bound, addr, clients, clients_bound, client_addr, etcd, dns })
@@ -110,20 +109,9 @@ fn log_picked(picked: AutoAddress, port: u16) -> SocketAddr {
     SocketAddr::new(picked.ip, port)
 }
 
-/// Listens at `addr`; `[::]` is every address of this machine, of both families where it has both. `port` and `setting` are
-/// for the error.
-pub(crate) async fn bind(
-    addr: SocketAddr,
-    port: &'static str,
-    setting: &'static str,
-) -> Result<TcpListener, RunError> {
-    let mut listener = TcpListener::bind(addr).await;
-    if addr.ip() == Ipv6Addr::UNSPECIFIED && listener.as_ref().is_err_and(is_family_unknown) {
-        listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await;
-    }
-    // Use the largest backlog that the system allows. When the default 128 overflows, clients stall for seconds.
-    let listener = listener.and_then(|l| socket2::SockRef::from(&l).listen(i32::MAX).map(|()| l));
-    listener.map_err(|e| {
+/// Listens at `addr`. `port` and `setting` are for the error.
+async fn bind(addr: SocketAddr, port: &'static str, setting: &'static str) -> Result<TcpListener, RunError> {
+    listener::bind(addr).await.map_err(|e| {
         if e.kind() == io::ErrorKind::AddrInUse {
             RunError::PortTaken { port, addr, setting }
         } else if e.kind() == io::ErrorKind::AddrNotAvailable {
@@ -134,7 +122,8 @@ pub(crate) async fn bind(
     })
 }
 
-/// Whether the kernel was started without IPv6.
-fn is_family_unknown(e: &io::Error) -> bool {
-    e.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
+async fn bind_dns(addr: SocketAddr) -> Result<dns::Server, RunError> {
+    let (port, setting) = ("DNS", "--dns-listen (KVNODE_DNS_LISTEN)");
+    let tcp = bind(addr, port, setting).await?;
+    dns::Server::new(tcp).await.map_err(|e| RunError::Bind { port, addr, setting, cause: e.to_string() })
 }

@@ -6,45 +6,42 @@
 //! 3. A node with join addresses never creates a ring merely because none of them resolved.
 
 mod gate;
-mod settings;
 
-pub use settings::{Listen, RunSettings};
-
-use crate::collections::Collections;
-use crate::config::reachable;
-use crate::dashboard::Journal;
-use crate::event_loop::{self, Clock, LoopSetup, LoopThread};
-use crate::grpc::ServerInfo;
-use crate::handle::NodeHandle;
-use crate::http::{ClientServer, Drain};
 use crate::listen::Sockets;
-use crate::logging::STARTUP_TARGET;
-use crate::notify;
-use crate::peer::{PACKETS_FIX, Peers};
 use crate::run_error::RunError;
-use crate::secure::NodeTls;
 use crate::seeds::{HostPort, StartRequest, start_and_resolve};
-use crate::signals::{StopSignal, StopSignals};
-use crate::traces::{TraceSettings, Tracer};
-use crate::virtual_nodes::{VirtualNodeSpec, VirtualNodes};
-use crate::welcome;
+use crate::settings::RunSettings;
+use crate::{PROTOCOLS, notify, welcome};
+use config::log_filter::STARTUP_TARGET;
+use config::reachable;
 use core::time::Duration;
 use dht::DhtNode;
 use futures_util::FutureExt;
+use http_server::ClientServer;
 use messages::api::Degradation;
 use messages::message::JoinRefusal;
 use messages::{Event, Reply, Request};
 use parking_lot::Mutex;
 use ring::{NodeId, NodeRef};
+use runtime::event_loop::{self, Clock, LoopSetup, LoopThread};
+use runtime::handle::NodeHandle;
+use runtime::node_tls::NodeTls;
+use runtime::peer::{PACKETS_FIX, Peers};
+use runtime::signals::{StopSignal, StopSignals};
+use service::collections::Collections;
+use service::drain::Drain;
+use service::info::ServerInfo;
+use service::virtual_nodes::{VirtualNodeSpec, VirtualNodes};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use telemetry::journal::Journal;
+use telemetry::logging::SERVING_TARGET;
+use telemetry::traces::{TraceSettings, Tracer};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-
-pub use crate::config::CLIENT_PORT;
 
 /// Capacity of the request queue to the event loop.
 const CALLS_WAITING_MAX: usize = 4096;
@@ -164,6 +161,7 @@ impl NodeProcess {
             key_bytes_max: settings.core.key_bytes_max,
             value_bytes_max: settings.core.value_bytes_max,
             traffic: Arc::clone(peers.traffic()),
+            memory_budget: Arc::clone(peers.memory_budget()),
             peers: Some(Arc::clone(&peers)),
             journal: journal.clone(),
             is_tracing: settings.traces.is_some(),
@@ -177,9 +175,10 @@ impl NodeProcess {
             etcd_collection: settings.etcd_collection.clone(),
             ..ServerInfo::new(addr, client_addr)
         };
-        let drain = info.drain.clone();
+        let (drain, recent) = (info.drain.clone(), Arc::clone(&info.recent));
         let internal = |e: std::io::Error| RunError::Internal { cause: e.to_string() };
-        let server = ClientServer::new(handle.clone(), info, shutdown.clone()).map_err(internal)?;
+        let server =
+            ClientServer::new(handle.clone(), info, PROTOCOLS, shutdown.clone()).map_err(internal)?;
         let opened = gate::opens(start.may_create, server.first_read(), &shutdown);
         let server = server.with_second_listener(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
@@ -191,8 +190,9 @@ impl NodeProcess {
             calls,
             events: events_in,
             tracer,
+            recent,
             overlay: Some(overlay),
-            clients: Some((client_listener, server)),
+            clients: Some(server.listen_on(client_listener).map_err(internal)?),
         })
         .map_err(internal)?;
         let mut tasks = JoinSet::new();
@@ -200,7 +200,8 @@ impl NodeProcess {
             let collections = Collections::new(handle.clone());
             tasks.spawn(async move {
                 opened.cancelled().await;
-                dns.run(collections).await
+                dns.run(collections).await;
+                Ok(())
             });
         }
         let resolving = start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures));
@@ -289,7 +290,7 @@ impl NodeProcess {
                 let role = if is_creator { "creator" } else { "member" };
                 let client = self.client_addr;
                 let next = format!("kvnode --endpoint {client} status");
-                info!(target: welcome::SERVING, ring = %ring, role, clients = %client, next, "joined the ring and serving");
+                info!(target: SERVING_TARGET, ring = %ring, role, clients = %client, next, "joined the ring and serving");
                 welcome::serving(&welcome::WelcomeInfo {
                     overlay: self.node.addr,
                     clients: client,

@@ -154,7 +154,7 @@ impl RunError {
             RunError::NotAdvertisable { .. } => 2,
             RunError::JoinTimeout { .. } | RunError::Unresolved { .. } => 11,
             RunError::ReplicationFactor { .. } | RunError::IdTaken { .. } | RunError::Replaced { .. } => 12,
-            RunError::Security(e) => crate::error::lookup(e.code()).map_or(7, |c| c.exit.number()),
+            RunError::Security(e) => errors::lookup(e.code()).map_or(7, |c| c.exit.number()),
             RunError::Internal { .. } => 1,
         }
     }

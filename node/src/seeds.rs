@@ -1,12 +1,12 @@
 //! Seed hosts (`--join`): resolved at start-up, and again periodically.
 
-use crate::handle::NodeHandle;
 use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
 use messages::{Reply, Request};
 use parking_lot::Mutex;
 use ring::members::MemberState;
+use runtime::handle::NodeHandle;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;

@@ -1,17 +1,18 @@
 //! The server command: from checked settings to the running process.
 
-use crate::access::AccessControl;
-use crate::config::{EffectiveSetting, Host, Listen as ListenSetting, Settings};
-use crate::error::{Diagnostic, INTERNAL, SETTING_INVALID, lookup};
-use crate::logging::{self, LogFormat};
-use crate::offload::THREAD_KEEP_ALIVE;
-use crate::run::{self, Listen, RunOutcome};
+use crate::run::{self, RunOutcome};
 use crate::run_error::RunError;
 use crate::seeds::HostPort;
-use crate::traces::TraceSettings;
+use crate::settings::{Listen, RunSettings};
+use auth::AccessControl;
+use config::{EffectiveSetting, Host, Listen as ListenSetting, Settings};
 use core::time::Duration;
+use errors::{Diagnostic, INTERNAL, SETTING_INVALID, lookup};
+use runtime::offload::THREAD_KEEP_ALIVE;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::Arc;
+use telemetry::logging::{self, LogFormat};
+use telemetry::traces::TraceSettings;
 use tracing_appender::non_blocking::WorkerGuard;
 
 /// How long a node's tasks may take to stop before it is restarted.
@@ -77,7 +78,7 @@ pub fn serve(settings: Settings, shown: Vec<EffectiveSetting>) -> Result<(), Dia
             "set --log to a level, such as info",
         )
     })?;
-    let mut settings = run::RunSettings { shown, log, ..process_settings(settings)? };
+    let mut settings = RunSettings { shown, log, ..process_settings(settings)? };
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
@@ -105,9 +106,9 @@ pub fn serve(settings: Settings, shown: Vec<EffectiveSetting>) -> Result<(), Dia
     }
 }
 
-fn process_settings(s: Settings) -> Result<run::RunSettings, Diagnostic> {
+fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
     let core = s.core_config();
-    Ok(run::RunSettings {
+    Ok(RunSettings {
         listen: match s.listen {
             ListenSetting::Addr(a) => Listen::At(a),
             ListenSetting::Auto { port } => Listen::Auto { port },
@@ -129,7 +130,7 @@ fn process_settings(s: Settings) -> Result<run::RunSettings, Diagnostic> {
         security: s.security,
         traces: s.otlp_endpoint.map(|endpoint| TraceSettings { endpoint, per_million: s.trace_per_million }),
         allows_bench: s.allows_bench,
-        ..run::RunSettings::default()
+        ..RunSettings::default()
     })
 }
 

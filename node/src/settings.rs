@@ -1,16 +1,16 @@
 //! The settings of a node process.
 
-use crate::access::AccessControl;
-use crate::config::EffectiveSetting;
-use crate::logging::LogTail;
-use crate::peer::PeerOptions;
-use crate::secure::TlsSettings;
 use crate::seeds::HostPort;
-use crate::traces::TraceSettings;
+use auth::AccessControl;
+use config::EffectiveSetting;
+use config::security::TlsSettings;
 use core::time::Duration;
 use dht::Config;
+use runtime::peer::PeerOptions;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use telemetry::logging::LogTail;
+use telemetry::traces::TraceSettings;
 
 /// Where a node listens for peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct RunSettings {
     pub listen: Listen,
     /// Join addresses; without any the node creates a ring.
     pub join: Vec<HostPort>,
-    /// The client port's address; none takes the overlay address and [`super::CLIENT_PORT`].
+    /// The client port's address; none takes the overlay address and [`config::CLIENT_PORT`].
     pub http_listen: Option<SocketAddr>,
     /// The overlay address to advertise instead of the bound one; port 0 stands for the bound port.
     pub advertise: Option<SocketAddr>,

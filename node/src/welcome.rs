@@ -1,16 +1,10 @@
 //! The start-up screen in a terminal: what is running, the dashboard's address, and what to type next.
 //!
-//! Log lines with the same information are hidden in a terminal ([`HIDDEN_IN_TERMINAL`]).
+//! Log lines with the same information are hidden in a terminal (`telemetry::logging`).
 
-use crate::logging::STARTUP_TARGET;
 use std::io::{self, IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-
-/// The log target of the line that reports that the node has joined a ring.
-pub(crate) const SERVING: &str = "kvnode::serving";
-/// Log targets that this module's output replaces in a terminal.
-pub(crate) const HIDDEN_IN_TERMINAL: [&str; 2] = [STARTUP_TARGET, SERVING];
 
 /// The default endpoint of client commands.
 const DEFAULT_ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8000);
@@ -54,7 +48,7 @@ fn screen(f: &WelcomeInfo) -> String {
         Some(ca) => ("https", format!("{at} --ca-file {}", ca.display())),
         None => ("http", at),
     };
-    let overlay = if f.overlay.port() == crate::config::PEER_PORT {
+    let overlay = if f.overlay.port() == config::PEER_PORT {
         f.overlay.ip().to_string()
     } else {
         f.overlay.to_string()

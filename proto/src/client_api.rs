@@ -14,6 +14,9 @@ use num_bigint::BigInt;
 use store::value::{DEPTH_MAX, View};
 use store::{Condition, Data, Value, ValueError};
 
+/// A conflicting value longer than this is not part of an error.
+pub const CONFLICT_VALUE_BYTES_MAX: usize = 1024;
+
 /// Values nested deeper than this are sent as `encoded_value`. Each level takes up to three nested messages,
 /// and most protobuf libraries allow only 100.
 pub const INLINE_DEPTH_MAX: usize = 30;

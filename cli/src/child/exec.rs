@@ -2,8 +2,8 @@
 //!
 //! It is a subcommand because `Command::pre_exec` is `unsafe`.
 
-use base::error::{self, Diagnostic};
 use clap::Args;
+use errors::Diagnostic;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::ffi::OsString;
 use std::io;
@@ -47,5 +47,5 @@ pub(super) fn this_program() -> Command {
 
 pub(super) fn cannot_run(command: &[OsString], e: &io::Error) -> Diagnostic {
     let message = format!("cannot run {}", command.first().cloned().unwrap_or_default().display());
-    Diagnostic::new(error::FILE_UNREADABLE, message, e.to_string(), "name an executable program after '--'")
+    Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), "name an executable program after '--'")
 }

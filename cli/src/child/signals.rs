@@ -5,7 +5,7 @@
 //!    already delivered the signal, and many programs skip their cleanup on a second one.
 //! 2. A signal that was ignored at startup, as under `nohup`, stays ignored here and in the command.
 
-use base::signals::{REAL_TIME, not_ignored};
+use runtime::signals::{REAL_TIME, not_ignored};
 use rustix::process::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;

@@ -10,8 +10,8 @@ use super::leases::Leases;
 use super::reader::{Item, Reader};
 use super::writer::{Write, Writer};
 use super::{BATCH_KEYS_MAX, Counts};
-use base::error::{self, Diagnostic};
 use client::{Client, Error, Summary};
+use errors::Diagnostic;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -236,8 +236,8 @@ impl CollectionCopier {
                     KeyState::Differs => {
                         counts.differing += 1;
                         counts.first_differing.get_or_insert_with(|| {
-                            let key = error::key_text(&String::from_utf8_lossy(key));
-                            format!("\"{key}\" of the collection \"{}\"", error::key_text(name))
+                            let key = errors::key_text(&String::from_utf8_lossy(key));
+                            format!("\"{key}\" of the collection \"{}\"", errors::key_text(name))
                         });
                     }
                 }

@@ -2,8 +2,8 @@
 
 use super::super::client_error::diagnose;
 use super::listing::Expiry;
-use base::error::{self, Diagnostic};
 use client::{Client, Condition, Entry, Error, Operation, Value};
+use errors::Diagnostic;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,8 +193,8 @@ fn is_same(a: &Value, b: &Value) -> bool {
 
 fn contention_error(key: &str) -> Diagnostic {
     Diagnostic::new(
-        error::KEY_LOCKED,
-        format!("the key \"{}\" cannot be written at the destination", error::key_text(key)),
+        errors::KEY_LOCKED,
+        format!("the key \"{}\" cannot be written at the destination", errors::key_text(key)),
         format!("other clients modified or locked it during each of {TRIES_MAX} attempts"),
         "wait for the transactions on it to finish",
     )

@@ -3,10 +3,12 @@
 //! An acknowledged key is stored on a quorum of its replicas, so a scan of all live nodes finds it. A scan
 //! during rebalancing may miss keys, and is retried.
 
-use super::super::{ClientOptions, client_error::diagnose};
-use base::error::{self, Diagnostic};
-use client::v1::{HeldRequest, Member, member::State};
+use super::super::ClientOptions;
+use super::super::client_error::diagnose;
+use client::v1::member::State;
+use client::v1::{HeldRequest, Member};
 use client::{Client, Error};
+use errors::Diagnostic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -78,7 +80,7 @@ impl KeyScanner {
             tokio::time::sleep(PAUSE).await;
         }
         Err(Diagnostic::new(
-            error::NO_QUORUM,
+            errors::NO_QUORUM,
             "the keys of the source cannot be listed",
             format!("its membership changed during each of {TRIES_MAX} scans"),
             "wait until 'kvnode status' shows that the source is fully replicated, then run the same command again",
@@ -94,7 +96,12 @@ impl KeyScanner {
         let mut listing = Listing::default();
         while let Some(page) = reading.join_next().await {
             let ended = |e: tokio::task::JoinError| {
-                Diagnostic::new(error::INTERNAL, "a scan task failed", e.to_string(), "run the command again")
+                Diagnostic::new(
+                    errors::INTERNAL,
+                    "a scan task failed",
+                    e.to_string(),
+                    "run the command again",
+                )
             };
             for (key, held) in page.map_err(ended)?.map_err(diagnose)? {
                 listing.add(key, held);
@@ -148,7 +155,7 @@ fn unreachable_node(m: &Member, e: Error) -> Diagnostic {
     let address = m.node.as_ref().map_or("", |n| n.overlay_address.as_str());
     let why = diagnose(e);
     Diagnostic::new(
-        error::CANNOT_CONNECT,
+        errors::CANNOT_CONNECT,
         format!("cannot list the keys of the node at {address}"),
         format!("it advertises the client address \"{}\": {}", m.client_address, why.cause),
         "pass an address for every node of the source: --from HOST:PORT,HOST:PORT,...",

@@ -4,8 +4,8 @@
 //! etcd's API, which is also the only way to write them.
 
 use super::super::client_error::diagnose;
-use base::error::{self, Diagnostic};
 use client::{Client, Error, Page, Range, Span, Value};
+use errors::Diagnostic;
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::etcd::mvccpb::KeyValue;
 use std::collections::VecDeque;
@@ -167,8 +167,8 @@ fn is_too_large(e: &Error) -> bool {
 /// Binary keys in a collection that etcd's API does not reach.
 pub(super) fn not_served_to_etcd(name: &str) -> Diagnostic {
     Diagnostic::new(
-        error::USAGE,
-        format!("the collection \"{}\" has keys that are not UTF-8", error::key_text(name)),
+        errors::USAGE,
+        format!("the collection \"{}\" has keys that are not UTF-8", errors::key_text(name)),
         "only etcd's API carries such keys, and one of the rings serves another collection there",
         "start the nodes of both rings with this collection as --etcd-collection",
     )

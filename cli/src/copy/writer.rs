@@ -2,9 +2,9 @@
 
 use super::super::client_error::diagnose;
 use super::reader::{Item, not_served_to_etcd};
-use base::error::Diagnostic;
 use client::v1::RevokeRequest;
 use client::{Client, Compare, Data, Edit, Error, Span};
+use errors::Diagnostic;
 use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{self as etcd, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};

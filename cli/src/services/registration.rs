@@ -133,7 +133,7 @@ impl Registration {
             why = changed => match why {
                 Ok(why) => why,
                 // A user who may write but not read can only follow the lease.
-                Err(e) if e.detail().is_some_and(|d| d.code == base::error::RIGHT_MISSING.code) => {
+                Err(e) if e.detail().is_some_and(|d| d.code == errors::RIGHT_MISSING.code) => {
                     print_stderr(format!("cannot watch the entry of {}: {e}", self.label));
                     lease.lost().await;
                     "its lease has ended".to_owned()
@@ -146,6 +146,6 @@ impl Registration {
 
 /// Whether retrying is in vain, as with a wrong token. An overloaded node rejects requests too, but only for a while.
 fn is_refusal(e: &Error) -> bool {
-    let exit = e.detail().and_then(|d| base::error::lookup(&d.code)).map(|code| code.exit);
-    matches!(e, Error::Rejected(_)) && exit != Some(base::error::Exit::Timeout)
+    let exit = e.detail().and_then(|d| errors::lookup(&d.code)).map(|code| code.exit);
+    matches!(e, Error::Rejected(_)) && exit != Some(errors::Exit::Timeout)
 }

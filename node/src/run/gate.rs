@@ -4,8 +4,8 @@
 //! also be a restarted member, so it must not answer before its old ring has had time to reclaim it. Its ports are bound at once, and
 //! early clients wait in the listen backlog instead of being refused.
 
-use crate::task;
 use core::time::Duration;
+use runtime::task;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

@@ -4,11 +4,11 @@
 
 use core::time::Duration;
 use dht::{Config, DhtNode};
-use kvnode::event_loop::{Clock, LoopSetup, start};
-use kvnode::handle::NodeHandle;
-use kvnode::peer::{PeerOptions, Peers};
 use messages::{Reply, Request};
 use ring::{NodeId, NodeRef};
+use runtime::event_loop::{Clock, LoopSetup, start};
+use runtime::handle::NodeHandle;
+use runtime::peer::{PeerOptions, Peers};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -25,6 +25,7 @@ async fn the_loop_replies_and_exits_when_the_last_handle_is_dropped() {
         calls,
         events,
         tracer: None,
+        recent: Default::default(),
         overlay: None,
         clients: None,
     })

@@ -1,7 +1,7 @@
 //! The Grafana dashboard and the alert rules match the metrics that a node exports.
 
-use kvnode::metrics::{METRICS, MetricKind, find};
 use std::collections::BTreeSet;
+use telemetry::metrics::{METRICS, MetricKind, find};
 
 const DASHBOARD: &str = include_str!("../../../deploy/grafana/kvnode.json");
 const RULES: &str = include_str!("../../../deploy/prometheus/alerts.yml");

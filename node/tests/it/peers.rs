@@ -1,13 +1,13 @@
 //! The peer transport over loopback: message delivery, and handling of broken or unexpected peers.
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "a test fails by panicking")]
 use core::time::Duration;
-use kvnode::peer::{PeerError, PeerInput, PeerInputHandler, PeerOptions, Peers, Transport, serve_peers};
 use messages::Message;
 use messages::message::PartitionOp;
 use proto::peer::{
     HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, put_ring, put_traced_message,
 };
 use ring::{NodeId, NodeRef, PartitionId};
+use runtime::peer::{PeerError, PeerInput, PeerInputHandler, PeerOptions, Peers, Transport, serve_peers};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;

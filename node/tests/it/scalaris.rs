@@ -11,7 +11,7 @@ use crate::common::in_process_ring::ring_with;
 use crate::common::{
     DEAD_KEY, FakeNode, LOST_KEY, VANISHING_KEY, fake_node, fake_node_on_local_runtime, serve_failing,
 };
-use kvnode::run::RunSettings;
+use kvnode::settings::RunSettings;
 use messages::Failure;
 use messages::api::Phase;
 use proptest::prelude::*;

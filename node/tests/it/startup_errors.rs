@@ -1,8 +1,9 @@
 //! Startup errors: each has an exit code, a cause with the actual values, and a fix.
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "a test fails by panicking")]
 use core::time::Duration;
-use kvnode::run::{Listen, RunSettings, run};
+use kvnode::run::run;
 use kvnode::run_error::RunError;
+use kvnode::settings::{Listen, RunSettings};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 use tokio::time::timeout;

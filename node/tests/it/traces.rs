@@ -5,8 +5,7 @@
 use crate::common::http_get;
 use crate::common::in_process_ring::ring_with;
 use client::{Client, Value};
-use kvnode::run::RunSettings;
-use kvnode::traces::{PER_MILLION, TraceSettings};
+use kvnode::settings::RunSettings;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -22,6 +21,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use telemetry::traces::{PER_MILLION, TraceSettings};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::TcpListenerStream;

@@ -11,7 +11,7 @@ pub(super) struct Asset {
 macro_rules! assets {
     ($($path:literal $file:literal $kind:ident;)*) => {
         pub(super) const ASSETS: &[Asset] = &[$(Asset {
-            path: $path, content_type: $kind, text: include_str!(concat!("../../assets/", $file)),
+            path: $path, content_type: $kind, text: include_str!(concat!("../assets/", $file)),
         }),*];
     };
 }

@@ -5,16 +5,17 @@
 //! 2. Its keys have a unique prefix and are deleted when it ends, even if it was stopped.
 
 use super::keys::{JsonResponse, bad_request, error_json};
-use crate::error::{self, Diagnostic};
-use crate::grpc::Api;
-use crate::load::{BenchLoad, LoadStats, OperationStats};
-use crate::moment::Moment;
-use crate::task;
 use client::Client;
+use errors::Diagnostic;
 use parking_lot::Mutex;
+use runtime::task;
 use serde_json::{Value as Json, json};
+use service::Api;
+use service::load::{BenchLoad, LoadStats, OperationStats};
+use service::sampler::is_alive;
 use std::sync::Arc;
 use std::time::Duration;
+use telemetry::moment::Moment;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -101,7 +102,7 @@ impl BenchParams {
     }
 }
 
-fn refused(code: &'static error::Code, cause: &str, fix: &str) -> JsonResponse {
+fn refused(code: &'static errors::Code, cause: &str, fix: &str) -> JsonResponse {
     error_json(&Diagnostic::new(code, "the benchmark was not started", cause, fix))
 }
 
@@ -141,7 +142,7 @@ impl Bench {
     ) -> Result<JsonResponse, JsonResponse> {
         if !api.info().allows_bench {
             let fix = "start the node with --allow-bench (KVNODE_ALLOW_BENCH=true)";
-            return Err(refused(error::BENCH_OFF, "dashboard benchmarks are disabled on this node", fix));
+            return Err(refused(errors::BENCH_OFF, "dashboard benchmarks are disabled on this node", fix));
         }
         let params = BenchParams::parse(body)?;
         let load = params.load()?;
@@ -150,7 +151,7 @@ impl Bench {
         let mut run = self.0.lock();
         if run.as_ref().is_some_and(|r| r.phase != "ended") {
             return Err(refused(
-                error::NODE_BUSY,
+                errors::NODE_BUSY,
                 "a benchmark is already running on this node",
                 "wait for it to finish, or stop it",
             ));
@@ -264,9 +265,8 @@ fn point(before: &[OperationStats; 2], now: &[OperationStats; 2], took: Duration
 /// Connects to this node and to other live members, up to `NODES_MAX` in total.
 async fn connect(api: &Api) -> Vec<Client> {
     let own = api.info().client_addr.to_string();
-    let members = super::members(api).await.unwrap_or_default();
-    let others =
-        members.into_iter().filter(|m| !m.is_self && super::history::is_alive(m)).map(|m| m.client_address);
+    let members = api.members().await.unwrap_or_default();
+    let others = members.into_iter().filter(|m| !m.is_self && is_alive(m)).map(|m| m.client_address);
     let mut addresses = vec![own];
     for address in others.filter(|a| !a.is_empty()) {
         if addresses.len() < NODES_MAX && !addresses.contains(&address) {

@@ -8,15 +8,15 @@
 //! 2. Ranges for which no owner responded are counted, never skipped silently.
 
 use super::keys::{JsonResponse, api_error_json, bad_request};
-use crate::grpc::{Api, closed, unexpected};
-use crate::slot_ranges::{self, SlotRange};
 use client::Client;
 use messages::api::MemberView;
 use messages::{Reply, Request};
-use proto::v1::cluster_server::Cluster;
 use proto::v1::{HeldKey, HeldRequest, HeldResponse};
 use ring::{NodeRef, Offset, Position, Space};
 use serde_json::{Value as Json, json};
+use service::Api;
+use service::error::{closed, unexpected};
+use service::slot_ranges::{self, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -85,7 +85,7 @@ struct NodeClients<'a> {
 impl NodeClients<'_> {
     async fn fetch_keys(&mut self, at: SocketAddr, request: HeldRequest) -> Option<HeldResponse> {
         if at == self.api.info().client_addr {
-            return Some(Cluster::held(self.api, tonic::Request::new(request)).await.ok()?.into_inner());
+            return self.api.local_keys(request).await.ok();
         }
         if self.unreachable.contains(&at) {
             return None;

@@ -5,13 +5,14 @@
 //! Revisions are sent as strings, because JavaScript would round them.
 
 use super::keys::{JsonResponse, api_error_json, bad_request, value_json};
-use crate::collections::CollectionError;
-use crate::grpc::{Api, closed, collection_error, unexpected};
-use crate::services::{self, instance_of};
 use core::time::Duration;
 use messages::collections::CollectionSummary;
 use messages::{Reply, Request};
 use serde_json::{Value as Json, json};
+use service::Api;
+use service::collections::CollectionError;
+use service::discovery::{self, instance_of};
+use service::error::{closed, collection_error, unexpected};
 use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
 use store::{Key, LeaseId, StoreError};
 use tokio::time::timeout;
@@ -147,11 +148,11 @@ async fn leases(api: &Api, name: &Key) -> Result<Json, CollectionError> {
 
 async fn instances(api: &Api) -> Result<Json, CollectionError> {
     let range = RangeQuery { limit: KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
-    let listed = api.collections().list(&Key::new(services::COLLECTION.as_bytes()), &range).await?;
+    let listed = api.collections().list(&Key::new(discovery::COLLECTION.as_bytes()), &range).await?;
     let instance = |i: &CollectionItem| {
         let key = text(&i.key);
         let (name, address) = instance_of(&key)?;
-        let check = i.value.as_ref().map(services::check_of).unwrap_or_default();
+        let check = i.value.as_ref().map(discovery::check_of).unwrap_or_default();
         Some(json!({ "name": name, "address": address.to_string(), "check": check }))
     };
     Ok(

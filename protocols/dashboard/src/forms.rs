@@ -9,12 +9,12 @@
 //! Source: Scalaris, `docroot/index.yaws` and `src/webhelpers.erl`.
 
 use super::keys;
-use crate::error::{self, Diagnostic};
-use crate::grpc::Api;
-use crate::request_budget;
+use errors::Diagnostic;
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
+use runtime::request_budget;
 use serde_json::{Value as Json, json};
+use service::Api;
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(super) fn check_sender(headers: &HeaderMap) -> Result<(), Diagnostic> {
     let refused = |cause: &str| {
         let fix =
             "in a browser, open /; scripts may post this form without Origin and Sec-Fetch-Site headers";
-        Err(Diagnostic::new(error::VALUE_MALFORMED, "the form was refused", cause, fix))
+        Err(Diagnostic::new(errors::VALUE_MALFORMED, "the form was refused", cause, fix))
     };
     if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
         return refused("a browser sent it, so it could be a cross-site request");
@@ -79,7 +79,7 @@ pub(super) fn parse(body: &str) -> Result<ScalarisForm, Diagnostic> {
 
 pub(super) fn malformed(cause: impl Into<String>) -> Diagnostic {
     let fix = "post type=addkey&key=K&value=V, type=querykey&key=K or type=deletekey&key=K";
-    Diagnostic::new(error::VALUE_MALFORMED, "the request is not a valid Scalaris form", cause, fix)
+    Diagnostic::new(errors::VALUE_MALFORMED, "the request is not a valid Scalaris form", cause, fix)
 }
 
 /// Executes a form.

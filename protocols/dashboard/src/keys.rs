@@ -3,15 +3,15 @@
 //! A value is sent as a type name and a string, so that JavaScript never rounds a large integer.
 
 use super::transact;
-use crate::error::{self, Diagnostic};
-use crate::grpc::{Api, ApiError, closed, failure, refusal, unexpected};
-use crate::request_budget;
-use base::json as typed;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use errors::Diagnostic;
 use messages::api::{InspectedReplica, ReplicaKeyState};
 use messages::{Reply, Request};
+use runtime::request_budget;
 use serde_json::{Value as Json, json};
+use service::error::{ApiError, closed, failure, refusal, unexpected};
+use service::{Api, json as typed};
 use store::value::View;
 use store::{Change, Condition, Data, Key, Value};
 
@@ -33,7 +33,7 @@ pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
 
 pub(super) fn bad_request(cause: impl Into<String>) -> JsonResponse {
     let fix = "send a JSON object as docs/operations.md describes";
-    error_json(&Diagnostic::new(error::VALUE_MALFORMED, "malformed request", cause, fix))
+    error_json(&Diagnostic::new(errors::VALUE_MALFORMED, "malformed request", cause, fix))
 }
 
 pub(super) fn api_error_json(p: &ApiError) -> JsonResponse {

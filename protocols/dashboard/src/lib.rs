@@ -4,7 +4,7 @@
 //! 1. A page sends requests only to the node that served it, and runs only the embedded scripts.
 //! 2. Every change needs a POST, either with JSON or with a form that no browser sent.
 //!
-//! Assumes: the CSRF check in `crate::access` has already refused requests from other sites' pages. Status,
+//! Assumes: the CSRF check in `auth` has already refused requests from other sites' pages. Status,
 //! members and ring use the same JSON as the command line prints.
 
 mod assets;
@@ -12,37 +12,30 @@ mod bench;
 mod browse;
 mod collections;
 mod forms;
-mod history;
-mod hot_keys;
-mod journal;
 mod keys;
 mod live;
-mod recent;
+mod port;
 mod transact;
 
-pub use history::MetricsHistory;
-pub use journal::{Journal, JournalEntry};
-pub use recent::RecentActivity;
+pub use port::protocol;
 
-use crate::access::{Caller, Permission, set_cookie};
-use crate::error::{self, Diagnostic};
-use crate::grpc::Api;
-use crate::http::{BODY_TIME_MAX, Readiness};
-use crate::metrics::{self, CoreState};
-use crate::offload;
-use crate::status;
-use crate::task;
+use auth::{Caller, Permission, set_cookie};
 use bench::Bench;
 use bytes::Bytes;
+use errors::Diagnostic;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
+use http_server::BODY_TIME_MAX;
 use messages::api::{NodeStats, ReplicaCounts};
 use messages::{Reply, Request as Ask};
-use proto::v1::cluster_server::Cluster;
-use proto::v1::{self, LocateRequest, MembersRequest, RingRequest, StatusRequest};
+use proto::v1;
+use runtime::offload;
 use serde_json::{Value as Json, json};
+use service::readiness::Readiness;
+use service::{Api, status};
 use std::sync::Arc;
+use telemetry::metrics::{self, CoreState};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -60,7 +53,7 @@ const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-
 
 /// The dashboard's request handler and shared state.
 #[derive(Debug)]
-pub struct Dashboard {
+struct Dashboard {
     api: Api,
     readiness: Readiness,
     shutdown: CancellationToken,
@@ -68,23 +61,14 @@ pub struct Dashboard {
     bench: Bench,
 }
 
-pub(crate) async fn members(api: &Api) -> Option<Vec<v1::Member>> {
-    let answer = Cluster::members(api, tonic::Request::new(MembersRequest {})).await;
-    answer.ok().map(|r| r.into_inner().members)
-}
-
 impl Dashboard {
-    /// Creates the dashboard and starts sampling metrics. Must be called within a Tokio runtime.
-    pub fn start(api: Api, readiness: Readiness, shutdown: CancellationToken) -> Arc<Dashboard> {
-        let info = api.info_shared();
-        let traffic = Arc::clone(&info.traffic);
-        task::spawn(history::sample_periodically(info, api.clone(), traffic, shutdown.clone()));
+    fn new(api: Api, readiness: Readiness, shutdown: CancellationToken) -> Arc<Dashboard> {
         let viewers = Arc::new(Semaphore::new(VIEWERS_MAX));
         Arc::new(Dashboard { api, readiness, shutdown, viewers, bench: Bench::default() })
     }
 
     /// A copy whose requests run with the permissions of `caller`.
-    pub(crate) fn on_behalf_of(&self, caller: Caller) -> Dashboard {
+    fn on_behalf_of(&self, caller: Caller) -> Dashboard {
         Dashboard {
             api: self.api.on_behalf_of(caller),
             readiness: self.readiness.clone(),
@@ -95,13 +79,13 @@ impl Dashboard {
     }
 
     /// Whether this path needs authentication. Static files, `/metrics` and logout do not.
-    pub(crate) fn needs_auth(path: &str) -> bool {
+    fn needs_auth(path: &str) -> bool {
         let is_page = path == FORMS_PATH;
         path == "/events" || is_page || path.starts_with("/ui/api/") && path != LOGOUT_PATH
     }
 
     /// Whether this path belongs to the dashboard.
-    pub fn serves(path: &str) -> bool {
+    fn serves(path: &str) -> bool {
         path == "/"
             || path == "/events"
             || path == "/metrics"
@@ -110,7 +94,7 @@ impl Dashboard {
     }
 
     /// The error response for a path for which [`Dashboard::serves`] holds.
-    pub(crate) fn error_response(path: &str, report: &Diagnostic) -> Response<Body> {
+    fn error_response(path: &str, report: &Diagnostic) -> Response<Body> {
         if path.starts_with("/ui/api/") {
             let (code, json) = keys::error_json(report);
             return respond(code, "application/json", json.to_string());
@@ -119,7 +103,7 @@ impl Dashboard {
     }
 
     /// Handles a request for a path for which [`Dashboard::serves`] holds.
-    pub async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
+    async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes> + Send,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -217,9 +201,8 @@ impl Dashboard {
 
     /// The frequently changing state: status, members, internals, readiness and rates.
     async fn state(&self) -> Option<Json> {
-        let status =
-            Cluster::status(&self.api, tonic::Request::new(StatusRequest {})).await.ok()?.into_inner();
-        let members = members(&self.api).await?;
+        let status = self.api.status().await.ok()?;
+        let members = self.api.members().await.ok()?;
         let stats = self.stats().await?;
         let checks = self.readiness.checks().await;
         let checks: Vec<Json> =
@@ -235,8 +218,7 @@ impl Dashboard {
     }
 
     async fn ring(&self) -> Option<Json> {
-        let answer = Cluster::ring(&self.api, tonic::Request::new(RingRequest {})).await.ok()?;
-        Some(status::ring(&answer.into_inner()))
+        Some(status::ring(&self.api.ring().await.ok()?))
     }
 
     async fn handle_get(&self, verb: &str, query: Option<&str>) -> keys::JsonResponse {
@@ -267,7 +249,7 @@ impl Dashboard {
                     return keys::error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
                 };
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
-                (200, self.api.info().traffic.recent.json(&me))
+                (200, self.api.info().recent.json(&me))
             }
             "log" => {
                 let after = query.and_then(|q| q.strip_prefix("after=")).and_then(|n| n.parse().ok());
@@ -360,10 +342,9 @@ impl Dashboard {
 
     async fn locate(&self, body: &Json) -> keys::JsonResponse {
         let key = body.get("key").and_then(Json::as_str).unwrap_or_default().to_owned();
-        let request = LocateRequest { key: key.clone() };
-        match Cluster::locate(&self.api, tonic::Request::new(request)).await {
-            Ok(l) => (200, status::location(&key, &l.into_inner())),
-            Err(s) => status_json(&s),
+        match self.api.locate(&key).await {
+            Ok(l) => (200, status::location(&key, &l)),
+            Err(e) => status_json(&e.into()),
         }
     }
 
@@ -384,7 +365,7 @@ where
     match tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, limit).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Diagnostic::new(
-            error::VALUE_TOO_LONG,
+            errors::VALUE_TOO_LONG,
             "the request is too large; it was not applied",
             format!("the limit on this path is {limit} bytes"),
             "raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
@@ -398,17 +379,17 @@ where
 }
 
 fn malformed_request(cause: String, fix: &str) -> Diagnostic {
-    Diagnostic::new(error::VALUE_MALFORMED, "malformed request", cause, fix)
+    Diagnostic::new(errors::VALUE_MALFORMED, "malformed request", cause, fix)
 }
 
 fn status_json(s: &tonic::Status) -> keys::JsonResponse {
-    let report = Diagnostic::new(error::INTERNAL, "the request failed", s.message(), "check the node's log");
+    let report = Diagnostic::new(errors::INTERNAL, "the request failed", s.message(), "check the node's log");
     keys::error_json(&report)
 }
 
 fn wrong_method(method: &Method, path: &str) -> Diagnostic {
     Diagnostic::new(
-        error::PATH_UNKNOWN,
+        errors::PATH_UNKNOWN,
         format!("{path} does not support {method}"),
         "the dashboard has no such route",
         "open / in a browser",

@@ -3,12 +3,12 @@
 //! Source: WHATWG HTML, "Server-sent events".
 
 use super::Dashboard;
-use crate::task;
 use bytes::Bytes;
 use core::convert::Infallible;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use hyper::body::{Body, Frame};
+use runtime::task;
 use serde_json::Value as Json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +112,7 @@ async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
         let entries = journal.after(last_sent);
         if let Some(last) = entries.last() {
             last_sent = last.number;
-            let entries: Vec<Json> = entries.iter().map(super::journal::JournalEntry::json).collect();
+            let entries: Vec<Json> = entries.iter().map(telemetry::journal::JournalEntry::json).collect();
             if out.send(event("feed", &Json::Array(entries))).await.is_err() {
                 return;
             }

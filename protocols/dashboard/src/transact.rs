@@ -4,7 +4,6 @@
 //! if nothing that it read has changed. The log is opaque to the page, as to every client.
 
 use super::keys::{JsonResponse, api_error_json, bad_request, reply_json, value_of};
-use crate::grpc::{Api, check_log_keys, closed, failure, unexpected};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
@@ -12,6 +11,9 @@ use messages::tx::{Step, TxLog};
 use messages::{Failure, Reply, Request};
 use proto::transaction_log;
 use serde_json::{Value as Json, json};
+use service::Api;
+use service::error::{closed, failure, unexpected};
+use service::limits::check_log_keys;
 use store::{Change, CommitId, CommitSessionId, Condition, Key};
 use tokio::time::Instant;
 

@@ -16,41 +16,34 @@ mod tests;
 mod udp;
 mod zone;
 
-use crate::collections::Collections;
-use crate::listen::bind;
-use crate::run_error::RunError;
 use query::Query;
 use response::Transport;
+use service::collections::Collections;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use tokio::net::TcpListener;
 
 /// The DNS port, over UDP and TCP.
 #[derive(Debug)]
-pub(crate) struct Server {
+pub struct Server {
     udp: udp::Socket,
     tcp: TcpListener,
 }
 
 impl Server {
-    pub(crate) async fn bind(addr: SocketAddr) -> Result<Server, RunError> {
-        const SETTING: &str = "--dns-listen (KVNODE_DNS_LISTEN)";
-        let tcp = bind(addr, "DNS", SETTING).await?;
-        let failed =
-            |e: io::Error| RunError::Bind { port: "DNS", addr, setting: SETTING, cause: e.to_string() };
-        let udp = udp::Socket::bind(tcp.local_addr().map_err(failed)?).await.map_err(failed)?;
-        Ok(Server { udp, tcp })
+    /// Binds the UDP socket at the address of `tcp`.
+    pub async fn new(tcp: TcpListener) -> io::Result<Server> {
+        Ok(Server { udp: udp::Socket::bind(tcp.local_addr()?).await?, tcp })
     }
 
     /// Serves for as long as the node runs.
-    pub(crate) async fn run(self, collections: Collections) -> Result<(), RunError> {
+    pub async fn run(self, collections: Collections) {
         tokio::join!(udp::serve(self.udp, &collections), tcp::serve(&self.tcp, &collections));
-        Ok(())
     }
 }
 
 /// The fuzz target: parses any bytes and answers them from a fixed registry. Panics if the response is malformed.
-pub(crate) fn fuzz(message: &[u8]) {
+pub fn fuzz(message: &[u8]) {
     let Some(query) = Query::parse(message) else { return };
     let instances = [(Ipv4Addr::LOCALHOST, 80).into(), (Ipv6Addr::LOCALHOST, 80).into()];
     let answer = zone::answer(&query, Some(&instances), Ipv4Addr::LOCALHOST.into());

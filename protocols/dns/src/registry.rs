@@ -3,9 +3,9 @@
 use super::query::Query;
 use super::response::{self, Transport};
 use super::zone::{self, RECORDS_MAX};
-use crate::collections::{CollectionError, Collections, KeyListing};
-use crate::services::{COLLECTION, instance_of};
 use core::time::Duration;
+use service::collections::{CollectionError, Collections, KeyListing};
+use service::discovery::{COLLECTION, instance_of};
 use std::net::{IpAddr, SocketAddr};
 use store::Key;
 use store::collection::{KeyRange, Projection, RangeQuery};

@@ -6,11 +6,11 @@
 use super::query::Query;
 use super::registry::respond;
 use super::response::Transport;
-use crate::collections::Collections;
-use crate::task;
 use core::pin::pin;
 use core::time::Duration;
 use futures_util::{StreamExt, stream};
+use runtime::task;
+use service::collections::Collections;
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

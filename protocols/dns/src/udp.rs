@@ -6,10 +6,10 @@
 use super::query::Query;
 use super::registry::respond;
 use super::response::Transport;
-use crate::collections::Collections;
-use crate::task;
 use core::time::Duration;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
+use runtime::task;
+use service::collections::Collections;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

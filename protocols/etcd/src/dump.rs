@@ -2,8 +2,8 @@
 
 use super::Etcd;
 use super::errors::to_status;
-use crate::collections::CollectionError;
 use messages::collections::{Query, QueryData, QueryResult};
+use service::collections::CollectionError;
 use sha2::{Digest, Sha256};
 use store::StoreError;
 use store::collection::{CollectionItem, KeyRange, PageBudget, Projection, RangeQuery};

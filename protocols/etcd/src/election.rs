@@ -4,13 +4,13 @@ use super::errors::to_status;
 use super::queue::{WaitQueueEntry, bytes, queue, with_unknown_code};
 use super::responses::{key_value, to_i64};
 use super::{Etcd, request};
-use crate::task;
 use bytes::Bytes;
 use proto::etcd::v3electionpb::election_server::Election;
 use proto::etcd::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
+use runtime::task;
 use store::collection::CollectionItem;
 use store::{Key, LeaseId};
 use tokio::sync::mpsc;

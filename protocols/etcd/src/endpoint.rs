@@ -2,13 +2,17 @@
 
 use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY};
 use super::gateway::{self, JsonGateway};
-use super::{Etcd, MESSAGE_BYTES_MAX, WATCH_PATH, requires_leader};
-use crate::access::Caller;
-use crate::grpc::Api;
-use crate::http::{ClientBody, Readiness, drain_request};
-use crate::offload::GrpcRequestBody;
+use super::leadership::requires_leader;
+use super::limits::request_check;
+use super::watch::WATCH_PATH;
+use super::{Etcd, MESSAGE_BYTES_MAX};
+use auth::Caller;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
+use http_server::body::{ClientBody, drain_request};
+use http_server::grpc_body::GrpcRequestBody;
+use service::Api;
+use service::readiness::Readiness;
 use std::io;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -77,6 +81,7 @@ impl EtcdEndpoint {
             let status = Status::invalid_argument("the content type of the request is not application/grpc");
             return drain_request(gateway::error_response(&status), request.into_body());
         }
+        request.extensions_mut().insert(request_check());
         etcd.call(request.map(|body| Body::new(GrpcRequestBody::new(body)))).await
     }
 

@@ -3,10 +3,10 @@
 //! Invariant: a write whose outcome is unknown is UNAVAILABLE with a timeout text, which clients do not retry
 //! automatically.
 
-use crate::collections::CollectionError;
-use crate::error::NOT_KNOWN;
-use crate::handle::HandleError;
+use errors::NOT_KNOWN;
 use messages::Failure;
+use runtime::handle::HandleError;
+use service::collections::CollectionError;
 use store::StoreError;
 use store::collection::{KEYS_MAX, RESULT_BYTES_MAX};
 use tonic::Status;

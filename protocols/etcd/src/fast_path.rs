@@ -3,21 +3,21 @@
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
 use super::endpoint::EtcdEndpoint;
-use super::errors::{TOO_MANY_OPERATIONS, to_status};
+use super::errors::to_status;
 use super::kv::{self, PreparedEdit};
 use super::{MemberIdentity, request, responses};
-use crate::collections::{CollectionError, edit_result, first_page, page_result, read_only_txn};
-use crate::event_loop::{DeadlineExpired, EventLoop};
-use crate::grpc::{RequestContext, Responder, check_counts};
-use crate::handle::HandleError;
-use crate::http::deadline_exceeded;
-use crate::offload;
-use crate::task;
+use crate::limits::check_counts;
 use bytes::Bytes;
+use http_server::unary::{RequestContext, Responder, UnaryCall};
 use messages::{Reply, Request as Ask};
 use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
+use runtime::event_loop::{DeadlineExpired, EventLoop};
+use runtime::handle::HandleError;
+use runtime::{offload, task};
+use service::collections::{CollectionError, edit_result, first_page, page_result, read_only_txn};
+use service::error::deadline_exceeded;
 use std::sync::Arc;
 use store::StoreError;
 use store::collection::CollectionItem;
@@ -49,24 +49,16 @@ impl EtcdKvMethod {
 const STRUCTURED_COST_FACTOR: usize = 16;
 
 impl EtcdEndpoint {
-    /// Refuses a transaction with too many operations, as counted before it is decoded.
-    pub(crate) fn check_operations(operations: usize) -> Result<(), Status> {
-        if operations > request::OPERATIONS_MAX {
-            Err(Status::invalid_argument(TOO_MANY_OPERATIONS))
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Submits the request in `message` to the core, and sends the result to the client.
-    pub(crate) fn serve_fast_path(
-        self: &Arc<EtcdEndpoint>,
-        event_loop: &EventLoop,
-        method: EtcdKvMethod,
-        message: Bytes,
-        context: RequestContext,
-        responder: Responder,
-    ) {
+    /// Submits the request to the core, and sends the result to the client.
+    pub(crate) fn serve_fast_path(self: &Arc<EtcdEndpoint>, call: UnaryCall<'_>) {
+        let UnaryCall { event_loop, request, message, parent, timeout, responder } = call;
+        let Some(method) = EtcdKvMethod::from_path(request.uri().path()) else {
+            return responder.send_status(Status::unimplemented(request.uri().path()));
+        };
+        let context = match self.caller(request.headers(), request.extensions()) {
+            Ok(caller) => RequestContext { caller, parent, timeout },
+            Err(status) => return responder.send_status(status),
+        };
         let Some(identity) = self.etcd.identity.get().copied() else {
             return responder.send_status(to_status(CollectionError::UnexpectedReply));
         };
@@ -90,8 +82,7 @@ struct EtcdCall<'a> {
 
 impl EtcdCall<'_> {
     fn txn(mut self, message: Bytes) {
-        let operations_max = self.endpoint.etcd.api.info().batch_operations_max;
-        let decoded_bytes = check_counts("/etcdserverpb.KV/Txn", &message, operations_max);
+        let decoded_bytes = check_counts("/etcdserverpb.KV/Txn", &message);
         match decoded_bytes.and_then(|bytes| self.responder.reserve_request(bytes)) {
             Ok(()) => self.change(message, kv::txn),
             Err(status) => self.responder.send_status(status),

@@ -5,24 +5,27 @@
 //!
 //! Source: etcd 3.5's gateway, for paths, codes and the shape of errors.
 
+use super::Etcd;
 use super::maintenance::VERSION;
 use super::response_reader::ResponseReader;
-use super::{Etcd, EtcdEndpoint};
-use crate::grpc::{ApiError, request_check};
-use crate::http::{BODY_TIME_MAX, ClientBody, Readiness};
-use crate::{offload, request_budget, task};
+use crate::limits::{check_operations, request_check};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use http_server::BODY_TIME_MAX;
+use http_server::body::ClientBody;
 use hyper::body::Frame;
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
 use proto::scan::Schema;
+use runtime::{offload, request_budget, task};
 use serde_json::{Value as Json, json};
 use serde_value::Value as Plain;
+use service::error::ApiError;
+use service::readiness::Readiness;
 use std::collections::BTreeMap;
 use std::io;
 use tokio::sync::mpsc;
@@ -199,7 +202,7 @@ impl JsonGateway {
 async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result<Response<Body>, Status> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
-    let request = request.extension(request_check(etcd.api.info())).body(Body::new(Full::new(messages)));
+    let request = request.extension(request_check()).body(Body::new(Full::new(messages)));
     let request = request.map_err(|e| Status::internal(e.to_string()))?;
     let mut answers = ResponseReader::new(etcd.call(request).await);
     let output = method.output();
@@ -250,12 +253,12 @@ async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, 
 }
 
 /// Converts each JSON object of a body to a framed message, within the limits on operations and memory.
-pub(crate) fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
+pub fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
     let is_txn = kind.name() == "TxnRequest";
     let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
         is_txn && matches!(array.name, b"compare" | b"success" | b"failure")
     });
-    EtcdEndpoint::check_operations(operations)?;
+    check_operations(operations)?;
     request_budget::reserve_text(body.len())
         .and_then(|()| request_budget::reserve(tree_bytes))
         .map_err(ApiError::from)?;

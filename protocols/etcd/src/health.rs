@@ -3,7 +3,7 @@
 //! Source: etcd's `api/etcdhttp/health.go`, for the query parameters, the reasons and their order.
 
 use super::Etcd;
-use crate::http::Readiness;
+use service::readiness::Readiness;
 
 impl Etcd {
     /// Why the node is unhealthy, if it is. `serializable=true` in the query makes this a liveness check that needs no quorum,

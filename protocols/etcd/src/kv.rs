@@ -2,12 +2,12 @@
 
 use super::errors::to_status;
 use super::{Etcd, request, responses};
-use crate::collections::CollectionError;
 use proto::etcd::etcdserverpb::kv_server::Kv;
 use proto::etcd::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
+use service::collections::CollectionError;
 use store::collection::{Op, Txn, TxnOpResult, TxnResult};
 use store::{Edit, EditResult};
 use tonic::{Request, Response, Status, async_trait};

@@ -12,10 +12,6 @@
 
 use super::Etcd;
 use super::errors::{NO_LEADER, STOPPED, to_status};
-use crate::collections::{CollectionError, Collections};
-use crate::handle::NodeHandle;
-use crate::http::PROBE_KEY;
-use crate::task;
 use core::future::pending;
 use core::pin::pin;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +19,10 @@ use core::time::Duration;
 use http::HeaderMap;
 use messages::api::Phase;
 use messages::{Failure, Request};
+use runtime::event_loop::PROBE_KEY;
+use runtime::handle::NodeHandle;
+use runtime::task;
+use service::collections::{CollectionError, Collections};
 use std::sync::{Arc, Once};
 use store::Key;
 use store::collection::{KeyRange, Projection, RangeQuery};

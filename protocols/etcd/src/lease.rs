@@ -3,7 +3,6 @@
 use super::Etcd;
 use super::errors::{TTL_TOO_LARGE, to_status};
 use super::responses::to_i64;
-use crate::task;
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::lease_server::Lease;
 use proto::etcd::etcdserverpb::{
@@ -11,6 +10,7 @@ use proto::etcd::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
+use runtime::task;
 use store::{Edit, LeaseId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -4,8 +4,6 @@ use super::dump::Dump;
 use super::errors::{NO_LEADER, NOT_SERVING, not_implemented, to_status};
 use super::responses::{key_value, to_i64};
 use super::{Etcd, TERM};
-use crate::collections::Collections;
-use crate::task;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use messages::api::NodeStatus;
@@ -18,7 +16,9 @@ use proto::etcd::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use ring::members::MemberState;
+use runtime::task;
 use serde_json::json;
+use service::collections::Collections;
 use sha2::{Digest, Sha256};
 use store::collection::CollectionItem;
 use tokio::sync::mpsc;

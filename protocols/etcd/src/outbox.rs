@@ -222,7 +222,7 @@ impl Drop for OutboxBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::response_reader::ResponseReader;
+    use crate::response_reader::ResponseReader;
     use http::Response;
     use proto::etcd::mvccpb::{Event, KeyValue};
 

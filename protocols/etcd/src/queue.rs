@@ -6,9 +6,9 @@
 use super::Etcd;
 use super::errors::to_status;
 use super::responses::to_i64;
-use crate::collections::CollectionError;
 use bytes::Bytes;
 use core::pin::pin;
+use service::collections::CollectionError;
 use store::collection::{
     CollectionItem, Compare, CompareOperand, KeyRange, Op, OrderBy, Put, RangeOrder, RangeQuery, Relation,
     Txn, TxnOpResult,

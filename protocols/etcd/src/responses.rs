@@ -1,6 +1,5 @@
 //! Converts collection results to etcd responses.
 
-use base::json::to_text;
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::response_op::Response;
 use proto::etcd::etcdserverpb::{
@@ -8,6 +7,7 @@ use proto::etcd::etcdserverpb::{
 };
 use proto::etcd::mvccpb::event::EventType;
 use proto::etcd::mvccpb::{Event, KeyValue};
+use service::json::to_text;
 use store::Value;
 use store::collection::{self as c, CollectionItem, RangeResult, TxnOpResult, TxnResult};
 

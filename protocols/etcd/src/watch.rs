@@ -16,9 +16,6 @@ use super::errors::{COMPACTED, to_status};
 use super::outbox::{Outbox, OutboxBody};
 use super::responses::{event, to_i64};
 use super::{Etcd, MESSAGE_BYTES_MAX as REQUEST_BYTES_MAX, MemberIdentity, request};
-use crate::collections::{CollectionError, WatchBatch, WatchHub, WatchListener, is_from_earlier_ring};
-use crate::memory_budget::{ConnectionQuota, Reservation};
-use crate::task;
 use bytes::Bytes;
 use core::future::poll_fn;
 use core::pin::Pin;
@@ -32,6 +29,9 @@ use proto::codec::Codec;
 use proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use runtime::memory_budget::{ConnectionQuota, Reservation};
+use runtime::task;
+use service::collections::{CollectionError, WatchBatch, WatchHub, WatchListener, is_from_earlier_ring};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::collection::{KeyEvent, KeyRange, RevisionEvents};
@@ -512,7 +512,7 @@ impl Etcd {
             fallen_behind: Mutex::default(),
         });
         let (watchers, behind) = Default::default();
-        let memory = ConnectionQuota::new(&self.api.info().traffic.memory_budget);
+        let memory = ConnectionQuota::new(&self.api.info().memory_budget);
         let stream = WatchStreamTask { client, watchers, behind, id_next: 0, memory, sends_progress: false };
         task::spawn(stream.run(requests));
         let mut response = Response::new(Body::new(OutboxBody(outbox)));

@@ -3,16 +3,10 @@
 //! Invariant: a watch ends with an error that tells the client how to resume: on this node after a pause, on
 //! another node, or not at all, because undelivered revisions were compacted.
 
-use super::errors::failure;
 use super::kv::malformed;
-use super::{Api, ApiError, closed, unexpected};
-use crate::collections::{CollectionError, Watch};
-use crate::error::{self, Code, Diagnostic, size_text};
-use crate::memory_budget::ConnectionQuota;
-use crate::offload;
-use crate::request_budget;
-use crate::task;
+use crate::GrpcApi;
 use core::time::Duration;
+use errors::Diagnostic;
 use messages::Reply;
 use messages::collections::{CollectionSummary, LeaseView, Query, QueryData};
 use proto::collections::{
@@ -21,6 +15,10 @@ use proto::collections::{
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use ring::RingId;
+use runtime::memory_budget::ConnectionQuota;
+use runtime::{offload, request_budget, task};
+use service::collections::{CollectionError, Watch};
+use service::error::{ApiError, closed, collection_error, unexpected};
 use store::collection::Txn;
 use store::{Edit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
@@ -38,74 +36,9 @@ fn collection_key(collection: &str) -> Result<Key, ApiError> {
     if collection.is_empty() {
         let cause = "the field 'collection' is empty";
         let fix = "name a collection; it is created by the first write";
-        return Err(Diagnostic::new(error::REQUEST_MALFORMED, "no collection was given", cause, fix).into());
+        return Err(Diagnostic::new(errors::REQUEST_MALFORMED, "no collection was given", cause, fix).into());
     }
     Ok(Key::new(collection.as_bytes()))
-}
-
-fn store_diagnostic(fault: StoreError) -> Diagnostic {
-    let r = |code: &'static Code, message: &str, fix: &str| {
-        Diagnostic::new(code, message, fault.to_string(), fix)
-    };
-    match fault {
-        StoreError::Compacted(first) => r(
-            error::REVISION_COMPACTED,
-            "the revision has been compacted",
-            "read the current state, and continue from the revision of that response",
-        )
-        .with("first", first),
-        StoreError::FutureRevision(revision) => r(
-            error::REVISION_FUTURE,
-            "the revision is in the future",
-            "use a revision that this collection has returned, or omit it for the current state",
-        )
-        .with("revision", revision),
-        StoreError::LeaseNotFound => r(
-            error::LEASE_NOT_FOUND,
-            "lease not found; nothing was done",
-            "it was revoked or has expired, and its keys were deleted: grant a new lease and write them again",
-        ),
-        StoreError::LeaseExists => r(
-            error::LEASE_EXISTS,
-            "a lease with that ID already exists; nothing was done",
-            "choose another ID, or omit it to get a random one",
-        ),
-        StoreError::KeyNotFound => r(
-            error::KEY_NOT_FOUND,
-            "a key that should keep its value or lease does not exist; nothing was done",
-            "write it with a value and a lease",
-        ),
-        StoreError::TooLarge => r(
-            error::CHANGE_TOO_LARGE,
-            "the change touches or returns too much data; nothing was done",
-            "split it into several changes of smaller key ranges, or do not ask for the keys in the response",
-        ),
-    }
-}
-
-/// Converts a collection's error to the error that clients get.
-pub(crate) fn collection_error(collection: &Key, source: CollectionError) -> ApiError {
-    let name = || String::from_utf8_lossy(collection.as_bytes()).into_owned();
-    match source {
-        CollectionError::Store(f) => store_diagnostic(f).with("collection", name()).into(),
-        CollectionError::Failure(f) => failure(&f, &name()),
-        CollectionError::Closed(c) => closed(c),
-        CollectionError::ResponseTooLarge => {
-            let limit = u64::try_from(crate::collections::RANGE_BYTES_MAX).unwrap_or(u64::MAX);
-            Diagnostic::new(
-                error::TOO_MANY_OPERATIONS,
-                "the response would be too large",
-                format!("the keys and values of one response are limited to {}", size_text(limit)),
-                "set a limit and read the range in pages, or ask for keys only",
-            )
-            .into()
-        }
-        CollectionError::UnexpectedReply => {
-            let fix = "please report this with the node's log";
-            let cause = "the core's reply does not match the request";
-            Diagnostic::new(error::INTERNAL, "internal error", cause, fix).into()
-        }
-    }
 }
 
 fn operations(edit: &v1::EditRequest) -> usize {
@@ -128,9 +61,9 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
 }
 
 #[async_trait]
-impl Service for Api {
+impl Service for GrpcApi {
     async fn list(&self, _: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
-        let reply = self.handle.request(messages::Request::ListCollections).await.map_err(closed)?;
+        let reply = self.handle().request(messages::Request::ListCollections).await.map_err(closed)?;
         let Reply::Collections(listed) = reply else { return Err(unexpected(&reply).into()) };
         let summary = |c: &CollectionSummary| v1::CollectionSummary {
             name: String::from_utf8_lossy(c.name.as_bytes()).into_owned(),
@@ -147,7 +80,7 @@ impl Service for Api {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         let range = range_from_wire(r).map_err(malformed)?;
-        let listed = self.collections.list(&name, &range).await.map_err(|t| collection_error(&name, t))?;
+        let listed = self.collections().list(&name, &range).await.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::RangeResponse {
             items: listed.items.iter().map(item_to_wire).collect(),
             count: listed.count,
@@ -162,7 +95,7 @@ impl Service for Api {
         self.check_length(operations(&r), "send it as several changes")?;
         let txn: Txn = edit_from_wire(r).map_err(malformed)?;
         let edited =
-            self.collections.edit(&name, Edit::Txn(txn)).await.map_err(|t| collection_error(&name, t))?;
+            self.collections().edit(&name, Edit::Txn(txn)).await.map_err(|t| collection_error(&name, t))?;
         let done = edited.txn.ok_or_else(|| collection_error(&name, CollectionError::UnexpectedReply))?;
         Ok(Response::new(edited_to_wire(&done, edited.revision)))
     }
@@ -173,11 +106,11 @@ impl Service for Api {
         if r.ttl_seconds == 0 {
             let fix = "set a TTL of at least one second";
             let cause = "the field 'ttl_seconds' is 0";
-            let report = Diagnostic::new(error::REQUEST_MALFORMED, "a lease needs a TTL", cause, fix);
+            let report = Diagnostic::new(errors::REQUEST_MALFORMED, "a lease needs a TTL", cause, fix);
             return Err(ApiError::from(report).into());
         }
         let wanted = (r.lease != 0).then_some(LeaseId(r.lease));
-        let granted = self.collections.grant(&name, wanted, u64::from(r.ttl_seconds)).await;
+        let granted = self.collections().grant(&name, wanted, u64::from(r.ttl_seconds)).await;
         let (lease, _) = granted.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::GrantResponse { lease: lease.0 }))
     }
@@ -185,7 +118,7 @@ impl Service for Api {
     async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        let renewed = self.collections.renew(&name, LeaseId(r.lease)).await;
+        let renewed = self.collections().renew(&name, LeaseId(r.lease)).await;
         let (_, ttl_s) = renewed.map_err(|t| collection_error(&name, t))?;
         let ttl_s = ttl_s.ok_or_else(|| collection_error(&name, StoreError::LeaseNotFound.into()))?;
         Ok(Response::new(v1::RenewResponse { ttl_seconds: u32::try_from(ttl_s).unwrap_or(u32::MAX) }))
@@ -194,7 +127,7 @@ impl Service for Api {
     async fn revoke(&self, r: Request<v1::RevokeRequest>) -> Result<Response<v1::RevokeResponse>, Status> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        let revoked = self.collections.edit(&name, Edit::Revoke { lease: LeaseId(r.lease) }).await;
+        let revoked = self.collections().edit(&name, Edit::Revoke { lease: LeaseId(r.lease) }).await;
         let revision = revoked.map_err(|t| collection_error(&name, t))?.revision;
         Ok(Response::new(v1::RevokeResponse { revision }))
     }
@@ -204,7 +137,7 @@ impl Service for Api {
         let name = collection_key(&r.collection)?;
         let id = LeaseId(r.lease);
         let query = if id == LeaseId::NONE { Query::Leases } else { Query::Lease(id) };
-        let result = self.collections.query(&name, query).await.map_err(|t| collection_error(&name, t))?;
+        let result = self.collections().query(&name, query).await.map_err(|t| collection_error(&name, t))?;
         let leases = match result.data {
             QueryData::Leases(all) => all.into_iter().map(|id| lease_to_wire(id, None)).collect(),
             QueryData::Lease(Some(view)) => vec![lease_to_wire(id, Some(view))],
@@ -225,14 +158,14 @@ impl Service for Api {
         let name = collection_key(&r.collection)?;
         let from = (r.from > 0).then_some(r.from);
         let ring = self.current_ring();
-        let watch = self.collections.watch(&name, span_from_wire(r.span), from, r.shows_before).await;
+        let watch = self.collections().watch(&name, span_from_wire(r.span), from, r.shows_before).await;
         let watch = watch.map_err(|t| collection_error(&name, t))?;
         // Backpressure: responses are built only as fast as the client reads them.
         let (responses, stream) = mpsc::channel(1);
         let api = self.clone();
         task::spawn(async move {
             let end = tokio::select! {
-                () = api.info.shutdown.cancelled() => closed(crate::handle::HandleError::NotSubmitted),
+                () = api.info().shutdown.cancelled() => closed(runtime::handle::HandleError::NotSubmitted),
                 () = responses.closed() => return,
                 end = api.stream_watch(watch, &name, ring, &responses) => end,
             };
@@ -245,7 +178,7 @@ impl Service for Api {
     async fn compact(&self, r: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        let compacted = self.collections.edit(&name, Edit::Compact { revision: r.revision }).await;
+        let compacted = self.collections().edit(&name, Edit::Compact { revision: r.revision }).await;
         compacted.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::CompactResponse {}))
     }
@@ -255,10 +188,10 @@ impl Service for Api {
     }
 }
 
-impl Api {
+impl GrpcApi {
     /// The ring that this node is in. `kvnode dissolve` changes it while the process runs.
     fn current_ring(&self) -> Option<RingId> {
-        self.info.peers.as_ref().and_then(|peers| peers.ring())
+        self.info().peers.as_ref().and_then(|peers| peers.ring())
     }
 
     /// Sends the events of a watch that began in `ring`, and returns why it ended.
@@ -269,8 +202,8 @@ impl Api {
         ring: Option<RingId>,
         responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
     ) -> ApiError {
-        let quota = ConnectionQuota::new(&self.info.traffic.memory_budget);
-        let gone = || closed(crate::handle::HandleError::NotSubmitted);
+        let quota = ConnectionQuota::new(&self.info().memory_budget);
+        let gone = || closed(runtime::handle::HandleError::NotSubmitted);
         let progress =
             |watch: &Watch| v1::WatchResponse { revision: watch.delivered_up_to(), ..Default::default() };
         let first =
@@ -298,7 +231,7 @@ impl Api {
                 }
                 Err(_) => {
                     // An idle watch also ends when its user loses the permission.
-                    if let Err(refused) = self.collections.check_read_permission(name) {
+                    if let Err(refused) = self.collections().check_read_permission(name) {
                         return closed(refused);
                     }
                     if responses.send(Ok(progress(&watch))).await.is_err() {
@@ -329,5 +262,5 @@ fn ring_changed(old: RingId, new: RingId) -> ApiError {
     let message = "the watch cannot continue: this node has joined another ring";
     let cause = format!("the watch began in ring {old}, and this is ring {new}");
     let fix = "read the keys again, and watch from the revision of that response";
-    Diagnostic::new(error::REVISION_COMPACTED, message, cause, fix).into()
+    Diagnostic::new(errors::REVISION_COMPACTED, message, cause, fix).into()
 }

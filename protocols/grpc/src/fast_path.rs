@@ -2,39 +2,27 @@
 //!
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
-use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, VALUES_BYTES_MAX, fits};
+use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use super::large_get::{encode_nested, encode_shared};
-use super::{Api, ApiError, check_counts};
-use crate::access::Caller;
-use crate::allocator::reclaim_freed_blocks;
-use crate::error::Diagnostic;
-use crate::event_loop::{DeadlineExpired, EventLoop};
-use crate::http::deadline_exceeded;
-use crate::memory_budget::{ConnectionQuota, Reservation};
-use crate::offload;
-use crate::request_budget;
-use crate::traces::TraceParent;
-use bytes::{BufMut, Bytes, BytesMut};
+use crate::GrpcApi;
+use crate::limits::check_counts;
+use bytes::Bytes;
 use core::cell::RefCell;
 use core::time::Duration;
-use h2::server::SendResponse;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http_server::unary::{RequestContext, Responder, UnaryCall};
 use messages::Reply;
 use prost::Message;
 use proto::codec;
 use proto::fast_path::{self, FastPathOp};
 use proto::v1::{BatchRequest, BatchResponse, Operation};
+use runtime::event_loop::{DeadlineExpired, EventLoop};
+use runtime::memory_budget::Reservation;
+use runtime::{offload, request_budget};
+use service::error::{ApiError, deadline_exceeded};
+use service::limits::VALUES_BYTES_MAX;
 use std::rc::Rc;
-use store::{Condition, Value};
-use tokio::runtime::Handle;
+use store::Condition;
 use tonic::Status;
-
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const OK: HeaderValue = HeaderValue::from_static("0");
-/// The gRPC frame prefix: a compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
 
 /// A method of `kvnode.v1.Kv`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,191 +52,51 @@ impl KvMethod {
     }
 }
 
-/// What a call's headers say about it.
-#[derive(Clone, Debug)]
-pub(crate) struct RequestContext {
-    /// The authenticated caller.
-    pub(crate) caller: Caller,
-    /// The client's trace span.
-    pub(crate) parent: Option<TraceParent>,
-    /// The client's timeout.
-    pub(crate) timeout: Option<Duration>,
-}
-
-/// Encodes a message with its gRPC frame prefix.
-pub(crate) fn framed<T: Message>(message: &T) -> Bytes {
-    let size = message.encoded_len();
-    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + size);
-    bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
-    // The buffer was sized for the message.
-    let _ = message.encode(&mut bytes);
-    bytes.freeze()
-}
-
-/// Sends the response to one call.
-pub(crate) struct Responder {
-    respond: SendResponse<Bytes>,
-    /// The runtime on which large responses are built.
-    runtime: Handle,
-    /// The quota that responses are charged to until the client has read them.
-    quota: ConnectionQuota,
-    /// The memory already reserved for the response.
-    reservation: Option<Reservation>,
-    /// The memory reserved for the decoded request until it is answered.
-    request: Option<Reservation>,
-}
-
-impl Responder {
-    pub(crate) fn new(respond: SendResponse<Bytes>, runtime: Handle, quota: ConnectionQuota) -> Responder {
-        Responder { respond, runtime, quota, reservation: None, request: None }
-    }
-
-    /// Counts the decoded request towards the node's memory until it is answered.
-    pub(crate) fn reserve_request(&mut self, bytes: usize) -> Result<(), Status> {
-        if bytes > 0 {
-            self.request.insert(self.quota.new_reservation()).grow(bytes).map_err(ApiError::from)?;
-        }
-        Ok(())
-    }
-
-    /// Sends a large list or object as the response to a get. It is encoded on another thread.
-    fn send_nested(mut self, value: Value, version: u64) {
-        self.runtime.clone().spawn_blocking(move || {
-            reclaim_freed_blocks();
-            match encode_nested(&value, version, |bytes| self.quota.reserve(bytes)) {
-                Ok((message, reservation)) => {
-                    self.reservation = reservation;
-                    self.send_parts([message]);
-                }
-                Err(report) => self.refuse(report),
-            }
-        });
-    }
-
-    /// Reserves `value_bytes`, then builds and sends a response. An expensive one is built on another thread.
-    /// If the reservation fails, the call is refused and nothing is built.
-    pub(crate) fn build_and_send<T: Message, E: Into<Status>>(
-        mut self,
-        is_expensive: bool,
-        value_bytes: usize,
-        make: impl FnOnce() -> Result<T, E> + Send + 'static,
-    ) {
-        match self.quota.reserve(value_bytes) {
-            Ok(reservation) => self.reservation = reservation,
-            Err(report) => return self.refuse(report),
-        }
-        if is_expensive {
-            self.runtime.clone().spawn_blocking(move || {
-                reclaim_freed_blocks();
-                self.send(make());
-            });
-        } else {
-            self.send(make());
-        }
-    }
-
-    fn send<T: Message, E: Into<Status>>(self, answer: Result<T, E>) {
-        match answer {
-            Ok(message) => self.send_message(&message),
-            Err(why) => self.send_status(why.into()),
-        }
-    }
-
-    fn send_message<T: Message>(self, message: &T) {
-        self.send_parts([framed(message)]);
-    }
-
-    /// Sends a message that consists of several buffers. The largest is charged until the client has read it.
-    fn send_parts<const N: usize>(mut self, mut parts: [Bytes; N]) {
-        if let Some(longest) = parts.iter_mut().max_by_key(|p| p.len()) {
-            let bytes = core::mem::take(longest);
-            let kept = match self.reservation.take() {
-                Some(reservation) => Ok(reservation.attach_to(bytes)),
-                None => self.quota.account(bytes),
-            };
-            match kept {
-                Ok(bytes) => *longest = bytes,
-                Err(report) => return self.refuse(report),
-            }
-        }
-        let mut head = Response::new(());
-        head.headers_mut().insert(CONTENT_TYPE, GRPC);
-        let mut trailers = HeaderMap::with_capacity(1);
-        trailers.insert(STATUS, OK);
-        // This fails only if the client has disconnected.
-        let _ = self.respond.send_response(head, false).and_then(|mut stream| {
-            parts.into_iter().try_for_each(|part| stream.send_data(part, false))?;
-            stream.send_trailers(trailers)
-        });
-    }
-
-    /// Responds with an error.
-    pub(crate) fn refuse(self, report: Diagnostic) {
-        self.send_status(ApiError::from(report).into());
-    }
-
-    /// The runtime on which large responses are built.
-    pub(crate) fn runtime(&self) -> &Handle {
-        &self.runtime
-    }
-
-    /// Waits until the client cancels the call.
-    pub(crate) async fn cancelled(&mut self) {
-        // Any reset counts, and so does a closed connection.
-        let _ = core::future::poll_fn(|context| self.respond.poll_reset(context)).await;
-    }
-
-    pub(crate) fn send_status(mut self, status: Status) {
-        let (head, ()) = status.into_http::<()>().into_parts();
-        let _ = self.respond.send_response(Response::from_parts(head, ()), true);
-    }
-}
-
 /// The state that every method needs to handle one call.
 struct KvCall<'a> {
-    api: &'a Api,
+    api: &'a GrpcApi,
     event_loop: &'a EventLoop,
     context: RequestContext,
     responder: Responder,
 }
 
-impl Api {
-    /// Submits the request in `message` to the core, and sends the result to the client.
-    pub(crate) fn serve_fast_path(
-        &self,
-        event_loop: &EventLoop,
-        method: KvMethod,
-        message: Bytes,
-        context: RequestContext,
-        responder: Responder,
-    ) {
+impl GrpcApi {
+    /// Submits the request to the core, and sends the result to the client.
+    pub(crate) fn serve_fast_path(&self, call: UnaryCall<'_>) {
+        let UnaryCall { event_loop, request, message, parent, timeout, responder } = call;
+        let Some(method) = KvMethod::from_path(request.uri().path()) else {
+            return responder.send_status(Status::unimplemented(request.uri().path()));
+        };
+        let context = match self.info().access.authenticate(request.headers(), request.extensions()) {
+            Ok(caller) => RequestContext { caller, parent, timeout },
+            Err(report) => return responder.refuse(report),
+        };
         let call = KvCall { api: self, event_loop, context, responder };
         match method {
             KvMethod::Get => match fast_path::get(&message) {
                 Some(FastPathOp::Get { key }) => call.submit(self.get_of(key)),
-                _ => call.unary(message, Api::prepare_get),
+                _ => call.unary(message, GrpcApi::prepare_get),
             },
             KvMethod::Put => match fast_path::put(&message) {
                 Some(FastPathOp::Put { key, value }) => {
                     call.submit(self.put_of(key, value, Condition::Always))
                 }
-                _ => call.unary(message, Api::prepare_put),
+                _ => call.unary(message, GrpcApi::prepare_put),
             },
-            KvMethod::Delete => call.unary(message, Api::prepare_delete),
-            KvMethod::TestAndSet => call.unary(message, Api::prepare_test_and_set),
-            KvMethod::AddOnNumber => call.unary(message, Api::prepare_add_on_number),
-            KvMethod::AddDelOnList => call.unary(message, Api::prepare_add_del_on_list),
+            KvMethod::Delete => call.unary(message, GrpcApi::prepare_delete),
+            KvMethod::TestAndSet => call.unary(message, GrpcApi::prepare_test_and_set),
+            KvMethod::AddOnNumber => call.unary(message, GrpcApi::prepare_add_on_number),
+            KvMethod::AddDelOnList => call.unary(message, GrpcApi::prepare_add_del_on_list),
             KvMethod::Batch => call.batch(message),
         }
     }
 }
 
-impl Api {
+impl GrpcApi {
     /// Decodes a batch and prepares each of its operations.
     fn operations(&self, message: Bytes) -> Result<Vec<Result<PreparedOperation, ApiError>>, Status> {
         let Some(parts) = fast_path::batch(&message) else {
-            check_counts("/kvnode.v1.Kv/Batch", &message, self.info.batch_operations_max)?;
+            check_counts("/kvnode.v1.Kv/Batch", &message, self.info().batch_operations_max)?;
             let request = BatchRequest::decode(message).map_err(|e| codec::malformed(&e))?;
             self.check_batch(request.operations.len())?;
             return Ok(request.operations.into_iter().map(|o| self.operation(o)).collect());
@@ -272,7 +120,7 @@ impl KvCall<'_> {
     fn unary<R: Message + Default, T: Message + 'static>(
         self,
         message: Bytes,
-        prepare: fn(&Api, R) -> Result<Prepared<T>, ApiError>,
+        prepare: fn(&GrpcApi, R) -> Result<Prepared<T>, ApiError>,
     ) {
         match R::decode(message) {
             Ok(request) => {
@@ -303,7 +151,9 @@ impl KvCall<'_> {
             }
             let is_expensive = offload::is_expensive(&reply);
             if is_expensive && let Reply::Value { value: Some(value), version } = reply {
-                return responder.send_nested(value, version);
+                return responder.encode_and_send(move |quota| {
+                    encode_nested(&value, version, |bytes| quota.reserve(bytes))
+                });
             }
             responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));
         };
@@ -400,9 +250,7 @@ impl PendingBatch {
         {
             let parts = core::mem::take(&mut this.slots);
             // The trees of a small batch are gone before the event loop does anything else.
-            let trees = this
-                .is_expensive
-                .then(|| responder.request.insert(responder.quota.new_reservation()).clone());
+            let trees = this.is_expensive.then(|| responder.new_reservation());
             responder
                 .build_and_send(this.is_expensive, this.value_bytes, move || response(parts, trees.as_ref()));
         }

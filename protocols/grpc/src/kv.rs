@@ -3,23 +3,21 @@
 //! Each operation has a `prepare` step that builds the core's request, and a `finish` step that builds the
 //! response. The unary methods and `Batch` share both.
 
-use super::errors::{
-    closed, failure, not_found, refusal, unexpected, value_too_long, version_of_missing_key,
-};
-use super::{Api, ApiError};
-use crate::error::{self, Diagnostic, size_text};
-use crate::traces::TraceParent;
+use crate::GrpcApi;
+use errors::{Diagnostic, size_text};
 use messages::{Reply, Request as Ask};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::{self, BatchRequest, BatchResponse};
+use service::error::{
+    ApiError, closed, failure, not_found, refusal, unexpected, value_too_long, version_of_missing_key,
+};
+use service::limits::VALUES_BYTES_MAX;
 use store::{Change, ChangeRefusal, Condition, Key, Value};
+use telemetry::traces::TraceParent;
 use tonic::{Request, Response, Status, async_trait};
-
-/// The limit on the total size of the values that one call returns.
-pub(crate) const VALUES_BYTES_MAX: usize = 64 << 20;
 
 /// A request to the core, and the means to convert its reply.
 pub(super) struct Prepared<T> {
@@ -42,26 +40,28 @@ impl<T> Finish<T> {
 
 pub(super) fn malformed(e: WireError) -> ApiError {
     let fix = "send the fields as proto/kvnode/v1 describes them";
-    Diagnostic::new(error::VALUE_MALFORMED, "the request has no valid value", e.to_string(), fix).into()
+    Diagnostic::new(errors::VALUE_MALFORMED, "the request has no valid value", e.to_string(), fix).into()
 }
 
-impl Api {
+impl GrpcApi {
     fn decode_value(&self, value: Option<v1::Value>) -> Result<Value, ApiError> {
         self.check_value_size(value_from_wire(value).map_err(malformed)?)
     }
 
     fn check_value_size(&self, value: Value) -> Result<Value, ApiError> {
         let size = value.as_bytes().len();
-        if size > self.info.value_bytes_max {
-            return Err(value_too_long(size, self.info.value_bytes_max).into());
+        if size > self.info().value_bytes_max {
+            return Err(value_too_long(size, self.info().value_bytes_max).into());
         }
         Ok(value)
     }
 
     fn check_key(&self, key: &str) -> Result<Key, ApiError> {
-        if key.len() > self.info.key_bytes_max {
-            let f =
-                messages::Failure::KeyTooLong { size_bytes: key.len(), limit_bytes: self.info.key_bytes_max };
+        if key.len() > self.info().key_bytes_max {
+            let f = messages::Failure::KeyTooLong {
+                size_bytes: key.len(),
+                limit_bytes: self.info().key_bytes_max,
+            };
             return Err(failure(&f, key));
         }
         Ok(Key::new(key.as_bytes()))
@@ -177,7 +177,7 @@ impl Api {
         prepared: Result<Prepared<T>, ApiError>,
     ) -> Result<Response<T>, Status> {
         let p = prepared?;
-        let pending = self.handle.submit_in(parent, p.request).await.map_err(closed)?;
+        let pending = self.handle().submit_in(parent, p.request).await.map_err(closed)?;
         let reply = pending.answer().await.map_err(closed)?;
         Ok(Response::new(p.finish.respond(reply)?))
     }
@@ -237,7 +237,7 @@ impl From<Prepared<v1::PutResponse>> for PreparedOperation {
     }
 }
 
-impl Api {
+impl GrpcApi {
     /// Rejects a batch with too many operations.
     pub(super) fn check_batch(&self, n: usize) -> Result<(), ApiError> {
         self.check_length(n, "send it as several batches")
@@ -245,7 +245,7 @@ impl Api {
 
     /// Rejects a request with too many operations.
     pub(super) fn check_length(&self, n: usize, fix: &str) -> Result<(), ApiError> {
-        check_operations(n, self.info.batch_operations_max, fix)
+        check_operations(n, self.info().batch_operations_max, fix)
     }
 }
 
@@ -256,7 +256,7 @@ pub(super) fn check_operations(n: usize, limit: usize, fix: &str) -> Result<(), 
     }
     let cause = format!("it has {n} operations, the limit is {limit}");
     let message = "the request has too many operations; nothing was done";
-    Err(Diagnostic::new(error::TOO_MANY_OPERATIONS, message, cause, fix).into())
+    Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into())
 }
 
 /// The results of a batch, in request order.
@@ -327,7 +327,7 @@ pub(super) fn fits(bytes_left: &mut Option<usize>, reply: &Reply) -> bool {
 pub(super) fn response_too_large() -> ApiError {
     let limit = size_text(u64::try_from(VALUES_BYTES_MAX).unwrap_or(u64::MAX));
     Diagnostic::new(
-        error::TOO_MANY_OPERATIONS,
+        errors::TOO_MANY_OPERATIONS,
         "the response would be too large; the value of this key is omitted",
         format!("the values of one call are limited to {limit} in total"),
         "read fewer keys per call",
@@ -418,7 +418,7 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
 }
 
 #[async_trait]
-impl Kv for Api {
+impl Kv for GrpcApi {
     async fn get(&self, r: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
         self.run(self.parent(&r), self.prepare_get(r.into_inner())).await
     }
@@ -463,7 +463,7 @@ impl Kv for Api {
             waiting.push(match self.operation(op) {
                 Ok(PreparedOperation { request, finish }) => {
                     let is_get = matches!(request, Ask::Get { .. });
-                    let pending = self.handle.submit_in(parent, request).await.map_err(closed);
+                    let pending = self.handle().submit_in(parent, request).await.map_err(closed);
                     pending.map(|pending| (is_get, pending, finish))
                 }
                 Err(p) => Err(p),

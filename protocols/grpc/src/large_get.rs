@@ -3,8 +3,8 @@
 //!
 //! Source: the Protocol Buffers encoding, and `proto/kvnode/v1/kv.proto` and `value.proto` for field numbers.
 
-use super::framed;
 use bytes::{BufMut, Bytes, BytesMut};
+use http_server::unary::framed;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use proto::client_api::{INLINE_DEPTH_MAX, value_to_wire, view_to_wire};

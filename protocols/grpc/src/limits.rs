@@ -1,17 +1,16 @@
-//! The limits that every unary gRPC request passes before it is decoded, whichever service it is for.
+//! The limits that every unary request passes before it is decoded.
 //!
 //! A request over a count limit gets the same error as from the check after decoding, which still covers short requests.
 
-use super::errors::failure;
 use super::kv::check_operations;
 use super::transactions::{EXECUTE, refusal_before_decoding};
-use super::{ApiError, ServerInfo};
-use crate::etcd::EtcdEndpoint;
-use crate::request_budget;
 use messages::Failure;
 use proto::codec::malformed;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
 use proto::unary::RequestCheck;
+use runtime::request_budget;
+use service::error::{ApiError, failure};
+use service::info::ServerInfo;
 use store::REMOVED_ITEMS_MAX;
 use tonic::Status;
 
@@ -27,7 +26,6 @@ pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) ->
         _ => "send it as several batches",
     };
     check_operations(tally.operations, operations_max, fix)?;
-    EtcdEndpoint::check_operations(tally.etcd_operations)?;
     if tally.removed_items > REMOVED_ITEMS_MAX {
         let too_many = Failure::TooManyRemoved { items: tally.removed_items, items_max: REMOVED_ITEMS_MAX };
         return Err(failure(&too_many, "").into());
@@ -44,7 +42,7 @@ pub(crate) fn request_check(info: &ServerInfo) -> RequestCheck {
 }
 
 /// Checks the counts, and reserves the decoded size in the current call's budget.
-pub(crate) fn admit(path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
+pub fn admit(path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
     request_budget::reserve(check_counts(path, message, operations_max)?).map_err(|report| match path {
         EXECUTE => refusal_before_decoding(message, report).into(),
         _ => ApiError::from(report).into(),

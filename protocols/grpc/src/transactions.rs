@@ -2,27 +2,26 @@
 //!
 //! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
-use super::errors::{closed, failure, transaction_conflict, unexpected};
-use super::kv::{PreparedOperation, VALUES_BYTES_MAX, fits, malformed, response_too_large};
-use super::{Api, ApiError};
-use crate::config::VALUE_BYTES_CEILING;
-use crate::error::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED, TOO_MANY_CONNECTIONS};
-use crate::request_budget;
-use crate::traces::TraceParent;
+use super::kv::{PreparedOperation, fits, malformed, response_too_large};
+use crate::GrpcApi;
 use core::time::Duration;
+use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
+use http_server::protocol::OverConnectionLimit;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{Step, TxLog};
 use messages::{Failure, Reply, Request as Ask};
 use prost::Message;
 use proto::client_api::WireError;
 use proto::transaction_log;
-use proto::v1;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::transactions_server::Transactions;
-use proto::v1::{ExecuteRequest, ExecuteResponse, OperationResult};
+use proto::v1::{self, ExecuteRequest, ExecuteResponse, OperationResult};
+use runtime::request_budget;
+use service::error::{ApiError, closed, failure, transaction_conflict, unexpected};
+use service::limits::{VALUES_BYTES_MAX, check_log_keys};
 use sha2::{Digest, Sha256};
-use std::sync::LazyLock;
 use store::{CommitId, CommitSessionId};
+use telemetry::traces::TraceParent;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -38,7 +37,7 @@ struct PreparedStep {
     finish: Box<dyn FnOnce(Reply) -> Done + Send>,
 }
 
-impl Api {
+impl GrpcApi {
     /// Converts an operation to a transaction step.
     fn step(&self, op: v1::Operation) -> Result<PreparedStep, ApiError> {
         let PreparedOperation { request, finish } = self.operation(op)?;
@@ -88,30 +87,11 @@ fn commit_id(bytes: &[u8]) -> Result<Option<CommitId>, ApiError> {
     Ok(Some(CommitId { session: CommitSessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
 }
 
-/// The largest request. It does not depend on a node's settings: a commit may be retried on another node,
-/// which must decode it to recognize the retry.
-pub(crate) const TRANSACTION_BYTES_MAX: usize = VALUE_BYTES_CEILING + (2 << 20);
-
-/// Marks a call on a connection beyond the limit, which is refused. Holds the limit.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OverConnectionLimit(pub(crate) usize);
-
-impl OverConnectionLimit {
-    pub(crate) fn diagnostic(self) -> Diagnostic {
-        Diagnostic::new(
-            TOO_MANY_CONNECTIONS,
-            "the node has too many connections; nothing was done",
-            format!("{} client connections are open, which is the limit", self.0),
-            "use another node, share connections, or raise --connections-max (KVNODE_CONNECTIONS_MAX)",
-        )
+fn over_connection_limit(limit: OverConnectionLimit, r: &ExecuteRequest) -> ApiError {
+    if r.repeated_commit {
+        return failure(&Failure::Unknown { waited: Duration::ZERO }, "");
     }
-
-    fn refuse(self, r: &ExecuteRequest) -> ApiError {
-        if r.repeated_commit {
-            return failure(&Failure::Unknown { waited: Duration::ZERO }, "");
-        }
-        self.diagnostic().into()
-    }
+    limit.diagnostic().into()
 }
 
 /// The one field of an `ExecuteRequest` that decides how it is refused.
@@ -129,13 +109,6 @@ pub(super) fn refusal_before_decoding(message: &[u8], report: Diagnostic) -> Api
     report.into()
 }
 
-/// Refuses an encoded log with more keys than the core takes, before it is decoded.
-pub(crate) fn check_log_keys(log: &[u8]) -> Result<(), Failure> {
-    static KEYS_MAX: LazyLock<usize> = LazyLock::new(|| dht::Config::default().transaction_keys_max);
-    let (keys, keys_max) = (transaction_log::keys(log), *KEYS_MAX);
-    if keys > keys_max { Err(Failure::TooManyKeys { keys, keys_max }) } else { Ok(()) }
-}
-
 fn decode_log(r: &ExecuteRequest) -> Result<TxLog, ApiError> {
     let reserve =
         || request_budget::reserve(transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(ApiError::from);
@@ -149,7 +122,7 @@ fn decode_log(r: &ExecuteRequest) -> Result<TxLog, ApiError> {
     })
 }
 
-impl Api {
+impl GrpcApi {
     async fn transact(
         &self,
         parent: Option<TraceParent>,
@@ -252,10 +225,10 @@ impl Api {
 }
 
 #[async_trait]
-impl Transactions for Api {
+impl Transactions for GrpcApi {
     async fn execute(&self, r: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
-            return Err(over_limit.refuse(r.get_ref()).into());
+            return Err(over_connection_limit(*over_limit, r.get_ref()).into());
         }
         Ok(Response::new(self.transact(self.parent(&r), r.into_inner()).await?))
     }

@@ -1,30 +1,33 @@
-//! Adapts this node to the `scalaris` crate, which serves JSON-RPC: core requests, virtual nodes and
-//! permissions.
+//! Connects [`Server`] to a running node: core requests, virtual nodes and permissions.
 
-use crate::access::{Caller, Permission};
-use crate::error::Diagnostic;
-use crate::grpc::{Api, ApiError, ServerInfo, VALUES_BYTES_MAX, closed, failure, refusal, unexpected};
-use crate::handle::NodeHandle;
-use crate::http::{BODY_TIME_MAX, ClientBody, drain_request};
-use crate::memory_budget::ConnectionQuota;
-use crate::moment::Moment;
-use crate::offload;
-use crate::request_budget;
-use crate::virtual_nodes::VirtualNodes;
+use crate::body::ContentKind;
+use crate::call::{Operation, VmCall};
+use crate::envelope::Error;
+use crate::error::ApplicationError;
+use crate::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
+use crate::node::{Node, Process};
+use crate::{Call, Page, ScalarisSettings, Server};
+use auth::{Caller, Permission};
 use bytes::Bytes;
 use core::time::Duration;
+use errors::Diagnostic;
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
+use http_server::BODY_TIME_MAX;
+use http_server::body::{ClientBody, drain_request};
 use messages::{Reply, Request as Ask};
-use scalaris::body::ContentKind;
-use scalaris::call::{Operation, VmCall};
-use scalaris::envelope::Error;
-use scalaris::error::ApplicationError;
-use scalaris::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
-use scalaris::{Call, Page, ScalarisSettings, Server};
+use runtime::handle::NodeHandle;
+use runtime::memory_budget::ConnectionQuota;
+use runtime::{offload, request_budget};
+use service::Api;
+use service::error::{ApiError, closed, failure, refusal, unexpected};
+use service::info::ServerInfo;
+use service::limits::VALUES_BYTES_MAX;
+use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use telemetry::moment::Moment;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -84,6 +87,10 @@ impl JsonRpc {
         JsonRpc(Server::new(ScalarisNode { handle: api.handle().clone(), info }, facts))
     }
 
+    pub(crate) fn info(&self) -> &ServerInfo {
+        &self.0.node().info
+    }
+
     /// A handle that acts with the permissions of `caller`.
     pub(crate) fn on_behalf_of(&self, caller: Caller) -> JsonRpc {
         let ScalarisNode { handle, info } = self.0.node();
@@ -109,8 +116,7 @@ impl JsonRpc {
             Some(ParsedRpcBody::FastPath(..)) | None => {
                 let (this, body) = (Arc::clone(self), body.to_vec());
                 // The connection has one call at a time, so a quota for this call equals the connection's.
-                let reservation =
-                    ConnectionQuota::new(&self.0.node().info.traffic.memory_budget).new_reservation();
+                let reservation = ConnectionQuota::new(&self.0.node().info.memory_budget).new_reservation();
                 let answer = async move { this.0.answer_body(page, kind, &body).await };
                 return JsonRpcDispatch::General(start_inline(
                     runtime,
@@ -162,7 +168,7 @@ fn start_inline(
 /// The response to a caller that is not authorized.
 pub(crate) fn refused(report: &Diagnostic) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::FORBIDDEN);
-    full_response(scalaris::server::refusal(code, diagnostic_to_rpc(report)))
+    full_response(crate::server::refusal(code, diagnostic_to_rpc(report)))
 }
 
 fn full_response(answer: Response<String>) -> Response<Body> {
@@ -178,7 +184,7 @@ fn api_error_to_rpc(problem: &ApiError) -> Error {
     diagnostic_to_rpc(problem.diagnostic())
 }
 
-impl scalaris::Node for ScalarisNode {
+impl Node for ScalarisNode {
     type Process = VirtualNodes;
 
     async fn submit(&self, request: Ask) -> Result<impl Future<Output = Result<Reply, Error>> + Send, Error> {
@@ -294,13 +300,39 @@ impl scalaris::Node for ScalarisNode {
     }
 }
 
+impl Process for VirtualNodes {
+    fn names(&self) -> Vec<String> {
+        VirtualNodes::names(self)
+    }
+
+    async fn add(self: &Arc<Self>, n: usize) -> (Vec<String>, Vec<String>) {
+        VirtualNodes::add(self, n).await
+    }
+
+    async fn stop_nodes(self: &Arc<Self>, names: Vec<String>) -> Vec<String> {
+        VirtualNodes::stop_nodes(self, names).await
+    }
+
+    async fn stop_any_nodes(self: &Arc<Self>, n: usize) -> Vec<String> {
+        VirtualNodes::stop_any_nodes(self, n).await
+    }
+
+    fn shut_down(&self) {
+        VirtualNodes::shut_down(self);
+    }
+
+    fn kill(&self) {
+        VirtualNodes::kill(self);
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::error::{Outcome, lookup};
+    use errors::{Outcome, lookup};
 
     #[test]
     fn the_codes_of_json_rpc_are_those_of_the_catalogue() {
-        for (code, reason) in scalaris::error::CODES {
+        for (code, reason) in crate::error::CODES {
             let entry = lookup(code).expect("a code of the catalogue");
             assert_eq!((entry.reason, entry.outcome), (reason, Outcome::NotDone));
         }

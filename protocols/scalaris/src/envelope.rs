@@ -12,8 +12,8 @@ use crate::body::{self, ContentKind};
 use crate::call::{Call, CallError, Page, call};
 use crate::json::{Json, parse};
 use crate::log::Log;
-use crate::scan;
 use crate::value::{Unrepresentable, write_typed};
+use runtime::json_scan;
 use store::Value;
 
 /// The maximum number of calls in one batch.
@@ -105,10 +105,10 @@ fn calls_or_error(page: Page, text: Option<&str>, reserve: Reserve<'_>) -> Calls
 
 fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Error> {
     // A shorter text cannot hold more calls than a batch may have.
-    const { assert!(scan::SCANNED_BYTES_MIN <= 2 * BATCH_MAX) };
-    if text.len() >= scan::SCANNED_BYTES_MIN {
+    const { assert!(json_scan::SCANNED_BYTES_MIN <= 2 * BATCH_MAX) };
+    if text.len() >= json_scan::SCANNED_BYTES_MIN {
         let mut batch = 0;
-        let tree_bytes = scan::tree_bytes(text.as_bytes(), |array| {
+        let tree_bytes = json_scan::tree_bytes(text.as_bytes(), |array| {
             if array.depth == 0 {
                 batch = array.elements;
             }
@@ -137,12 +137,14 @@ fn log_bytes(call: &Json) -> usize {
     let Json::Object(members) = call else { return 0 };
     let member = |name: &str| members.iter().find(|(n, _)| n == name).map(|(_, j)| j);
     match (member("method"), member("params")) {
-        (Some(Json::String(method)), Some(Json::Array(params))) if method == "req_list" => match params
-            .first()
-        {
-            Some(Json::String(token)) if token.len() >= scan::SCANNED_BYTES_MIN => Log::entries_bytes(token),
-            _ => 0,
-        },
+        (Some(Json::String(method)), Some(Json::Array(params))) if method == "req_list" => {
+            match params.first() {
+                Some(Json::String(token)) if token.len() >= json_scan::SCANNED_BYTES_MIN => {
+                    Log::entries_bytes(token)
+                }
+                _ => 0,
+            }
+        }
         _ => 0,
     }
 }

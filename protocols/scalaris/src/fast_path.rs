@@ -158,7 +158,10 @@ mod tests {
         for depth in 120..140 {
             let deep = "[".repeat(depth) + &"]".repeat(depth);
             takes_fast_path(&USUAL[3].replace("[1,{}]", &deep));
-            assert_eq!(takes_fast_path(&USUAL[3].replace("-1.5", &deep)), depth < crate::json::DEPTH_MAX);
+            assert_eq!(
+                takes_fast_path(&USUAL[3].replace("-1.5", &deep)),
+                depth < runtime::json_scan::DEPTH_MAX
+            );
         }
     }
 

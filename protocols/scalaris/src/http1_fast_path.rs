@@ -1,23 +1,18 @@
 //! The HTTP/1.1 fast path for JSON-RPC, on the event loop's thread.
 //!
 //! A typical call is a small POST that arrives at once. It costs one read and one write, and builds no header
-//! map. At the first request of any other kind, the connection and its unanswered bytes move to [`Router`]
+//! map. At the first request of any other kind, the connection and its unanswered bytes move to the slow path
 //! permanently.
 //!
 //! Invariants:
-//! 1. The fast path rejects nothing: [`Router`] detects and reports every invalid request.
+//! 1. The fast path rejects nothing: the slow path detects and reports every invalid request.
 //! 2. Calls are answered in order, each before the next one starts.
 
 mod head;
 mod shared_socket;
 
-use super::stream::ClientStream;
-use super::{ClientServer, HALF_CLOSED_MAX, HEAD_TIMEOUT, Router};
-use crate::buffer::rewind;
-use crate::event_loop::{AdmissionTicket, EventLoop};
-use crate::jsonrpc::{CompletedCall, JsonRpc, JsonRpcDispatch};
-use crate::memory_budget::{ConnectionQuota, Reservation};
-use crate::task::poll_when_woken;
+use crate::endpoint::{CompletedCall, JsonRpc, JsonRpcDispatch};
+use crate::fast_path::FastPathCall;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
 use core::future::poll_fn;
@@ -25,17 +20,22 @@ use core::pin::{Pin, pin};
 use core::task::{Context, Poll};
 use core::time::Duration;
 use head::RequestHead;
+use http_server::protocol::Http1Connection;
+use http_server::stream::ClientStream;
+use http_server::{HALF_CLOSED_MAX, HEAD_TIMEOUT};
 use httparse::Status;
 use messages::Request;
 use ring::Time;
-use scalaris::fast_path::FastPathCall;
+use runtime::buffer::rewind;
+use runtime::event_loop::AdmissionTicket;
+use runtime::memory_budget::{ConnectionQuota, Reservation};
+use runtime::task::poll_when_woken;
 use shared_socket::{RemainingWork, SharedSocket};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 /// Limits on a fast-path request: header count, head size and body size.
 const HEADERS_MAX: usize = 32;
@@ -48,11 +48,9 @@ const READ_BYTES: usize = 4 << 10;
 
 /// State shared by all calls on a connection.
 pub(super) struct JsonRpcConnection<'a> {
-    pub(super) clients: &'a ClientServer,
-    pub(super) router: &'a Router,
-    pub(super) event_loop: &'a EventLoop,
-    /// Cancelled to close the connection after the call in flight.
-    pub(super) closing: &'a CancellationToken,
+    /// Acts as the anonymous caller.
+    pub(super) endpoint: &'a Arc<JsonRpc>,
+    pub(super) http: Http1Connection<'a>,
 }
 
 /// A fast-path request whose head has been parsed.
@@ -141,7 +139,7 @@ impl JsonRpcConnection<'_> {
         let (socket, buffer) =
             (Rc::new(SharedSocket::new(stream).await), BytesMut::with_capacity(READ_BYTES));
         let mut reader = Reader { socket, buffer, cached_head: (Vec::new(), None), half_closed: None };
-        let used_at = Cell::new(self.event_loop.now());
+        let used_at = Cell::new(self.http.event_loop.now());
         let (mut ending, mut is_ending) = (poll_when_woken(self.ending(&used_at)), false);
         let mut poll_ending = |context: &mut Context<'_>| {
             is_ending = is_ending || pin!(&mut ending).poll(context).is_ready();
@@ -161,11 +159,11 @@ impl JsonRpcConnection<'_> {
             let Some(mut post) = self.read_request(&mut reader).await else {
                 return Ok(Some(reader.into_stream()));
             };
-            used_at.set(self.event_loop.cached_now());
+            used_at.set(self.http.event_loop.cached_now());
             // Backpressure: under overload, clients wait here at little cost.
-            self.event_loop.wait_for_admission(&mut AdmissionTicket::default()).await;
+            self.http.event_loop.wait_for_admission(&mut AdmissionTicket::default()).await;
             post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
-            post.head.is_last |= self.clients.api.info().drain.has_expired(self.router.opened_at);
+            post.head.is_last |= self.endpoint.info().drain.has_expired(self.http.opened_at);
             if !self.answer(&mut reader, post, &used_at).await? {
                 break;
             }
@@ -176,24 +174,24 @@ impl JsonRpcConnection<'_> {
     /// Completes when the connection must close or has been idle too long.
     async fn ending(&self, used_at: &Cell<Time>) {
         let silence = async {
-            while let Some(left) = HEAD_TIMEOUT.checked_sub(self.event_loop.now().since(used_at.get())) {
+            while let Some(left) = HEAD_TIMEOUT.checked_sub(self.http.event_loop.now().since(used_at.get())) {
                 sleep(left.max(Duration::from_millis(1))).await;
             }
         };
-        self.closing.run_until_cancelled(silence).await;
+        self.http.closing.run_until_cancelled(silence).await;
     }
 
     /// Answers a complete request. Returns whether the connection stays open.
     async fn answer(&self, reader: &mut Reader, post: FastRequest, used_at: &Cell<Time>) -> io::Result<bool> {
-        let (head, head_bytes, runtime) = (post.head, post.head_bytes, &self.clients.runtime);
+        let (head, head_bytes, runtime) = (post.head, post.head_bytes, self.http.runtime);
         let end = head_bytes + head.body_bytes;
         let taken = post.pages.dispatch(runtime, head.page, head.kind, &reader.buffer[head_bytes..end]);
         reader.buffer.advance(end);
-        let keep = |bytes| self.router.quota.reserve(bytes).map_err(|full| io::Error::other(full.message));
+        let keep = |bytes| self.http.quota.reserve(bytes).map_err(|full| io::Error::other(full.message));
         let answer = match taken {
             JsonRpcDispatch::General(answer) => {
                 // Refresh the clock, so that parsing time counts against the iteration's budget.
-                used_at.set(self.event_loop.now());
+                used_at.set(self.http.event_loop.now());
                 let _held = post.held;
                 reader.answered(answer).await
             }
@@ -207,7 +205,7 @@ impl JsonRpcConnection<'_> {
                         return reader.socket.write(&bytes).await.map(|()| true);
                     }
                     Some(RemainingWork::All(all)) => {
-                        let (_in_use, (pages, replied)) = (self.router.quota.for_call(), *all);
+                        let (_in_use, (pages, replied)) = (self.http.quota.for_call(), *all);
                         reader.answered(Box::pin(pages.build_response(runtime, replied))).await
                     }
                 }
@@ -215,16 +213,16 @@ impl JsonRpcConnection<'_> {
         };
         let Some(answer) = answer else { return Ok(false) };
         let _kept = keep(answer.len())?;
-        let is_last = head.is_last || self.closing.is_cancelled();
-        reader.socket.answer(self.event_loop.now(), answer.as_bytes(), is_last).await?;
-        used_at.set(self.event_loop.cached_now());
+        let is_last = head.is_last || self.http.closing.is_cancelled();
+        reader.socket.answer(self.http.event_loop.now(), answer.as_bytes(), is_last).await?;
+        used_at.set(self.http.event_loop.cached_now());
         Ok(!is_last)
     }
 
     /// Submits a request to the core. The reply goes to the shared socket.
     fn submit(&self, socket: &Rc<SharedSocket>, post: FastRequest, call: FastPathCall, request: Request) {
         let (socket, FastRequest { pages, held, .. }) = (Rc::downgrade(socket), post);
-        self.event_loop.submit_timed(request, move |reply, began, now| {
+        self.http.event_loop.submit_timed(request, move |reply, began, now| {
             drop(held);
             if let Some(socket) = socket.upgrade() {
                 socket.on_reply(now, pages, CompletedCall { call, reply, took: now.since(began) });
@@ -247,11 +245,29 @@ impl JsonRpcConnection<'_> {
         Some(post)
     }
 
+    /// The endpoint with the permissions of a request that cannot be cross-site; `None` if authentication fails.
+    fn endpoint_for(&self, headers: &[httparse::Header<'_>]) -> Option<Arc<JsonRpc>> {
+        if let Some(endpoint) = self.shared_endpoint() {
+            return Some(endpoint);
+        }
+        let request = headers.iter().fold(http::Request::builder(), |r, h| r.header(h.name, h.value));
+        let mut request = request.body(()).ok()?;
+        self.http.identity.attach_to(&mut request);
+        let caller =
+            self.endpoint.info().access.authenticate(request.headers(), request.extensions()).ok()?;
+        Some(Arc::new(self.endpoint.on_behalf_of(caller)))
+    }
+
+    /// The endpoint for all callers, if authentication is off.
+    fn shared_endpoint(&self) -> Option<Arc<JsonRpc>> {
+        (!self.endpoint.info().access.has_users()).then(|| Arc::clone(self.endpoint))
+    }
+
     /// Parses the head of the current request; `None` if it needs the slow path.
     fn parse_head(&self, reader: &mut Reader) -> Option<Status<FastRequest>> {
         let Reader { buffer, cached_head: (known_bytes, known), .. } = reader;
         // With authentication on, the same credentials may have lost their permissions.
-        let repeated = known.filter(|_| buffer.starts_with(known_bytes)).zip(self.router.scalaris_for_all());
+        let repeated = known.filter(|_| buffer.starts_with(known_bytes)).zip(self.shared_endpoint());
         let (head, pages) = if let Some(repeated) = repeated {
             repeated
         } else {
@@ -260,13 +276,13 @@ impl JsonRpcConnection<'_> {
             let Status::Complete(head_bytes) = request.parse(buffer).ok()? else {
                 return (buffer.len() < HEAD_BYTES_MAX).then_some(Status::Partial);
             };
-            let most = BODY_BYTES_MAX.min(self.clients.api.info().jsonrpc_bytes_max);
+            let most = BODY_BYTES_MAX.min(self.endpoint.info().jsonrpc_bytes_max);
             let head = RequestHead::of(&request)
                 .filter(|head| head.body_bytes <= most && head_bytes <= HEAD_BYTES_MAX)?;
             buffer[..head_bytes].clone_into(known_bytes);
-            (*known.insert(head), self.router.scalaris_for(request.headers)?)
+            (*known.insert(head), self.endpoint_for(request.headers)?)
         };
-        let held = (self.router.quota.for_call(), self.router.quota.reserve(head.body_bytes).ok()?);
+        let held = (self.http.quota.for_call(), self.http.quota.reserve(head.body_bytes).ok()?);
         Some(Status::Complete(FastRequest { head, head_bytes: known_bytes.len(), pages, held }))
     }
 }

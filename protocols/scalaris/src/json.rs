@@ -11,10 +11,8 @@
 //! Differences from Scalaris: text is always UTF-8, whereas Scalaris sends Latin-1 for some strings and drops the
 //! connection for others. A lone surrogate is a parse error.
 
+use runtime::json_scan::DEPTH_MAX;
 use std::borrow::Cow;
-
-/// The deepest nesting of arrays and objects in a body: the deepest value, and the envelope around it.
-pub const DEPTH_MAX: usize = 128 + 8;
 
 /// A parsed JSON value.
 #[derive(Clone, Debug, PartialEq, Eq)]

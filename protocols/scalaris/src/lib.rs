@@ -2,22 +2,24 @@
 //!
 //! The parts that need no node are pure functions: [`envelope::calls`] parses a body into calls, and
 //! [`transaction`] applies operations to a transaction log. [`Server`] executes the calls, and depends only on the
-//! trait [`Node`].
+//! trait [`Node`], which `endpoint` implements for a running node.
 //!
 //! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and the observed responses of its
 //! server. Differences are in `docs/scalaris.md`.
 
 pub mod body;
 pub mod call;
+mod endpoint;
 pub mod envelope;
 pub mod error;
 pub mod fast_path;
+mod http1_fast_path;
 pub mod json;
 pub mod log;
 pub mod node;
 pub mod outcome;
 mod parameters;
-pub mod scan;
+mod port;
 pub mod server;
 pub mod transaction;
 pub mod value;
@@ -25,4 +27,5 @@ pub mod value;
 pub use call::{Call, CallError, Page};
 pub use json::Json;
 pub use node::{Node, Process, ScalarisSettings};
+pub use port::protocol;
 pub use server::Server;

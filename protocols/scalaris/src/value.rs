@@ -17,12 +17,11 @@ use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use num_bigint::BigInt;
+use service::json::INTEGER_DIGITS_MAX;
 use std::collections::BTreeMap;
 use store::value::{DEPTH_MAX, ObjectMembers, View};
 use store::{Data, Value};
 
-/// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
-pub const INTEGER_DIGITS_MAX: usize = 1 << 16;
 /// The bit length of the largest such integer, so that every value that can be written can also be read.
 const INTEGER_BITS_MAX: u64 = 217_706;
 

@@ -13,15 +13,13 @@ const COOKIE_NAME: &str = "kvnode_token";
 
 /// A token, and the user name if Basic authentication gave one.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct PresentedCredentials<'a> {
+pub struct PresentedCredentials<'a> {
     pub(super) name: Option<String>,
     pub(super) token: Cow<'a, str>,
 }
 
 /// Extracts the credentials from the headers. Returns `None` if there are none, and an error if malformed.
-pub(crate) fn parse_credentials(
-    headers: &HeaderMap,
-) -> Result<Option<PresentedCredentials<'_>>, &'static str> {
+pub fn parse_credentials(headers: &HeaderMap) -> Result<Option<PresentedCredentials<'_>>, &'static str> {
     let Some(header) = headers.get(AUTHORIZATION) else { return Ok(cookie(headers)) };
     let header = header.to_str().map_err(|_| "the Authorization header is not ASCII text")?;
     let (scheme, rest) = header.trim().split_once(' ').unwrap_or((header, ""));
@@ -48,7 +46,7 @@ fn cookie(headers: &HeaderMap) -> Option<PresentedCredentials<'_>> {
 
 /// The `Set-Cookie` value that stores a token, or clears it for `None`. Scripts cannot read the cookie, and
 /// browsers do not send it with cross-site requests.
-pub(crate) fn set_cookie(token: Option<&str>, is_https: bool) -> Option<HeaderValue> {
+pub fn set_cookie(token: Option<&str>, is_https: bool) -> Option<HeaderValue> {
     let end = if token.is_some() { "" } else { "; Max-Age=0" };
     let secure = if is_https { "; Secure" } else { "" };
     let text = format!(

@@ -13,7 +13,7 @@
 //! Source: Fetch, "`Origin` header"; W3C, "Fetch Metadata Request Headers"; RFC 7239, `Forwarded`.
 
 use super::TrustedHosts;
-use crate::error::{self, Diagnostic};
+use errors::Diagnostic;
 use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, Uri};
 
@@ -26,7 +26,7 @@ fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&s
 }
 
 /// Whether this header marks a request as sent by a browser.
-pub(crate) fn is_browser_header(header: &str) -> bool {
+pub fn is_browser_header(header: &str) -> bool {
     [ORIGIN, SITE].iter().any(|name| header.eq_ignore_ascii_case(name.as_str()))
 }
 
@@ -81,7 +81,7 @@ const FIX_UNTRUSTED_HOST: &str = "if the name is yours, start the node with --ht
 
 fn refused(cause: String, fix: &str) -> Diagnostic {
     let message = "cross-site browser request refused; it was not applied";
-    Diagnostic::new(error::FOREIGN_PAGE, message, cause, fix)
+    Diagnostic::new(errors::FOREIGN_PAGE, message, cause, fix)
 }
 
 /// The original hosts that proxies report in `X-Forwarded-Host` and `Forwarded`.

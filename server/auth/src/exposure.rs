@@ -1,7 +1,7 @@
 //! A one-sentence summary of who has access to the client port, for the log, `status` and the dashboard.
 
 use super::AccessControl;
-use crate::config::AutoAddress;
+use config::AutoAddress;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// From where an address is reachable.
@@ -28,14 +28,14 @@ fn address_scope(ip: IpAddr) -> AddressScope {
 
 /// Who has access, and whether that deserves a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Exposure {
-    pub(crate) sentence: String,
-    pub(crate) is_warning: bool,
+pub struct Exposure {
+    pub sentence: String,
+    pub is_warning: bool,
 }
 
 impl AccessControl {
     /// Describes who has access to a client port that is bound to `at`.
-    pub(crate) fn exposure(&self, at: SocketAddr) -> Exposure {
+    pub fn exposure(&self, at: SocketAddr) -> Exposure {
         let quiet = |sentence| Exposure { sentence, is_warning: false };
         if let Some(known) = &self.users {
             let users = known.users.read();

@@ -4,30 +4,33 @@
 //! 1. The CSRF check (`AccessControl::check_csrf`) refuses what a browser sent for another site's page. It
 //!    applies to everything except plaintext gRPC over HTTP/2, which browsers cannot send.
 //! 2. Authentication (`AccessControl::authenticate`), if there is a users file. The permissions of the
-//!    [`Caller`] are checked when a request is submitted to the core ([`crate::handle::NodeHandle`]). Handlers
+//!    [`Caller`] are checked when a request is submitted to the core (`runtime::handle::NodeHandle`). Handlers
 //!    that bypass the core call [`Caller::authorize`] themselves.
 
 mod credentials;
 mod csrf;
 mod exposure;
+pub mod identity;
 mod permissions;
 mod trusted_hosts;
-pub(crate) mod users;
+mod users;
+pub mod users_file;
 
-pub(crate) use credentials::{parse_credentials, set_cookie};
-pub(crate) use csrf::is_browser_header;
+pub use credentials::{parse_credentials, set_cookie};
+pub use csrf::is_browser_header;
 pub use permissions::{Caller, Permission};
 
-use crate::error::{self, Diagnostic};
-use crate::identity::CertificateNames;
 use core::time::Duration;
+use errors::Diagnostic;
 use http::{Extensions, HeaderMap, Request};
+use identity::CertificateNames;
 use parking_lot::RwLock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use trusted_hosts::TrustedHosts;
-use users::{Users, UsersFile};
+use users::Users;
+use users_file::UsersFile;
 
 /// How often the users file is polled for changes. Container secrets are replaced without a signal.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,21 +67,17 @@ impl AccessControl {
     }
 
     /// Whether authentication is on.
-    pub(crate) fn has_users(&self) -> bool {
+    pub fn has_users(&self) -> bool {
         self.users.is_some()
     }
 
     /// Refuses a request that a browser sent for another site's page.
-    pub(crate) fn check_csrf<B>(&self, request: &Request<B>) -> Result<(), Diagnostic> {
+    pub fn check_csrf<B>(&self, request: &Request<B>) -> Result<(), Diagnostic> {
         csrf::check(&self.trusted_hosts, request.method(), request.uri(), request.headers())
     }
 
     /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one.
-    pub(crate) fn authenticate(
-        &self,
-        headers: &HeaderMap,
-        extensions: &Extensions,
-    ) -> Result<Caller, Diagnostic> {
+    pub fn authenticate(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Diagnostic> {
         let Some(loaded) = &self.users else { return Ok(Caller::UNAUTHENTICATED) };
         let users = loaded.users.read();
         let refused = |cause: &str| Err(unauthenticated(cause));
@@ -106,19 +105,19 @@ impl AccessControl {
     }
 
     /// The token with which this node fetches monitoring data from other nodes, if the users file has one.
-    pub(crate) fn nodes_token(&self) -> Option<String> {
+    pub fn nodes_token(&self) -> Option<String> {
         self.users.as_ref().and_then(|loaded| loaded.users.read().nodes_token())
     }
 
     /// A finding for `status` while the users file is unreadable or invalid: a removed user still has access then.
-    pub(crate) fn finding(&self) -> Option<String> {
+    pub fn finding(&self) -> Option<String> {
         let error = self.users.as_ref()?.error.read();
         let report = error.as_ref()?;
         Some(format!("{} ({}): its last valid version stays in force", report.message, report.cause))
     }
 
     /// Reloads the users file whenever it changes, until `shutdown`. An invalid version changes nothing.
-    pub(crate) async fn watch_users_file(self: Arc<Self>, shutdown: CancellationToken) {
+    pub async fn watch_users_file(self: Arc<Self>, shutdown: CancellationToken) {
         let Some(loaded) = &self.users else { return };
         let mut last = None;
         loop {
@@ -161,7 +160,7 @@ impl LoadedUsers {
 
 fn unauthenticated(cause: &str) -> Diagnostic {
     Diagnostic::new(
-        error::NOT_KNOWN,
+        errors::NOT_KNOWN,
         "authentication is required; the request was not applied",
         cause,
         "authenticate with --token TOKEN (KVNODE_TOKEN) or 'Authorization: Bearer TOKEN', or log in on the dashboard; \

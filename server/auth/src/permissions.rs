@@ -5,8 +5,8 @@
 //! 2. Write permission implies read permission, because a failed condition reveals the current value.
 
 use super::users::User;
-use crate::error::{self, Diagnostic, key_text};
 use core::fmt;
+use errors::{Diagnostic, key_text};
 use messages::Request;
 use messages::collections::Query;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ enum Principal {
 
 impl Caller {
     /// Any client of a node with authentication off.
-    pub(crate) const UNAUTHENTICATED: Caller = Caller(Principal::Unauthenticated);
+    pub const UNAUTHENTICATED: Caller = Caller(Principal::Unauthenticated);
 
     pub(super) fn user(user: &Arc<User>, token: Option<&str>) -> Caller {
         Caller(Principal::User { user: Arc::clone(user), token: token.map(Arc::from) })
@@ -74,7 +74,7 @@ impl Caller {
     }
 
     /// The token that the caller presented, for requests to other nodes on its behalf.
-    pub(crate) fn token(&self) -> Option<&str> {
+    pub fn token(&self) -> Option<&str> {
         if let Principal::User { token, .. } = &self.0 { token.as_deref() } else { None }
     }
 
@@ -93,7 +93,7 @@ impl Caller {
     }
 
     /// Checks that the caller may submit this request to the core.
-    pub(crate) fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
+    pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
         if matches!(self.0, Principal::Node) {
             return Ok(());
         }
@@ -142,7 +142,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     let Some(entry) = entry.as_deref() else {
         let cause = format!("the user {name}, or the credential that it authenticated with, was removed");
         return Err(Diagnostic::new(
-            error::NOT_KNOWN,
+            errors::NOT_KNOWN,
             "the credentials were revoked; the request was not applied",
             cause,
             "log in again",
@@ -159,7 +159,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
         return Ok(());
     }
     let report = Diagnostic::new(
-        error::RIGHT_MISSING,
+        errors::RIGHT_MISSING,
         format!("the user {name} may not {permission}; the request was not applied"),
         "the users file does not grant this permission",
         format!("ask an administrator to run 'kvnode user set {name} {flag}'"),
@@ -169,8 +169,9 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::users::{UserEntry, Users, UsersFile, hash_of};
     use super::*;
+    use crate::users::Users;
+    use crate::users_file::{UserEntry, UsersFile, hash_of};
     use messages::api::TxRequest;
     use messages::tx::{Step, TxLog, TxLogEntry};
     use std::collections::BTreeMap;

@@ -6,7 +6,7 @@
 //! Source: RFC 6761 (`localhost`), RFC 6762 (`local`), RFC 8375 (`home.arpa`); ICANN, resolution of 29 July 2024
 //! (`internal`).
 
-use crate::text::trimmed;
+use errors::text::trimmed;
 use std::path::Path;
 
 /// Suffixes that cannot be registered in public DNS.

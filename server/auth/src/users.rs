@@ -5,8 +5,7 @@
 //! 2. It is revoked when its credential (token or certificate name) no longer belongs to that user, and only then.
 
 use crate::identity::CertificateNames;
-use base::users::is_hash;
-pub(crate) use base::users::{ANONYMOUS, NODES, UserEntry, UsersFile, hash_of};
+use crate::users_file::{ANONYMOUS, NODES, UserEntry, UsersFile, hash_of, is_hash};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,11 +5,11 @@
 //!
 //! Invariant: a file with any invalid or unknown content is rejected as a whole.
 
-use crate::error::{self, Diagnostic};
-use crate::text::decode;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use core::fmt::Write;
+use errors::Diagnostic;
+use errors::text::decode;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ pub fn generate_token() -> Result<String, Diagnostic> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|e| {
         Diagnostic::new(
-            error::INTERNAL,
+            errors::INTERNAL,
             "cannot generate a token",
             e.to_string(),
             "check the system's random number source",
@@ -74,7 +74,7 @@ pub fn hash_of(token: &str) -> String {
 }
 
 fn unusable_file(display_path: &str, cause: String, fix: impl Into<String>) -> Diagnostic {
-    Diagnostic::new(error::FILE_UNREADABLE, format!("cannot use the users file {display_path}"), cause, fix)
+    Diagnostic::new(errors::FILE_UNREADABLE, format!("cannot use the users file {display_path}"), cause, fix)
 }
 
 impl UsersFile {
@@ -138,7 +138,7 @@ impl UsersFile {
     pub fn text(&self) -> Result<String, Diagnostic> {
         let head = "# Users and permissions, for --users on every node. Written by 'kvnode user'; see docs/security.md.\n";
         toml::to_string(self).map(|t| format!("{head}{t}")).map_err(|e| {
-            Diagnostic::new(error::INTERNAL, "cannot serialize the users file", e.to_string(), "report it")
+            Diagnostic::new(errors::INTERNAL, "cannot serialize the users file", e.to_string(), "report it")
         })
     }
 }

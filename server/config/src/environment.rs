@@ -11,8 +11,8 @@
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".
 
 use super::{Origin, SETTINGS, SHARED_SETTINGS};
-use crate::error::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
-use crate::text::trimmed;
+use errors::text::trimmed;
+use errors::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 

@@ -1,8 +1,8 @@
 //! The TOML configuration file, in the encodings that common editors save.
 
 use super::{Origin, SETTINGS, Setting, suggestion};
-use crate::error::{Diagnostic, FILE_KEY_UNKNOWN, FILE_UNREADABLE};
-use crate::text::{decode, look_alike_hint, trimmed};
+use errors::text::{decode, look_alike_hint, trimmed};
+use errors::{Diagnostic, FILE_KEY_UNKNOWN, FILE_UNREADABLE};
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -9,8 +9,10 @@ mod derived;
 mod effective;
 mod environment;
 mod file;
+pub mod log_filter;
 mod memory;
 mod parse;
+pub mod security;
 mod settings;
 
 pub use auto::{AddressReason, AutoAddress, reachable};
@@ -21,10 +23,10 @@ pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr
 pub use settings::Settings;
 pub use settings::{VALUE_BYTES_CEILING, files};
 
-use crate::error::Diagnostic;
-use crate::text::trimmed;
 use core::fmt;
 use environment::image_default;
+use errors::Diagnostic;
+use errors::text::trimmed;
 use std::collections::BTreeMap;
 use std::path::Path;
 

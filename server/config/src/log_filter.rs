@@ -6,12 +6,42 @@
 //!
 //! Source: tracing-subscriber, `EnvFilter`, for the syntax; syslog(3) and others for names of levels.
 
-use crate::config::suggestion;
-use crate::text::trimmed;
+use crate::suggestion;
+use errors::text::trimmed;
+
+/// The crates of the server. In a filter, `kvnode` stands for all of them.
+const SERVER_CRATES: [&str; 11] = [
+    "auth",
+    "telemetry",
+    "runtime",
+    "service",
+    "http_server",
+    "grpc",
+    "etcd",
+    "scalaris",
+    "dns",
+    "dashboard",
+];
+/// The other names in filters that refer to this program.
+const OTHER_CRATES: [&str; 13] = [
+    "kvnode", "base", "config", "errors", "cli", "dht", "messages", "ring", "paxos", "store", "proto",
+    "client", "jsonrpc",
+];
+/// Filter targets that are not named after the crate or module that they select.
+const ALIASES: [(&str, &str); 7] = [
+    ("kvnode::access", "auth"),
+    ("kvnode::http", "http_server"),
+    ("kvnode::http", "service::readiness"),
+    ("kvnode::jsonrpc", "scalaris"),
+    ("kvnode::secure", "runtime::node_tls"),
+    ("base::signals", "runtime::signals"),
+    ("base", "runtime::signals"),
+];
 
 /// The crates of this program.
-pub const OWN_CRATES: [&str; 11] =
-    ["kvnode", "base", "cli", "dht", "messages", "ring", "paxos", "store", "proto", "client", "jsonrpc"];
+pub fn own_crates() -> impl Iterator<Item = &'static str> {
+    OTHER_CRATES.into_iter().chain(SERVER_CRATES)
+}
 
 /// The logging configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,13 +138,13 @@ pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
             continue;
         }
         let name = target.split(['[', ':']).next().unwrap_or_default().trim();
-        let is_own = name.is_empty() || OWN_CRATES.contains(&name);
+        let is_own = name.is_empty() || own_crates().any(|own| own == name);
         if !is_own
             && !is_shared
-            && (word.is_empty() && !target.contains("::") || suggestion(name, OWN_CRATES).is_some())
+            && (word.is_empty() && !target.contains("::") || suggestion(name, OTHER_CRATES).is_some())
         {
             return Err(
-                match suggestion(name, OWN_CRATES).filter(|_| !word.is_empty() || target.contains("::")) {
+                match suggestion(name, OTHER_CRATES).filter(|_| !word.is_empty() || target.contains("::")) {
                     Some(near) => format!("\"{name}\" is not a module; did you mean {near}?"),
                     None => unknown_level_error(target),
                 },
@@ -134,6 +164,33 @@ pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
     }
     modules.insert(0, default_level.to_owned());
     Ok(modules.join(","))
+}
+
+/// Adds to a normalized filter the module paths that its `kvnode` targets stand for: `kvnode` is the whole server, and
+/// `kvnode::peer` is the crate or module `peer`, whichever of the server's crates has it.
+pub fn expand_aliases(filter: &str) -> String {
+    let mut added = Vec::new();
+    for (target, level) in filter.split(',').filter_map(|directive| directive.split_once('=')) {
+        let mut add = |path: String| added.push(format!("{path}={level}"));
+        if target == "kvnode" {
+            SERVER_CRATES.into_iter().for_each(|name| add(name.to_owned()));
+        } else if let Some(path) = target.strip_prefix("kvnode::") {
+            SERVER_CRATES.into_iter().for_each(|name| add(format!("{name}::{path}")));
+            if path.split("::").next().is_some_and(|first| SERVER_CRATES.contains(&first)) {
+                add(path.to_owned());
+            }
+        }
+        for (alias, path) in ALIASES {
+            if let Some(rest) =
+                target.strip_prefix(alias).filter(|rest| rest.is_empty() || rest.starts_with("::"))
+            {
+                add(format!("{path}{rest}"));
+            }
+        }
+    }
+    // Of two directives for one target the later counts, so those that were written come last.
+    added.push(filter.to_owned());
+    added.join(",")
 }
 
 #[cfg(test)]
@@ -159,6 +216,27 @@ mod tests {
             assert_eq!(filter(text, false), Ok(format!("{expected},kvnode::start=info")), "{text:?}");
         }
         assert_eq!(filter("off", false).as_deref(), Ok("off"));
+    }
+
+    #[test]
+    fn kvnode_targets_select_the_modules_of_all_server_crates() {
+        for (text, target, is_enabled) in [
+            ("kvnode=debug", "kvnode::run", true),
+            ("kvnode=debug", "runtime::peer::link", true),
+            ("kvnode=debug", "etcd::watch", true),
+            ("kvnode=debug", "h2::proto", false),
+            ("kvnode=debug,etcd=warn", "etcd::watch", false),
+            ("info,kvnode::peer=debug", "runtime::peer::link", true),
+            ("info,kvnode::peer=debug", "runtime::event_loop", false),
+            ("kvnode::peer=off,kvnode=debug", "runtime::peer::link", false),
+            ("kvnode::etcd::watch=debug", "etcd::watch", true),
+            ("kvnode::http=debug", "http_server", true),
+            ("kvnode::access=debug", "auth", true),
+            ("runtime::peer=debug", "runtime::peer", true),
+        ] {
+            let targets: Targets = expand_aliases(&filter(text, false).expect(text)).parse().expect(text);
+            assert_eq!(targets.would_enable(target, &tracing::Level::DEBUG), is_enabled, "{text}: {target}");
+        }
     }
 
     #[test]

@@ -3,10 +3,10 @@
 use super::{
     CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, Origin, PEER_PORT, SETTINGS, memory, parse,
 };
-use crate::error::{Diagnostic, SETTING_INVALID};
 use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
-use crate::text::trimmed;
+use errors::text::trimmed;
+use errors::{Diagnostic, SETTING_INVALID};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;

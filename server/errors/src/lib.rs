@@ -6,10 +6,12 @@
 //! 1. A code is never reused with another meaning. A test checks that codes are unique.
 //! 2. Each code says whether the operation was not applied or its outcome is unknown: see [`Outcome`].
 
-use crate::text::escape_controls;
+pub mod text;
+
 use core::fmt;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use text::escape_controls;
 use tonic::Code as Grpc;
 
 /// The documented process exit codes.

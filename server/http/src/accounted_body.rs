@@ -1,12 +1,12 @@
 //! Response bodies that count against the memory budget until the client has received them.
 
-use crate::grpc::ApiError;
-use crate::memory_budget::{ConnectionQuota, Reservation};
 use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use runtime::memory_budget::{ConnectionQuota, Reservation};
+use service::error::ApiError;
 use tonic::Status;
 use tonic::body::Body;
 

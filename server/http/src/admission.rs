@@ -5,12 +5,13 @@
 //!
 //! When all slots are taken, the connection that has been idle longest is evicted for a new one.
 
-use crate::grpc::{ApiError, OverConnectionLimit};
-use crate::memory_budget::ConnectionQuota;
+use crate::protocol::OverConnectionLimit;
 use core::time::Duration;
 use http::Response;
 use parking_lot::Mutex;
+use runtime::memory_budget::ConnectionQuota;
 use rustix::process::{Resource, getrlimit};
+use service::error::ApiError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -1,11 +1,11 @@
 //! The client identity that the transport layer has established.
 
-use crate::identity::CertificateNames;
+use auth::identity::CertificateNames;
 use http::Request;
 
 /// The identity that applies to all requests on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ClientIdentity {
+pub enum ClientIdentity {
     /// No certificate was presented, and none was required.
     Anonymous,
     /// A verified certificate with these names.
@@ -16,7 +16,7 @@ pub(super) enum ClientIdentity {
 
 impl ClientIdentity {
     /// Adds the certificate's names to the request's extensions.
-    pub(super) fn attach_to<B>(&self, request: &mut Request<B>) {
+    pub fn attach_to<B>(&self, request: &mut Request<B>) {
         if let ClientIdentity::Certificate(names) = self {
             request.extensions_mut().insert(names.clone());
         }

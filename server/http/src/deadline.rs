@@ -5,11 +5,10 @@
 //!
 //! Source: "gRPC over HTTP2", `Timeout`: at most eight digits and a unit.
 
-use crate::error::{self, Diagnostic, duration_text};
-use crate::grpc::ApiError;
 use core::convert::Infallible;
 use core::time::Duration;
 use http::{HeaderMap, Response};
+use service::error::deadline_exceeded;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -41,17 +40,6 @@ where
         Ok(answer) => answer,
         Err(_) => Ok(Status::from(deadline_exceeded(limit)).into_http()),
     }
-}
-
-/// The error for an expired deadline.
-pub(crate) fn deadline_exceeded(limit: Duration) -> ApiError {
-    Diagnostic::new(
-        error::OUTCOME_UNKNOWN,
-        "the client's deadline expired; a write may have been applied, or may still be",
-        format!("no response within {} (grpc-timeout)", duration_text(limit)),
-        "read the key to check before you retry, or set a longer deadline",
-    )
-    .into()
 }
 
 #[cfg(test)]

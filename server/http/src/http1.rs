@@ -1,7 +1,8 @@
 //! HTTP/1 connections that hyper serves, off the event loop's thread.
 
+use super::router::Router;
 use super::stream::ClientStream;
-use super::{Drain, HALF_CLOSED_MAX, HEAD_TIMEOUT, Router};
+use super::{HALF_CLOSED_MAX, HEAD_TIMEOUT};
 use core::future::poll_fn;
 use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,7 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use service::drain::Drain;
 use std::io::{self, IoSlice};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
@@ -28,7 +30,7 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let (stream, is_queued) = (Mutex::new(stream), AtomicBool::new(false));
     let service = service_fn(|request: Request<Incoming>| {
-        is_queued.store(waits_for_a_lock(request.uri().path()), Ordering::Relaxed);
+        is_queued.store(router.find(request.uri().path()).1.is_cancelled_by_eof, Ordering::Relaxed);
         router.call(request).map_ok(|mut response| {
             // Closing an idle connection instead would race with the client's next request.
             if drain.has_expired(router.opened_at) {
@@ -65,12 +67,6 @@ pub(super) async fn serve(
             }
         }
     }
-}
-
-/// Whether a request queues for a lock or an election of etcd's gateway. End of file cancels it at once, as in etcd: a client that
-/// has gone must not be granted the lock.
-fn waits_for_a_lock(path: &str) -> bool {
-    path.ends_with("/lock/lock") || path.ends_with("/election/campaign")
 }
 
 /// The socket, shared within one task by hyper and the check for end of file.

@@ -4,32 +4,32 @@
 //! submitted to the core directly, and answered when the core replies, without a task or a channel. Large or
 //! compressed messages, other services and anything irregular go to [`Router`] on another runtime.
 
-use super::drain::DrainGuard;
+use super::body::{ClientBody, Http2Body};
+use super::client_identity::ClientIdentity;
 use super::inbound::Inbound;
 use super::liveness::Liveness;
-use super::relay::{self, ClientBody, Http2Body};
+use super::router::Router;
 use super::stream::ClientStream;
-use super::{ClientIdentity, ClientServer, Router, deadline};
-use crate::error::Diagnostic;
-use crate::etcd;
-use crate::event_loop::{AdmissionTicket, EventLoop};
-use crate::grpc::{KvMethod, RequestContext, Responder};
-use crate::memory_budget::Reservation;
-use crate::task;
-use crate::traces::parent_from_headers;
+use super::{ClientServer, deadline, relay};
+use crate::protocol::{Draining, FastPath, StreamCall, is_grpc};
+use crate::unary::{Responder, UnaryCall};
 use bytes::{Bytes, BytesMut};
 use core::cell::RefCell;
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
+use errors::Diagnostic;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
 use http::Request;
-use http::header::CONTENT_TYPE;
+use runtime::event_loop::{AdmissionTicket, EventLoop};
+use runtime::memory_budget::Reservation;
+use runtime::task;
+use service::drain::DrainGuard;
 use std::rc::Rc;
-use std::sync::Arc;
+use telemetry::traces::parent_from_headers;
 use tokio_util::sync::CancellationToken;
 
 /// Streams that one connection may have open.
@@ -117,40 +117,18 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
     .await
 }
 
-/// A unary gRPC method.
-#[derive(Clone, Copy)]
-enum UnaryMethod {
-    Kv(KvMethod),
-    Etcd(etcd::EtcdKvMethod),
-}
-
-/// The kinds of call that the fast path serves.
-enum FastPath {
-    Call(UnaryMethod),
-    /// An etcd lease keep-alive stream.
-    Renewals,
-}
-
-/// Classifies a request; `None` if it must take the slow path.
-fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<FastPath> {
-    let headers = request.headers();
+/// The fast path of a request and the index of its protocol; `None` if it must take the slow path.
+fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize, FastPath)> {
     let is_eligible = router.refused_above.is_none()
         && router.identity != ClientIdentity::RejectedPlaintext
         && request.method() == http::Method::POST
-        && headers.get(CONTENT_TYPE).is_some_and(|t| t.as_bytes().starts_with(b"application/grpc"))
-        && !headers.contains_key("grpc-encoding");
-    let path = request.uri().path();
+        && is_grpc(request)
+        && !request.headers().contains_key("grpc-encoding");
     if !is_eligible {
         return None;
-    } else if let Some(method) = KvMethod::from_path(path) {
-        return Some(FastPath::Call(UnaryMethod::Kv(method)));
-    } else if !router.etcd.has_fast_path() {
-        return None;
     }
-    if path == etcd::KEEP_ALIVE_PATH {
-        return Some(FastPath::Renewals);
-    }
-    etcd::EtcdKvMethod::from_path(path).map(|method| FastPath::Call(UnaryMethod::Etcd(method)))
+    let path = request.uri().path();
+    router.protocols.iter().enumerate().find_map(|(i, protocol)| Some((i, protocol.fast_path(path)?)))
 }
 
 fn accept_call(
@@ -160,18 +138,22 @@ fn accept_call(
     context: &mut Context<'_>,
 ) {
     let fast_path = fast_path_of(&calls.router, &request);
-    calls.note_path(request.uri().path());
     let (head, mut body) = request.into_parts();
     let mut request = Request::from_parts(head, ());
     calls.router.identity.attach_to(&mut request);
-    let method = match fast_path {
-        Some(FastPath::Call(method)) => method,
-        Some(FastPath::Renewals) => return calls.renew(&request, body, respond),
-        None => return calls.relay(request, Bytes::new(), body, respond),
+    let Some((protocol, fast_path)) = fast_path else {
+        return calls.relay(request, Bytes::new(), body, respond);
     };
+    calls.note_draining(Draining::Move);
+    if fast_path == FastPath::Stream {
+        let (event_loop, runtime, quota) =
+            (&calls.event_loop, &calls.clients.runtime, calls.router.quota.for_call());
+        let call = StreamCall { event_loop, request: &request, body, respond, quota, runtime };
+        return calls.router.protocols[protocol].serve_stream(call);
+    }
     let mut reader = MessageReader::default();
     if let Poll::Ready(outcome) = reader.poll(&mut body, context) {
-        return calls.answer(method, request, outcome, body, respond);
+        return calls.answer(protocol, request, outcome, body, respond);
     }
     // Only the headers have arrived. The message counts against the memory budget until it is complete.
     let calls = Rc::clone(calls);
@@ -182,7 +164,7 @@ fn accept_call(
     reader.reservation = Some(reservation);
     task::spawn_local(async move {
         let outcome = poll_fn(|context| reader.poll(&mut body, context)).await;
-        calls.answer(method, request, outcome, body, respond);
+        calls.answer(protocol, request, outcome, body, respond);
     });
 }
 
@@ -204,19 +186,18 @@ impl Http2Connection {
     }
 
     /// Decides from a call whether draining applies to the connection.
-    fn note_path(&self, path: &str) {
+    fn note_draining(&self, draining: Draining) {
         let guard = &mut *self.drain_guard.borrow_mut();
-        if path == "/kvnode.v1.Cluster/Leave" {
-            // Its client repeats the call on this connection until the handover is complete.
-            *guard = None;
-        } else if guard.is_none() && !path.starts_with("/kvnode.v1.Cluster/") && !path.starts_with("/grpc.") {
-            *guard = Some(self.clients.api.info().drain.guard());
+        match draining {
+            Draining::Move if guard.is_none() => *guard = Some(self.clients.api.info().drain.guard()),
+            Draining::Keep => *guard = None,
+            Draining::Move | Draining::Ignore => {}
         }
     }
 
     fn answer(
         &self,
-        method: UnaryMethod,
+        protocol: usize,
         request: Request<()>,
         outcome: ReadOutcome,
         body: RecvStream,
@@ -231,40 +212,14 @@ impl Http2Connection {
         };
         let api = &self.clients.api;
         let parent = if api.info().is_tracing { parent_from_headers(request.headers()) } else { None };
-        let within = deadline::from_headers(request.headers());
-        let responder = self.responder(respond);
-        let (headers, extensions) = (request.headers(), request.extensions());
-        let asked = |caller| RequestContext { caller, parent, timeout: within };
-        match method {
-            UnaryMethod::Kv(method) => match api.info().access.authenticate(headers, extensions) {
-                Ok(caller) => {
-                    api.serve_fast_path(&self.event_loop, method, message, asked(caller), responder);
-                }
-                Err(report) => responder.refuse(report),
-            },
-            UnaryMethod::Etcd(method) => match self.router.etcd.caller(headers, extensions) {
-                Ok(caller) => {
-                    let etcd = &self.router.etcd;
-                    etcd.serve_fast_path(&self.event_loop, method, message, asked(caller), responder);
-                }
-                Err(status) => responder.send_status(status),
-            },
-        }
-    }
-
-    fn renew(&self, request: &Request<()>, body: RecvStream, respond: SendResponse<Bytes>) {
-        let etcd = Arc::clone(&self.router.etcd);
-        match etcd.caller(request.headers(), request.extensions()) {
-            Ok(caller) => {
-                let (event_loop, in_use) = (self.event_loop.clone(), self.router.quota.for_call());
-                let requires_leader = etcd::requires_leader(request.headers());
-                task::spawn_local(async move {
-                    etcd.serve_keep_alive(event_loop, caller, requires_leader, body, respond).await;
-                    drop(in_use);
-                });
-            }
-            Err(status) => self.responder(respond).send_status(status),
-        }
+        self.router.protocols[protocol].serve_unary(UnaryCall {
+            event_loop: &self.event_loop,
+            request: &request,
+            message,
+            parent,
+            timeout: deadline::from_headers(request.headers()),
+            responder: self.responder(respond),
+        });
     }
 
     fn responder(&self, respond: SendResponse<Bytes>) -> Responder {
@@ -273,6 +228,8 @@ impl Http2Connection {
 
     /// Passes a call to the slow path.
     fn relay(&self, request: Request<()>, first: Bytes, rest: RecvStream, respond: SendResponse<Bytes>) {
+        let (_, route) = self.router.find(request.uri().path());
+        self.note_draining(route.draining);
         let reservation = self.router.quota.new_reservation();
         if let Err(report) = reservation.grow(CALL_OVERHEAD_BYTES) {
             return self.responder(respond).refuse(report);
@@ -280,7 +237,7 @@ impl Http2Connection {
         let body = ClientBody::http2(Http2Body::new(&request, first, rest), reservation);
         let request = request.map(|()| body);
         let runtime = &self.clients.runtime;
-        if request.uri().path() == etcd::WATCH_PATH {
+        if route.is_cheap_stream {
             let answer = relay::answer_from(runtime.clone(), self.router.clone(), request, respond);
             self.streaming.borrow_mut().push(Box::pin(answer));
         } else {

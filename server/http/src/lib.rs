@@ -1,67 +1,60 @@
-//! The client port: one listener for HTTP/1.1 and h2c gRPC.
+//! The client port: one listener for HTTP/1.1 and HTTP/2, shared by all protocols that implement [`protocol::Protocol`].
 //!
-//! A connection's first byte shows whether it uses TLS ([`crate::secure`]), and the next bytes identify the
-//! HTTP version. HTTP/2 connections stay on the event loop's thread, which serves `kvnode.v1.Kv` calls on a
-//! fast path (`http2`). So do JSON-RPC connections (`http1_fast_path`). `Router` serves everything else
-//! on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small writes.
+//! A connection's first byte shows whether it uses TLS, and the next bytes identify the HTTP version. HTTP/2 connections stay on the
+//! event loop's thread, where a protocol may answer a call on its fast path. So do HTTP/1 connections that a protocol claims. `Router`
+//! serves everything else on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small writes.
 
 mod accounted_body;
 mod admission;
 mod authority;
-mod client_identity;
+pub mod body;
+pub mod client_identity;
 mod deadline;
-mod drain;
 mod frames;
+pub mod grpc_body;
 mod http1;
-mod http1_fast_path;
 mod http2;
 mod idle_connections;
 mod inbound;
 mod liveness;
-mod pages;
-mod readiness;
-mod refusal;
+pub mod pages;
+pub mod protocol;
 mod relay;
-mod request_drain;
 mod router;
-mod stream;
+pub mod stream;
+pub mod unary;
 
-pub(crate) use deadline::deadline_exceeded;
-pub use drain::Drain;
-pub use readiness::{Check, PROBE_KEY, Readiness};
-pub(crate) use relay::{ClientBody, wait_for_capacity};
-pub(crate) use request_drain::drain_request;
-
-use crate::dashboard::Dashboard;
-use crate::event_loop::EventLoop;
-use crate::grpc::{Api, ServerInfo};
-use crate::handle::NodeHandle;
-use crate::memory_budget::ConnectionQuota;
-use crate::task;
 use admission::{ConnectionAdmission, ConnectionLimits, ConnectionPermit, REFUSAL_TIME};
 use client_identity::ClientIdentity;
 use core::pin::pin;
-use http1_fast_path::JsonRpcConnection;
 use http2::Http2Connection;
 use idle_connections::IdleConnections;
+use protocol::{Constructor, Http1Connection, ProtocolSetup};
 use router::Router;
+use runtime::event_loop::{ClientListener, EventLoop};
+use runtime::handle::NodeHandle;
+use runtime::memory_budget::ConnectionQuota;
+use runtime::task;
+use service::Api;
+use service::info::ServerInfo;
+use service::readiness::Readiness;
+use service::sampler::sample_periodically;
 use socket2::{SockFilter, SockRef};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use stream::{ClientStream, Protocol};
+use stream::{ClientStream, HttpVersion};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic_health::server::HealthReporter;
 
 /// How long to wait for the headers of the next HTTP/1.1 request. Scalaris clients keep one connection open
 /// through long pauses, and not all of them reconnect if it was closed.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(600);
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// Closes connections that never send anything, because they use up slots.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much longer such a connection is kept once shutdown has begun.
@@ -71,10 +64,10 @@ const ACCEPT_GRACE: Duration = Duration::from_millis(20);
 /// Disconnects a client that reads nothing for this long: its response may hold many megabytes.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 /// How long the body of an HTTP request may take to arrive.
-pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(30);
+pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a client that has closed its sending side may wait for responses: longer than the deadline of an operation. TCP does
 /// not distinguish it from a client that has gone.
-const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
+pub const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 /// How long an exiting node waits for the first request of a new HTTP/2 connection.
 const FIRST_REQUEST_AT_EXIT: Duration = Duration::from_millis(250);
 /// How long open calls may take to end after the shutdown began.
@@ -104,6 +97,7 @@ impl ClientServer {
     pub fn new(
         handle: NodeHandle,
         info: ServerInfo,
+        protocols: &[Constructor],
         shutdown: CancellationToken,
     ) -> io::Result<ClientServer> {
         let info = Arc::new(ServerInfo { shutdown: shutdown.child_token(), ..info });
@@ -112,16 +106,18 @@ impl ClientServer {
             streams.run_until_cancelled(drain.exiting()).await;
             streams.cancel();
         });
-        let health = HealthReporter::new();
         let readiness = Readiness::new(handle.clone(), Arc::clone(&info));
-        task::spawn(readiness.clone().run(health.clone(), shutdown.clone()));
-        info.traffic.memory_budget.set(info.memory_bytes_max, client_reserve_bytes(&info));
+        task::spawn(readiness.clone().run(shutdown.clone()));
+        info.memory_budget.set(info.memory_bytes_max, client_reserve_bytes(&info));
         let limits = ConnectionLimits::new(info.connections_max);
         let admission = ConnectionAdmission::new(limits.served, limits.refused);
         task::spawn(Arc::clone(&info.access).watch_users_file(shutdown.clone()));
         let api = Api::new(handle, info);
-        let dashboard = Dashboard::start(api.clone(), readiness.clone(), shutdown.clone());
-        let router = Router::new(&api, readiness.clone(), health, dashboard)?;
+        task::spawn(sample_periodically(api.clone(), shutdown.clone()));
+        let setup =
+            ProtocolSetup { api: api.clone(), readiness: readiness.clone(), shutdown: shutdown.clone() };
+        let protocols = protocols.iter().map(|create| create(&setup)).collect::<io::Result<_>>()?;
+        let router = Router::new(protocols, Arc::clone(&api.info().access), readiness.clone());
         let served = CancellationToken::new();
         let (runtime, silent) = (Handle::current(), IdleConnections::new(limits.idle));
         Ok(ClientServer {
@@ -168,8 +164,18 @@ impl ClientServer {
         }
     }
 
+    /// What the event loop runs in order to serve `listener`. Must be called in the runtime that created the listener.
+    pub fn listen_on(self, listener: TcpListener) -> io::Result<ClientListener> {
+        // A tokio listener is tied to the runtime that created it.
+        let listener = listener.into_std()?;
+        Ok(Box::new(move |event_loop| {
+            task::spawn_local(self.serve(TcpListener::from_std(listener)?, event_loop));
+            Ok(())
+        }))
+    }
+
     /// Serves clients until the shutdown, on the thread of the event loop.
-    pub(crate) async fn serve(mut self, listener: TcpListener, event_loop: EventLoop) {
+    async fn serve(mut self, listener: TcpListener, event_loop: EventLoop) {
         if let Some(opened) = self.opened.take() {
             opened.cancelled().await;
         }
@@ -226,7 +232,7 @@ impl ClientServer {
         let Some((begun, identity)) = begun else { return };
         // Only a connection that has sent something takes a slot.
         let (quota, closing) =
-            (ConnectionQuota::new(&self.api.info().traffic.memory_budget), self.shutdown.child_token());
+            (ConnectionQuota::new(&self.api.info().memory_budget), self.shutdown.child_token());
         let Some(admitted) = self.admission.admit(&quota, &closing).await else {
             let limit = self.admission.limit();
             return tracing::debug!(limit, "closed a client connection: connection limit reached");
@@ -237,24 +243,28 @@ impl ClientServer {
         router.opened_at = opened_at;
         router.refused_above = (!admitted.is_served).then(|| self.admission.limit());
         let ended = match begun {
-            (Protocol::JsonRpc, stream) if router.identity != ClientIdentity::RejectedPlaintext => {
-                let posts = JsonRpcConnection {
-                    clients: &self,
-                    router: &router,
+            (HttpVersion::Http1, stream) => {
+                let claimed =
+                    self.router.protocols.iter().find(|protocol| protocol.claims_http1(stream.first()));
+                let Some(protocol) = claimed.filter(|_| router.identity != ClientIdentity::RejectedPlaintext)
+                else {
+                    return self.spawn_http1(stream, router, closing, (admitted, served));
+                };
+                let connection = Http1Connection {
                     event_loop: &event_loop,
+                    runtime: &self.runtime,
+                    identity: &router.identity,
+                    quota: &router.quota,
+                    opened_at,
                     closing: &closing,
                 };
-                match with_close_deadline(&admitted, &self.shutdown, &closing, posts.serve(stream)).await {
-                    Ok(Some(unusual)) => {
-                        return self.spawn_http1(unusual, router, closing, (admitted, served));
-                    }
+                let fast_path = protocol.serve_http1(connection, stream);
+                match with_close_deadline(&admitted, &self.shutdown, &closing, fast_path).await {
+                    Ok(Some(stream)) => return self.spawn_http1(stream, router, closing, (admitted, served)),
                     ended => ended.map(drop),
                 }
             }
-            (Protocol::Http1 | Protocol::JsonRpc, stream) => {
-                return self.spawn_http1(stream, router, closing, (admitted, served));
-            }
-            (Protocol::Http2, stream) => {
+            (HttpVersion::Http2, stream) => {
                 let calls = Http2Connection::new(Rc::clone(&self), router, event_loop, closing.clone());
                 let connection = async { http2::serve(stream, calls).await.map_err(io::Error::other) };
                 with_close_deadline(&admitted, &self.shutdown, &closing, connection).await
@@ -266,7 +276,7 @@ impl ClientServer {
     }
 
     /// Performs the TLS handshake if the client starts one, then detects the protocol.
-    async fn negotiate(&self, socket: TcpStream) -> Option<((Protocol, ClientStream), ClientIdentity)> {
+    async fn negotiate(&self, socket: TcpStream) -> Option<((HttpVersion, ClientStream), ClientIdentity)> {
         let (socket, identity) = match self.api.info().tls() {
             None => (tls::MaybeTlsStream::Plain(socket), ClientIdentity::Anonymous),
             Some(secure) if tls::speaks_tls(&socket).await.ok()? => {
@@ -279,7 +289,7 @@ impl ClientServer {
             Some(_) => (tls::MaybeTlsStream::Plain(socket), ClientIdentity::RejectedPlaintext),
         };
         let (protocol, mut stream) = ClientStream::detect(socket).await?;
-        if protocol == Protocol::Http2 && self.api.info().drain.is_exiting() {
+        if protocol == HttpVersion::Http2 && self.api.info().drain.is_exiting() {
             refuse_unless_used(&mut stream).await?;
         }
         Some(((protocol, stream), identity))

@@ -1,12 +1,13 @@
-//! The probe endpoints `/livez` and `/readyz`.
+//! The probe endpoints `/livez` and `/readyz`, and the responses for paths that no protocol serves.
 
-use super::readiness::{Check, Readiness};
-use super::router::unknown_path;
-use crate::error::{self, Diagnostic};
 use bytes::Bytes;
 use core::fmt::Write;
+use errors::Diagnostic;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use service::error::ApiError;
+use service::readiness::{Check, Readiness};
+use tonic::Status;
 use tonic::body::Body;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -30,7 +31,7 @@ impl ProbePages {
         // Some load balancers probe with OPTIONS by default, and look only at the status code.
         if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
             let report = Diagnostic::new(
-                error::PATH_UNKNOWN,
+                errors::PATH_UNKNOWN,
                 format!("{path} does not support the method {}", request.method()),
                 "this endpoint is read-only",
                 format!("use GET {path}"),
@@ -69,7 +70,7 @@ impl ProbePages {
 }
 
 /// The response to OPTIONS for pages other than the probes.
-pub(super) fn options() -> Response<Body> {
+pub fn options() -> Response<Body> {
     let mut response = respond(StatusCode::OK, TEXT, "");
     response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD, OPTIONS"));
     response
@@ -90,4 +91,22 @@ fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Res
 pub(super) fn error_response(report: &Diagnostic) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     respond(code, TEXT, format!("{report}\n"))
+}
+
+/// The error for an unknown path.
+fn unknown_path(path: &str) -> Diagnostic {
+    let shown: String = path.chars().take(200).collect();
+    Diagnostic::new(
+        errors::PATH_UNKNOWN,
+        format!("nothing is served at {shown}"),
+        "this port serves gRPC (kvnode.v1.Kv, kvnode.v1.Transactions, kvnode.v1.Collections, kvnode.v1.Cluster, grpc.health.v1.Health, \
+         reflection), Scalaris' JSON-RPC (/jsonrpc.yaws, /api/tx.yaws and others) and the pages /, /metrics, /livez \
+         and /readyz",
+        "open / in a browser, or list the services with 'grpcurl -plaintext ADDRESS list'",
+    )
+}
+
+/// The response to a gRPC call of an unknown method.
+pub fn unknown_method(path: &str) -> Response<Body> {
+    Status::from(ApiError::from(unknown_path(path))).into_http()
 }

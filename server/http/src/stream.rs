@@ -12,25 +12,18 @@ use tokio::net::TcpStream;
 /// The preface and the frames that precede a client's first request are far shorter than this.
 const OPENING_BYTES_MAX: usize = 4 << 10;
 
-/// The detected protocol.
+/// The detected version of HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum HttpVersion {
     /// HTTP/1.1, or something that is no HTTP at all.
     Http1,
-    /// HTTP/1.1 whose first request is a JSON-RPC call.
-    JsonRpc,
     /// HTTP/2.
     Http2,
 }
 
-/// Whether the bytes start a JSON-RPC request. A fragmented request may be missed; the slow path serves it.
-fn is_json_rpc(first: &[u8]) -> bool {
-    first.starts_with(b"POST /api/") || first.starts_with(b"POST /jsonrpc.yaws")
-}
-
 /// A socket that replays the bytes already read before it reads more.
 #[derive(Debug)]
-pub(super) struct ClientStream {
+pub struct ClientStream {
     first: Bytes,
     socket: Socket,
 }
@@ -50,7 +43,7 @@ enum DetachedSocket {
 
 impl ClientStream {
     /// Reads until the protocol is known; `None` if the connection closes first.
-    pub(super) async fn detect(mut socket: Socket) -> Option<(Protocol, ClientStream)> {
+    pub(super) async fn detect(mut socket: Socket) -> Option<(HttpVersion, ClientStream)> {
         let mut first = BytesMut::with_capacity(PREFACE.len());
         loop {
             let room = PREFACE.len() - first.len();
@@ -60,9 +53,8 @@ impl ClientStream {
                 return None;
             }
             let protocol = match PREFACE.starts_with(&first) {
-                false if is_json_rpc(&first) => Protocol::JsonRpc,
-                false => Protocol::Http1,
-                true if first.len() == PREFACE.len() => Protocol::Http2,
+                false => HttpVersion::Http1,
+                true if first.len() == PREFACE.len() => HttpVersion::Http2,
                 true => continue,
             };
             let stream = ClientStream { first: first.freeze(), socket };
@@ -70,8 +62,13 @@ impl ClientStream {
         }
     }
 
+    /// The bytes that were read to detect the version.
+    pub(super) fn first(&self) -> &[u8] {
+        &self.first
+    }
+
     /// Pushes `bytes` back, so that they are read again.
-    pub(super) fn unread(self, mut bytes: BytesMut) -> ClientStream {
+    pub fn unread(self, mut bytes: BytesMut) -> ClientStream {
         bytes.extend_from_slice(&self.first);
         ClientStream { first: bytes.freeze(), ..self }
     }

@@ -13,7 +13,7 @@ const SLOW_ALLOCATIONS: usize = 100;
 const SLOW_ALLOCATION_BYTES: usize = 2 << 10;
 
 /// To be called before the current thread allocates a large block. It takes a few microseconds.
-pub(crate) fn reclaim_freed_blocks() {
+pub fn reclaim_freed_blocks() {
     for _ in 0..SLOW_ALLOCATIONS {
         black_box(Vec::<u8>::with_capacity(SLOW_ALLOCATION_BYTES));
     }

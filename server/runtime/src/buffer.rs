@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 /// Resets an empty buffer to the start of its allocation. Otherwise its cursor keeps advancing through the
 /// whole allocation, and every access misses the CPU cache.
-pub(crate) fn rewind(buffer: &mut BytesMut) {
+pub fn rewind(buffer: &mut BytesMut) {
     if buffer.is_empty() {
         // Fails if the buffer is already at its start, or a part of it is still in use.
         let _ = buffer.try_reclaim(buffer.capacity() + 1);

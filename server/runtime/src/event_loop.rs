@@ -19,23 +19,15 @@ mod core;
 mod thread;
 mod waiter;
 
-use admission::RequestAdmission;
-use alarm::Alarm;
-use waiter::{ReplyHandler, ReplyWaiter, operation_kind};
-
-pub use self::core::Core;
-pub(crate) use admission::AdmissionTicket;
-pub use thread::{LoopSetup, LoopThread, run, start};
-pub(crate) use waiter::{DeadlineExpired, ReplyCallback};
-
-use crate::metrics::{OperationKind, Traffic, outcome};
+use crate::memory_budget::MemoryBudget;
 use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
-use crate::traces::{TraceParent, Tracer};
 use ::core::cell::{Cell, RefCell};
 use ::core::future::poll_fn;
 use ::core::ops::RangeInclusive;
 use ::core::task::{Context, Poll, Waker};
 use ::core::time::Duration;
+use admission::RequestAdmission;
+use alarm::Alarm;
 use messages::counters::MessageKind;
 use messages::{Effect, Event, Message, Reply, Request, RequestId, Trace};
 use ring::{NodeRef, Time};
@@ -43,9 +35,18 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use telemetry::metrics::{OperationKind, Traffic, outcome};
+use telemetry::recent::RecentActivity;
+use telemetry::traces::{TraceParent, Tracer};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::warn;
+use waiter::{ReplyHandler, ReplyWaiter, operation_kind};
+
+pub use self::core::Core;
+pub use admission::AdmissionTicket;
+pub use thread::{ClientListener, LoopSetup, LoopThread, run, start};
+pub use waiter::{DeadlineExpired, PROBE_KEY, ReplyCallback};
 
 /// With this many operations in flight, consecutive iterations share their packets to peers. With fewer, no
 /// more input is likely to arrive; with more, packets are full anyway.
@@ -94,6 +95,8 @@ struct Inner {
     cached_now: Cell<Time>,
     me: NodeRef,
     traffic: Arc<Traffic>,
+    memory_budget: Arc<MemoryBudget>,
+    recent: Arc<RecentActivity>,
     state: RefCell<LoopState>,
     /// This iteration's replies, which are delivered after its peer messages.
     replies: RefCell<Vec<(RequestId, Reply)>>,
@@ -115,6 +118,7 @@ impl EventLoop {
         peers: &Arc<Peers>,
         events: mpsc::Sender<Event>,
         tracer: Option<Tracer>,
+        recent: Arc<RecentActivity>,
     ) -> EventLoop {
         EventLoop(Rc::new_cyclic(|inner| {
             let inner = inner.clone();
@@ -140,6 +144,8 @@ impl EventLoop {
                 replies: RefCell::default(),
                 me: peers.me(),
                 traffic: Arc::clone(peers.traffic()),
+                memory_budget: Arc::clone(peers.memory_budget()),
+                recent,
                 state: RefCell::new(state),
                 is_due: Cell::new(true),
                 driver: RefCell::new(None),
@@ -149,13 +155,13 @@ impl EventLoop {
     }
 
     /// The core's time.
-    pub(crate) fn now(&self) -> Time {
+    pub fn now(&self) -> Time {
         self.0.cached_now.set(self.0.clock.now());
         self.cached_now()
     }
 
     /// The time of the latest input or iteration. Does not read the clock.
-    pub(crate) fn cached_now(&self) -> Time {
+    pub fn cached_now(&self) -> Time {
         self.0.cached_now.get()
     }
 
@@ -195,13 +201,13 @@ impl EventLoop {
     }
 
     /// Ready if this connection may submit more in this iteration. Otherwise it is woken in FIFO order.
-    pub(crate) fn poll_admission(&self, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
+    pub fn poll_admission(&self, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
         self.0.admission.borrow_mut().poll_admit(self.now(), ticket, context.waker())
     }
 
     /// Waits until a request may be submitted. This uses [`EventLoop::cached_now`], so a caller that then
     /// submits nothing must refresh it with [`EventLoop::now`].
-    pub(crate) async fn wait_for_admission(&self, ticket: &mut AdmissionTicket) {
+    pub async fn wait_for_admission(&self, ticket: &mut AdmissionTicket) {
         poll_fn(|context| {
             self.0.admission.borrow_mut().poll_admit(self.cached_now(), ticket, context.waker())
         })
@@ -209,7 +215,7 @@ impl EventLoop {
     }
 
     /// Submits a request. `callback` gets the reply, or an error if none arrives within `timeout`.
-    pub(crate) fn submit(
+    pub fn submit(
         &self,
         request: Request,
         parent: Option<TraceParent>,
@@ -220,7 +226,7 @@ impl EventLoop {
     }
 
     /// Submits a request without a deadline. `callback` also gets the times of the request and the reply.
-    pub(crate) fn submit_timed(&self, request: Request, callback: impl FnOnce(Reply, Time, Time) + 'static) {
+    pub fn submit_timed(&self, request: Request, callback: impl FnOnce(Reply, Time, Time) + 'static) {
         self.begin_request(request, None, None, ReplyHandler::Timed(Box::new(callback)));
     }
 
@@ -258,7 +264,7 @@ impl EventLoop {
 
     /// Records the request's keys in the hot-key statistics.
     fn record_hot_keys(&self, request: &Request) {
-        let hot = &self.0.traffic.recent.hot;
+        let hot = &self.0.recent.hot;
         if let Request::Get { key } | Request::Change { key, .. } = request {
             hot.record_access(key);
         } else if let Request::Transact(t) = request {
@@ -355,10 +361,10 @@ impl EventLoop {
         }
         self.expire_deadlines(now);
         let state = &mut *inner.state.borrow_mut();
-        inner.traffic.memory_budget.set_data_bytes(state.core.data_bytes());
-        state.core.set_external_bytes(inner.traffic.memory_budget.external_bytes());
+        inner.memory_budget.set_data_bytes(state.core.data_bytes());
+        state.core.set_external_bytes(inner.memory_budget.external_bytes());
         while let Some(report) = state.core.poll_report() {
-            inner.traffic.recent.record(&report);
+            inner.recent.record(&report);
         }
 
         if inner.admission.borrow_mut().end_iteration() || !state.to_self.is_empty() {

@@ -6,12 +6,11 @@
 //! 2. A request that its caller is not authorized to make is never submitted.
 //! 3. Dropping a waiting future never cancels an operation: the core finishes it and the reply is discarded.
 
-use crate::access::Caller;
-use crate::error::Diagnostic;
-use crate::offload;
-use crate::request_budget;
-use crate::traces::TraceParent;
+use crate::{offload, request_budget};
+use auth::Caller;
+use errors::Diagnostic;
 use messages::{Reply, Request};
+use telemetry::traces::TraceParent;
 use tokio::sync::{mpsc, oneshot};
 
 /// Cloneable access to the node's event loop on behalf of one caller.

@@ -4,8 +4,8 @@
 //! only at brackets, commas, colons and quotation marks, and builds nothing. It does not validate: a parser stops at the first
 //! error, and up to there both see the same structure.
 
-use crate::json::DEPTH_MAX;
-
+/// The deepest nesting of arrays and objects that any parser of requests accepts: the deepest value, and an envelope around it.
+pub const DEPTH_MAX: usize = 128 + 8;
 /// Shorter texts need no scan: they parse to a few hundred kilobytes at most.
 pub const SCANNED_BYTES_MIN: usize = 1 << 10;
 

@@ -8,9 +8,9 @@
 //!    connection that holds nothing may take all that is left.
 //! 2. Reads are still served when data fills the memory, because data may not use the client reserve.
 
-use crate::error::{self, Diagnostic, size_text};
 use bytes::Bytes;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use errors::{Diagnostic, size_text};
 use std::sync::Arc;
 
 /// Shorter messages are not counted.
@@ -18,7 +18,7 @@ const SMALL_BYTES: usize = 1 << 10;
 
 /// A node's memory limit and current usage.
 #[derive(Debug)]
-pub(crate) struct MemoryBudget {
+pub struct MemoryBudget {
     /// The limit for stored data and reservations together.
     limit: AtomicUsize,
     /// Bytes available for reservations however much data is stored.
@@ -36,7 +36,7 @@ impl Default for MemoryBudget {
 
 impl MemoryBudget {
     /// Sets the total limit, and the part of it that is reserved for clients.
-    pub(crate) fn set(&self, limit: usize, client_reserve: usize) {
+    pub fn set(&self, limit: usize, client_reserve: usize) {
         self.limit.store(limit, Ordering::Relaxed);
         self.client_reserve.store(client_reserve, Ordering::Relaxed);
     }
@@ -47,7 +47,7 @@ impl MemoryBudget {
     }
 
     /// Bytes currently reserved by clients and peer frames.
-    pub(crate) fn held(&self) -> usize {
+    pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
@@ -57,7 +57,7 @@ impl MemoryBudget {
     }
 
     /// Bytes that further requests and responses may use.
-    pub(crate) fn available(&self) -> usize {
+    pub fn available(&self) -> usize {
         self.capacity().saturating_sub(self.held())
     }
 
@@ -70,7 +70,7 @@ impl MemoryBudget {
 
 /// One connection's share of the memory budget.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ConnectionQuota(Arc<QuotaState>);
+pub struct ConnectionQuota(Arc<QuotaState>);
 
 #[derive(Debug, Default)]
 struct QuotaState {
@@ -81,7 +81,8 @@ struct QuotaState {
 }
 
 impl ConnectionQuota {
-    pub(crate) fn new(budget: &Arc<MemoryBudget>) -> ConnectionQuota {
+    /// A connection's share of `budget`.
+    pub fn new(budget: &Arc<MemoryBudget>) -> ConnectionQuota {
         ConnectionQuota(Arc::new(QuotaState { budget: Arc::clone(budget), ..QuotaState::default() }))
     }
 
@@ -108,18 +109,18 @@ impl ConnectionQuota {
     }
 
     /// An empty reservation that can grow.
-    pub(crate) fn new_reservation(&self) -> Reservation {
+    pub fn new_reservation(&self) -> Reservation {
         Reservation(Arc::new(ReservationState { quota: self.for_call(), bytes: AtomicUsize::new(0) }))
     }
 
     /// A clone for one call. The connection counts as busy while it exists.
-    pub(crate) fn for_call(&self) -> ConnectionQuota {
+    pub fn for_call(&self) -> ConnectionQuota {
         self.0.is_used.store(true, Ordering::Relaxed);
         self.clone()
     }
 
     /// Whether there are more than `idle` clones, or a call has started since the last check.
-    pub(crate) fn was_used(&self, idle: usize) -> bool {
+    pub fn was_used(&self, idle: usize) -> bool {
         self.0.is_used.swap(false, Ordering::Relaxed) | (Arc::strong_count(&self.0) > idle)
     }
 
@@ -132,7 +133,7 @@ impl ConnectionQuota {
     }
 
     /// Reserves memory for a response before it is built; `None` if it is too small to count.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, Diagnostic> {
+    pub fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, Diagnostic> {
         if bytes <= SMALL_BYTES {
             return Ok(None);
         }
@@ -142,7 +143,7 @@ impl ConnectionQuota {
     }
 
     /// Counts a response until it has been sent or its connection has closed.
-    pub(crate) fn account(&self, bytes: Bytes) -> Result<Bytes, Diagnostic> {
+    pub fn account(&self, bytes: Bytes) -> Result<Bytes, Diagnostic> {
         Ok(match self.reserve(bytes.len())? {
             Some(reservation) => reservation.attach_to(bytes),
             None => bytes,
@@ -152,7 +153,7 @@ impl ConnectionQuota {
 
 /// Reserved bytes, released when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Reservation(Arc<ReservationState>);
+pub struct Reservation(Arc<ReservationState>);
 
 #[derive(Debug)]
 struct ReservationState {
@@ -162,24 +163,24 @@ struct ReservationState {
 
 impl Reservation {
     /// Reserves more memory for a request, if the quota allows it.
-    pub(crate) fn grow(&self, bytes: usize) -> Result<(), Diagnostic> {
+    pub fn grow(&self, bytes: usize) -> Result<(), Diagnostic> {
         self.take(bytes).map_err(|full| full.request_error())
     }
 
     /// Returns a part of the reservation to the quota.
-    pub(crate) fn shrink(&self, bytes: usize) {
+    pub fn shrink(&self, bytes: usize) {
         let before =
             self.0.bytes.update(Ordering::Relaxed, Ordering::Relaxed, |held| held.saturating_sub(bytes));
         self.0.quota.release(before.min(bytes));
     }
 
     /// Reserves more memory for building a response, if the quota allows it.
-    pub(crate) fn grow_for_response(&self, bytes: usize) -> Result<(), Diagnostic> {
+    pub fn grow_for_response(&self, bytes: usize) -> Result<(), Diagnostic> {
         if bytes <= SMALL_BYTES { Ok(()) } else { self.take(bytes).map_err(|full| full.response_error()) }
     }
 
     /// Ties the reservation to the lifetime of `bytes`.
-    pub(crate) fn attach_to(self, bytes: Bytes) -> Bytes {
+    pub fn attach_to(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(AccountedBytes { bytes, _reservation: self })
     }
 
@@ -226,7 +227,7 @@ impl QuotaExceeded {
     fn request_error(&self) -> Diagnostic {
         let fix = "send less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
         Diagnostic::new(
-            error::REQUESTS_FULL,
+            errors::REQUESTS_FULL,
             "not enough memory to read the request; nothing was done",
             self.cause(),
             fix,
@@ -237,7 +238,7 @@ impl QuotaExceeded {
         let message = "not enough memory for the response, because earlier ones are unread; a write may have been applied";
         let fix =
             "read the pending responses, request less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
-        Diagnostic::new(error::ANSWERS_FULL, message, self.cause(), fix)
+        Diagnostic::new(errors::ANSWERS_FULL, message, self.cause(), fix)
     }
 }
 

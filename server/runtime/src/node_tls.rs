@@ -4,9 +4,9 @@
 //! 1. Handshakes run on the runtime in which [`NodeTls::load`] was called, off the event loop's thread.
 //! 2. Invalid files change nothing: the previous certificates stay in use, and the error is logged.
 
-use crate::identity::CertificateNames;
 use crate::task;
-pub use base::security::{TlsMode, TlsSettings};
+use auth::identity::CertificateNames;
+use config::security::{TlsMode, TlsSettings};
 use core::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ impl NodeTls {
     }
 
     /// Whether plaintext connections are accepted too.
-    pub(crate) fn accepts_plain(&self) -> bool {
+    pub fn accepts_plain(&self) -> bool {
         self.security.mode == TlsMode::Both
     }
 
@@ -162,7 +162,7 @@ impl NodeTls {
     }
 
     /// Performs the TLS handshake with a client, and returns the names in its certificate.
-    pub(crate) async fn accept_client(
+    pub async fn accept_client(
         &self,
         socket: TcpStream,
     ) -> io::Result<(MaybeTlsStream, Option<CertificateNames>)> {
@@ -193,19 +193,19 @@ impl NodeTls {
     }
 
     /// Performs the TLS handshake on an outbound peer connection.
-    pub(crate) async fn connect(&self, addr: SocketAddr, socket: TcpStream) -> io::Result<MaybeTlsStream> {
+    pub async fn connect(&self, addr: SocketAddr, socket: TcpStream) -> io::Result<MaybeTlsStream> {
         let config = Arc::clone(&self.current().to_nodes);
         let handshake = async move { tls::connect(config, &addr.ip().to_string(), socket).await };
         self.offload(handshake).await?
     }
 
     /// The TLS error behind `e`, if there is one.
-    pub(crate) fn explain(&self, e: &io::Error) -> Option<tls::Error> {
+    pub fn explain(&self, e: &io::Error) -> Option<tls::Error> {
         tls::explain(e, || self.current().own.clone(), "its certificate")
     }
 
     /// Configures a client for other nodes with this node's TLS settings.
-    pub(crate) fn configure(&self, builder: client::Builder) -> client::Builder {
+    pub fn configure(&self, builder: client::Builder) -> client::Builder {
         let builder = builder.files(self.security.files.clone());
         builder.takes_any_name(true).falls_back_to_plain(self.accepts_plain())
     }

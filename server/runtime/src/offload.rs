@@ -12,9 +12,6 @@
 //!    poll, so it never holds one while it waits for something else.
 
 use crate::allocator::reclaim_freed_blocks;
-use crate::error::Diagnostic;
-use crate::grpc::{ApiError, TRANSACTION_BYTES_MAX};
-use crate::http::ClientBody;
 use bytes::Bytes;
 use core::cell::Cell;
 use core::convert::Infallible;
@@ -36,16 +33,12 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// A call that converts more than this is offloaded.
-const LARGE_BYTES: usize = 256 << 10;
+pub const LARGE_BYTES: usize = 256 << 10;
 /// Lists, objects and numbers up to this size are parsed on the event loop's thread: about 1 ms of work.
-pub(crate) const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
+pub const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 /// Idle time after which a blocking thread exits. Memory that it allocated and other threads freed stays
 /// resident until it allocates again or exits.
-pub(crate) const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
-/// The gRPC message prefix: a compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
-/// Copies of shorter messages are covered by what every call reserves when it begins.
-const UNCOUNTED_BYTES: usize = 4 << 10;
+pub const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
 
 /// Per-call state that decides whether the call is offloaded.
 #[derive(Default)]
@@ -73,7 +66,7 @@ pub(crate) fn mark_event_loop_thread() {
 }
 
 /// Moves the current call off the event loop's thread, whatever its size.
-pub(crate) async fn leave_event_loop() {
+pub async fn leave_event_loop() {
     let mut is_first = true;
     poll_fn(|_| {
         if IS_KEPT_FREE.get() && core::mem::take(&mut is_first) {
@@ -91,18 +84,19 @@ fn charged_bytes() -> usize {
 
 /// Whether the call is large and not offloaded yet. Several sub-futures of a call may run in one poll, and
 /// any of them may have pushed it over the threshold.
-fn needs_offload() -> bool {
+pub fn needs_offload() -> bool {
     let most = if IS_KEPT_FREE.get() { INLINE_PARSE_BYTES_MAX } else { LARGE_BYTES };
     WORK.try_with(|w| w.bytes.get() > most && !w.is_offloaded.get()).unwrap_or(false)
 }
 
-fn add_cost(bytes: usize) {
+/// Adds `bytes` to what the current call has to convert.
+pub fn add_cost(bytes: usize) {
     // Work outside of a call is not counted.
     let _ = WORK.try_with(|w| w.bytes.set(w.bytes.get().saturating_add(bytes)));
 }
 
 /// Await this before converting `bytes`. If they make the call large, it resumes offloaded.
-pub(crate) async fn charge(bytes: usize) {
+pub async fn charge(bytes: usize) {
     add_cost(bytes);
     while needs_offload() {
         tokio::task::yield_now().await;
@@ -110,12 +104,12 @@ pub(crate) async fn charge(bytes: usize) {
 }
 
 /// Like [`charge`], before each of `n` operations converts everything that was charged so far.
-pub(crate) async fn charge_repeated(n: usize) {
+pub async fn charge_repeated(n: usize) {
     charge(charged_bytes().saturating_mul(n)).await;
 }
 
 /// The bytes of a core reply that need converting.
-pub(crate) fn conversion_bytes(reply: &Reply) -> usize {
+pub fn conversion_bytes(reply: &Reply) -> usize {
     // Strings and bytes are copied without conversion.
     let of = |v: &Value| if matches!(v.type_name(), "string" | "bytes") { 0 } else { v.as_bytes().len() };
     match reply {
@@ -190,18 +184,18 @@ fn poll_offloaded<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'
 }
 
 /// Whether even copying this many bytes is too slow for the event loop's thread.
-pub(crate) fn is_large(bytes: usize) -> bool {
+pub fn is_large(bytes: usize) -> bool {
     bytes > LARGE_BYTES
 }
 
 /// Whether a reply is too expensive to convert on the event loop's thread.
-pub(crate) fn is_expensive(reply: &Reply) -> bool {
+pub fn is_expensive(reply: &Reply) -> bool {
     let copied = if let Reply::Value { value: Some(value), .. } = reply { value.as_bytes().len() } else { 0 };
     is_large(copied) || conversion_bytes(reply) > INLINE_PARSE_BYTES_MAX
 }
 
 /// Encodes or decodes `bytes` of peer traffic, on a blocking thread if that is large.
-pub(crate) async fn run_blocking_if_large<T: Send + 'static>(
+pub async fn run_blocking_if_large<T: Send + 'static>(
     bytes: usize,
     convert: impl FnOnce() -> T + Send + 'static,
 ) -> T {
@@ -242,7 +236,7 @@ fn poll_call<F: Future>(call: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F:
 }
 
 /// Runs a call, and offloads it once it becomes large.
-pub(crate) async fn run_call<F>(answer: F) -> Result<Response<Body>, Infallible>
+pub async fn run_call<F>(answer: F) -> Result<Response<Body>, Infallible>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
@@ -255,7 +249,7 @@ where
 }
 
 /// Runs a call on the event loop's thread while it is small, then moves it to `runtime`.
-pub(crate) async fn run_inline_first<F>(runtime: &Handle, mut answer: Pin<Box<F>>) -> F::Output
+pub async fn run_inline_first<F>(runtime: &Handle, mut answer: Pin<Box<F>>) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
 {
@@ -273,7 +267,7 @@ where
 }
 
 /// Runs a future on `runtime` and awaits its output.
-pub(crate) async fn run_on<F>(runtime: &Handle, answer: F) -> F::Output
+pub async fn run_on<F>(runtime: &Handle, answer: F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
 {
@@ -311,143 +305,6 @@ impl HttpBody for OffloadedBody {
 
     fn size_hint(&self) -> SizeHint {
         self.0.size_hint()
-    }
-}
-
-/// A gRPC request body. tonic decodes a message as soon as its last frame arrives, so that frame of a large
-/// message is held back until the call is offloaded.
-pub(crate) struct GrpcRequestBody {
-    body: ClientBody,
-    framing: Framing,
-    held: Option<Frame<Bytes>>,
-    /// What the call's reservation holds for the messages of this body.
-    reserved_bytes: usize,
-}
-
-/// The memory for a message beyond the bytes that arrive.
-fn copy_bytes(length: usize) -> usize {
-    match length {
-        // The value, and the frame that goes to other nodes.
-        LARGE_BYTES..=TRANSACTION_BYTES_MAX => 2 * length,
-        UNCOUNTED_BYTES..LARGE_BYTES => length,
-        // Every service rejects a longer message for its length.
-        _ => 0,
-    }
-}
-
-impl GrpcRequestBody {
-    pub(crate) fn new(body: ClientBody) -> GrpcRequestBody {
-        GrpcRequestBody { body, framing: Framing::default(), held: None, reserved_bytes: 0 }
-    }
-
-    /// Reserves memory for each message as soon as its length is known, because tonic allocates that length at once. Returns the
-    /// length of the messages that `data` completes.
-    fn admit(&mut self, data: &[u8]) -> Result<usize, Diagnostic> {
-        let reservation = self.body.reservation();
-        if let Some(reservation) = reservation.as_ref().filter(|_| !data.is_empty()) {
-            // tonic reads on only after it has decoded all complete messages. A long-lived stream must not accumulate them.
-            let incomplete_bytes = self.framing.incomplete_bytes();
-            reservation.shrink(self.reserved_bytes.saturating_sub(incomplete_bytes));
-            self.reserved_bytes = incomplete_bytes + data.len();
-        }
-        self.framing.advance(data, |length| {
-            let Some(reservation) = reservation.as_ref().filter(|_| copy_bytes(length) > 0) else {
-                return Ok(());
-            };
-            if is_large(length) {
-                reclaim_freed_blocks();
-            }
-            reservation.grow(copy_bytes(length))?;
-            self.reserved_bytes += copy_bytes(length);
-            Ok(())
-        })
-    }
-}
-
-/// Follows the boundaries of the gRPC messages in a body, however it is split into frames.
-#[derive(Default)]
-struct Framing {
-    prefix: [u8; PREFIX_BYTES],
-    /// How much of the current message has arrived, including its prefix.
-    arrived_bytes: usize,
-}
-
-impl Framing {
-    /// Calls `announced` with the length of each message whose prefix ends in `data`, and returns the length of those that end
-    /// in it.
-    fn advance<E>(
-        &mut self,
-        mut data: &[u8],
-        mut announced: impl FnMut(usize) -> Result<(), E>,
-    ) -> Result<usize, E> {
-        let mut completed_bytes = 0;
-        while let Some((&first, rest)) = data.split_first() {
-            if let Some(slot) = self.prefix.get_mut(self.arrived_bytes) {
-                (*slot, data) = (first, rest);
-                self.arrived_bytes += 1;
-                if self.arrived_bytes < PREFIX_BYTES {
-                    continue;
-                }
-                announced(self.length())?;
-            }
-            let missing = self.length() - (self.arrived_bytes - PREFIX_BYTES);
-            let taken = missing.min(data.len());
-            data = &data[taken..];
-            self.arrived_bytes += taken;
-            if taken == missing {
-                completed_bytes += core::mem::take(&mut self.arrived_bytes);
-            }
-        }
-        Ok(completed_bytes)
-    }
-
-    /// The memory for the message that has partly arrived.
-    fn incomplete_bytes(&self) -> usize {
-        self.arrived_bytes + if self.arrived_bytes < PREFIX_BYTES { 0 } else { copy_bytes(self.length()) }
-    }
-
-    fn length(&self) -> usize {
-        let [_, length @ ..] = self.prefix;
-        usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX)
-    }
-}
-
-impl HttpBody for GrpcRequestBody {
-    type Data = Bytes;
-    type Error = <ClientBody as HttpBody>::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        if let Some(frame) = self.held.take() {
-            return Poll::Ready(Some(Ok(frame)));
-        }
-        let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
-            Some(Ok(frame)) => frame,
-            other => return Poll::Ready(other),
-        };
-        match frame.data_ref().map_or(Ok(0), |data| self.admit(data)) {
-            Err(report) => return Poll::Ready(Some(Err(Box::new(Status::from(ApiError::from(report)))))),
-            Ok(0) => {}
-            Ok(completed_bytes) => {
-                add_cost(completed_bytes);
-                if needs_offload() {
-                    self.held = Some(frame);
-                    context.waker().wake_by_ref();
-                    return Poll::Pending;
-                }
-            }
-        }
-        Poll::Ready(Some(Ok(frame)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.held.is_none() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
@@ -491,21 +348,6 @@ mod tests {
         });
         for call in calls.collect::<Vec<_>>() {
             assert!(call.await.is_ok());
-        }
-    }
-
-    #[test]
-    fn every_message_is_announced_wherever_the_body_is_split() {
-        let body = [&[0, 0, 0, 0, 2, 7, 7][..], &[0; 5], &[0, 0, 0, 1, 2, 9]].concat();
-        for frame_bytes in 1..=body.len() {
-            let (mut framing, lengths) = (Framing::default(), Mutex::new(Vec::new()));
-            let announced = |length| {
-                lengths.lock().push(length);
-                Ok::<_, Infallible>(())
-            };
-            let completed = body.chunks(frame_bytes).map(|data| framing.advance(data, announced));
-            assert_eq!(completed.sum::<Result<usize, _>>(), Ok(12));
-            assert_eq!(*lengths.lock(), [2, 0, 258]);
         }
     }
 }

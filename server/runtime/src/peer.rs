@@ -29,7 +29,7 @@ pub use accept::serve_peers;
 pub use handshake::{PACKETS_FIX, PeerError};
 pub use transport::{Peers, Transport};
 
-use crate::secure::NodeTls;
+use crate::node_tls::NodeTls;
 use core::time::Duration;
 use messages::{Message, Trace};
 use ring::{NodeRef, RingId};

@@ -4,13 +4,12 @@
 //! is about to build something much larger than those bytes reserves it first, and fails the call if the
 //! budget is exhausted. Reservations last until the call is answered.
 
-use crate::error::Diagnostic;
-use crate::grpc::CONFLICT_VALUE_BYTES_MAX;
+use crate::json_scan::{self, Array};
 use crate::memory_budget::{ConnectionQuota, MemoryBudget, Reservation};
+use errors::Diagnostic;
 use messages::Reply;
 use messages::collections::QueryData;
-use proto::client_api::wire_tree_bytes;
-use scalaris::scan::{self, Array};
+use proto::client_api::{CONFLICT_VALUE_BYTES_MAX, wire_tree_bytes};
 use std::sync::Arc;
 use store::collection::{CollectionItem, RevisionEvents, TxnOpResult, TxnResult};
 
@@ -28,7 +27,7 @@ tokio::task_local! {
 }
 
 /// Runs a call whose allocations are added to `reservation`.
-pub(crate) fn scope<F: Future>(
+pub fn scope<F: Future>(
     reservation: Reservation,
     builds_value_trees: bool,
     call: F,
@@ -37,7 +36,7 @@ pub(crate) fn scope<F: Future>(
 }
 
 /// Runs a decoder with a budget of its own, outside of any node.
-pub(crate) fn with_limit<T>(bytes: usize, decode: impl FnOnce() -> T) -> T {
+pub fn with_limit<T>(bytes: usize, decode: impl FnOnce() -> T) -> T {
     let budget = Arc::new(MemoryBudget::default());
     // A connection gets half.
     budget.set(2 * bytes, 0);
@@ -46,7 +45,7 @@ pub(crate) fn with_limit<T>(bytes: usize, decode: impl FnOnce() -> T) -> T {
 }
 
 /// Reserves memory for decoding the current call's request.
-pub(crate) fn reserve(bytes: usize) -> Result<(), Diagnostic> {
+pub fn reserve(bytes: usize) -> Result<(), Diagnostic> {
     if bytes == 0 {
         return Ok(());
     }
@@ -55,17 +54,17 @@ pub(crate) fn reserve(bytes: usize) -> Result<(), Diagnostic> {
 }
 
 /// Reserves memory for the copies of a request in a text encoding.
-pub(crate) fn reserve_text(bytes: usize) -> Result<(), Diagnostic> {
-    reserve(if bytes < scan::SCANNED_BYTES_MIN { 0 } else { bytes.saturating_mul(TEXT_COPIES) })
+pub fn reserve_text(bytes: usize) -> Result<(), Diagnostic> {
+    reserve(if bytes < json_scan::SCANNED_BYTES_MIN { 0 } else { bytes.saturating_mul(TEXT_COPIES) })
 }
 
 /// Scans a JSON text: the memory for its trees, and the length of the longest array for which `is_limited` holds.
-pub(crate) fn scan_json(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) -> (usize, usize) {
-    if text.len() < scan::SCANNED_BYTES_MIN {
+pub fn scan_json(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) -> (usize, usize) {
+    if text.len() < json_scan::SCANNED_BYTES_MIN {
         return (0, 0);
     }
     let mut longest = 0;
-    let tree_bytes = scan::tree_bytes(text, |array| {
+    let tree_bytes = json_scan::tree_bytes(text, |array| {
         if is_limited(&array) {
             longest = longest.max(array.elements);
         }
@@ -74,7 +73,7 @@ pub(crate) fn scan_json(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) ->
 }
 
 /// Reserves memory for building the current call's response.
-pub(crate) fn reserve_response(bytes: usize) -> Result<(), Diagnostic> {
+pub fn reserve_response(bytes: usize) -> Result<(), Diagnostic> {
     CALL.try_with(|call| call.reservation.grow_for_response(bytes)).unwrap_or(Ok(()))
 }
 
@@ -88,7 +87,7 @@ pub(crate) fn reserve_reply(reply: &Reply) -> Result<(), Diagnostic> {
 }
 
 /// The memory for the lists and objects of a reply as `kvnode.v1.Value`.
-pub(crate) fn reply_tree_bytes(reply: &Reply) -> usize {
+pub fn reply_tree_bytes(reply: &Reply) -> usize {
     if let Reply::Value { value, .. } = reply {
         value.as_ref().map_or(0, wire_tree_bytes)
     } else if let Reply::Refused { value, .. } = reply {
@@ -108,7 +107,7 @@ pub(crate) fn reply_tree_bytes(reply: &Reply) -> usize {
 }
 
 /// The same for the events of a watch.
-pub(crate) fn revision_tree_bytes(revision: &RevisionEvents) -> usize {
+pub fn revision_tree_bytes(revision: &RevisionEvents) -> usize {
     revision.events.iter().map(|e| items_tree_bytes([&e.current]) + items_tree_bytes(&e.previous)).sum()
 }
 

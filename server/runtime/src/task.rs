@@ -2,7 +2,7 @@
 
 mod wake_filter;
 
-pub(crate) use wake_filter::poll_when_woken;
+pub use wake_filter::poll_when_woken;
 
 use core::pin::Pin;
 use tokio::runtime::Handle;
@@ -12,19 +12,19 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Spawns a task on the current runtime.
-pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let task: Task = Box::pin(task);
     tokio::spawn(task)
 }
 
 /// Spawns a task on `runtime`.
-pub(crate) fn spawn_on(runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+pub fn spawn_on(runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let task: Task = Box::pin(task);
     runtime.spawn(task)
 }
 
 /// Spawns a task on the current thread.
-pub(crate) fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+pub fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     let task: LocalTask = Box::pin(task);
     tokio::task::spawn_local(task)
 }

@@ -1,23 +1,18 @@
-//! `kvnode.v1.Cluster`.
+//! The administrative calls: status, members, placement, forced recovery and leaving.
 
-use super::errors::{closed, failure, phase_text, unexpected};
-use super::{Api, ApiError};
-use crate::error::{self, Diagnostic};
-use crate::peer::{PACKETS_FIX, PeerError};
+use super::Api;
+use super::error::{ApiError, closed, failure, phase_text, unexpected};
 use crate::slot_ranges::{self, SlotRange};
-use base::status::contents;
+use crate::status::contents;
+use errors::Diagnostic;
 use messages::api::{Degradation, MemberView, NodeStatus, Phase};
 use messages::{Reply, Request as Ask};
-use proto::v1::cluster_server::Cluster;
 use proto::v1::member::State;
-use proto::v1::{
-    self, HistoryRequest, HistoryResponse, LeaveRequest, LocateRequest, MembersRequest, RingRequest,
-    StatusRequest,
-};
+use proto::v1::{self, HistoryResponse};
 use ring::members::MemberState;
 use ring::{NodeRef, Position, RingId};
+use runtime::peer::{PACKETS_FIX, PeerError};
 use store::Key;
-use tonic::{Request, Response, Status, async_trait};
 
 const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
 
@@ -43,7 +38,7 @@ fn phase(p: Phase) -> v1::Phase {
 fn internal_error(what: &str, reply: &Reply) -> Diagnostic {
     let cause: String = format!("the core replied {reply:?}").chars().take(200).collect();
     Diagnostic::new(
-        error::INTERNAL,
+        errors::INTERNAL,
         what,
         cause,
         "report this with the node's log; SIGTERM makes the node leave",
@@ -57,7 +52,7 @@ fn can_take_data(m: &MemberView) -> bool {
 
 fn last_member_error(own: &NodeStatus) -> Diagnostic {
     Diagnostic::new(
-        error::LEAVE_REFUSED,
+        errors::LEAVE_REFUSED,
         "the node did not leave: its data would be lost",
         format!("the ring has no other live member to take over its {}", contents(own.keys, own.leases)),
         format!(
@@ -176,7 +171,7 @@ impl Api {
     /// Hands over all data and leaves the ring. Returns whether the handover was complete. The last node of a
     /// ring refuses, since its process would keep running without the data. A signal ends the process, and is
     /// not refused.
-    pub(crate) async fn leave_ring(&self) -> Result<bool, ApiError> {
+    pub async fn leave_ring(&self) -> Result<bool, ApiError> {
         let own = self.node_status().await?;
         if own.phase == Phase::Member {
             let reply = self.call_core(Ask::Members).await?;
@@ -191,15 +186,13 @@ impl Api {
         };
         Ok(is_clean)
     }
-}
 
-#[async_trait]
-impl Cluster for Api {
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+    /// The status of this node and its ring.
+    pub async fn status(&self) -> Result<v1::StatusResponse, ApiError> {
         let s = self.node_status().await?;
         let mut findings = findings(&s);
         let reply = self.call_core(Ask::Members).await?;
-        let Reply::Members(members) = reply else { return Err(unexpected(&reply).into()) };
+        let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
         findings.extend(full_members(&members, s.node));
         findings.extend(self.info.access.finding());
         if s.degraded.is_empty() {
@@ -208,7 +201,7 @@ impl Cluster for Api {
             let mtu_problems = problems.filter(|p| matches!(p, PeerError::Packets { .. }));
             findings.extend(mtu_problems.map(|p| format!("{p}: {PACKETS_FIX}")));
         }
-        Ok(Response::new(v1::StatusResponse {
+        Ok(v1::StatusResponse {
             findings,
             node: Some(node(s.node)),
             phase: i32::from(phase(s.phase)),
@@ -229,13 +222,14 @@ impl Cluster for Api {
             uptime_seconds: self.info.started.elapsed().as_secs(),
             lineage: s.recovery_epoch,
             access: self.info.access.exposure(self.info.client_bound).sentence,
-        }))
+        })
     }
 
-    async fn members(&self, _: Request<MembersRequest>) -> Result<Response<v1::MembersResponse>, Status> {
+    /// The members of the ring, by ID.
+    pub async fn members(&self) -> Result<Vec<v1::Member>, ApiError> {
         let me = self.node_status().await?.node;
         let reply = self.call_core(Ask::Members).await?;
-        let Reply::Members(mut views) = reply else { return Err(unexpected(&reply).into()) };
+        let Reply::Members(mut views) = reply else { return Err(unexpected(&reply)) };
         views.sort_by_key(|v| v.info.node.id);
         let mut members: Vec<v1::Member> = views.iter().map(|v| member(v, me)).collect();
         // Gossip carries only large changes of load. The figures polled for the history are more recent.
@@ -245,62 +239,57 @@ impl Cluster for Api {
                 (m.keys, m.bytes) = (load.keys, load.bytes);
             }
         }
-        Ok(Response::new(v1::MembersResponse { members }))
+        Ok(members)
     }
 
-    async fn ring(&self, _: Request<RingRequest>) -> Result<Response<v1::RingResponse>, Status> {
+    /// The ranges of the ring and their owners.
+    pub async fn ring(&self) -> Result<v1::RingResponse, ApiError> {
         let replication_factor = u32::from(self.node_status().await?.replication_factor);
         let reply = self.call_core(Ask::Ring).await?;
-        let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply).into()) };
+        let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
         let pieces = slot_ranges::merge(&partitions).iter().map(piece).collect();
-        Ok(Response::new(v1::RingResponse { replication_factor, pieces }))
+        Ok(v1::RingResponse { replication_factor, pieces })
     }
 
-    async fn locate(&self, r: Request<LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
-        let key = Key::new(r.into_inner().key.as_bytes());
+    /// The nodes that hold the replicas of a key.
+    pub async fn locate(&self, key: &str) -> Result<v1::LocateResponse, ApiError> {
+        let key = Key::new(key.as_bytes());
         let reply = self.call_core(Ask::Locate { key }).await?;
-        let Reply::Located(l) = reply else { return Err(unexpected(&reply).into()) };
+        let Reply::Located(l) = reply else { return Err(unexpected(&reply)) };
         let replica = |(slot, (position, owner)): (u32, &(Position, Option<NodeRef>))| v1::Replica {
             slot,
             position: format!("{position:032x}"),
             owner: owner.map(node),
         };
         let replicas = (0..).zip(&l.replicas).map(replica).collect();
-        Ok(Response::new(v1::LocateResponse { home_slot: u32::from(l.preferred_slot), replicas }))
+        Ok(v1::LocateResponse { home_slot: u32::from(l.preferred_slot), replicas })
     }
 
-    async fn history(&self, r: Request<HistoryRequest>) -> Result<Response<HistoryResponse>, Status> {
+    /// This node's samples and transactions after a timestamp of its clock.
+    pub async fn history(&self, after_ms: u64) -> Result<HistoryResponse, ApiError> {
         let me = node(self.node_status().await?.node);
-        let after = r.into_inner().after_milliseconds;
-        let samples = self.info.history.samples_after(&me.id, after);
-        let recent = &self.info.traffic.recent;
-        let (transactions, hot_keys) = (recent.after(after), recent.hot_keys());
-        Ok(Response::new(HistoryResponse { node: Some(me), samples, transactions, hot_keys }))
+        let samples = self.info.history.samples_after(&me.id, after_ms);
+        let recent = &self.info.recent;
+        let (transactions, hot_keys) = (recent.after(after_ms), recent.hot_keys());
+        Ok(HistoryResponse { node: Some(me), samples, transactions, hot_keys })
     }
 
-    async fn held(&self, r: Request<v1::HeldRequest>) -> Result<Response<v1::HeldResponse>, Status> {
-        Ok(Response::new(self.local_keys(r.into_inner()).await?))
-    }
-
-    async fn salvage(
-        &self,
-        request: Request<v1::SalvageRequest>,
-    ) -> Result<Response<v1::SalvageResponse>, Status> {
-        let is_dry_run = !request.into_inner().execute;
+    /// Forces the recovery of partitions without a quorum, or only reports what that would do.
+    pub async fn salvage(&self, is_dry_run: bool) -> Result<v1::SalvageResponse, ApiError> {
         let reply = self.call_core(Ask::ForceRecovery { is_dry_run }).await?;
         let Reply::Recovered(r) = reply else {
-            return Err(ApiError::from(internal_error("nothing was salvaged", &reply)).into());
+            return Err(internal_error("nothing was salvaged", &reply).into());
         };
         if r.is_refused {
             let report = Diagnostic::new(
-                error::SALVAGE_REFUSED,
+                errors::SALVAGE_REFUSED,
                 "nothing was salvaged",
                 "the node is not a member of a ring, or is already running a salvage",
                 "wait for the running command to finish, or use another node; 'kvnode members' lists them",
             );
-            return Err(ApiError::from(report).into());
+            return Err(report.into());
         }
-        Ok(Response::new(v1::SalvageResponse {
+        Ok(v1::SalvageResponse {
             executed: !is_dry_run,
             silent_members: to_u32(r.unresponsive),
             intervals: to_u32(r.partitions),
@@ -310,36 +299,27 @@ impl Cluster for Api {
             intervals_failed: to_u32(r.failed),
             keys: u64::try_from(r.keys).unwrap_or(u64::MAX),
             lineage: r.recovery_epoch,
-        }))
+        })
     }
 
-    async fn dissolve(
-        &self,
-        request: Request<v1::DissolveRequest>,
-    ) -> Result<Response<v1::DissolveResponse>, Status> {
-        let name = request.into_inner().ring;
+    /// Dissolves the ring `name` in favour of another. An empty name only reports what that would do.
+    pub async fn dissolve(&self, name: &str) -> Result<v1::DissolveResponse, ApiError> {
         let named = match name.parse::<RingId>() {
             Ok(ring) => Some(ring),
             Err(_) if name.is_empty() => None,
             Err(_) => {
                 let cause = format!("{name:?} is not a ring ID");
                 let fix = "use the form that 'kvnode status' shows: r- and sixteen hexadecimal digits";
-                return Err(ApiError::from(Diagnostic::new(
-                    error::USAGE,
-                    "no ring was dissolved",
-                    &cause,
-                    fix,
-                ))
-                .into());
+                return Err(Diagnostic::new(errors::USAGE, "no ring was dissolved", &cause, fix).into());
             }
         };
         let reply = self.call_core(Ask::Dissolve { ring: named }).await?;
         let Reply::Dissolved(r) = reply else {
-            return Err(ApiError::from(internal_error("no ring was dissolved", &reply)).into());
+            return Err(internal_error("no ring was dissolved", &reply).into());
         };
         let refused = |cause: &str, fix: &str| {
-            let report = Diagnostic::new(error::DISSOLVE_REFUSED, "no ring was dissolved", cause, fix);
-            Err(ApiError::from(report).into())
+            let report = Diagnostic::new(errors::DISSOLVE_REFUSED, "no ring was dissolved", cause, fix);
+            Err(report.into())
         };
         let Some(ring) = r.ring else {
             return refused(
@@ -360,18 +340,14 @@ impl Cluster for Api {
                  members and its join addresses",
             );
         };
-        Ok(Response::new(v1::DissolveResponse {
+        Ok(v1::DissolveResponse {
             executed: named.is_some(),
             ring: ring.to_string(),
             members: to_u32(r.members),
             keys: r.keys,
             other_ring: other.to_string(),
             other_address: at.to_string(),
-        }))
-    }
-
-    async fn leave(&self, _: Request<LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
-        Ok(Response::new(v1::LeaveResponse { clean: self.leave_ring().await? }))
+        })
     }
 }
 

@@ -10,17 +10,17 @@ mod list;
 mod range;
 mod watch;
 
-pub(crate) use hub::{WatchHub, WatchListener};
+pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
 pub use watch::{Watch, WatchBatch};
 
-use crate::access::{Caller, Permission};
-use crate::handle::{HandleError, NodeHandle};
-use crate::memory_budget::MemoryBudget;
+use auth::{Caller, Permission};
 use core::time::Duration;
 use hub::WatchHubs;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::{Failure, Reply, Request};
+use runtime::handle::{HandleError, NodeHandle};
+use runtime::memory_budget::MemoryBudget;
 use std::sync::Arc;
 use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn};
 use store::{Edit, EditResult, Key, LeaseId, StoreError};
@@ -42,7 +42,7 @@ const FUTURE_REVISIONS_MAX: u64 = 100;
 /// Revisions start again when a ring is recreated, and such a watch would silently skip everything up to its old revision. A
 /// request does not name its ring, so only its distance from the current revision tells it apart from a watch that waits for a
 /// future revision on purpose.
-pub(crate) fn is_from_earlier_ring(from: u64, now: u64) -> bool {
+pub fn is_from_earlier_ring(from: u64, now: u64) -> bool {
     let is_unwritten = now <= 1;
     from > now + if is_unwritten { 1 } else { FUTURE_REVISIONS_MAX }
 }
@@ -73,12 +73,12 @@ impl CollectionError {
 }
 
 /// Extracts the result of an edit from the core's reply.
-pub(crate) fn edit_result(reply: Reply) -> Result<EditResult, CollectionError> {
+pub fn edit_result(reply: Reply) -> Result<EditResult, CollectionError> {
     if let Reply::Edited(edited) = reply { Ok((*edited)?) } else { Err(CollectionError::from_reply(reply)) }
 }
 
 /// The edit's transaction, if it only reads.
-pub(crate) fn read_only_txn(edit: &Edit) -> Option<&Txn> {
+pub fn read_only_txn(edit: &Edit) -> Option<&Txn> {
     if let Edit::Txn(txn) = edit { txn.is_read_only().then_some(txn) } else { None }
 }
 
@@ -89,19 +89,19 @@ fn query_result(reply: Reply) -> Result<QueryResult, CollectionError> {
 
 /// Extracts the result of renewing one lease: the revision before the renewal, and the TTL in seconds if
 /// the lease exists.
-pub(crate) fn renewal_result(reply: Reply) -> Result<(u64, Option<u64>), CollectionError> {
+pub fn renewal_result(reply: Reply) -> Result<(u64, Option<u64>), CollectionError> {
     let result = query_result(reply)?;
     let QueryData::Renewed(renewed) = result.data else { return Err(CollectionError::UnexpectedReply) };
     Ok((result.revision, renewed.first().and_then(|r| r.1)))
 }
 
 /// The query for a range, or for the first page of a large one.
-pub(crate) fn first_page(range: RangeQuery) -> Query {
+pub fn first_page(range: RangeQuery) -> Query {
     Query::Page(range, PAGE_BUDGET)
 }
 
 /// Extracts a page from the core's reply.
-pub(crate) fn page_result(reply: Reply) -> Result<RangePage, CollectionError> {
+pub fn page_result(reply: Reply) -> Result<RangePage, CollectionError> {
     if let QueryData::Page(page) = query_result(reply)?.data {
         Ok(page)
     } else {
@@ -153,12 +153,12 @@ impl Collections {
     }
 
     /// A handle whose reads are served by this node's replica, without a quorum. They may be stale.
-    pub(crate) fn local(self) -> Collections {
+    pub fn local(self) -> Collections {
         Collections { is_local: true, ..self }
     }
 
     /// A handle for responses that are converted to JSON, which takes several times their size.
-    pub(crate) fn for_json(self) -> Collections {
+    pub fn for_json(self) -> Collections {
         Collections { unlimited_bytes_max: RANGE_BYTES_MAX, ..self }
     }
 
@@ -168,7 +168,7 @@ impl Collections {
     }
 
     /// Checks that the caller still has permission to read a collection.
-    pub(crate) fn check_read_permission(&self, collection: &Key) -> Result<(), HandleError> {
+    pub fn check_read_permission(&self, collection: &Key) -> Result<(), HandleError> {
         let may = self.handle.caller().authorize(Permission::Read(collection.as_bytes()));
         may.map_err(|report| HandleError::Refused(Box::new(report)))
     }
@@ -272,7 +272,7 @@ impl Collections {
 
     /// Returns this node's hub for a collection, and the current revision. The hub's listeners get every write
     /// made after this returns.
-    pub(crate) async fn subscribe(&self, collection: &Key) -> Result<(Arc<WatchHub>, u64), CollectionError> {
+    pub async fn subscribe(&self, collection: &Key) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         let now = self.revision(collection).await?;
         // The hub serves all watchers, so it inherits neither this caller's permissions nor its limits.
         let shared =

@@ -7,10 +7,10 @@
 //! 1. The listener stays open until the process exits, for probes, `kvnode status` and clients that have no other endpoint.
 //! 2. A node that has started draining also starts leaving, even if the client that asked for it disconnects.
 
-use crate::access::Caller;
-use crate::handle::{HandleError, NodeHandle};
+use auth::Caller;
 use core::time::Duration;
 use messages::{Reply, Request};
+use runtime::handle::{HandleError, NodeHandle};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -37,13 +37,13 @@ struct State {
 
 /// Held by a connection that the handover waits for.
 #[derive(Debug)]
-pub(super) struct DrainGuard {
+pub struct DrainGuard {
     _receiver: watch::Receiver<()>,
 }
 
 impl Drain {
     /// Drains, then asks the core to leave the ring. The process keeps running.
-    pub(crate) async fn leave(&self, node: &NodeHandle) -> Result<Reply, HandleError> {
+    pub async fn leave(&self, node: &NodeHandle) -> Result<Reply, HandleError> {
         node.caller()
             .authorize_request(&Request::Leave)
             .map_err(|report| HandleError::Refused(Box::new(report)))?;
@@ -57,7 +57,7 @@ impl Drain {
 
     /// Drains a process that is about to exit. This also ends watches and other long-lived streams, and keeps gRPC load
     /// balancers from picking the node again.
-    pub(crate) async fn before_exit(&self) {
+    pub async fn before_exit(&self) {
         self.0.exiting.cancel();
         self.run().await;
     }
@@ -69,23 +69,27 @@ impl Drain {
         let _ = timeout_at(started_at + GRACE, self.0.connections.closed()).await;
     }
 
-    pub(super) fn has_started(&self) -> bool {
+    pub(crate) fn has_started(&self) -> bool {
         self.0.started_at.get().is_some()
     }
 
-    pub(super) async fn started(&self) {
+    /// Completes when draining has started.
+    pub async fn started(&self) {
         self.0.started.cancelled().await;
     }
 
-    pub(super) fn is_exiting(&self) -> bool {
+    /// Whether the process is about to exit.
+    pub fn is_exiting(&self) -> bool {
         self.0.exiting.is_cancelled()
     }
 
-    pub(super) async fn exiting(&self) {
+    /// Completes when the process is about to exit.
+    pub async fn exiting(&self) {
         self.0.exiting.cancelled().await;
     }
 
-    pub(super) fn guard(&self) -> DrainGuard {
+    /// Makes the handover wait for a connection, until the guard is dropped.
+    pub fn guard(&self) -> DrainGuard {
         DrainGuard { _receiver: self.0.connections.subscribe() }
     }
 
@@ -96,12 +100,12 @@ impl Drain {
     }
 
     /// Whether the client of a connection should be told to reconnect.
-    pub(super) fn has_expired(&self, opened_at: Instant) -> bool {
+    pub fn has_expired(&self, opened_at: Instant) -> bool {
         self.expiry(opened_at).is_some_and(|at| at <= Instant::now())
     }
 
     /// Completes when [`Drain::has_expired`] becomes true.
-    pub(super) async fn expired(&self, opened_at: Instant) {
+    pub async fn expired(&self, opened_at: Instant) {
         self.started().await;
         if let Some(at) = self.expiry(opened_at).filter(|at| *at > Instant::now()) {
             sleep_until(at).await;

@@ -2,22 +2,21 @@
 //!
 //! Source: `google/rpc/error_details.proto` (ErrorInfo) and the comment of service Kv in `proto/kvnode/v1/kv.proto`.
 
-use crate::error::{self, Code, Diagnostic, duration_text, key_text, size_text};
-use crate::handle::HandleError;
+use crate::collections::{CollectionError, RANGE_BYTES_MAX};
+use core::time::Duration;
+use errors::{Code, Diagnostic, duration_text, key_text, size_text};
 use messages::Failure;
 use messages::api::{Phase, Reply};
 use prost::Message;
-use proto::client_api::value_to_wire;
+use proto::client_api::{CONFLICT_VALUE_BYTES_MAX, value_to_wire};
 use proto::codec::ERROR_DOMAIN;
 use proto::v1;
+use runtime::handle::HandleError;
 use std::collections::{BTreeMap, HashMap};
 use store::change::NUMBER_BYTES_MAX;
-use store::{ChangeRefusal, Key, Value};
+use store::{ChangeRefusal, Key, StoreError, Value};
 use tonic::Status;
 use tonic_types::pb;
-
-/// A conflicting value longer than this is not part of the error.
-pub(crate) const CONFLICT_VALUE_BYTES_MAX: usize = 1024;
 
 /// The size limit of an error's details. They are sent in the trailers, where base64 adds a third. Clients
 /// reject trailers above 8 KiB, and would then not learn that the operation was not applied.
@@ -38,13 +37,13 @@ struct Inner {
 
 impl ApiError {
     /// Whether a limit was exceeded, so that a node with higher limits might accept the request.
-    pub(super) fn is_limit_exceeded(&self) -> bool {
+    pub fn is_limit_exceeded(&self) -> bool {
         self.0.diagnostic.code.grpc == tonic::Code::ResourceExhausted
     }
 
     /// Whether the node refuses all requests because it is not a member.
-    pub(super) fn is_not_member(&self) -> bool {
-        self.0.diagnostic.code == error::NODE_NOT_READY || self.0.diagnostic.code == error::NODE_STOPPED
+    pub fn is_not_member(&self) -> bool {
+        self.0.diagnostic.code == errors::NODE_NOT_READY || self.0.diagnostic.code == errors::NODE_STOPPED
     }
 }
 
@@ -118,9 +117,9 @@ pub fn closed(c: HandleError) -> ApiError {
     let fix = "use another node; every node serves every key";
     let (code, message) = match c {
         HandleError::Refused(report) => return (*report).into(),
-        HandleError::NotSubmitted => (error::NODE_STOPPED, "this node has stopped; nothing was done"),
+        HandleError::NotSubmitted => (errors::NODE_STOPPED, "this node has stopped; nothing was done"),
         HandleError::NotAnswered => {
-            (error::NODE_LOST, "this node stopped before it responded; the outcome is unknown")
+            (errors::NODE_LOST, "this node stopped before it responded; the outcome is unknown")
         }
     };
     Diagnostic::new(code, message, cause, fix).into()
@@ -129,7 +128,8 @@ pub fn closed(c: HandleError) -> ApiError {
 /// The error for a reply that does not match its request.
 pub fn unexpected(reply: &Reply) -> ApiError {
     let cause = format!("the core replied {reply:?}").chars().take(200).collect::<String>();
-    Diagnostic::new(error::INTERNAL, "internal error", cause, "please report this with the node's log").into()
+    Diagnostic::new(errors::INTERNAL, "internal error", cause, "please report this with the node's log")
+        .into()
 }
 
 /// The error for an operation on `key` that the core could not complete.
@@ -139,56 +139,56 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
     };
     let report = match f {
         Failure::NotReady { phase } => r(
-            error::NODE_NOT_READY,
+            errors::NODE_NOT_READY,
             "this node is not ready; nothing was done".into(),
             format!("the node is {}", phase_text(*phase)),
             "retry, or use another node; 'curl http://NODE:8000/readyz?verbose' shows what it is waiting for"
                 .into(),
         ),
         Failure::Unavailable { waited } => r(
-            error::NO_QUORUM,
+            errors::NO_QUORUM,
             format!("no quorum for key \"{}\"; nothing was done", key_text(key)),
             format!("too few replicas responded within {}", duration_text(*waited)),
             "retry; 'kvnode status' and 'kvnode locate KEY' show which nodes are missing".into(),
         ),
         Failure::Busy => r(
-            error::NODE_BUSY,
+            errors::NODE_BUSY,
             "too many operations are in flight; nothing was done".into(),
             "a request queue on this node or on the key's leader is full".into(),
             "retry with backoff and less concurrency, or raise --requests-max (KVNODE_REQUESTS_MAX)".into(),
         ),
         Failure::Full => r(
-            error::MEMORY_FULL,
+            errors::MEMORY_FULL,
             "memory is full; nothing was done".into(),
             "a node that stores the key has reached its --max-memory".into(),
             "add nodes, raise --max-memory (KVNODE_MAX_MEMORY), or delete keys".into(),
         ),
         Failure::KeyTooLong { size_bytes, limit_bytes } => r(
-            error::KEY_TOO_LONG,
+            errors::KEY_TOO_LONG,
             "the key is too long".into(),
             format!("it has {size_bytes} bytes, the limit is {}", size_of(*limit_bytes)),
             "use a shorter key, or raise --key-bytes-max (KVNODE_KEY_BYTES_MAX) on all nodes".into(),
         ),
         Failure::KeyReserved => r(
-            error::KEY_RESERVED,
+            errors::KEY_RESERVED,
             "the key is not valid".into(),
             "keys must be valid UTF-8".into(),
             "use a UTF-8 string as the key".into(),
         ),
         Failure::KeyTwice => r(
-            error::KEY_TWICE,
+            errors::KEY_TWICE,
             "two operations change the same key; nothing was done".into(),
             "a key of a collection can change only once per revision".into(),
             "remove one of the operations, or send them as separate requests".into(),
         ),
         Failure::KeyNotInLog => r(
-            error::LOG_MALFORMED,
+            errors::LOG_MALFORMED,
             "a commit with a commit_id may use only keys of its log; nothing was done".into(),
             "an operation names a key that is not in the log".into(),
             "send the operations without commit first, then commit with the log of that response".into(),
         ),
         Failure::TooMuchEdited { edited_bytes_max } => r(
-            error::TOO_MANY_OPERATIONS,
+            errors::TOO_MANY_OPERATIONS,
             "the transaction edits large lists too often; nothing was done".into(),
             format!(
                 "one call may edit {} of lists in total, and a list counts each time it is edited",
@@ -197,20 +197,20 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "add and remove all items of a list in one operation".into(),
         ),
         Failure::TooManyRemoved { items, items_max } => r(
-            error::TOO_MANY_OPERATIONS,
+            errors::TOO_MANY_OPERATIONS,
             "too many items to remove from a list; nothing was done".into(),
             format!("there are {items}, the limit is {items_max}"),
             "remove them in several operations, or write the new list".into(),
         ),
         Failure::TooManyKeys { keys, keys_max } => r(
-            error::TOO_MANY_KEYS,
+            errors::TOO_MANY_KEYS,
             "the transaction has too many keys; nothing was done".into(),
             format!("it has {keys} keys, the limit is {keys_max}"),
             "split it into several transactions".into(),
         ),
         Failure::ValueTooLong { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
         Failure::Unknown { waited } => r(
-            error::OUTCOME_UNKNOWN,
+            errors::OUTCOME_UNKNOWN,
             format!("the outcome of the operation on key \"{}\" is unknown", key_text(key)),
             format!("no node confirmed or rejected it within {}", duration_text(*waited)),
             "read the key before you retry; 'kvnode status' shows missing nodes".into(),
@@ -224,14 +224,14 @@ fn size_of(bytes: usize) -> String {
 }
 
 /// The error for a value above the size limit.
-pub(super) fn value_too_long(size_bytes: usize, limit_bytes: usize) -> Diagnostic {
+pub fn value_too_long(size_bytes: usize, limit_bytes: usize) -> Diagnostic {
     let fix = if limit_bytes == NUMBER_BYTES_MAX {
         "this limit applies only to additions; read the number, add to it in the client, and put the sum"
     } else {
         "split the value over several keys, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes"
     };
     Diagnostic::new(
-        error::VALUE_TOO_LONG,
+        errors::VALUE_TOO_LONG,
         "the value is too large",
         format!("it has {size_bytes} bytes encoded, the limit is {}", size_of(limit_bytes)),
         fix,
@@ -261,32 +261,32 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
     let report = match r {
         ChangeRefusal::NotFound if value.is_none() => not_found(key, version),
         ChangeRefusal::Exists => Diagnostic::new(
-            error::KEY_EXISTS,
+            errors::KEY_EXISTS,
             format!("key \"{name}\" already exists"),
             format!("the condition requires it to be absent; {key_state}"),
             "to replace it, put without a condition or with its version",
         ),
         ChangeRefusal::VersionDiffers | ChangeRefusal::NotFound => Diagnostic::new(
-            error::VERSION_DIFFERS,
+            errors::VERSION_DIFFERS,
             format!("key \"{name}\" has a different version"),
             key_state,
             reread,
         ),
         ChangeRefusal::ValueDiffers => Diagnostic::new(
-            error::VALUE_DIFFERS,
+            errors::VALUE_DIFFERS,
             format!("key \"{name}\" has a different value"),
             key_state,
             reread,
         ),
         ChangeRefusal::WrongType { found, needed } => Diagnostic::new(
-            error::VALUE_WRONG_TYPE,
+            errors::VALUE_WRONG_TYPE,
             format!("key \"{name}\" or the operand has the wrong type"),
             format!("found {found}, expected {needed}"),
             "use an operation that fits the type, or put a value of the right type first",
         ),
         ChangeRefusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
         ChangeRefusal::Locked => Diagnostic::new(
-            error::KEY_LOCKED,
+            errors::KEY_LOCKED,
             format!("key \"{name}\" is locked by a transaction"),
             "transactions held its lock for as long as this operation waited",
             "retry",
@@ -307,7 +307,7 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
 }
 
 /// The error for a transaction that was aborted by a conflict.
-pub(super) fn transaction_conflict(keys: &[Key]) -> ApiError {
+pub fn transaction_conflict(keys: &[Key]) -> ApiError {
     let names: Vec<String> = keys
         .iter()
         .take(CONFLICT_KEYS_MAX)
@@ -321,7 +321,7 @@ pub(super) fn transaction_conflict(keys: &[Key]) -> ApiError {
         }
     };
     let report = Diagnostic::new(
-        error::TRANSACTION_CONFLICT,
+        errors::TRANSACTION_CONFLICT,
         "the transaction was not committed",
         cause,
         "retry it from the start, with the number of conflicts so far in the field 'conflicts'",
@@ -333,10 +333,10 @@ pub(super) fn transaction_conflict(keys: &[Key]) -> ApiError {
 }
 
 /// The error for a version condition on a key that does not exist.
-pub(super) fn version_of_missing_key(key: &str, version: u64) -> ApiError {
+pub fn version_of_missing_key(key: &str, version: u64) -> ApiError {
     let name = key_text(key);
     let report = Diagnostic::new(
-        error::VERSION_DIFFERS,
+        errors::VERSION_DIFFERS,
         format!("key \"{name}\" has a different version"),
         "it does not exist",
         "read the key again, or put it with the condition that it is absent",
@@ -349,16 +349,92 @@ pub(super) fn version_of_missing_key(key: &str, version: u64) -> ApiError {
 }
 
 /// The error for a key that does not exist.
-pub(super) fn not_found(key: &str, version: u64) -> Diagnostic {
+pub fn not_found(key: &str, version: u64) -> Diagnostic {
     let name = key_text(key);
     Diagnostic::new(
-        error::KEY_NOT_FOUND,
+        errors::KEY_NOT_FOUND,
         format!("key \"{name}\" not found"),
         "it was never written or has been deleted",
         "check the spelling, or write it with 'kvnode put KEY VALUE'",
     )
     .with("key", name)
     .with("version", version)
+}
+
+fn store_diagnostic(fault: StoreError) -> Diagnostic {
+    let r = |code: &'static Code, message: &str, fix: &str| {
+        Diagnostic::new(code, message, fault.to_string(), fix)
+    };
+    match fault {
+        StoreError::Compacted(first) => r(
+            errors::REVISION_COMPACTED,
+            "the revision has been compacted",
+            "read the current state, and continue from the revision of that response",
+        )
+        .with("first", first),
+        StoreError::FutureRevision(revision) => r(
+            errors::REVISION_FUTURE,
+            "the revision is in the future",
+            "use a revision that this collection has returned, or omit it for the current state",
+        )
+        .with("revision", revision),
+        StoreError::LeaseNotFound => r(
+            errors::LEASE_NOT_FOUND,
+            "lease not found; nothing was done",
+            "it was revoked or has expired, and its keys were deleted: grant a new lease and write them again",
+        ),
+        StoreError::LeaseExists => r(
+            errors::LEASE_EXISTS,
+            "a lease with that ID already exists; nothing was done",
+            "choose another ID, or omit it to get a random one",
+        ),
+        StoreError::KeyNotFound => r(
+            errors::KEY_NOT_FOUND,
+            "a key that should keep its value or lease does not exist; nothing was done",
+            "write it with a value and a lease",
+        ),
+        StoreError::TooLarge => r(
+            errors::CHANGE_TOO_LARGE,
+            "the change touches or returns too much data; nothing was done",
+            "split it into several changes of smaller key ranges, or do not ask for the keys in the response",
+        ),
+    }
+}
+
+/// Converts a collection's error to the error that clients get.
+pub fn collection_error(collection: &Key, source: CollectionError) -> ApiError {
+    let name = || String::from_utf8_lossy(collection.as_bytes()).into_owned();
+    match source {
+        CollectionError::Store(f) => store_diagnostic(f).with("collection", name()).into(),
+        CollectionError::Failure(f) => failure(&f, &name()),
+        CollectionError::Closed(c) => closed(c),
+        CollectionError::ResponseTooLarge => {
+            let limit = u64::try_from(RANGE_BYTES_MAX).unwrap_or(u64::MAX);
+            Diagnostic::new(
+                errors::TOO_MANY_OPERATIONS,
+                "the response would be too large",
+                format!("the keys and values of one response are limited to {}", size_text(limit)),
+                "set a limit and read the range in pages, or ask for keys only",
+            )
+            .into()
+        }
+        CollectionError::UnexpectedReply => {
+            let fix = "please report this with the node's log";
+            let cause = "the core's reply does not match the request";
+            Diagnostic::new(errors::INTERNAL, "internal error", cause, fix).into()
+        }
+    }
+}
+
+/// The error for an expired deadline.
+pub fn deadline_exceeded(limit: Duration) -> ApiError {
+    Diagnostic::new(
+        errors::OUTCOME_UNKNOWN,
+        "the client's deadline expired; a write may have been applied, or may still be",
+        format!("no response within {} (grpc-timeout)", duration_text(limit)),
+        "read the key to check before you retry, or set a longer deadline",
+    )
+    .into()
 }
 
 #[cfg(test)]

@@ -3,16 +3,18 @@
 //! JSON has no byte strings, so they are written as `{"$bytes": "<base64>"}`, at any depth. Integers of more
 //! than 60 000 digits are written as `{"$hex": "<digits>"}`.
 
-use crate::text::look_alike_hint;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
+use errors::text::look_alike_hint;
 use num_bigint::BigInt;
-use scalaris::value::INTEGER_DIGITS_MAX;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Number, Value as Json};
 use std::collections::BTreeMap;
 use store::value::{DEPTH_MAX, View};
+
+/// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
+pub const INTEGER_DIGITS_MAX: usize = 1 << 16;
 
 const BYTES_KEY: &str = "$bytes";
 /// Very large integers are written in hexadecimal, because decimal conversion takes quadratic time.

@@ -3,8 +3,8 @@
 //! Each client has one operation in flight at a time. Latencies are therefore those seen at that concurrency,
 //! and no operation is dropped while the ring is slow.
 
-use crate::error::{self, Diagnostic};
 use client::{Client, Condition, Error, Operation, Outcome, Value};
+use errors::Diagnostic;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -36,7 +36,12 @@ impl OperationStats {
     /// Creates empty statistics.
     pub fn new() -> Result<OperationStats, Diagnostic> {
         let latency_us = Histogram::new_with_max(LATENCY_US_MAX, 3).map_err(|e| {
-            Diagnostic::new(error::INTERNAL, "cannot create a histogram", e.to_string(), "please report this")
+            Diagnostic::new(
+                errors::INTERNAL,
+                "cannot create a histogram",
+                e.to_string(),
+                "please report this",
+            )
         })?;
         Ok(OperationStats { latency_us, done: 0, not_done: 0, unknown: 0, first_error: None })
     }

@@ -1,17 +1,17 @@
-//! `kvnode.v1.Cluster/Held`: lists the keys in this process's local replicas, without a quorum.
+//! Lists the keys in this process's local replicas, without a quorum.
 //!
 //! Invariant: each call scans a bounded number of keys and returns a response of bounded size, with a cursor
 //! for the next call.
 
-use super::errors::{closed, unexpected};
-use super::{Api, ApiError};
-use crate::access::Permission;
-use crate::error::{self, Diagnostic};
-use crate::handle::NodeHandle;
+use super::Api;
+use super::error::{ApiError, closed, unexpected};
+use auth::Permission;
+use errors::Diagnostic;
 use messages::api::ScannedKey;
 use messages::{Reply, Request as Ask};
 use proto::v1::{HeldKey, HeldRequest, HeldResponse};
 use ring::Position;
+use runtime::handle::NodeHandle;
 use std::collections::BTreeMap;
 
 /// The most keys scanned for one response. The core's last page may exceed it.
@@ -38,7 +38,7 @@ fn position(text: &str) -> Result<Position, ApiError> {
     Position::from_str_radix(text, 16).map_err(|e| {
         let cause = format!("\"{text}\" is not a position: {e}");
         let fix = "send 32 hexadecimal digits, as kvnode.v1.Cluster/Locate returns them";
-        ApiError::from(Diagnostic::new(error::VALUE_MALFORMED, "the keys cannot be listed", cause, fix))
+        ApiError::from(Diagnostic::new(errors::VALUE_MALFORMED, "the keys cannot be listed", cause, fix))
     })
 }
 
@@ -88,7 +88,7 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
 
 impl Api {
     /// Lists the keys of all nodes of this process.
-    pub(super) async fn local_keys(&self, request: HeldRequest) -> Result<HeldResponse, ApiError> {
+    pub async fn local_keys(&self, request: HeldRequest) -> Result<HeldResponse, ApiError> {
         let filter = KeyFilter {
             prefix: request.prefix,
             first: position(&request.first_position)?,

@@ -7,10 +7,12 @@
 //! 3. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
 //!    second while it is not ready. It also probes immediately after a ring event.
 
-use crate::grpc::{ServerInfo, phase_text};
-use crate::handle::NodeHandle;
+use crate::error::phase_text;
+use crate::info::ServerInfo;
 use messages::api::{NodeStatus, Phase};
 use messages::{Reply, Request};
+use runtime::event_loop::PROBE_KEY;
+use runtime::handle::NodeHandle;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,8 +20,6 @@ use store::Key;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
 
 /// The time between probes of a node that is not ready.
 const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,8 +27,6 @@ const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
 const HEALTHY_INTERVALS: u32 = 5;
 /// How long the event loop may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The key that is read; nobody writes it.
-pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 
 /// One condition of being ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,12 +47,22 @@ struct Probe {
     reason: String,
 }
 
+/// What health checks report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    /// Keys can be read and written.
+    pub is_ready: bool,
+    /// The event loop responds.
+    pub is_live: bool,
+}
+
 /// Cloneable view of the node's readiness.
 #[derive(Clone, Debug)]
 pub struct Readiness {
     handle: NodeHandle,
     info: Arc<ServerInfo>,
     last: Arc<watch::Sender<Option<Probe>>>,
+    health: watch::Sender<Health>,
     /// Whether the node has had all its replicas at some point since it joined.
     has_replicas: Arc<AtomicBool>,
 }
@@ -62,7 +70,18 @@ pub struct Readiness {
 impl Readiness {
     /// Creates the state without probing; `Readiness::run` probes.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Readiness {
-        Readiness { handle, info, last: Arc::new(watch::Sender::new(None)), has_replicas: Arc::default() }
+        Readiness {
+            handle,
+            info,
+            last: Arc::default(),
+            health: watch::Sender::default(),
+            has_replicas: Arc::default(),
+        }
+    }
+
+    /// Subscribes to changes of the node's health.
+    pub fn health(&self) -> watch::Receiver<Health> {
+        self.health.subscribe()
     }
 
     /// The node's status; `None` if the event loop does not respond.
@@ -119,7 +138,7 @@ impl Readiness {
     }
 
     /// Waits until a probe has succeeded.
-    pub(super) async fn first_read(self) {
+    pub async fn first_read(self) {
         let mut last = self.last.subscribe();
         // It cannot fail: `self` holds the sender.
         let _ = last.wait_for(|probe| probe.as_ref().is_some_and(|p| p.is_ok)).await;
@@ -132,7 +151,7 @@ impl Readiness {
         let (is_ok, reason) = match reply.await {
             Ok(Ok(Reply::Value { .. })) => (true, String::new()),
             Ok(Ok(Reply::Failed(f))) => {
-                let problem = crate::grpc::failure(&f, "");
+                let problem = crate::error::failure(&f, "");
                 (false, problem.diagnostic().cause.clone())
             }
             Ok(Ok(other)) => (false, format!("{other:?}").chars().take(100).collect()),
@@ -143,11 +162,9 @@ impl Readiness {
         is_ok
     }
 
-    /// Probes and updates `health` until `shutdown`, then reports the node as not serving.
-    pub(super) async fn run(self, health: HealthReporter, shutdown: CancellationToken) {
-        let mut published = None;
+    /// Probes and updates the health until `shutdown`, then reports the node as not serving.
+    pub async fn run(self, shutdown: CancellationToken) {
         let mut events = self.info.journal.watch();
-        publish_health(&health, false, false).await;
         loop {
             let status = self.status().await;
             if status.as_ref().is_some_and(|s| s.phase == Phase::Member) {
@@ -160,11 +177,8 @@ impl Readiness {
                 self.info.shutdown.cancel();
             }
             let is_ready = self.checks_of(status.as_ref()).iter().all(|c| c.is_ok);
-            let now = Some((is_ready, status.is_some()));
-            if published != now {
-                publish_health(&health, is_ready, status.is_some()).await;
-                published = now;
-            }
+            let now = Health { is_ready, is_live: status.is_some() };
+            self.health.send_if_modified(|health| core::mem::replace(health, now) != now);
             let is_healthy = |s: &NodeStatus| s.members_suspected == 0 && s.partitions_without_quorum == 0;
             let pause = match is_ready {
                 false => NOT_READY_INTERVAL,
@@ -181,16 +195,6 @@ impl Readiness {
                 () = tokio::time::sleep(pause) => {}
             }
         }
-        publish_health(&health, false, false).await;
+        self.health.send_replace(Health::default());
     }
-}
-
-/// Sets the gRPC health status of each service. The empty name stands for the whole server, and says whether
-/// keys can be read and written. `kvnode.v1.Cluster` is available even while the node is not ready.
-async fn publish_health(health: &HealthReporter, is_ready: bool, answers: bool) {
-    let of = |serves| if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
-    for service in ["", "kvnode.v1.Kv", "kvnode.v1.Transactions"] {
-        health.set_service_status(service, of(is_ready)).await;
-    }
-    health.set_service_status("kvnode.v1.Cluster", of(answers)).await;
 }

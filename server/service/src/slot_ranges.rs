@@ -6,15 +6,19 @@ use ring::{Extent, NodeRef, Slot};
 
 /// A range of partitions in one replica slot, and the node that holds their replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SlotRange {
-    pub(crate) slot: Slot,
-    pub(crate) extent: Extent,
-    pub(crate) owner: Option<NodeRef>,
-    pub(crate) is_live: bool,
+pub struct SlotRange {
+    /// The replica slot.
+    pub slot: Slot,
+    /// The offsets within the slot.
+    pub extent: Extent,
+    /// The node that holds these replicas, if any.
+    pub owner: Option<NodeRef>,
+    /// Whether the owner responds.
+    pub is_live: bool,
 }
 
 /// Merges `partitions`, which must be in order, into ranges sorted by slot and extent.
-pub(crate) fn merge(partitions: &[PartitionView]) -> Vec<SlotRange> {
+pub fn merge(partitions: &[PartitionView]) -> Vec<SlotRange> {
     let slots = partitions.iter().map(|p| p.members.len()).max().unwrap_or(0);
     let mut out: Vec<SlotRange> = Vec::new();
     for slot in (0..Slot::MAX).take(slots) {

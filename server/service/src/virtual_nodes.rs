@@ -10,17 +10,16 @@
 //! 3. A node hands over its replicas before it stops, even on a kill request, so removing virtual nodes cannot
 //!    cost the ring a quorum.
 
-use crate::event_loop::{self, Clock, LoopSetup, LoopThread};
-use crate::handle::NodeHandle;
-use crate::listen::bind;
-use crate::peer::{PeerOptions, Peers};
-use crate::task;
 use core::time::Duration;
 use dht::{Config, DhtNode};
 use messages::{Event, Reply, Request};
 use parking_lot::Mutex;
 use ring::{NodeId, NodeRef};
-use scalaris::Process;
+use runtime::event_loop::{self, Clock, LoopSetup, LoopThread};
+use runtime::handle::NodeHandle;
+use runtime::listener::bind;
+use runtime::peer::{PeerOptions, Peers};
+use runtime::task;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -88,7 +87,7 @@ impl VirtualNodes {
     }
 
     /// A handle to each virtual node.
-    pub(crate) fn handles(&self) -> Vec<NodeHandle> {
+    pub fn handles(&self) -> Vec<NodeHandle> {
         self.nodes.lock().values().map(|n| n.handle.clone()).collect()
     }
 
@@ -155,19 +154,20 @@ impl VirtualNodes {
     pub async fn asked_to_stop(&self) {
         self.stop.cancelled().await;
     }
-}
 
-impl Process for VirtualNodes {
-    fn names(&self) -> Vec<String> {
+    /// The names of the nodes that have joined and are not stopping.
+    pub fn names(&self) -> Vec<String> {
         self.nodes.lock().iter().filter(|(_, n)| !n.is_ending).map(|(name, _)| name.clone()).collect()
     }
 
-    async fn add(self: &Arc<Self>, n: usize) -> (Vec<String>, Vec<String>) {
+    /// Starts `n` nodes sequentially. Returns the names of those that joined, and why the next one did not.
+    pub async fn add(self: &Arc<Self>, n: usize) -> (Vec<String>, Vec<String>) {
         let this = Arc::clone(self);
         run_to_completion(async move { this.add_each(n).await }).await
     }
 
-    async fn stop_nodes(self: &Arc<Self>, names: Vec<String>) -> Vec<String> {
+    /// Stops the named nodes that exist, and returns their names.
+    pub async fn stop_nodes(self: &Arc<Self>, names: Vec<String>) -> Vec<String> {
         let this = Arc::clone(self);
         run_to_completion(async move {
             let _changing = this.changing.lock().await;
@@ -176,7 +176,8 @@ impl Process for VirtualNodes {
         .await
     }
 
-    async fn stop_any_nodes(self: &Arc<Self>, n: usize) -> Vec<String> {
+    /// Stops up to `n` of the nodes, and returns their names.
+    pub async fn stop_any_nodes(self: &Arc<Self>, n: usize) -> Vec<String> {
         let this = Arc::clone(self);
         run_to_completion(async move {
             // Choose under the lock, so that two concurrent calls do not pick the same node.
@@ -191,7 +192,8 @@ impl Process for VirtualNodes {
         .await
     }
 
-    fn shut_down(&self) {
+    /// Starts a graceful shutdown of the process, once the response is sent.
+    pub fn shut_down(&self) {
         let stop = self.stop.clone();
         task::spawn(async move {
             sleep(RESPONSE_GRACE).await;
@@ -199,7 +201,8 @@ impl Process for VirtualNodes {
         });
     }
 
-    fn kill(&self) {
+    /// Exits without a handover, once the response is sent.
+    pub fn kill(&self) {
         warn!("a client requested an immediate exit with kill_vm");
         task::spawn(async {
             sleep(RESPONSE_GRACE).await;
@@ -218,7 +221,7 @@ impl VirtualNode {
     async fn start(spec: &VirtualNodeSpec) -> Result<(String, VirtualNode), String> {
         let any_port = SocketAddr::new(spec.overlay.ip(), 0);
         let listener =
-            bind(any_port, "overlay", "--listen (LISTEN_ADDRESS)").await.map_err(|e| e.to_string())?;
+            bind(any_port).await.map_err(|e| format!("the overlay port {any_port} cannot be bound: {e}"))?;
         let addr = listener.local_addr().map_err(|e| e.to_string())?;
         let random = || getrandom::u64().map_err(|e| format!("no random numbers: {e}"));
         let mut id = NodeId(random()?);
@@ -241,6 +244,7 @@ impl VirtualNode {
             calls,
             events: events_in,
             tracer: None,
+            recent: Arc::default(),
             overlay: Some(listener),
             clients: None,
         });

@@ -2,37 +2,22 @@
 //!
 //! Invariants:
 //! 1. A node's samples are kept for the hour, even after the node is gone.
-//! 2. Polling costs at most five calls per second, whatever the size of the ring.
-//! 3. Wall clocks may be wrong, disagree or jump: samples are placed on the time axis by their age.
+//! 2. Wall clocks may be wrong, disagree or jump: samples are placed on the time axis by their age.
 
-use crate::grpc::{Api, ServerInfo};
-use crate::metrics::Traffic;
 use crate::moment::Moment;
-use messages::api::NodeStatus;
-use messages::{Reply, Request};
 use parking_lot::Mutex;
-use proto::v1::{Member, Node, Sample};
+use proto::v1::{Node, Sample};
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 /// The time that one sample covers.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Samples kept per node: one hour.
 const SAMPLES_MAX: usize = 720;
 /// Limit on other nodes whose samples are kept.
-const NODES_MAX: usize = 200;
-/// Limit on other nodes polled per interval.
-const CALLS_PER_INTERVAL_MAX: usize = 25;
-/// This many nodes are polled back to back, and the rest with pauses. Otherwise nodes that share CPUs would all
-/// be delayed at the same moment.
-const CALL_BURST_MAX: usize = 8;
-const CALL_PAUSE: Duration = Duration::from_millis(200);
-/// Timeout for polling one node.
-const CALL_DEADLINE: Duration = Duration::from_millis(900);
+pub const NODES_MAX: usize = 200;
 const HOUR_MILLISECONDS: u64 = 3_600_000;
 /// An older sample is too stale to count as current.
 const FRESH_MILLISECONDS: u64 = 20_000;
@@ -61,7 +46,7 @@ impl NodeSamples {
 
 /// Assigns local times to samples just received from another node. If that node reports no ages, its latest
 /// sample counts as taken now.
-fn with_local_times(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
+pub fn with_local_times(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
     let (now, latest) = (Moment::now(), samples.iter().map(|s| s.at_milliseconds).max().unwrap_or(0));
     let age = |s: &Sample| s.age_milliseconds.unwrap_or(latest - s.at_milliseconds);
     samples.into_iter().map(|s| (now.before(age(&s)), s)).collect()
@@ -73,14 +58,16 @@ pub struct MetricsHistory(Arc<Mutex<BTreeMap<String, NodeSamples>>>);
 
 /// The data that a node stored at its latest sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeLoad {
-    pub(crate) keys: u64,
-    pub(crate) bytes: u64,
+pub struct NodeLoad {
+    /// The number of keys.
+    pub keys: u64,
+    /// Their size in memory.
+    pub bytes: u64,
 }
 
 /// Request rates summed over the nodes' latest samples, and the worst latencies among them.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Rates {
+pub struct Rates {
     gets: f64,
     changes: f64,
     refused: f64,
@@ -90,7 +77,8 @@ pub(super) struct Rates {
 }
 
 impl Rates {
-    pub(super) fn json(&self) -> Json {
+    /// The rates as the dashboard receives them.
+    pub fn json(&self) -> Json {
         json!({
             "gets": self.gets, "changes": self.changes, "refused": self.refused, "failed": self.failed,
             "p50": self.p50, "p99": self.p99,
@@ -112,11 +100,12 @@ impl MetricsHistory {
     }
 
     /// Nodes that have samples, with their addresses.
-    pub(super) fn nodes(&self) -> Vec<(String, String)> {
+    pub fn nodes(&self) -> Vec<(String, String)> {
         self.0.lock().iter().map(|(id, n)| (id.clone(), n.address.clone())).collect()
     }
 
-    fn add(&self, node: &Node, samples: impl IntoIterator<Item = (Moment, Sample)>) {
+    /// Adds samples of a node, each with the local time at which it was taken.
+    pub fn add(&self, node: &Node, samples: impl IntoIterator<Item = (Moment, Sample)>) {
         let mut all = self.0.lock();
         if !all.contains_key(&node.id) && all.len() > NODES_MAX {
             return;
@@ -131,12 +120,12 @@ impl MetricsHistory {
     }
 
     /// The timestamp of a node's latest sample, by that node's clock.
-    fn last_timestamp_ms(&self, node: &str) -> u64 {
+    pub fn last_timestamp_ms(&self, node: &str) -> u64 {
         self.0.lock().get(node).and_then(|n| n.samples.back()).map_or(0, |(_, s)| s.at_milliseconds)
     }
 
     /// Keys and bytes held by the nodes that still send samples.
-    pub(crate) fn loads(&self) -> BTreeMap<String, NodeLoad> {
+    pub fn loads(&self) -> BTreeMap<String, NodeLoad> {
         let since = Moment::now().before(FRESH_MILLISECONDS);
         let all = self.0.lock();
         let latest = all.iter().filter_map(|(id, n)| n.latest_since(since).map(|s| (id, s)));
@@ -144,7 +133,7 @@ impl MetricsHistory {
     }
 
     /// Aggregates the latest samples of all nodes that still send some.
-    pub(super) fn rates(&self) -> Rates {
+    pub fn rates(&self) -> Rates {
         let all = self.0.lock();
         let since = Moment::now().before(FRESH_MILLISECONDS);
         let latest = all.values().filter_map(|n| n.latest_since(since));
@@ -162,7 +151,7 @@ impl MetricsHistory {
     }
 
     /// The time series of one node, or the sum of all nodes, in buckets of one sample interval.
-    pub(super) fn json(&self, node: Option<&str>) -> Json {
+    pub fn json(&self, node: Option<&str>) -> Json {
         let all = self.0.lock();
         let span = u64::try_from(SAMPLE_INTERVAL.as_millis()).unwrap_or(5000);
         let chosen = || all.iter().filter(|(id, _)| node.is_none_or(|n| n == id.as_str())).map(|(_, n)| n);
@@ -240,130 +229,6 @@ impl TimeBucket {
             "sent": self.sent, "tolerated": self.tolerated,
         })
     }
-}
-
-/// Takes this node's samples and polls the other members for theirs, until `shutdown`. One task does both,
-/// because waking an idle process costs more than the work itself.
-pub(super) async fn sample_periodically(
-    info: Arc<ServerInfo>,
-    api: Api,
-    traffic: Arc<Traffic>,
-    shutdown: CancellationToken,
-) {
-    let keeping = async {
-        let mut last = Moment::now();
-        // Each node starts after its own address, so that they do not all poll the same node at once.
-        let mut poller = SamplePoller { clients: BTreeMap::new(), last: info.client_addr.to_string() };
-        // Take the first sample early, so that a new node has something to show.
-        let mut pause = Duration::from_secs(1);
-        loop {
-            tokio::time::sleep(pause).await;
-            let until = Instant::now() + SAMPLE_INTERVAL;
-            let Ok(Reply::Status(s)) = api.handle().request(Request::Status).await else { return };
-            last = record_local_sample(&info.history, &traffic, last, &s);
-            poller.poll_members(&info, &api, until - CALL_DEADLINE).await;
-            pause = until.saturating_duration_since(Instant::now());
-        }
-    };
-    shutdown.run_until_cancelled(keeping).await;
-}
-
-/// Records this node's activity since `last`, and returns the time of the new sample.
-fn record_local_sample(history: &MetricsHistory, traffic: &Traffic, last: Moment, s: &NodeStatus) -> Moment {
-    let taken = traffic.take_interval();
-    traffic.recent.hot.decay();
-    let now = Moment::now();
-    let sample = Sample {
-        at_milliseconds: now.stable_unix_ms(),
-        span_milliseconds: u32::try_from(last.until(now)).unwrap_or(u32::MAX),
-        gets: taken.gets,
-        changes: taken.changes,
-        refused: taken.refused,
-        failed: taken.failed,
-        latency_p50_microseconds: taken.latency_microseconds(0.5),
-        latency_p99_microseconds: taken.latency_microseconds(0.99),
-        keys: s.keys,
-        bytes: s.bytes,
-        sent_bytes: taken.sent_bytes,
-        operations_open: u32::try_from(s.operations_open).unwrap_or(u32::MAX),
-        tolerated_failures: u32::try_from(s.tolerated_failures).unwrap_or(u32::MAX),
-        age_milliseconds: None,
-    };
-    let node = Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
-    history.add(&node, [(now, sample)]);
-    now
-}
-
-/// Polls the other members round-robin.
-struct SamplePoller {
-    clients: BTreeMap<String, client::Client>,
-    /// The address that was polled last.
-    last: String,
-}
-
-impl SamplePoller {
-    /// Polls the next members, up to the limit for one interval or the deadline `until`.
-    async fn poll_members(&mut self, info: &ServerInfo, api: &Api, until: Instant) {
-        let members = super::members(api).await.unwrap_or_default();
-        let mut others: Vec<Member> = members
-            .into_iter()
-            .filter(|m| !m.is_self && !m.client_address.is_empty() && is_alive(m))
-            .take(NODES_MAX)
-            .collect();
-        others.sort_by(|a, b| a.client_address.cmp(&b.client_address));
-        self.clients.retain(|address, _| others.iter().any(|m| &m.client_address == address));
-        let next = others.partition_point(|m| m.client_address <= self.last);
-        let in_turn = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_INTERVAL_MAX));
-        for (asked, m) in in_turn.enumerate() {
-            if asked >= CALL_BURST_MAX {
-                tokio::time::sleep(CALL_PAUSE).await;
-            }
-            if Instant::now() >= until {
-                return;
-            }
-            self.last.clone_from(&m.client_address);
-            let Some(node) = &m.node else { continue };
-            let after = info.history.last_timestamp_ms(&node.id);
-            match fetch_history(&mut self.clients, info, &m.client_address, after, info.access.nodes_token())
-                .await
-            {
-                Some(answer) if answer.node.as_ref() == Some(node) => {
-                    info.traffic.recent.add(node, answer.transactions, answer.hot_keys);
-                    info.history.add(node, with_local_times(answer.samples));
-                }
-                _ => {
-                    self.clients.remove(&m.client_address);
-                }
-            }
-        }
-    }
-}
-
-pub(super) fn is_alive(m: &Member) -> bool {
-    use proto::v1::member::State;
-    matches!(m.state(), State::Alive | State::Leaving)
-}
-
-async fn fetch_history(
-    clients: &mut BTreeMap<String, client::Client>,
-    info: &ServerInfo,
-    address: &str,
-    after: u64,
-    token: Option<String>,
-) -> Option<proto::v1::HistoryResponse> {
-    if !clients.contains_key(address) {
-        let builder = info
-            .client_of(address.to_owned())
-            .deadline(CALL_DEADLINE)
-            .connect_timeout(CALL_DEADLINE)
-            .routes_to_home(false);
-        let builder = match token {
-            Some(token) => builder.token(token),
-            None => builder,
-        };
-        clients.insert(address.to_owned(), builder.connect().await.ok()?);
-    }
-    clients.get(address)?.history(after).await.ok()
 }
 
 #[cfg(test)]

@@ -41,24 +41,24 @@ struct Count {
 
 /// The reported estimates for one key.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct KeyActivity {
-    pub(super) key: Key,
+pub(crate) struct KeyActivity {
+    pub key: Key,
     /// Operations per interval.
-    pub(super) operations: f64,
+    pub operations: f64,
     /// Conflicts in the whole decay window.
-    pub(super) conflicts: f64,
+    pub conflicts: f64,
 }
 
 /// Approximate counts for the most used keys.
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys {
+pub struct HotKeys {
     counts: Mutex<BTreeMap<Key, Count>>,
     interval_operations: AtomicU64,
 }
 
 impl HotKeys {
     /// Records that a client accessed a key.
-    pub(crate) fn record_access(&self, key: &Key) {
+    pub fn record_access(&self, key: &Key) {
         let n = self.interval_operations.fetch_add(1, Ordering::Relaxed);
         let one_of = match n {
             ..UNSAMPLED_OPERATIONS => 1,
@@ -93,7 +93,7 @@ impl HotKeys {
     }
 
     /// Ends an interval and decays all counts.
-    pub(crate) fn decay(&self) {
+    pub fn decay(&self) {
         self.interval_operations.store(0, Ordering::Relaxed);
         self.counts.lock().retain(|_, c| {
             (c.operations, c.conflicts) = (c.operations * DECAY, c.conflicts * DECAY);
@@ -102,7 +102,7 @@ impl HotKeys {
     }
 
     /// The hottest keys, ordered by the sum of operations and conflicts.
-    pub(super) fn top(&self) -> Vec<KeyActivity> {
+    pub(crate) fn top(&self) -> Vec<KeyActivity> {
         let all = self.counts.lock();
         let hot = |(key, c): (&Key, &Count)| KeyActivity {
             key: key.clone(),

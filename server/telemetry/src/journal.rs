@@ -18,7 +18,7 @@ pub struct JournalEntry {
     /// Sequence number, starting at 1.
     pub number: u64,
     /// When the event was recorded.
-    pub(crate) at: Moment,
+    pub at: Moment,
     /// Severity: `good`, `note` or `bad`.
     pub tone: &'static str,
     /// Description for the user.
@@ -26,7 +26,8 @@ pub struct JournalEntry {
 }
 
 impl JournalEntry {
-    pub(super) fn json(&self) -> Json {
+    /// The entry as the dashboard receives it.
+    pub fn json(&self) -> Json {
         json!({ "number": self.number, "at": self.at.unix_ms(), "tone": self.tone, "text": self.text })
     }
 }
@@ -101,7 +102,7 @@ impl Journal {
     }
 
     /// Subscribes to the sequence number of the latest entry.
-    pub(crate) fn watch(&self) -> watch::Receiver<u64> {
+    pub fn watch(&self) -> watch::Receiver<u64> {
         self.0.last.subscribe()
     }
 }

@@ -3,12 +3,10 @@
 mod rate_limit;
 mod tail;
 
-pub use base::log_filter::{LogSettings, OWN_CRATES, STARTUP_TARGET, filter};
 pub use tail::LogTail;
 
+use config::log_filter::{LogSettings, STARTUP_TARGET, expand_aliases};
 use rate_limit::LogRateLimiter;
-
-use crate::welcome::HIDDEN_IN_TERMINAL;
 use std::io::IsTerminal;
 use tracing::Metadata;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
@@ -17,6 +15,10 @@ use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+/// The log target of the line that reports that the node has joined a ring.
+pub const SERVING_TARGET: &str = "kvnode::serving";
+/// Log targets that the start-up screen replaces in a terminal.
+const HIDDEN_IN_TERMINAL: [&str; 2] = [STARTUP_TARGET, SERVING_TARGET];
 /// Lines buffered for writing; further lines are dropped.
 const BUFFERED_LINES_MAX: usize = 8192;
 /// The format of log lines.
@@ -50,9 +52,8 @@ pub enum LogError {
 /// Initializes logging. Returns the buffer of recent lines, and a guard that flushes the log when dropped.
 /// Lines that cannot be written, or not fast enough, are dropped, so logging never blocks the node.
 pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, WorkerGuard), LogError> {
-    let filter: Targets = settings.filter.parse().map_err(|e: ParseError| LogError::Filter {
-        filter: settings.filter.clone(),
-        cause: e.to_string(),
+    let filter: Targets = expand_aliases(&settings.filter).parse().map_err(|e: ParseError| {
+        LogError::Filter { filter: settings.filter.clone(), cause: e.to_string() }
     })?;
     let is_terminal = std::io::stderr().is_terminal();
     let (writer, guard) =

@@ -11,7 +11,7 @@ mod traffic;
 
 pub use exposition::Exposition;
 pub use registry::{METRICS, Metric, MetricKind, find};
-pub(crate) use scrape::resident_bytes;
+pub use scrape::resident_bytes;
 pub use scrape::{CoreState, scrape};
-pub(crate) use traffic::outcome;
+pub use traffic::outcome;
 pub use traffic::{IntervalStats, LATENCY_BOUNDS_SECONDS, OperationKind, OutcomeKind, Traffic};

@@ -15,7 +15,7 @@ const PRE_BOOT_OFFSET_MS: u64 = 365 * 86_400_000;
 
 /// Milliseconds since one year before boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment(u64);
+pub struct Moment(u64);
 
 /// The wall clock, in milliseconds since the Unix epoch.
 #[allow(clippy::disallowed_methods, reason = "for display only; no decision depends on it")]
@@ -26,14 +26,14 @@ fn wall_clock_ms() -> u64 {
 
 impl Moment {
     /// This moment.
-    pub(crate) fn now() -> Moment {
+    pub fn now() -> Moment {
         let t = clock_gettime(ClockId::Boottime);
         let milliseconds = t.tv_sec.saturating_mul(1000).saturating_add(t.tv_nsec / 1_000_000);
         Moment(PRE_BOOT_OFFSET_MS + u64::try_from(milliseconds).unwrap_or(0))
     }
 
     /// The moment `milliseconds` earlier.
-    pub(crate) fn before(self, milliseconds: u64) -> Moment {
+    pub fn before(self, milliseconds: u64) -> Moment {
         Moment(self.0.saturating_sub(milliseconds))
     }
 
@@ -43,7 +43,7 @@ impl Moment {
     }
 
     /// The milliseconds from this moment until a later one.
-    pub(crate) fn until(self, later: Moment) -> u64 {
+    pub fn until(self, later: Moment) -> u64 {
         later.0.saturating_sub(self.0)
     }
 
@@ -53,12 +53,12 @@ impl Moment {
     }
 
     /// Unix time in milliseconds, according to the current wall clock.
-    pub(crate) fn unix_ms(self) -> u64 {
+    pub fn unix_ms(self) -> u64 {
         wall_clock_ms().saturating_sub(self.age())
     }
 
     /// Unix time in milliseconds, with the clock offset fixed at first use: stable and monotonic.
-    pub(crate) fn stable_unix_ms(self) -> u64 {
+    pub fn stable_unix_ms(self) -> u64 {
         static ORIGIN: OnceLock<u64> = OnceLock::new();
         ORIGIN.get_or_init(|| wall_clock_ms().saturating_sub(Moment::now().0)).saturating_add(self.0)
     }

@@ -49,7 +49,8 @@ struct Inner {
 #[derive(Debug, Default)]
 pub struct RecentActivity {
     inner: Mutex<Inner>,
-    pub(crate) hot: HotKeys,
+    /// This node's most used keys.
+    pub hot: HotKeys,
 }
 
 fn display_key(key: &Key) -> String {
@@ -160,7 +161,7 @@ impl RecentActivity {
     }
 
     /// Merges the transactions and hot keys that another node reported.
-    pub(super) fn add(&self, node: &Node, transactions: Vec<RecentTransaction>, keys: Vec<HotKey>) {
+    pub fn add(&self, node: &Node, transactions: Vec<RecentTransaction>, keys: Vec<HotKey>) {
         let mut inner = self.inner.lock();
         let now = Moment::now();
         let latest = transactions.iter().map(|t| t.at_milliseconds).max().unwrap_or(0);
@@ -183,7 +184,7 @@ impl RecentActivity {
     }
 
     /// All transactions, newest first, and the hot keys. `me` is this node.
-    pub(super) fn json(&self, me: &Node) -> Json {
+    pub fn json(&self, me: &Node) -> Json {
         let own_keys = self.hot_keys();
         let inner = self.inner.lock();
         let own = inner.own.iter().map(|(ended, t)| (*ended, me.id.as_str(), me.overlay_address.as_str(), t));

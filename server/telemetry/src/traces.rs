@@ -14,10 +14,9 @@ mod context;
 mod export;
 
 pub use context::TraceParent;
-pub(crate) use context::{parent_from_headers, parent_from_metadata};
+pub use context::{parent_from_headers, parent_from_metadata};
 
 use crate::metrics::{OperationKind, OutcomeKind, Traffic};
-use crate::task;
 use core::num::NonZeroU64;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
@@ -50,7 +49,7 @@ pub struct TraceSettings {
 
 /// A span that has started but not ended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OpenSpan {
+pub struct OpenSpan {
     trace: Trace,
     parent: Option<NonZeroU64>,
     name: &'static str,
@@ -61,7 +60,7 @@ pub(crate) struct OpenSpan {
 
 impl OpenSpan {
     /// The trace context for child spans.
-    pub(crate) fn trace(&self) -> Trace {
+    pub fn trace(&self) -> Trace {
         self.trace
     }
 }
@@ -131,7 +130,7 @@ impl Tracer {
         let (queue, spans) = mpsc::channel(QUEUE_MAX);
         let exporter =
             export::Exporter::new(&settings.endpoint, me, WallClockOffset::new(now), Arc::clone(&traffic))?;
-        task::spawn(exporter.run(spans));
+        tokio::spawn(exporter.run(spans));
         let threshold = threshold_of(settings.per_million);
         Ok(Tracer { queue, traffic, threshold, rng_state: seed, leader_spans: HashMap::new() })
     }
@@ -150,7 +149,7 @@ impl Tracer {
     }
 
     /// Starts the span of a client operation, or returns `None` if it is not sampled.
-    pub(crate) fn begin_operation(
+    pub fn begin_operation(
         &mut self,
         kind: OperationKind,
         parent: Option<TraceParent>,
@@ -173,13 +172,13 @@ impl Tracer {
     }
 
     /// Ends the span of a client operation.
-    pub(crate) fn end_operation(&self, open: OpenSpan, outcome: OutcomeKind, now: Time) {
+    pub fn end_operation(&self, open: OpenSpan, outcome: OutcomeKind, now: Time) {
         let is_error = matches!(outcome, OutcomeKind::NotDone | OutcomeKind::Unknown);
         self.end(open, outcome.name(), is_error, now);
     }
 
     /// Starts the span of a traced peer message, or returns `None` if nobody waits for that message.
-    pub(crate) fn begin_message(
+    pub fn begin_message(
         &mut self,
         from: NodeRef,
         message: &Message,
@@ -212,14 +211,14 @@ impl Tracer {
     }
 
     /// Ends the span of a handled message. A leader's span (`home`) stays open until it responds.
-    pub(crate) fn end_message(&self, open: OpenSpan, now: Time) {
+    pub fn end_message(&self, open: OpenSpan, now: Time) {
         if open.name != "home" {
             self.end(open, "answered", false, now);
         }
     }
 
     /// Observes an outgoing message: a leader's response ends its span.
-    pub(crate) fn on_send(&mut self, to: NodeRef, message: &Message, now: Time) {
+    pub fn on_send(&mut self, to: NodeRef, message: &Message, now: Time) {
         let Message::AttemptReply { operation, attempt, result: outcome } = message else { return };
         let Some(open) = self.leader_spans.remove(&(to.id, *operation, *attempt)) else { return };
         let (outcome, is_error) = match outcome {

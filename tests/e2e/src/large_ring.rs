@@ -6,15 +6,15 @@
 
 use crate::Res;
 use dht::{Config, DhtNode};
-use kvnode::event_loop::{self, Clock, LoopSetup};
-use kvnode::grpc::ServerInfo;
-use kvnode::handle::NodeHandle;
-use kvnode::http::ClientServer;
-use kvnode::peer::{PeerOptions, Peers};
+use http_server::ClientServer;
 use messages::message::{JoinGrant, RingInfo};
 use messages::{Message, Request, RequestId};
 use ring::members::{MemberInfo, MemberState};
 use ring::{HashRing, NodeId, NodeRef, Partitions, RingId, Space, choose_position, compute_placement};
+use runtime::event_loop::{self, Clock, LoopSetup};
+use runtime::handle::NodeHandle;
+use runtime::peer::{PeerOptions, Peers};
+use service::info::ServerInfo;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -133,7 +133,12 @@ async fn serve(ip: Ipv4Addr) -> Res<SocketAddr> {
     core.handle_request(clock.now(), RequestId(0), start);
     core.handle_message(clock.now(), from, message);
     tokio::spawn(async move { while announced.recv().await.is_some() {} });
-    let clients = ClientServer::new(handle, ServerInfo::new(me.addr, client), CancellationToken::new());
+    let clients = ClientServer::new(
+        handle,
+        ServerInfo::new(me.addr, client),
+        kvnode::PROTOCOLS,
+        CancellationToken::new(),
+    );
     let begin = LoopSetup {
         core: Box::new(core),
         clock,
@@ -141,8 +146,11 @@ async fn serve(ip: Ipv4Addr) -> Res<SocketAddr> {
         calls,
         events,
         tracer: None,
+        recent: Default::default(),
         overlay: None,
-        clients: Some((listener, clients.map_err(|e| format!("cannot answer clients: {e}"))?)),
+        clients: Some(
+            clients.and_then(|c| c.listen_on(listener)).map_err(|e| format!("cannot answer clients: {e}"))?,
+        ),
     };
     let mut running = event_loop::start(begin).map_err(|e| format!("cannot start the node: {e}"))?;
     tokio::spawn(async move { running.ended().await });

@@ -1,7 +1,8 @@
 //! A ring of three nodes in this process, with real sockets.
 
 use client::{Client, Value};
-use kvnode::run::{Listen, RunSettings, run};
+use kvnode::run::run;
+use kvnode::settings::{Listen, RunSettings};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;

@@ -5,11 +5,7 @@
 pub(crate) mod http2;
 pub(crate) mod in_process_ring;
 
-use kvnode::event_loop::{Clock, Core, LoopSetup, LoopThread, run, start};
-use kvnode::grpc::ServerInfo;
-use kvnode::handle::NodeHandle;
-use kvnode::http::ClientServer;
-use kvnode::peer::{PeerOptions, Peers};
+use http_server::ClientServer;
 use messages::api::{
     KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, Phase, ReplicaCounts, ScannedKey,
     TxOutcome, TxRequest, TxResponse,
@@ -19,6 +15,10 @@ use messages::tx::{TxLog, TxLogEntry};
 use messages::{Effect, Failure, Reply, Request, RequestId};
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Position, RingId, Space, Time};
+use runtime::event_loop::{Clock, Core, LoopSetup, LoopThread, run, start};
+use runtime::handle::NodeHandle;
+use runtime::peer::{PeerOptions, Peers};
+use service::info::ServerInfo;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -155,7 +155,9 @@ impl Core for Failing {
 pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
     let addr = listener.local_addr().unwrap();
     let (handle, calls) = NodeHandle::channel(64);
-    let clients = ClientServer::new(handle, ServerInfo::new(addr, addr), CancellationToken::new()).unwrap();
+    let clients =
+        ClientServer::new(handle, ServerInfo::new(addr, addr), kvnode::PROTOCOLS, CancellationToken::new())
+            .unwrap();
     let running = start(LoopSetup {
         core: Box::new(Failing(failure, VecDeque::new())),
         clock: Clock::start(),
@@ -163,8 +165,9 @@ pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
         calls,
         events: mpsc::channel(1).0,
         tracer: None,
+        recent: Default::default(),
         overlay: None,
-        clients: Some((listener, clients)),
+        clients: Some(clients.listen_on(listener).unwrap()),
     });
     let held = running.unwrap();
     tokio::spawn(async move {
@@ -216,7 +219,7 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
         ..ServerInfo::new(me.addr, addr)
     };
     let reaches = if has_stopped { NodeHandle::channel(1).0 } else { handle.clone() };
-    let clients = ClientServer::new(reaches, info, stop.clone()).unwrap();
+    let clients = ClientServer::new(reaches, info, kvnode::PROTOCOLS, stop.clone()).unwrap();
     let begin = LoopSetup {
         core: Box::new(map),
         clock: Clock::start(),
@@ -224,8 +227,9 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
         calls,
         events: mpsc::channel(1).0,
         tracer: None,
+        recent: Default::default(),
         overlay: None,
-        clients: Some((listener, clients)),
+        clients: Some(clients.listen_on(listener).unwrap()),
     };
     (FakeNode { addr, phase, changes, stop, busy, _handle: handle, _running: None, _here: None }, begin)
 }

@@ -5,13 +5,13 @@
 //!
 //! Source: RFC 9112, sections 6.3 and 9.3.
 
-use crate::access::is_browser_header;
-use crate::moment::Moment;
+use crate::Page;
+use crate::body::ContentKind;
+use auth::is_browser_header;
 use core::time::Duration;
 use ring::Time;
-use scalaris::Page;
-use scalaris::body::ContentKind;
 use std::time::UNIX_EPOCH;
+use telemetry::moment::Moment;
 
 /// Headers that need HTTP features which the fast path lacks.
 const SLOW_PATH_HEADERS: [&str; 3] = ["transfer-encoding", "expect", "upgrade"];

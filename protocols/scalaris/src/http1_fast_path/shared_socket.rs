@@ -8,12 +8,12 @@
 //! 2. The callback never blocks: bytes that the socket does not accept immediately are left to the task.
 
 use super::head::ResponseHeadWriter;
-use crate::http::stream::ClientStream;
-use crate::jsonrpc::{CompletedCall, JsonRpc};
+use crate::endpoint::{CompletedCall, JsonRpc};
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
+use http_server::stream::ClientStream;
 use ring::Time;
 use std::io;
 use std::sync::Arc;

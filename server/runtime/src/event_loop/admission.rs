@@ -17,7 +17,7 @@ const ITERATION_TIME_MAX: Duration = Duration::from_millis(5);
 
 /// A connection's position in admission control.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct AdmissionTicket {
+pub struct AdmissionTicket {
     /// Its number in the queue, while it waits.
     number: Option<u64>,
     /// The iteration in which it was last admitted.
@@ -27,7 +27,7 @@ pub(crate) struct AdmissionTicket {
 
 impl AdmissionTicket {
     /// A ticket for a task that submits for many clients in sequence. It waits only if the budget is spent.
-    pub(crate) fn with_priority() -> AdmissionTicket {
+    pub fn with_priority() -> AdmissionTicket {
         AdmissionTicket { has_priority: true, ..AdmissionTicket::default() }
     }
 }

@@ -3,20 +3,22 @@
 use super::alarm::Alarm;
 use super::{AdmissionTicket, Clock, Core, EventLoop};
 use crate::handle::QueuedRequest;
-use crate::http::ClientServer;
-use crate::offload;
 use crate::peer::{PeerInputHandler, Peers, serve_peers};
-use crate::task;
-use crate::traces::Tracer;
+use crate::{offload, task};
 use core::fmt;
 use messages::Event;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use telemetry::recent::RecentActivity;
+use telemetry::traces::Tracer;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Runs on the loop's thread before the first iteration, and spawns the tasks that serve clients there.
+pub type ClientListener = Box<dyn FnOnce(EventLoop) -> io::Result<()> + Send>;
 
 /// Everything needed to start an event loop.
 pub struct LoopSetup {
@@ -32,15 +34,17 @@ pub struct LoopSetup {
     pub events: mpsc::Sender<Event>,
     /// Records spans, if tracing is enabled.
     pub tracer: Option<Tracer>,
+    /// Where the loop records transactions and hot keys.
+    pub recent: Arc<RecentActivity>,
     /// The peer listener.
     pub overlay: Option<TcpListener>,
-    /// The client listener and its server.
-    pub clients: Option<(TcpListener, ClientServer)>,
+    /// The client listener.
+    pub clients: Option<ClientListener>,
 }
 
 impl fmt::Debug for LoopSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Begin").field("me", &self.peers.me()).finish_non_exhaustive()
+        f.debug_struct("LoopSetup").field("me", &self.peers.me()).finish_non_exhaustive()
     }
 }
 
@@ -64,14 +68,10 @@ impl LoopThread {
     }
 }
 
-/// Starts the event loop's thread. Must be called in the runtime that created the listeners.
+/// Starts the event loop's thread. Must be called in the runtime that created the peer listener.
 pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
     // A tokio listener is tied to the runtime that created it.
     let overlay = setup.overlay.take().map(TcpListener::into_std).transpose()?;
-    let clients = match setup.clients.take() {
-        Some((listener, clients)) => Some((listener.into_std()?, clients)),
-        None => None,
-    };
     let (ended_sender, ended) = oneshot::channel();
     let stop = CancellationToken::new();
     let stopped = stop.clone();
@@ -83,11 +83,7 @@ pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
         let ended = runtime.and_then(|runtime| {
             let ended = runtime.block_on(async {
                 let overlay = overlay.map(TcpListener::from_std).transpose()?;
-                let clients = match clients {
-                    Some((listener, clients)) => Some((TcpListener::from_std(listener)?, clients)),
-                    None => None,
-                };
-                run(LoopSetup { overlay, clients, ..setup }, stopped).await
+                run(LoopSetup { overlay, ..setup }, stopped).await
             });
             runtime.shutdown_background();
             ended
@@ -101,15 +97,15 @@ pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
 
 /// Runs a node on the current local runtime until `stopped` is cancelled or all node handles are dropped.
 pub async fn run(setup: LoopSetup, stopped: CancellationToken) -> io::Result<()> {
-    let LoopSetup { core, clock, peers, calls, events, tracer, overlay, clients } = setup;
-    let event_loop = EventLoop::new(core, clock, &peers, events, tracer);
+    let LoopSetup { core, clock, peers, calls, events, tracer, recent, overlay, clients } = setup;
+    let event_loop = EventLoop::new(core, clock, &peers, events, tracer, recent);
     if let Some(listener) = overlay {
         let receiver = event_loop.clone();
         let on_input: PeerInputHandler = Rc::new(move |input| receiver.on_peer_input(input));
         task::spawn_local(serve_peers(listener, peers, on_input));
     }
-    if let Some((listener, clients)) = clients {
-        task::spawn_local(clients.serve(listener, event_loop.clone()));
+    if let Some(listen) = clients {
+        listen(event_loop.clone())?;
     }
     // As spawned tasks they are woken without a system call, and run after the tasks that were already ready.
     let (driver, alarm) = (event_loop.clone(), Alarm::new()?);

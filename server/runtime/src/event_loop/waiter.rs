@@ -1,18 +1,20 @@
 //! Callers that wait for a reply from the core.
 
-use crate::http::PROBE_KEY;
-use crate::metrics::OperationKind;
-use crate::traces::OpenSpan;
 use messages::collections::Query;
 use messages::{Reply, Request};
 use ring::Time;
+use telemetry::metrics::OperationKind;
+use telemetry::traces::OpenSpan;
+
+/// The key that the readiness probe reads; nobody writes it.
+pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 
 /// The request's deadline passed before the core replied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DeadlineExpired;
+pub struct DeadlineExpired;
 
 /// Receives the reply. Runs on the loop's thread, between two inputs to the core.
-pub(crate) type ReplyCallback = Box<dyn FnOnce(Result<Reply, DeadlineExpired>)>;
+pub type ReplyCallback = Box<dyn FnOnce(Result<Reply, DeadlineExpired>)>;
 
 /// A reply callback, with or without timestamps.
 pub(super) enum ReplyHandler {

@@ -1,6 +1,6 @@
 //! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
 
-use crate::secure::NodeTls;
+use crate::node_tls::NodeTls;
 use bytes::Bytes;
 use proto::peer::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, PeerWireError, Welcome};
 use ring::NodeId;

@@ -3,8 +3,8 @@
 use super::frame_budget::FrameBudget;
 use super::link::{self, Link};
 use super::{PeerError, PeerInputHandler, PeerOptions};
-use crate::metrics::Traffic;
-use crate::secure::NodeTls;
+use crate::memory_budget::MemoryBudget;
+use crate::node_tls::NodeTls;
 use core::time::Duration;
 use messages::{Message, Trace};
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use telemetry::metrics::Traffic;
 use tokio::time::Instant;
 
 /// Problems remembered, one per address.
@@ -35,6 +36,7 @@ pub struct Peers {
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
     traffic: Arc<Traffic>,
+    memory_budget: Arc<MemoryBudget>,
     /// Memory budgets for large inbound and outbound frames.
     pub(super) inbound: FrameBudget,
     pub(super) outbound: FrameBudget,
@@ -44,16 +46,17 @@ pub struct Peers {
 impl Peers {
     /// Creates the shared state for the node `me`.
     pub fn new(me: NodeRef, options: PeerOptions) -> Arc<Peers> {
-        let traffic: Arc<Traffic> = Arc::default();
+        let memory_budget = Arc::default();
         Arc::new(Peers {
             me,
-            inbound: FrameBudget::new(options.inbound_bytes_max, &traffic.memory_budget),
-            outbound: FrameBudget::new(options.outbound_bytes_max, &traffic.memory_budget),
+            inbound: FrameBudget::new(options.inbound_bytes_max, &memory_budget),
+            outbound: FrameBudget::new(options.outbound_bytes_max, &memory_budget),
             options,
             ring: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             problems: Mutex::new(BTreeMap::new()),
-            traffic,
+            traffic: Arc::default(),
+            memory_budget,
             warned_at: Mutex::new(BTreeMap::new()),
         })
     }
@@ -64,8 +67,13 @@ impl Peers {
     }
 
     /// The TLS configuration, if any.
-    pub(crate) fn secure(&self) -> Option<&Arc<NodeTls>> {
+    pub fn secure(&self) -> Option<&Arc<NodeTls>> {
         self.options.secure.as_ref()
+    }
+
+    /// The node's memory budget, which peer frames share with client requests and data.
+    pub fn memory_budget(&self) -> &Arc<MemoryBudget> {
+        &self.memory_budget
     }
 
     /// The traffic counters.
@@ -78,7 +86,8 @@ impl Peers {
         self.ring.store(ring.map_or(0, |r| r.0), Ordering::Relaxed);
     }
 
-    pub(crate) fn ring(&self) -> Option<RingId> {
+    /// The ring that this node is in.
+    pub fn ring(&self) -> Option<RingId> {
         Some(self.ring.load(Ordering::Relaxed)).filter(|r| *r != 0).map(RingId)
     }
 

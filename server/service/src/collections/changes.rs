@@ -70,7 +70,7 @@ impl Collections {
     }
 
     /// The first changes after a revision, or an empty batch if the ring is unavailable.
-    pub(crate) async fn history(
+    pub async fn history(
         &self,
         collection: &Key,
         after: u64,

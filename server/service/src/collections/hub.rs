@@ -10,11 +10,11 @@
 //! 4. Listeners are woken only after all of them have the revision, so that it goes out in few writes.
 
 use super::{CollectionError, Collections, WatchBatch};
-use crate::task;
 use core::fmt::Debug;
 use core::time::Duration;
 use http::Extensions;
 use parking_lot::Mutex;
+use runtime::task;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 use store::collection::{KeyRange, RangeEnd, RevisionEvents};
@@ -22,7 +22,7 @@ use store::{Key, StoreError};
 use tokio::time::Instant;
 
 /// Receives live changes. Its methods run under the hub's lock and must not call the hub.
-pub(crate) trait WatchListener: Debug + Send + Sync {
+pub trait WatchListener: Debug + Send + Sync {
     /// Offers a revision that touches the listener's key range. Returns false if there is no space for it.
     /// `cache` holds work, such as encoding, that other listeners can reuse for this revision.
     fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool;
@@ -138,7 +138,7 @@ impl HubState {
 
 /// The shared subscription to one collection.
 #[derive(Debug)]
-pub(crate) struct WatchHub(Mutex<HubState>);
+pub struct WatchHub(Mutex<HubState>);
 
 impl WatchHub {
     fn new(up_to: u64) -> WatchHub {
@@ -153,18 +153,13 @@ impl WatchHub {
     }
 
     /// The time since the leader last responded.
-    pub(crate) fn silence(&self) -> Duration {
+    pub fn silence(&self) -> Duration {
         self.0.lock().last_response.elapsed()
     }
 
     /// Subscribes a listener that has everything up to `after`, and returns the subscription's ID. Returns
     /// `None` if the hub is already past `after`.
-    pub(crate) fn subscribe(
-        &self,
-        span: &KeyRange,
-        after: u64,
-        listener: Arc<dyn WatchListener>,
-    ) -> Option<u64> {
+    pub fn subscribe(&self, span: &KeyRange, after: u64, listener: Arc<dyn WatchListener>) -> Option<u64> {
         let state = &mut *self.0.lock();
         if state.up_to > after {
             return None;
@@ -176,14 +171,14 @@ impl WatchHub {
     }
 
     /// Ends a subscription. Returns the revision up to which everything was delivered.
-    pub(crate) fn unsubscribe(&self, name: u64) -> u64 {
+    pub fn unsubscribe(&self, name: u64) -> u64 {
         let state = &mut *self.0.lock();
         state.remove(name);
         state.up_to
     }
 
     /// Runs `act` with delivery paused, passing the revision up to which everything was delivered.
-    pub(crate) fn with_delivery_paused<T>(&self, act: impl FnOnce(u64) -> T) -> T {
+    pub fn with_delivery_paused<T>(&self, act: impl FnOnce(u64) -> T) -> T {
         let state = self.0.lock();
         act(state.up_to)
     }

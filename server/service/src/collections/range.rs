@@ -59,7 +59,7 @@ impl Collections {
     }
 
     /// Reads a range whose first page may have been read already.
-    pub(crate) async fn range_after(
+    pub async fn range_after(
         &self,
         collection: &Key,
         range: &RangeQuery,
@@ -133,11 +133,7 @@ impl Collections {
 
     /// Runs a read-only transaction that is too large for one log entry. The log evaluates only its compares, and the ranges
     /// of the chosen branches are then read at that revision.
-    pub(crate) async fn read_large_txn(
-        &self,
-        collection: &Key,
-        txn: &Txn,
-    ) -> Result<EditResult, CollectionError> {
+    pub async fn read_large_txn(&self, collection: &Key, txn: &Txn) -> Result<EditResult, CollectionError> {
         let mut tries = 0;
         loop {
             let mut edited = self.propose(collection, Edit::Txn(without_ranges(txn))).await?;

@@ -5,8 +5,8 @@
 //! 2. Only kvnode's own lines that pass the filter are kept. Libraries may log payloads, including keys and
 //!    values; kvnode's own lines contain neither.
 
-use super::OWN_CRATES;
 use crate::moment::Moment;
+use config::log_filter::own_crates;
 use core::fmt::{self, Write};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
@@ -43,7 +43,7 @@ impl LogTail {
     }
 
     /// The lines numbered above `after`, oldest first.
-    pub(crate) fn json(&self, after: u64) -> Json {
+    pub fn json(&self, after: u64) -> Json {
         let one = |l: &LogLine| json!({ "number": l.number, "at": l.at.unix_ms(), "level": l.level, "text": l.text });
         self.0.lock().iter().filter(|l| l.number > after).map(one).collect()
     }
@@ -52,7 +52,8 @@ impl LogTail {
 impl<S: Subscriber> Layer<S> for LogTail {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let target = event.metadata().target();
-        if !OWN_CRATES.contains(&target.split("::").next().unwrap_or(target)) {
+        let name = target.split("::").next().unwrap_or(target);
+        if !own_crates().any(|own| own == name) {
             return;
         }
         self.add(event.metadata().level().as_str(), EventText::of(event));

@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_every_metric_and_no_other() {
-        let text = include_str!("../../../docs/metrics.md");
+        let text = include_str!("../../../../docs/metrics.md");
         let rows: Vec<&str> = text.lines().filter(|l| l.starts_with("| `kvnode_")).collect();
         let expected: Vec<String> = METRICS
             .iter()

@@ -1,14 +1,11 @@
 //! The counters that the event loop and the peer transport update.
 
-use crate::dashboard::RecentActivity;
-use crate::memory_budget::MemoryBudget;
 use hdrhistogram::Histogram;
 use messages::api::TxOutcome;
 use messages::counters::MessageKind;
 use messages::{Event, Failure, Reply};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use store::ChangeRefusal;
@@ -108,7 +105,8 @@ fn failure_reason(f: &Failure) -> &'static str {
     }
 }
 
-pub(crate) fn outcome(reply: &Reply) -> OutcomeKind {
+/// The outcome under which a reply is counted.
+pub fn outcome(reply: &Reply) -> OutcomeKind {
     if let Reply::Refused { .. } = reply {
         OutcomeKind::Refused
     } else if let Reply::Transacted(t) = reply
@@ -225,7 +223,7 @@ impl SpanCounts {
     }
 
     /// Records that `n` spans were dropped.
-    pub(crate) fn dropped(&self, n: u64) {
+    pub fn dropped(&self, n: u64) {
         self.dropped.fetch_add(n, Ordering::Relaxed);
     }
 
@@ -238,8 +236,6 @@ impl SpanCounts {
 /// All counters between the sockets and the core, shared by their writers and readers.
 #[derive(Debug)]
 pub struct Traffic {
-    /// The memory budget for client requests and responses.
-    pub(crate) memory_budget: Arc<MemoryBudget>,
     pub(super) operations: Mutex<Operations>,
     pub(super) events: Mutex<EventCounts>,
     pub(super) sent: PerKind,
@@ -248,15 +244,12 @@ pub struct Traffic {
     pub(super) received_bytes: AtomicU64,
     /// Counts of exported and dropped trace spans.
     pub spans: SpanCounts,
-    /// Recent transactions and hot keys for the dashboard. They are never exported as metrics.
-    pub recent: RecentActivity,
     sent_bytes_taken: AtomicU64,
 }
 
 impl Default for Traffic {
     fn default() -> Traffic {
         Traffic {
-            memory_budget: Arc::default(),
             operations: Mutex::new(Operations {
                 by_outcome: BTreeMap::new(),
                 aborts: BTreeMap::new(),
@@ -270,7 +263,6 @@ impl Default for Traffic {
             received: PerKind::default(),
             received_bytes: AtomicU64::new(0),
             spans: SpanCounts::default(),
-            recent: RecentActivity::default(),
             sent_bytes_taken: AtomicU64::new(0),
         }
     }

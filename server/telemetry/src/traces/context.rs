@@ -17,12 +17,12 @@ pub struct TraceParent {
 }
 
 /// The parent span in gRPC metadata, or `None` if the header is missing or invalid.
-pub(crate) fn parent_from_metadata(metadata: &MetadataMap) -> Option<TraceParent> {
+pub fn parent_from_metadata(metadata: &MetadataMap) -> Option<TraceParent> {
     parse(metadata.get("traceparent")?.to_str().ok()?)
 }
 
 /// The parent span in HTTP headers, or `None` if the header is missing or invalid.
-pub(crate) fn parent_from_headers(headers: &HeaderMap) -> Option<TraceParent> {
+pub fn parent_from_headers(headers: &HeaderMap) -> Option<TraceParent> {
     parse(headers.get("traceparent")?.to_str().ok()?)
 }
 

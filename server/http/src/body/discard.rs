@@ -24,7 +24,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Delays the response body until `body`, the unread rest of the request, ends. HTTP/2 does not need this.
-pub(crate) fn drain_request(answer: Response<Body>, mut body: ClientBody) -> Response<Body> {
+pub fn drain_request(answer: Response<Body>, mut body: ClientBody) -> Response<Body> {
     if !body.is_http1() || body.is_end_stream() {
         return answer;
     }

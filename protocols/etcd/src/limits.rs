@@ -1,0 +1,37 @@
+//! The limits that every unary request passes before it is decoded.
+
+use super::errors::TOO_MANY_OPERATIONS;
+use super::request::OPERATIONS_MAX;
+use proto::codec::malformed;
+use proto::scan::{SCANNED_BYTES_MIN, Schema};
+use proto::unary::RequestCheck;
+use runtime::request_budget;
+use service::error::ApiError;
+use std::sync::LazyLock;
+use tonic::Status;
+
+/// Refuses a transaction with too many operations, as counted before it is decoded.
+pub(super) fn check_operations(operations: usize) -> Result<(), Status> {
+    if operations > OPERATIONS_MAX { Err(Status::invalid_argument(TOO_MANY_OPERATIONS)) } else { Ok(()) }
+}
+
+/// Checks the number of operations in the request of the method at `path`, and returns the memory that decoding it takes.
+pub(super) fn check_counts(path: &str, message: &[u8]) -> Result<usize, Status> {
+    if message.len() < SCANNED_BYTES_MIN {
+        return Ok(0);
+    }
+    let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
+    check_operations(tally.etcd_operations)?;
+    Ok(tally.decoded_bytes)
+}
+
+/// The request extension that has [`admit`] called before a message is decoded.
+pub(super) fn request_check() -> RequestCheck {
+    static CHECK: LazyLock<RequestCheck> = LazyLock::new(|| RequestCheck::new(admit));
+    CHECK.clone()
+}
+
+/// Checks the counts, and reserves the decoded size in the current call's budget.
+pub fn admit(path: &str, message: &[u8]) -> Result<(), Status> {
+    request_budget::reserve(check_counts(path, message)?).map_err(|report| ApiError::from(report).into())
+}

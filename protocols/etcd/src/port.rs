@@ -1,0 +1,72 @@
+//! Registers the API with the client port.
+
+use super::endpoint::EtcdEndpoint;
+use super::fast_path::EtcdKvMethod;
+use super::keep_alive::KEEP_ALIVE_PATH;
+use super::leadership::requires_leader;
+use super::watch::WATCH_PATH;
+use auth::Caller;
+use http::Request;
+use http_server::body::ClientBody;
+use http_server::protocol::{FastPath, Protocol, ProtocolSetup, ResponseFuture, Route, StreamCall};
+use http_server::unary::UnaryCall;
+use runtime::{offload, task};
+use std::io;
+use std::sync::Arc;
+
+struct EtcdProtocol(Arc<EtcdEndpoint>);
+
+/// The etcd API on a node's client port.
+pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    let api = setup.api.on_behalf_of(Caller::UNAUTHENTICATED);
+    Ok(Box::new(EtcdProtocol(Arc::new(EtcdEndpoint::new(&api, setup.readiness.clone())?))))
+}
+
+impl Protocol for EtcdProtocol {
+    /// The endpoint authenticates callers itself, because etcd has its own headers and errors for that.
+    fn route(&self, path: &str) -> Option<Route> {
+        EtcdEndpoint::serves(path).then(|| Route {
+            has_deadline: true,
+            is_cancelled_by_eof: waits_for_a_lock(path),
+            is_cheap_stream: path == WATCH_PATH,
+            ..Route::default()
+        })
+    }
+
+    fn call(&self, _: Caller, request: Request<ClientBody>) -> ResponseFuture {
+        let endpoint = Arc::clone(&self.0);
+        Box::pin(offload::run_call(async move { Ok(endpoint.handle(request).await) }))
+    }
+
+    fn fast_path(&self, path: &str) -> Option<FastPath> {
+        let kind = match path {
+            KEEP_ALIVE_PATH => Some(FastPath::Stream),
+            _ => EtcdKvMethod::from_path(path).map(|_| FastPath::Unary),
+        };
+        kind.filter(|_| self.0.has_fast_path())
+    }
+
+    fn serve_unary(&self, call: UnaryCall<'_>) {
+        self.0.serve_fast_path(call);
+    }
+
+    fn serve_stream(&self, call: StreamCall<'_>) {
+        let caller = match self.0.caller(call.request.headers(), call.request.extensions()) {
+            Ok(caller) => caller,
+            Err(status) => return call.into_responder().send_status(status),
+        };
+        let (endpoint, event_loop) = (Arc::clone(&self.0), call.event_loop.clone());
+        let requires_leader = requires_leader(call.request.headers());
+        let StreamCall { body, respond, quota, .. } = call;
+        task::spawn_local(async move {
+            endpoint.serve_keep_alive(event_loop, caller, requires_leader, body, respond).await;
+            drop(quota);
+        });
+    }
+}
+
+/// Whether a request queues for a lock or an election of the JSON gateway. End of file cancels it at once, as in etcd: a client that
+/// has gone must not be granted the lock.
+fn waits_for_a_lock(path: &str) -> bool {
+    path.ends_with("/lock/lock") || path.ends_with("/election/campaign")
+}

@@ -1,0 +1,175 @@
+//! Routes the client port's requests to the services.
+
+use crate::GrpcApi;
+use crate::fast_path::KvMethod;
+use crate::limits::request_check;
+use auth::Caller;
+use core::convert::Infallible;
+use errors::Diagnostic;
+use http::{HeaderValue, Request, Response};
+use http_server::body::ClientBody;
+use http_server::grpc_body::GrpcRequestBody;
+use http_server::pages::unknown_method;
+use http_server::protocol::{Draining, FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
+use http_server::unary::UnaryCall;
+use proto::unary::RequestCheck;
+use proto::v1::cluster_server::ClusterServer;
+use proto::v1::collections_server::CollectionsServer;
+use proto::v1::kv_server::KvServer;
+use proto::v1::transactions_server::TransactionsServer;
+use runtime::{offload, task};
+use service::error::ApiError;
+use service::limits::TRANSACTION_BYTES_MAX;
+use service::readiness::Health;
+use std::io;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+use tonic_health::ServingStatus;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
+use tower_service::Service;
+
+type Handler = Box<dyn Fn(GrpcApi, Request<GrpcRequestBody>) -> ResponseFuture + Send + Sync>;
+
+/// A gRPC service.
+struct GrpcService {
+    /// The path prefix of its methods.
+    prefix: &'static str,
+    route: Route,
+    /// The size limit of a request, for the error message.
+    message_bytes_max: usize,
+    handler: Handler,
+}
+
+impl GrpcService {
+    /// `create` builds the service for one call, with the permissions of its caller.
+    fn new<S>(
+        prefix: &'static str,
+        route: Route,
+        message_bytes_max: usize,
+        create: impl Fn(GrpcApi) -> S + Send + Sync + 'static,
+    ) -> GrpcService
+    where
+        S: Service<Request<GrpcRequestBody>, Response = Response<Body>, Error = Infallible>,
+        S::Future: Send + 'static,
+    {
+        let handler: Handler = Box::new(move |api, request| Box::pin(create(api).call(request)));
+        GrpcService { prefix, route, message_bytes_max, handler }
+    }
+}
+
+struct GrpcEndpoint {
+    api: GrpcApi,
+    services: Vec<GrpcService>,
+    request_check: RequestCheck,
+}
+
+/// The native gRPC API on a node's client port.
+pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(proto::v1::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(proto::etcd::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let v1 = reflection().build_v1().map_err(io::Error::other)?;
+    let v1alpha = reflection().build_v1alpha().map_err(io::Error::other)?;
+    let reporter = HealthReporter::new();
+    task::spawn(publish_health(setup.readiness.health(), reporter.clone()));
+    let health = HealthServer::new(HealthService::from_health_reporter(reporter));
+
+    // These reveal nothing about the ring or its keys.
+    let public =
+        Route { is_grpc_only: true, has_deadline: true, draining: Draining::Ignore, ..Route::default() };
+    let cluster = Route { needs_auth: true, builds_value_trees: true, ..public };
+    let data = Route { draining: Draining::Move, ..cluster };
+    // A retried commit may already have been applied, so it must not be rejected unread.
+    let transactions = Route { refuses_over_limit_itself: true, ..data };
+    let max = setup.api.info().message_bytes_max();
+    let services = vec![
+        GrpcService::new("/kvnode.v1.Kv/", data, max, move |api| {
+            KvServer::new(api).max_decoding_message_size(max).max_encoding_message_size(usize::MAX)
+        }),
+        GrpcService::new("/kvnode.v1.Cluster/", cluster, max, ClusterServer::new),
+        GrpcService::new("/kvnode.v1.Transactions/", transactions, TRANSACTION_BYTES_MAX, |api| {
+            TransactionsServer::new(api)
+                .max_decoding_message_size(TRANSACTION_BYTES_MAX)
+                .max_encoding_message_size(usize::MAX)
+        }),
+        GrpcService::new("/kvnode.v1.Collections/", data, max, move |api| {
+            CollectionsServer::new(api).max_decoding_message_size(max).max_encoding_message_size(usize::MAX)
+        }),
+        GrpcService::new("/grpc.health.v1.Health/", public, max, move |_| health.clone()),
+        GrpcService::new("/grpc.reflection.v1.ServerReflection/", public, max, move |_| v1.clone()),
+        GrpcService::new("/grpc.reflection.v1alpha.ServerReflection/", public, max, move |_| v1alpha.clone()),
+    ];
+    let api = GrpcApi(setup.api.on_behalf_of(Caller::UNAUTHENTICATED));
+    Ok(Box::new(GrpcEndpoint { request_check: request_check(api.info()), api, services }))
+}
+
+impl GrpcEndpoint {
+    fn service(&self, path: &str) -> Option<&GrpcService> {
+        self.services.iter().find(|service| path.starts_with(service.prefix))
+    }
+}
+
+impl Protocol for GrpcEndpoint {
+    fn route(&self, path: &str) -> Option<Route> {
+        let route = self.service(path)?.route;
+        // Its client repeats the call on the same connection until the handover is complete.
+        let draining = if path == "/kvnode.v1.Cluster/Leave" { Draining::Keep } else { route.draining };
+        Some(Route { draining, ..route })
+    }
+
+    fn call(&self, caller: Caller, mut request: Request<ClientBody>) -> ResponseFuture {
+        let Some(service) = self.service(request.uri().path()) else {
+            return Box::pin(core::future::ready(Ok(unknown_method(request.uri().path()))));
+        };
+        request.extensions_mut().insert(self.request_check.clone());
+        let answer =
+            (service.handler)(GrpcApi(self.api.on_behalf_of(caller)), request.map(GrpcRequestBody::new));
+        let limit = service.message_bytes_max;
+        Box::pin(offload::run_call(async move { answer.await.map(|r| explain_size_error(r, limit)) }))
+    }
+
+    fn fast_path(&self, path: &str) -> Option<FastPath> {
+        KvMethod::from_path(path).map(|_| FastPath::Unary)
+    }
+
+    fn serve_unary(&self, call: UnaryCall<'_>) {
+        self.api.serve_fast_path(call);
+    }
+}
+
+/// Keeps the gRPC health status of each service current. The empty name stands for the whole server, and says whether
+/// keys can be read and written. `kvnode.v1.Cluster` is available even while the node is not ready.
+async fn publish_health(mut health: watch::Receiver<Health>, reporter: HealthReporter) {
+    let of = |serves| if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+    loop {
+        let Health { is_ready, is_live } = *health.borrow_and_update();
+        for service in ["", "kvnode.v1.Kv", "kvnode.v1.Transactions"] {
+            reporter.set_service_status(service, of(is_ready)).await;
+        }
+        reporter.set_service_status("kvnode.v1.Cluster", of(is_live)).await;
+        if health.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// tonic rejects oversized messages with a bare OUT_OF_RANGE. This replaces it with the standard size error.
+fn explain_size_error(response: Response<Body>, limit: usize) -> Response<Body> {
+    let out_of_range = HeaderValue::from_static("11");
+    let headers = response.headers();
+    if headers.get("grpc-status") != Some(&out_of_range) || headers.contains_key("grpc-status-details-bin") {
+        return response;
+    }
+    let report = Diagnostic::new(
+        errors::VALUE_TOO_LONG,
+        "the request is too long; nothing was done",
+        format!("the message size limit is {limit} bytes: one key and one value of the maximum size"),
+        "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
+    );
+    Status::from(ApiError::from(report)).into_http()
+}

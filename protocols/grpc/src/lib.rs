@@ -1,0 +1,40 @@
+//! The gRPC services of package `kvnode.v1`, with health checks and reflection.
+//!
+//! A call is converted to a core request and submitted to the event loop, and the reply is converted to a
+//! response or a status. If the client disconnects, the future is dropped and the core still completes the
+//! operation.
+
+mod cluster;
+mod collections;
+mod endpoint;
+mod fast_path;
+mod kv;
+mod large_get;
+mod limits;
+mod transactions;
+
+pub use endpoint::protocol;
+pub use limits::admit;
+
+use core::ops::Deref;
+use service::Api;
+use telemetry::traces::{TraceParent, parent_from_metadata};
+
+/// Implements all `kvnode.v1` services. Clones share their state.
+#[derive(Clone, Debug)]
+struct GrpcApi(Api);
+
+impl Deref for GrpcApi {
+    type Target = Api;
+
+    fn deref(&self) -> &Api {
+        &self.0
+    }
+}
+
+impl GrpcApi {
+    /// The client's trace span, if the call has one and tracing is enabled.
+    fn parent<T>(&self, call: &tonic::Request<T>) -> Option<TraceParent> {
+        self.info().is_tracing.then(|| parent_from_metadata(call.metadata())).flatten()
+    }
+}

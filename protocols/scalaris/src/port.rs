@@ -1,0 +1,56 @@
+//! Registers the API with the client port.
+
+use crate::call::Page;
+use crate::endpoint::{JsonRpc, refused};
+use crate::http1_fast_path::JsonRpcConnection;
+use auth::Caller;
+use errors::Diagnostic;
+use futures_util::future::LocalBoxFuture;
+use http::{Request, Response};
+use http_server::body::ClientBody;
+use http_server::pages::unknown_method;
+use http_server::protocol::{Http1Connection, Protocol, ProtocolSetup, ResponseFuture, Route};
+use http_server::stream::ClientStream;
+use runtime::offload;
+use std::io;
+use std::sync::Arc;
+use tonic::body::Body;
+
+struct ScalarisProtocol(Arc<JsonRpc>);
+
+/// Scalaris' JSON-RPC API on a node's client port.
+pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    let api = setup.api.on_behalf_of(Caller::UNAUTHENTICATED);
+    Ok(Box::new(ScalarisProtocol(Arc::new(JsonRpc::new(&api)))))
+}
+
+impl Protocol for ScalarisProtocol {
+    fn route(&self, path: &str) -> Option<Route> {
+        Page::at(path).map(|_| Route { needs_auth: true, ..Route::default() })
+    }
+
+    fn call(&self, caller: Caller, request: Request<ClientBody>) -> ResponseFuture {
+        let Some(page) = Page::at(request.uri().path()) else {
+            return Box::pin(core::future::ready(Ok(unknown_method(request.uri().path()))));
+        };
+        let endpoint = self.0.on_behalf_of(caller);
+        Box::pin(offload::run_call(async move { Ok(endpoint.handle(page, request).await) }))
+    }
+
+    fn error_response(&self, _path: &str, report: &Diagnostic) -> Response<Body> {
+        refused(report)
+    }
+
+    /// A fragmented request may be missed; the slow path serves it.
+    fn claims_http1(&self, first: &[u8]) -> bool {
+        first.starts_with(b"POST /api/") || first.starts_with(b"POST /jsonrpc.yaws")
+    }
+
+    fn serve_http1<'a>(
+        &'a self,
+        connection: Http1Connection<'a>,
+        stream: ClientStream,
+    ) -> LocalBoxFuture<'a, io::Result<Option<ClientStream>>> {
+        Box::pin(JsonRpcConnection { endpoint: &self.0, http: connection }.serve(stream))
+    }
+}

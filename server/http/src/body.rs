@@ -1,0 +1,128 @@
+//! Request bodies of both HTTP versions, counted against the memory budget.
+
+mod discard;
+
+pub use discard::drain_request;
+
+use bytes::Bytes;
+use core::pin::Pin;
+use core::task::{Context, Poll, ready};
+use h2::RecvStream;
+use http::Request;
+use http::header::CONTENT_LENGTH;
+use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use runtime::memory_budget::Reservation;
+use service::error::ApiError;
+use std::error::Error;
+
+/// An error of a body.
+pub type BoxError = Box<dyn Error + Send + Sync>;
+
+/// The body of a client's request.
+pub struct ClientBody {
+    source: Source,
+    /// Counts the body against the memory budget; `None` while it is being discarded.
+    reservation: Option<Reservation>,
+}
+
+enum Source {
+    /// An HTTP/1.1 body.
+    Http1(Incoming),
+    /// An HTTP/2 body.
+    Http2(Http2Body),
+}
+
+impl ClientBody {
+    /// An HTTP/1.1 body. Its bytes stay reserved while a clone of `reservation` exists.
+    pub(crate) fn http1(body: Incoming, reservation: Reservation) -> ClientBody {
+        ClientBody { source: Source::Http1(body), reservation: Some(reservation) }
+    }
+
+    /// The same for HTTP/2.
+    pub(crate) fn http2(body: Http2Body, reservation: Reservation) -> ClientBody {
+        ClientBody { source: Source::Http2(body), reservation: Some(reservation) }
+    }
+
+    pub(crate) fn is_http1(&self) -> bool {
+        matches!(self.source, Source::Http1(_))
+    }
+
+    /// The reservation that counts this body's bytes.
+    pub(crate) fn reservation(&self) -> Option<Reservation> {
+        self.reservation.clone()
+    }
+
+    /// Stops counting further bytes, because they will be discarded.
+    pub(crate) fn stop_accounting(&mut self) {
+        self.reservation = None;
+    }
+}
+
+/// An HTTP/2 body whose first bytes may already have been read.
+pub(crate) struct Http2Body {
+    first: Bytes,
+    rest: RecvStream,
+    /// The `Content-Length`, if any.
+    announced: Option<u64>,
+}
+
+impl Http2Body {
+    pub(crate) fn new<T>(request: &Request<T>, first: Bytes, rest: RecvStream) -> Http2Body {
+        let announced = request.headers().get(CONTENT_LENGTH);
+        let announced = announced.and_then(|n| n.to_str().ok()?.parse().ok());
+        Http2Body { first, rest, announced }
+    }
+
+    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        if !self.first.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(core::mem::take(&mut self.first)))));
+        }
+        if let Some(data) = ready!(self.rest.poll_data(context)) {
+            return Poll::Ready(Some(data.and_then(|data| {
+                self.rest.flow_control().release_capacity(data.len())?;
+                Ok(Frame::data(data))
+            })));
+        }
+        let trailers = ready!(self.rest.poll_trailers(context));
+        Poll::Ready(trailers.transpose().map(|t| t.map(Frame::trailers)))
+    }
+}
+
+impl HttpBody for ClientBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let frame = match &mut self.source {
+            Source::Http1(body) => {
+                Pin::new(body).poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from)))
+            }
+            Source::Http2(body) => body.poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from))),
+        };
+        if let (Some(reservation), Poll::Ready(Some(Ok(frame)))) = (&self.reservation, &frame)
+            && let Some(data) = frame.data_ref()
+            && let Err(report) = reservation.grow(data.len())
+        {
+            // tonic responds with the status that it finds in a body error.
+            return Poll::Ready(Some(Err(Box::new(tonic::Status::from(ApiError::from(report))))));
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.source {
+            Source::Http1(body) => body.is_end_stream(),
+            Source::Http2(body) => body.first.is_empty() && body.rest.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.source {
+            Source::Http1(body) => body.size_hint(),
+            Source::Http2(body) => body.announced.map_or_else(SizeHint::default, SizeHint::with_exact),
+        }
+    }
+}

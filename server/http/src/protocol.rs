@@ -1,0 +1,189 @@
+//! What a client protocol implements in order to be served on the client port.
+//!
+//! A protocol claims paths with [`Protocol::route`] and answers them with [`Protocol::call`], off the event loop's thread. That is all
+//! that it needs. It may also serve its most frequent calls on the loop's thread, where nothing may block.
+
+use crate::body::ClientBody;
+use crate::client_identity::ClientIdentity;
+use crate::pages;
+use crate::stream::ClientStream;
+use crate::unary::{Responder, UnaryCall};
+use auth::Caller;
+use bytes::Bytes;
+use core::convert::Infallible;
+use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
+use futures_util::future::{BoxFuture, LocalBoxFuture};
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{Request, Response};
+use runtime::event_loop::EventLoop;
+use runtime::memory_budget::ConnectionQuota;
+use service::Api;
+use service::readiness::Readiness;
+use std::io;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+
+/// The response to a request on the slow path.
+pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+/// Creates a protocol. It is called once, in the runtime of the slow path.
+pub type Constructor = fn(&ProtocolSetup) -> io::Result<Box<dyn Protocol>>;
+
+/// What a protocol is created from.
+pub struct ProtocolSetup {
+    /// The node, with its own permissions. [`Api::on_behalf_of`] restricts it to a caller's.
+    pub api: Api,
+    /// Whether the node can serve.
+    pub readiness: Readiness,
+    /// Cancelled when the client port closes.
+    pub shutdown: CancellationToken,
+}
+
+/// A client protocol on the client port.
+pub trait Protocol: Send + Sync {
+    /// How requests for `path` are treated; `None` if the path is not this protocol's.
+    fn route(&self, path: &str) -> Option<Route>;
+
+    /// Answers a request for one of its paths. `caller` is authenticated if the route asks for that.
+    fn call(&self, caller: Caller, request: Request<ClientBody>) -> ResponseFuture;
+
+    /// The response to a request, other than gRPC, that was refused before [`Protocol::call`].
+    fn error_response(&self, _path: &str, report: &Diagnostic) -> Response<Body> {
+        pages::error_response(report)
+    }
+
+    /// Whether an uncompressed gRPC call of `path` can be served on the event loop's thread now.
+    fn fast_path(&self, _path: &str) -> Option<FastPath> {
+        None
+    }
+
+    /// Authenticates and answers a call for which [`Protocol::fast_path`] returned [`FastPath::Unary`].
+    fn serve_unary(&self, call: UnaryCall<'_>) {
+        call.responder.send_status(tonic::Status::unimplemented(call.request.uri().path()));
+    }
+
+    /// Authenticates and answers a call for which [`Protocol::fast_path`] returned [`FastPath::Stream`].
+    fn serve_stream(&self, call: StreamCall<'_>) {
+        let status = tonic::Status::unimplemented(call.request.uri().path());
+        call.into_responder().send_status(status);
+    }
+
+    /// Whether [`Protocol::serve_http1`] should get an HTTP/1 connection that begins with these bytes, at most 24.
+    fn claims_http1(&self, _first: &[u8]) -> bool {
+        false
+    }
+
+    /// Serves a connection on the event loop's thread until it ends, or returns it at the first request for the slow path.
+    fn serve_http1<'a>(
+        &'a self,
+        _connection: Http1Connection<'a>,
+        stream: ClientStream,
+    ) -> LocalBoxFuture<'a, io::Result<Option<ClientStream>>> {
+        Box::pin(core::future::ready(Ok(Some(stream))))
+    }
+}
+
+/// What the client port does for the requests of a path.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Route {
+    /// The router refuses callers that it cannot authenticate. Otherwise the path is public, or the protocol authenticates.
+    pub needs_auth: bool,
+    /// The router refuses requests without the gRPC content type.
+    pub is_grpc_only: bool,
+    /// The router enforces the `grpc-timeout` header.
+    pub has_deadline: bool,
+    /// gRPC calls beyond the connection limit reach the protocol, marked with [`OverConnectionLimit`].
+    pub refuses_over_limit_itself: bool,
+    /// Values in the core's replies become trees of `kvnode.v1.Value`, which count against the memory budget.
+    pub builds_value_trees: bool,
+    /// An HTTP/1 client that closes its sending side cancels the request at once.
+    pub is_cancelled_by_eof: bool,
+    /// The response is a long-lived stream that is cheap to poll, so the task of its HTTP/2 connection sends it.
+    pub is_cheap_stream: bool,
+    /// What a call means for its HTTP/2 connection when the node leaves.
+    pub draining: Draining,
+}
+
+/// Whether a call makes its connection one whose client is moved to another node when this one leaves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Draining {
+    /// It does: any node could have answered the call.
+    #[default]
+    Move,
+    /// The call is meant for this node, and changes nothing about the connection.
+    Ignore,
+    /// The client must keep the connection while the node leaves.
+    Keep,
+}
+
+/// The kinds of gRPC call that are served on the event loop's thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FastPath {
+    /// One request and one response. A large request takes the slow path anyway.
+    Unary,
+    /// The protocol reads and writes the HTTP/2 stream itself.
+    Stream,
+}
+
+/// A streaming gRPC call on the fast path.
+pub struct StreamCall<'a> {
+    /// The loop on whose thread the call runs.
+    pub event_loop: &'a EventLoop,
+    /// The path, headers and client certificate.
+    pub request: &'a Request<()>,
+    /// The client's messages.
+    pub body: RecvStream,
+    /// Sends the response.
+    pub respond: SendResponse<Bytes>,
+    /// Marks the connection as busy until it is dropped.
+    pub quota: ConnectionQuota,
+    pub(crate) runtime: &'a Handle,
+}
+
+impl StreamCall<'_> {
+    /// A responder with which to refuse the call.
+    pub fn into_responder(self) -> Responder {
+        Responder::new(self.respond, self.runtime.clone(), self.quota)
+    }
+}
+
+/// An HTTP/1 connection on the fast path.
+pub struct Http1Connection<'a> {
+    /// The loop on whose thread the connection runs.
+    pub event_loop: &'a EventLoop,
+    /// The runtime for expensive work.
+    pub runtime: &'a Handle,
+    /// The client's certificate, if it presented one.
+    pub identity: &'a ClientIdentity,
+    /// The connection's share of the memory budget.
+    pub quota: &'a ConnectionQuota,
+    /// When the connection was accepted.
+    pub opened_at: Instant,
+    /// Cancelled to close the connection after the call in flight.
+    pub closing: &'a CancellationToken,
+}
+
+/// Marks a call on a connection beyond the limit, which is refused. Holds the limit.
+#[derive(Clone, Copy, Debug)]
+pub struct OverConnectionLimit(pub usize);
+
+impl OverConnectionLimit {
+    /// The error for such a call.
+    pub fn diagnostic(self) -> Diagnostic {
+        Diagnostic::new(
+            TOO_MANY_CONNECTIONS,
+            "the node has too many connections; nothing was done",
+            format!("{} client connections are open, which is the limit", self.0),
+            "use another node, share connections, or raise --connections-max (KVNODE_CONNECTIONS_MAX)",
+        )
+    }
+}
+
+/// Whether the request has the gRPC content type.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    let kind = request.headers().get(http::header::CONTENT_TYPE);
+    kind.is_some_and(|t| t.as_bytes().starts_with(b"application/grpc"))
+}

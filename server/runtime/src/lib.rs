@@ -1,0 +1,18 @@
+//! The IO shell around the core: the event loop that owns it, the transport to other nodes, and the memory budget.
+//!
+//! Nothing here knows a client protocol. Other threads reach the core through [`handle::NodeHandle`], and tasks on the
+//! loop's thread through [`event_loop::EventLoop`].
+
+pub mod allocator;
+pub mod buffer;
+pub mod event_loop;
+pub mod handle;
+pub mod json_scan;
+pub mod listener;
+pub mod memory_budget;
+pub mod node_tls;
+pub mod offload;
+pub mod peer;
+pub mod request_budget;
+pub mod signals;
+pub mod task;

@@ -1,0 +1,21 @@
+//! Binds TCP listeners.
+
+use rustix::io::Errno;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use tokio::net::TcpListener;
+
+/// Listens at `addr`; `[::]` is every address of this machine, of both families where it has both.
+pub async fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
+    let mut listener = TcpListener::bind(addr).await;
+    if addr.ip() == Ipv6Addr::UNSPECIFIED && listener.as_ref().is_err_and(is_family_unknown) {
+        listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await;
+    }
+    // Use the largest backlog that the system allows. When the default 128 overflows, clients stall for seconds.
+    listener.and_then(|l| socket2::SockRef::from(&l).listen(i32::MAX).map(|()| l))
+}
+
+/// Whether the kernel was started without IPv6.
+fn is_family_unknown(e: &io::Error) -> bool {
+    e.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
+}

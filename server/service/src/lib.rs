@@ -1,0 +1,73 @@
+//! The protocol-neutral API of a node. Every client protocol calls it, and none calls another.
+//!
+//! [`Api`] submits requests to the core with a caller's permissions. [`collections`] adds paging, leases and watches,
+//! [`cluster`] the administrative calls, and [`error`] turns the core's failures into errors for clients.
+//!
+//! [`discovery`], [`json`], [`load`] and [`status`] need no running node. The command line uses them too.
+
+pub mod cluster;
+pub mod collections;
+pub mod discovery;
+pub mod drain;
+pub mod error;
+pub mod info;
+pub mod json;
+pub mod limits;
+pub mod load;
+mod local_keys;
+pub mod readiness;
+pub mod sampler;
+pub mod slot_ranges;
+pub mod status;
+pub mod virtual_nodes;
+
+use auth::Caller;
+use collections::Collections;
+use info::ServerInfo;
+use runtime::handle::NodeHandle;
+use std::sync::Arc;
+
+/// A node as one caller may use it. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Api {
+    handle: NodeHandle,
+    collections: Collections,
+    info: Arc<ServerInfo>,
+}
+
+impl Api {
+    /// The API of the node behind `handle`.
+    pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
+        let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.memory_budget));
+        Api { collections, handle, info }
+    }
+
+    /// The ring's collections.
+    pub fn collections(&self) -> &Collections {
+        &self.collections
+    }
+
+    /// A handle that acts with the permissions of `caller`.
+    pub fn on_behalf_of(&self, caller: Caller) -> Api {
+        Api {
+            handle: self.handle.on_behalf_of(caller.clone()),
+            info: Arc::clone(&self.info),
+            collections: self.collections.on_behalf_of(caller),
+        }
+    }
+
+    /// The handle to the node's event loop.
+    pub fn handle(&self) -> &NodeHandle {
+        &self.handle
+    }
+
+    /// The settings and shared state of the process.
+    pub fn info(&self) -> &ServerInfo {
+        &self.info
+    }
+
+    /// Like `info`, as a shared pointer.
+    pub fn info_shared(&self) -> Arc<ServerInfo> {
+        Arc::clone(&self.info)
+    }
+}

@@ -1,0 +1,145 @@
+//! Fills the metrics history with this node's samples and those of the other members.
+//!
+//! Invariant: polling costs at most five calls per second, whatever the size of the ring.
+
+use crate::Api;
+use crate::info::ServerInfo;
+use messages::api::NodeStatus;
+use messages::{Reply, Request};
+use proto::v1::{Member, Node, Sample};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use telemetry::history::{NODES_MAX, SAMPLE_INTERVAL, with_local_times};
+use telemetry::moment::Moment;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Limit on other nodes polled per interval.
+const CALLS_PER_INTERVAL_MAX: usize = 25;
+/// This many nodes are polled back to back, and the rest with pauses. Otherwise nodes that share CPUs would all
+/// be delayed at the same moment.
+const CALL_BURST_MAX: usize = 8;
+const CALL_PAUSE: Duration = Duration::from_millis(200);
+/// Timeout for polling one node.
+const CALL_DEADLINE: Duration = Duration::from_millis(900);
+
+/// Takes this node's samples and polls the other members for theirs, until `shutdown`. One task does both,
+/// because waking an idle process costs more than the work itself.
+pub async fn sample_periodically(api: Api, shutdown: CancellationToken) {
+    let info = api.info();
+    let keeping = async {
+        let mut last = Moment::now();
+        // Each node starts after its own address, so that they do not all poll the same node at once.
+        let mut poller = SamplePoller { clients: BTreeMap::new(), last: info.client_addr.to_string() };
+        // Take the first sample early, so that a new node has something to show.
+        let mut pause = Duration::from_secs(1);
+        loop {
+            tokio::time::sleep(pause).await;
+            let until = Instant::now() + SAMPLE_INTERVAL;
+            let Ok(Reply::Status(s)) = api.handle().request(Request::Status).await else { return };
+            last = record_local_sample(info, last, &s);
+            poller.poll_members(info, &api, until - CALL_DEADLINE).await;
+            pause = until.saturating_duration_since(Instant::now());
+        }
+    };
+    shutdown.run_until_cancelled(keeping).await;
+}
+
+/// Records this node's activity since `last`, and returns the time of the new sample.
+fn record_local_sample(info: &ServerInfo, last: Moment, s: &NodeStatus) -> Moment {
+    let taken = info.traffic.take_interval();
+    info.recent.hot.decay();
+    let now = Moment::now();
+    let sample = Sample {
+        at_milliseconds: now.stable_unix_ms(),
+        span_milliseconds: u32::try_from(last.until(now)).unwrap_or(u32::MAX),
+        gets: taken.gets,
+        changes: taken.changes,
+        refused: taken.refused,
+        failed: taken.failed,
+        latency_p50_microseconds: taken.latency_microseconds(0.5),
+        latency_p99_microseconds: taken.latency_microseconds(0.99),
+        keys: s.keys,
+        bytes: s.bytes,
+        sent_bytes: taken.sent_bytes,
+        operations_open: u32::try_from(s.operations_open).unwrap_or(u32::MAX),
+        tolerated_failures: u32::try_from(s.tolerated_failures).unwrap_or(u32::MAX),
+        age_milliseconds: None,
+    };
+    let node = Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
+    info.history.add(&node, [(now, sample)]);
+    now
+}
+
+/// Polls the other members round-robin.
+struct SamplePoller {
+    clients: BTreeMap<String, client::Client>,
+    /// The address that was polled last.
+    last: String,
+}
+
+impl SamplePoller {
+    /// Polls the next members, up to the limit for one interval or the deadline `until`.
+    async fn poll_members(&mut self, info: &ServerInfo, api: &Api, until: Instant) {
+        let members = api.members().await.unwrap_or_default();
+        let mut others: Vec<Member> = members
+            .into_iter()
+            .filter(|m| !m.is_self && !m.client_address.is_empty() && is_alive(m))
+            .take(NODES_MAX)
+            .collect();
+        others.sort_by(|a, b| a.client_address.cmp(&b.client_address));
+        self.clients.retain(|address, _| others.iter().any(|m| &m.client_address == address));
+        let next = others.partition_point(|m| m.client_address <= self.last);
+        let in_turn = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_INTERVAL_MAX));
+        for (asked, m) in in_turn.enumerate() {
+            if asked >= CALL_BURST_MAX {
+                tokio::time::sleep(CALL_PAUSE).await;
+            }
+            if Instant::now() >= until {
+                return;
+            }
+            self.last.clone_from(&m.client_address);
+            let Some(node) = &m.node else { continue };
+            let after = info.history.last_timestamp_ms(&node.id);
+            match fetch_history(&mut self.clients, info, &m.client_address, after, info.access.nodes_token())
+                .await
+            {
+                Some(answer) if answer.node.as_ref() == Some(node) => {
+                    info.recent.add(node, answer.transactions, answer.hot_keys);
+                    info.history.add(node, with_local_times(answer.samples));
+                }
+                _ => {
+                    self.clients.remove(&m.client_address);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a member still serves clients.
+pub fn is_alive(m: &Member) -> bool {
+    use proto::v1::member::State;
+    matches!(m.state(), State::Alive | State::Leaving)
+}
+
+async fn fetch_history(
+    clients: &mut BTreeMap<String, client::Client>,
+    info: &ServerInfo,
+    address: &str,
+    after: u64,
+    token: Option<String>,
+) -> Option<proto::v1::HistoryResponse> {
+    if !clients.contains_key(address) {
+        let builder = info
+            .client_of(address.to_owned())
+            .deadline(CALL_DEADLINE)
+            .connect_timeout(CALL_DEADLINE)
+            .routes_to_home(false);
+        let builder = match token {
+            Some(token) => builder.token(token),
+            None => builder,
+        };
+        clients.insert(address.to_owned(), builder.connect().await.ok()?);
+    }
+    clients.get(address)?.history(after).await.ok()
+}

@@ -1,0 +1,12 @@
+//! What a node reports about itself: logs, metrics, traces, and the recent history that the dashboard shows.
+//!
+//! Nothing here influences how a request is served.
+
+pub mod history;
+pub mod hot_keys;
+pub mod journal;
+pub mod logging;
+pub mod metrics;
+pub mod moment;
+pub mod recent;
+pub mod traces;
