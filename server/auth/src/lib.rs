@@ -67,6 +67,7 @@ impl AccessControl {
     }
 
     /// Whether authentication is on.
+    #[inline]
     pub fn has_users(&self) -> bool {
         self.users.is_some()
     }

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 /// Resets an empty buffer to the start of its allocation. Otherwise its cursor keeps advancing through the
 /// whole allocation, and every access misses the CPU cache.
+#[inline]
 pub fn rewind(buffer: &mut BytesMut) {
     if buffer.is_empty() {
         // Fails if the buffer is already at its start, or a part of it is still in use.

@@ -72,6 +72,7 @@ impl Clock {
     }
 
     /// The core's time.
+    #[inline]
     pub fn now(&self) -> Time {
         Time::from_micros(u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
@@ -155,12 +156,14 @@ impl EventLoop {
     }
 
     /// The core's time.
+    #[inline]
     pub fn now(&self) -> Time {
         self.0.cached_now.set(self.0.clock.now());
         self.cached_now()
     }
 
     /// The time of the latest input or iteration. Does not read the clock.
+    #[inline]
     pub fn cached_now(&self) -> Time {
         self.0.cached_now.get()
     }
@@ -215,6 +218,7 @@ impl EventLoop {
     }
 
     /// Submits a request. `callback` gets the reply, or an error if none arrives within `timeout`.
+    #[inline]
     pub fn submit(
         &self,
         request: Request,

@@ -74,6 +74,7 @@ impl NodeHandle {
     }
 
     /// The caller whose permissions apply.
+    #[inline]
     pub fn caller(&self) -> &Caller {
         &self.caller
     }

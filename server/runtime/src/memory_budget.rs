@@ -114,6 +114,7 @@ impl ConnectionQuota {
     }
 
     /// A clone for one call. The connection counts as busy while it exists.
+    #[inline]
     pub fn for_call(&self) -> ConnectionQuota {
         self.0.is_used.store(true, Ordering::Relaxed);
         self.clone()
@@ -133,6 +134,7 @@ impl ConnectionQuota {
     }
 
     /// Reserves memory for a response before it is built; `None` if it is too small to count.
+    #[inline]
     pub fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, Diagnostic> {
         if bytes <= SMALL_BYTES {
             return Ok(None);
@@ -143,6 +145,7 @@ impl ConnectionQuota {
     }
 
     /// Counts a response until it has been sent or its connection has closed.
+    #[inline]
     pub fn account(&self, bytes: Bytes) -> Result<Bytes, Diagnostic> {
         Ok(match self.reserve(bytes.len())? {
             Some(reservation) => reservation.attach_to(bytes),

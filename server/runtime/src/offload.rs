@@ -184,11 +184,13 @@ fn poll_offloaded<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'
 }
 
 /// Whether even copying this many bytes is too slow for the event loop's thread.
+#[inline]
 pub fn is_large(bytes: usize) -> bool {
     bytes > LARGE_BYTES
 }
 
 /// Whether a reply is too expensive to convert on the event loop's thread.
+#[inline]
 pub fn is_expensive(reply: &Reply) -> bool {
     let copied = if let Reply::Value { value: Some(value), .. } = reply { value.as_bytes().len() } else { 0 };
     is_large(copied) || conversion_bytes(reply) > INLINE_PARSE_BYTES_MAX

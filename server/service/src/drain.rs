@@ -100,6 +100,7 @@ impl Drain {
     }
 
     /// Whether the client of a connection should be told to reconnect.
+    #[inline]
     pub fn has_expired(&self, opened_at: Instant) -> bool {
         self.expiry(opened_at).is_some_and(|at| at <= Instant::now())
     }

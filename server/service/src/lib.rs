@@ -43,6 +43,7 @@ impl Api {
     }
 
     /// The ring's collections.
+    #[inline]
     pub fn collections(&self) -> &Collections {
         &self.collections
     }
@@ -57,11 +58,13 @@ impl Api {
     }
 
     /// The handle to the node's event loop.
+    #[inline]
     pub fn handle(&self) -> &NodeHandle {
         &self.handle
     }
 
     /// The settings and shared state of the process.
+    #[inline]
     pub fn info(&self) -> &ServerInfo {
         &self.info
     }

@@ -1,4 +1,4 @@
-//! The DNS port of a real node: what depends on its sockets or its ring. `node/src/dns/tests.rs` covers the messages.
+//! The DNS port of a real node: what depends on its sockets or its ring. `protocols/dns/src/tests.rs` covers the messages.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use harness::daemon::output;

@@ -301,21 +301,25 @@ impl Traffic {
     }
 
     /// Records a message handed to the transport.
+    #[inline]
     pub fn sent(&self, kind: MessageKind) {
         self.sent.add(kind, 1);
     }
 
     /// Records the encoded size of an outgoing message.
+    #[inline]
     pub fn encoded(&self, kind: MessageKind, bytes: usize) {
         self.sent_bytes.add(kind, u64::try_from(bytes).unwrap_or(0));
     }
 
     /// Records an incoming message.
+    #[inline]
     pub fn received(&self, kind: MessageKind) {
         self.received.add(kind, 1);
     }
 
     /// Records the size of an incoming frame.
+    #[inline]
     pub fn frame_received(&self, bytes: usize) {
         self.received_bytes.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
     }
