@@ -13,6 +13,7 @@ use errors::text::trimmed;
 const SERVER_CRATES: [&str; 11] = [
     "auth",
     "telemetry",
+    "storage",
     "runtime",
     "service",
     "http_server",
