@@ -3,3 +3,5 @@
 pub(crate) mod forced_recovery;
 pub(crate) mod inspection;
 pub(crate) mod listing;
+pub(crate) mod removal;
+pub(crate) mod upgrade;

@@ -78,6 +78,16 @@ pub struct Config {
     pub commit_id_retention: Duration,
     /// Whether a report is produced for each finished transaction.
     pub reports_transactions: bool,
+    /// How long a durable member may be down before another durable node takes over its replicas.
+    pub replace_after: Duration,
+    /// How much longer than one and a half times the live data the WAL may get before checkpoints shorten it.
+    pub wal_slack_bytes: usize,
+    /// A disk has stalled when one sync takes this long.
+    pub disk_stall_after: Duration,
+    /// The release, as reported to peers.
+    pub version: String,
+    /// The newest peer protocol that this node speaks. The simulator lowers it to imitate an older release.
+    pub peer_protocol_max: u32,
 }
 
 impl Default for Config {
@@ -119,6 +129,11 @@ impl Default for Config {
             transaction_keys_max: 10_000,
             commit_id_retention: Duration::from_secs(60),
             reports_transactions: false,
+            replace_after: Duration::from_secs(60),
+            wal_slack_bytes: 32 << 20,
+            disk_stall_after: Duration::from_secs(1),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            peer_protocol_max: 3,
         }
     }
 }

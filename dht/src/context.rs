@@ -1,21 +1,27 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
 
+pub(crate) mod boots;
+pub(crate) mod journal;
+pub(crate) mod peers;
 pub(crate) mod refusals;
 
 use crate::config::Config;
 use crate::context::refusals::RefusedWrites;
+use boots::Boots;
 use core::time::Duration;
+use journal::Journal;
 use messages::api::{Degradation, Effect, Event, Phase, Reply, RequestId};
 use messages::counters::{Rounds, Totals};
 use messages::message::Message;
 use messages::trace::Trace;
-use paxos::ProcessState;
+use paxos::{BOOT_SHIFT, ProcessState};
+use peers::Peers;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use ring::lookup_cache::LookupCache;
 use ring::members::{MemberState, Members, find_degraded};
 use ring::placement::{HashRing, compute_placement};
-use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
+use ring::{NodeId, NodeKind, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::VecDeque;
 use store::{CommandResult, Key, SessionSeq};
 
@@ -44,6 +50,14 @@ pub(crate) struct Context {
     pub(crate) placement_changed_at: Time,
     pub(crate) placement_version: u64,
     pub(crate) process: ProcessState,
+    pub(crate) peers: Peers,
+    pub(crate) boots: Boots,
+    /// `None` on a memory-only node.
+    pub(crate) journal: Option<Box<Journal>>,
+    pub(crate) is_disk_full: bool,
+    /// Whether this node has ever known a durable member, itself included.
+    pub(crate) has_durable: bool,
+    started_at: Time,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) effects: VecDeque<Effect>,
     /// Messages from this node to itself, handled before the current input returns.
@@ -87,6 +101,12 @@ impl Context {
             placement_changed_at: now,
             placement_version: 0,
             process: ProcessState::new(me),
+            peers: Peers { revision: 1, ..Peers::default() },
+            boots: Boots::after(Vec::new(), 0, me.id.0),
+            journal: None,
+            is_disk_full: false,
+            has_durable: me.id.kind() != NodeKind::Memory,
+            started_at: now,
             rng,
             effects: VecDeque::new(),
             loopback: VecDeque::new(),
@@ -101,6 +121,42 @@ impl Context {
         }
     }
 
+    /// Starts a boot of a durable node. Peers still hold its earlier counters, so all of them skip ahead.
+    pub(crate) fn begin_boot(&mut self, boots: Boots) {
+        let boot = boots.current().boot;
+        self.boots = boots;
+        self.process = ProcessState::restarted(self.me, boot);
+        self.last_id = boot << BOOT_SHIFT;
+        self.members.update_me(self.now, |m| m.incarnation += boot << BOOT_SHIFT);
+    }
+
+    /// Schedules a write of the node's state, if it is durable.
+    pub(crate) fn store_node(&mut self) {
+        if let Some(journal) = &mut self.journal {
+            journal.has_node_changed = true;
+        }
+    }
+
+    /// Like `store_node`, but also holds back all effects until that write is synced.
+    pub(crate) fn barrier(&mut self) {
+        if let Some(journal) = &mut self.journal {
+            journal.barrier();
+        }
+    }
+
+    /// Stops this node for good. A durable node's replicas stay on its disk.
+    pub(crate) fn halt(&mut self, why: Event) {
+        self.phase = Phase::Left;
+        self.barrier();
+        self.announce(why);
+    }
+
+    /// Whether the batch in flight is overdue.
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        let issued_at = self.journal.as_ref().and_then(|j| Some(j.in_flight.as_ref()?.1));
+        issued_at.is_some_and(|at| self.now.since(at) >= self.config.disk_stall_after)
+    }
+
     pub(crate) fn send(&mut self, to: NodeRef, message: Message) {
         self.send_traced(self.trace, to, message);
     }
@@ -110,9 +166,52 @@ impl Context {
         let trace = trace.filter(|_| message.is_traced());
         if to.id == self.me.id {
             self.loopback.push_back((message, trace));
-        } else {
+        } else if let Some(to) = self.route(to, &message) {
             self.effects.push_back(Effect::Send { to, message, trace });
         }
+    }
+
+    /// Sends a message to another node once the batch with this number is synced.
+    pub(crate) fn send_after_sync(&mut self, batch: u64, to: NodeRef, message: Message) {
+        let Some(to) = self.route(to, &message) else { return };
+        let effect = Effect::Send { to, message, trace: None };
+        // Behind a barrier, the message has to keep its place among the other effects.
+        match self.journal.as_mut().filter(|j| !j.next.has_barrier).and_then(|j| j.held_for(batch)) {
+            Some(held) => held.push(effect),
+            None => self.effects.push_back(effect),
+        }
+    }
+
+    /// The current address of a message's receiver, or `None` if the message is to be dropped.
+    #[inline]
+    fn route(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
+        if !self.has_durable || message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
+            return Some(to);
+        }
+        if let Some(m) = self.members.get(to.id).filter(|_| to.id.is_durable()) {
+            // Leaders retry for as long as a member is absent, which may be days.
+            if m.is_absent() && matches!(message, Message::Log { .. }) {
+                return None;
+            }
+            to = m.info.node;
+        }
+        if self.is_ungreeted(to.id) {
+            if self.peers.to_greet.last() != Some(&to) {
+                self.peers.to_greet.push(to);
+            }
+            return None;
+        }
+        Some(to)
+    }
+
+    /// Whether this is a durable node that has yet to complete a greeting with that node.
+    pub(crate) fn is_ungreeted(&self, id: NodeId) -> bool {
+        self.journal.is_some() && id != self.me.id && self.peers.verified_at(id).is_none()
+    }
+
+    /// A node with its current address. A durable node may have moved since a log recorded it.
+    pub(crate) fn resolve(&self, node: NodeRef) -> NodeRef {
+        if node.id == self.me.id { self.me } else { self.members.get(node.id).map_or(node, |m| m.info.node) }
     }
 
     pub(crate) fn reply(&mut self, id: RequestId, reply: Reply) {
@@ -146,7 +245,30 @@ impl Context {
 
     /// Whether a node should lead partitions: it is responsive and not degraded.
     pub(crate) fn is_eligible_leader(&self, id: NodeId) -> bool {
-        self.is_responsive(id) && !self.degraded.iter().any(|(n, _)| n.id == id)
+        self.is_responsive(id) && !self.degraded.iter().any(|(n, _)| n.id == id) && !self.avoids_leading(id)
+    }
+
+    /// Whether a node is stopping or has a slow disk.
+    pub(crate) fn avoids_leading(&self, id: NodeId) -> bool {
+        if id == self.me.id {
+            return self.peers.is_stopping || self.peers.has_slow_disk;
+        }
+        id.is_durable() && self.peers.report(id).is_some_and(|r| r.avoids_leading)
+    }
+
+    /// Whether the process that opened a client session with this nonce will not use it again.
+    pub(crate) fn is_session_abandoned(&self, gateway: NodeId, nonce: u64) -> bool {
+        let incarnation = match self.members.get(gateway) {
+            Some(m) => m.info.incarnation,
+            None if gateway == self.me.id => self.members.me().incarnation,
+            // A restart forgets the memory-only nodes that were gone by then.
+            None => return self.is_gone(gateway) || self.has_durable && self.uptime() >= GONE_AFTER,
+        };
+        self.is_gone(gateway) || gateway.is_durable() && nonce >> BOOT_SHIFT < incarnation >> BOOT_SHIFT
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.now.since(self.started_at)
     }
 
     /// Whether a node has left or is dead for good, so that it will not retry its operations.
@@ -165,9 +287,10 @@ impl Context {
         self.partitions.locate(key.as_bytes()).0
     }
 
-    /// Whether the ring is small enough to compute the placement from the member table.
+    /// Whether the ring is small enough to compute the placement from the member table. A durable ring always
+    /// does, because Chord knows nothing about absent members.
     pub(crate) fn uses_member_table(&self) -> bool {
-        self.hash_ring.len() <= self.config.table_members_max
+        self.has_durable || self.hash_ring.len() <= self.config.table_members_max
     }
 
     /// A partition's placement according to the member table. Good enough for display at any ring size.
@@ -200,13 +323,21 @@ impl Context {
         for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
             self.announce(Event::MemberDegraded(node, why));
         }
-        if let Some(hash_ring) = self.members.poll_hash_ring().filter(|c| *c != self.hash_ring) {
+        self.has_durable = self.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
+        let replicas = usize::from(self.partitions.space().replicas());
+        let holders = self.members.poll_hash_ring(self.now, replicas, self.config.replace_after);
+        if let Some(hash_ring) = holders.filter(|c| *c != self.hash_ring) {
             (self.hash_ring, has_changed) = (hash_ring, true);
         }
         if has_changed {
-            self.placement_changed_at = self.now;
-            self.placement_version += 1;
+            self.recheck_placement();
         }
+    }
+
+    /// Makes the leaders on this node check their members and their own eligibility.
+    pub(crate) fn recheck_placement(&mut self) {
+        self.placement_changed_at = self.now;
+        self.placement_version += 1;
     }
 
     /// `base` plus a random amount of up to half of it, so that nodes do not act in lockstep.

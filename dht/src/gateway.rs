@@ -91,7 +91,7 @@ pub(crate) struct Gateway {
     free: Vec<usize>,
     count: usize,
     bytes: usize,
-    generation: u64,
+    generation: u32,
     sessions: GatewaySessions,
     acks: Acks,
     /// The timeouts of sent attempts, in ascending order.
@@ -104,8 +104,10 @@ pub(crate) struct Gateway {
     pub(crate) completed: VecDeque<(Waiter, OperationResult)>,
 }
 
-/// The low bits of an operation id are its slot in `pending`; the high bits are a generation counter.
+/// The low bits of an operation id are its slot in `pending`; the next 32 are a generation counter.
 const SLOT_BITS: u32 = 24;
+/// The highest bits are the boot count, because a leader may still reply to an operation of an earlier boot.
+const BOOT_BITS_SHIFT: u32 = 56;
 
 impl Gateway {
     /// The number of pending operations.
@@ -152,12 +154,14 @@ impl Gateway {
             Duration::ZERO
         };
         let timeout = ctx.config.operation_deadline + poll_timeout;
-        self.generation += 1;
+        self.generation = self.generation.checked_add(1).unwrap_or(1);
         let slot_index = self.free.pop().unwrap_or_else(|| {
             self.pending.push(None);
             self.pending.len() - 1
         });
-        let op_id = self.generation << SLOT_BITS | u64::try_from(slot_index).unwrap_or(0);
+        let op_id = ctx.boots.current().boot << BOOT_BITS_SHIFT
+            | u64::from(self.generation) << SLOT_BITS
+            | u64::try_from(slot_index).unwrap_or(0);
         let size = operation.size_bytes();
         self.bytes += size;
         let pending = PendingOperation {

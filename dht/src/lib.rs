@@ -6,6 +6,7 @@
 mod admin;
 mod config;
 mod context;
+mod durability;
 mod gateway;
 mod membership;
 mod node;
@@ -16,4 +17,5 @@ mod replication;
 mod txn;
 
 pub use config::Config;
+pub use durability::replay::{Replay, ReplaySummary, RestoreError};
 pub use node::DhtNode;

@@ -2,7 +2,9 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod death_proof;
+pub(crate) mod greetings;
 pub(crate) mod joining;
 pub(crate) mod leader_eligibility;
 pub(crate) mod leaving;
 pub(crate) mod routing;
+pub(crate) mod stopping;

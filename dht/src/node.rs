@@ -7,21 +7,27 @@
 //!    [`DhtNode::poll_effect`].
 
 mod dispatch;
+mod durable;
 mod stalls;
 mod status;
 
 use crate::admin::forced_recovery::ForcedRecovery;
 use crate::admin::inspection::Inspections;
 use crate::admin::listing::Listings;
+use crate::admin::removal;
+use crate::admin::upgrade::Upgrade;
 use crate::config::Config;
 use crate::context::Context;
+use crate::durability::{self, WalWriter};
 use crate::gateway::limits;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
 use crate::membership::death_proof::DeathProofs;
+use crate::membership::greetings::{self, Greetings};
 use crate::membership::joining::Joining;
 use crate::membership::leader_eligibility::LeaderEligibility;
 use crate::membership::leaving::{self, Leaving};
 use crate::membership::routing::Routing;
+use crate::membership::stopping::Stopping;
 use crate::node::stalls::{LATE_AFTER, Stalls};
 use crate::rebalance::Rebalancer;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
@@ -40,6 +46,9 @@ use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::net::SocketAddr;
 use store::Action;
 
+/// The most nodes of peer protocol 2 that are remembered as such.
+const OLD_PEERS_MAX: usize = 16_384;
+
 /// The sans-IO core of one node.
 #[derive(Debug)]
 pub struct DhtNode {
@@ -50,6 +59,10 @@ pub struct DhtNode {
     pub(crate) rebalancer: Rebalancer,
     pub(crate) joining: Joining,
     leaving: Leaving,
+    stopping: Stopping,
+    greetings: Greetings,
+    upgrade: Upgrade,
+    wal: WalWriter,
     death_proofs: DeathProofs,
     pub(crate) routing: Routing,
     pub(crate) tx: Transactions,
@@ -65,6 +78,8 @@ pub struct DhtNode {
     gone: usize,
     /// Whether memory was full at the last periodic check.
     was_full: bool,
+    /// Whether the sessions of gateways that were never heard of since the start have been closed.
+    has_swept_sessions: bool,
     needs_flush: bool,
 }
 
@@ -116,6 +131,10 @@ impl DhtNode {
             rebalancer: Rebalancer::default(),
             joining: Joining::default(),
             leaving: Leaving::default(),
+            stopping: Stopping::default(),
+            greetings: Greetings::default(),
+            upgrade: Upgrade::default(),
+            wal: WalWriter::default(),
             death_proofs: DeathProofs::default(),
             routing: Routing::default(),
             tx: Transactions::default(),
@@ -129,6 +148,7 @@ impl DhtNode {
             next_load_report: now,
             gone: 0,
             was_full: false,
+            has_swept_sessions: false,
             needs_flush: false,
         }
     }
@@ -184,11 +204,39 @@ impl DhtNode {
         self.begin_input(now);
         // A cross-ring message does not show that its sender is still in this ring.
         if self.ctx.ring.is_some() && !message.is_cross_ring() {
+            if self.screen(from, &message) {
+                return self.drain_queues();
+            }
             self.ctx.members.record_contact(self.ctx.now, from.id);
             self.death_proofs.on_contact(from.id);
         }
         self.dispatch(from, message);
         self.drain_queues();
+    }
+
+    /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
+    fn screen(&mut self, from: NodeRef, message: &Message) -> bool {
+        let ctx = &mut self.ctx;
+        if ctx.peers.feature_level > 0 && ctx.peers.old.contains(&from.id) {
+            return true;
+        }
+        let is_dropped = ctx.peers.retired.contains(&from.id)
+            || ctx.is_ungreeted(from.id) && !matches!(message, Message::Greeting(_));
+        if is_dropped && ctx.phase != Phase::Left {
+            greetings::greet_unless_recent(ctx, from);
+        }
+        is_dropped
+    }
+
+    /// Records the protocol version that a handshake with `peer` has negotiated.
+    pub fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+        let old = &mut self.ctx.peers.old;
+        if protocol < 3 && !old.contains(&peer.id) {
+            if old.len() >= OLD_PEERS_MAX {
+                old.pop_first();
+            }
+            old.insert(peer.id);
+        }
     }
 
     /// Handles a request from a client or from the server process.
@@ -202,6 +250,10 @@ impl DhtNode {
             }
             Request::Seeds(seeds) => {
                 self.joining.set_seeds(ctx, seeds);
+                ctx.reply(id, Reply::Ok);
+            }
+            Request::SeedsUnresolved(is_unresolved) => {
+                self.joining.has_unresolved_seeds = is_unresolved;
                 ctx.reply(id, Reply::Ok);
             }
             Request::Get { key } => {
@@ -270,6 +322,12 @@ impl DhtNode {
                 }
             }
             Request::Leave => self.leaving.begin(ctx, id),
+            Request::Stop => self.stopping.begin(ctx, id),
+            Request::Remove { node } => {
+                let outcome = removal::remove(ctx, &mut self.replicas, node);
+                ctx.reply(id, Reply::Removed(outcome));
+            }
+            Request::FinishUpgrade { is_dry_run } => self.upgrade.begin(ctx, id, is_dry_run),
         }
         self.drain_queues();
     }
@@ -302,6 +360,8 @@ impl DhtNode {
         }
         let ctx = &mut self.ctx;
         self.death_proofs.handle_timeout(ctx);
+        self.greetings.handle_timeout(ctx);
+        self.wal.handle_timeout(ctx);
         self.routing.handle_timeout(ctx, &self.replicas);
         self.replicas.handle_timeout(ctx);
         self.reclaim.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
@@ -313,9 +373,11 @@ impl DhtNode {
         self.inspections.handle_timeout(ctx);
         self.listings.handle_timeout(ctx);
         self.recovery.handle_timeout(ctx);
-        if ctx.phase == Phase::Leaving {
+        self.upgrade.handle_timeout(ctx);
+        if ctx.phase == Phase::Leaving || ctx.peers.is_stopping {
             let is_idle = self.tx.is_idle() && !self.gateway.has_pending_writes();
             self.leaving.handle_timeout(ctx, &self.replicas, is_idle);
+            self.stopping.handle_timeout(ctx, &self.replicas, is_idle);
         }
         if ctx.phase == Phase::Left && !self.replicas.is_empty() {
             // The other members treat this node as dead, so it must not vote any more.
@@ -336,6 +398,9 @@ impl DhtNode {
             self.replicas.flush(&mut self.ctx);
             self.drain_queues();
         }
+        if self.ctx.journal.is_some() {
+            return durability::poll_effect(&mut self.ctx);
+        }
         if self.ctx.effects.is_empty() {
             // Clearing resets the ring buffer to the start of its allocation, which is in the CPU cache.
             self.ctx.effects.clear();
@@ -355,7 +420,12 @@ impl DhtNode {
         }
         if ctx.phase == Phase::Left {
             // Operations that clients have already started still run to completion.
-            return self.gateway.next_timeout().into_iter().chain(self.tx.next_timeout()).min();
+            let requests = [self.stopping.next_timeout(), self.upgrade.next_timeout()];
+            return requests
+                .into_iter()
+                .chain([self.gateway.next_timeout(), self.tx.next_timeout()])
+                .flatten()
+                .min();
         }
         if ctx.phase == Phase::Idle {
             return None;
@@ -364,7 +434,7 @@ impl DhtNode {
     }
 
     /// The next timeout of each component.
-    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 16] {
+    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 20] {
         let ctx = &self.ctx;
         [
             ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
@@ -382,6 +452,10 @@ impl DhtNode {
             ("listings", self.listings.next_timeout()),
             ("forced_recovery", self.recovery.next_timeout()),
             ("leaving", self.leaving.next_timeout(ctx)),
+            ("stopping", self.stopping.next_timeout()),
+            ("greetings", self.greetings.next_timeout()),
+            ("upgrade", self.upgrade.next_timeout()),
+            ("wal", self.wal.next_timeout(ctx)),
             ("stalls", self.stalls.next_timeout()),
         ]
     }

@@ -17,7 +17,7 @@ use blocked::{BlockedOp, BlockedRequest};
 use core::time::Duration;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
-use paxos::{Index, Outbox, Replica, ReplicaEvent};
+use paxos::{Index, Outbox, Replica};
 use query::ParkedWatch;
 use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId};
@@ -121,6 +121,10 @@ pub struct Partition {
     pub(crate) sent_since_tick: bool,
     /// This partition's contribution to the node's total usage.
     pub(crate) counted: ReplicaUsage,
+    /// Whether the journal lists this replica as having unwritten state.
+    pub(crate) is_dirty: bool,
+    /// The last batch with a record of this replica.
+    pub(crate) written_in: u64,
     /// The approximate size of the entries that were proposed here and not applied yet.
     proposed_bytes: usize,
     /// A moving average of the size of small entries.
@@ -152,6 +156,8 @@ impl Partition {
             trace: None,
             sent_since_tick: false,
             counted: ReplicaUsage::default(),
+            is_dirty: false,
+            written_in: 0,
             proposed_bytes: 0,
             entry_bytes: 0,
             large_entries: VecDeque::new(),
@@ -276,17 +282,31 @@ impl Partition {
         is_proposed
     }
 
+    fn count_decided(&mut self, index: Index, bytes: usize) {
+        self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
+        if bytes > LARGE_ENTRY_BYTES {
+            self.large_entries.push_back((index, bytes));
+        } else {
+            self.entry_bytes = (self.entry_bytes * 7 + bytes) / 8;
+        }
+    }
+
+    /// Applies the decided entries that were read from the WAL.
+    pub(crate) fn replay_decided(&mut self) {
+        while let Some((index, entry)) = self.log.next_decided() {
+            let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
+            self.count_decided(index, command.size_bytes());
+            if !self.log.is_stale(&entry) {
+                self.records.apply(index, command);
+            }
+        }
+    }
+
     /// Applies the decided entries and replies to their callers.
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) {
         while let Some((index, entry)) = self.log.next_decided() {
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
-            let bytes = command.size_bytes();
-            self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
-            if bytes > LARGE_ENTRY_BYTES {
-                self.large_entries.push_back((index, bytes));
-            } else {
-                self.entry_bytes = (self.entry_bytes * 7 + bytes) / 8;
-            }
+            self.count_decided(index, command.size_bytes());
             if self.log.is_stale(&entry) {
                 continue;
             }
@@ -335,16 +355,18 @@ impl Partition {
         }
     }
 
-    /// Sends the log's outgoing messages and returns its events.
-    pub(crate) fn drain_outbox(
-        id: PartitionId,
-        ctx: &mut Context,
-        out: &mut Outbox<Command>,
-    ) -> Vec<ReplicaEvent> {
+    /// Sends the log's outgoing messages. On a durable node, promises and votes wait for this replica's state.
+    pub(crate) fn send_messages(&self, ctx: &mut Context, out: &mut Outbox<Command>) {
         for (to, message) in out.messages.drain(..) {
-            ctx.send(to, Message::Log { partition: id, message });
+            let waits = ctx.journal.is_some() && message.body.requires_sync();
+            let message = Message::Log { partition: self.id, message };
+            if waits {
+                let batch = if self.log.has_unwritten_vote() { u64::MAX } else { self.written_in };
+                ctx.send_after_sync(batch, to, message);
+            } else {
+                ctx.send(to, message);
+            }
         }
-        core::mem::take(&mut out.events)
     }
 }
 

@@ -19,6 +19,7 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::counters::RoundKind;
 use messages::message::Message;
+use ring::members::Member;
 use ring::{NodeId, NodeRef, PartitionId, Time, pick_preferred_leader};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,7 +150,7 @@ impl Rebalancer {
             return RebalanceProgress::Pending;
         }
         let present = p.log.members().nodes.clone();
-        let targets = ctx.target_members(id);
+        let targets = targets_with_absent(ctx, id, &present);
         let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
         let has_dead = present.iter().any(|n| ctx.process.is_dead(n.id));
         if targets.is_empty() {
@@ -165,6 +166,12 @@ impl Rebalancer {
         if !has_dead && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
             return self.balance_leadership(ctx, replicas, id, &targets);
         }
+        // A node that has to stop soon cannot wait for the placement to be reached.
+        let is_successor = |n: &&NodeRef| is_in(&targets, n) && ctx.is_eligible_leader(n.id);
+        if let Some(next) = present.iter().find(is_successor).filter(|_| ctx.avoids_leading(ctx.me.id)) {
+            self.transfer_leadership(ctx, replicas, id, next.id);
+        }
+        let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         let ready: Vec<NodeId> = p.log.ready_learners().map(|n| n.id).collect();
         for n in targets.iter().filter(|n| !is_in(&present, n) && !ready.contains(&n.id)) {
             if ctx.is_responsive(n.id) {
@@ -190,27 +197,50 @@ impl Rebalancer {
     ) -> RebalanceProgress {
         let Some(preferred) = pick_preferred_leader(id, targets) else { return RebalanceProgress::Done };
         let candidates = targets.iter().cycle().skip_while(|n| n.id != preferred.id).take(targets.len());
-        let leader = candidates.copied().find(|n| ctx.is_eligible_leader(n.id)).unwrap_or(preferred);
+        let fallback = if ctx.avoids_leading(preferred.id) { ctx.me } else { preferred };
+        let leader = candidates.copied().find(|n| ctx.is_eligible_leader(n.id)).unwrap_or(fallback);
         if leader.id == ctx.me.id {
             // Keep polling a suspected preferred leader: its return does not change the placement version.
-            return if ctx.is_responsive(preferred.id) {
+            // That of an absent one does.
+            let is_absent = ctx.members.get(preferred.id).is_some_and(Member::is_absent);
+            return if ctx.is_responsive(preferred.id) || is_absent {
                 RebalanceProgress::Done
             } else {
                 RebalanceProgress::Pending
             };
         }
-        if self.transfer_started.get(&id).is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT)
-            || !ctx.is_responsive(leader.id)
-        {
-            return RebalanceProgress::Pending;
-        }
-        if replicas.transfer_leadership(ctx, id, leader.id) {
+        self.transfer_leadership(ctx, replicas, id, leader.id);
+        RebalanceProgress::Pending
+    }
+
+    fn transfer_leadership(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        to: NodeId,
+    ) {
+        let is_recent =
+            self.transfer_started.get(&id).is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT);
+        if !is_recent && ctx.is_responsive(to) && replicas.transfer_leadership(ctx, id, to) {
             self.transfer_started.insert(id, ctx.now);
         }
-        RebalanceProgress::Pending
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.next_check.into_iter().chain(self.next_stray_check).min()
     }
+}
+
+/// A partition's target members. An absent member stays while there is no node to take its place.
+fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> Vec<NodeRef> {
+    let mut targets = ctx.target_members(id);
+    for node in present.iter().filter(|n| ctx.members.get(n.id).is_some_and(Member::is_absent)) {
+        if targets.len() < usize::from(ctx.partitions.space().replicas())
+            && targets.iter().all(|t| t.id != node.id)
+        {
+            targets.push(*node);
+        }
+    }
+    targets
 }

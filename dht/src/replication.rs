@@ -14,13 +14,16 @@ mod election;
 mod expiry;
 mod flush;
 mod memory;
+mod persistence;
 
 use crate::context::Context;
+use crate::context::journal::Stream;
 use crate::partition::{AttemptEffect, Caller, Partition, ReplicaUsage};
 use core::time::Duration;
 use flush::FlushQueue;
+use messages::api::Phase;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
-use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
+use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, PaxosBody, Replica, ReplicaEvent};
 use ring::{HashRing, NodeId, NodeRef, PartitionId, PartitionMap, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
@@ -50,6 +53,10 @@ pub(crate) struct Replicas {
     all: PartitionMap<Partition>,
     /// The index at which each former replica was removed. Older snapshots are rejected.
     removed_at: BTreeMap<PartitionId, Index>,
+    /// The logs of the replicas whose stored snapshot is damaged.
+    pub(crate) damaged: BTreeMap<PartitionId, Replica<Command>>,
+    /// The replicas that have not caught up with a leader since the restart.
+    recovering: BTreeSet<PartitionId>,
     /// The leaders of partitions of which this node is a target member without a replica yet.
     leader_hints: BTreeMap<PartitionId, NodeRef>,
     /// When this node will campaign in each partition without a leader.
@@ -85,7 +92,7 @@ impl Replicas {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.all.is_empty() && self.damaged.is_empty()
     }
 
     /// Bytes of all records.
@@ -121,7 +128,9 @@ impl Replicas {
                 continue;
             }
             let is_alone = nodes.len() == 1;
-            self.all.insert(id, Partition::new(id, Replica::bootstrap(nodes), Records::default()));
+            let mut p = Partition::new(id, Replica::bootstrap(nodes), Records::default());
+            persistence::write_new_replica(ctx, &mut p);
+            self.all.insert(id, p);
             if is_alone {
                 self.campaign(ctx, id);
             } else {
@@ -130,37 +139,60 @@ impl Replicas {
         }
     }
 
-    /// Drops all replicas and fails their pending requests.
+    /// Drops all replicas and fails their pending requests. A node that has stopped for good keeps them on disk.
     pub(crate) fn clear(&mut self, ctx: &mut Context) {
+        if let Some(journal) = ctx.journal.as_mut().filter(|_| ctx.phase != Phase::Left) {
+            journal.write_clear();
+        }
         for mut p in core::mem::take(&mut self.all).into_values() {
             p.fail_pending(ctx);
         }
         *self = Replicas::default();
     }
 
-    /// Installs a complete snapshot. An existing replica keeps its promises and accepted entries.
+    /// Installs a complete snapshot. An existing replica keeps its promises and accepted entries. On a durable
+    /// node, `stream` has the snapshot's chunks.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
         snapshot: LogSnapshot,
         records: Records,
+        stream: Option<Stream>,
     ) -> bool {
-        if self.removed_at.get(&id).is_some_and(|removed_at| snapshot.index < *removed_at) {
+        let index_min = self.damaged.get(&id).map(Replica::chosen).or(self.removed_at.get(&id).copied());
+        if index_min.is_some_and(|min| snapshot.index < min) {
             return false;
         }
         let mut out = core::mem::take(&mut self.out);
-        match self.all.get_mut(id) {
+        let is_installed = match self.all.get_mut(id) {
             Some(p) => {
-                if p.log.install_snapshot(snapshot, &mut out) {
+                let is_newer = p.log.install_snapshot(snapshot, &mut out);
+                if is_newer {
                     p.records = records;
                 }
+                is_newer
             }
             None => {
+                let log = match self.damaged.remove(&id) {
+                    Some(mut log) => {
+                        log.install_snapshot(snapshot, &mut out);
+                        self.recovering.insert(id);
+                        log
+                    }
+                    None => Replica::from_snapshot(snapshot),
+                };
                 self.leader_hints.remove(&id);
-                self.all.insert(id, Partition::new(id, Replica::from_snapshot(snapshot), records));
+                self.all.insert(id, Partition::new(id, log, records));
                 self.schedule_election(ctx, id, ElectionDelay::Random);
+                true
             }
+        };
+        if let (true, Some(stream), Some(journal), Some(p)) =
+            (is_installed, stream, &mut ctx.journal, self.all.get_mut(id))
+        {
+            journal.write_checkpoint(stream, &mut p.log);
+            p.written_in = journal.head.batch;
         }
         self.process_outputs(ctx, id, out);
         true
@@ -181,13 +213,17 @@ impl Replicas {
         let keys = records.len();
         let members = Membership { index: start_index, nodes: vec![ctx.me] };
         let snapshot = LogSnapshot { index: start_index, members, led_by: paxos::Ballot::default() };
-        self.all.insert(id, Partition::new(id, Replica::from_snapshot(snapshot), records));
+        let mut p = Partition::new(id, Replica::from_snapshot(snapshot), records);
+        persistence::write_new_replica(ctx, &mut p);
+        self.damaged.remove(&id);
+        self.all.insert(id, p);
         self.campaign(ctx, id);
         keys
     }
 
     fn remove(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
         let mut p = self.all.remove(id)?;
+        self.recovering.remove(&id);
         self.usage.replace(p.counted, ReplicaUsage::default());
         p.fail_pending(ctx);
         Some(p)
@@ -210,7 +246,7 @@ impl Replicas {
     /// Closes the client sessions of gateways that are gone, if this node leads the partition.
     pub(crate) fn close_dead_sessions(&mut self, ctx: &Context, id: PartitionId) {
         let Some(p) = self.all.get(id).filter(|p| p.log.is_leader()) else { return };
-        let gone = p.records.sessions().iter().filter(|(_, t)| ctx.is_gone(t.gateway));
+        let gone = p.records.sessions().iter().filter(|(_, t)| ctx.is_session_abandoned(t.gateway, t.nonce));
         for table in gone.map(|(index, _)| index).collect::<Vec<_>>() {
             self.propose(id, Command::CloseSession { session: table });
         }
@@ -321,12 +357,19 @@ impl Replicas {
         id: PartitionId,
         message: paxos::PaxosMessage<Command>,
     ) {
+        if matches!(message.body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. })
+            && ctx.is_disk_stalled()
+        {
+            // Entries stay in memory until they are written.
+            return;
+        }
         let mut out = core::mem::take(&mut self.out);
         match self.all.get_mut(id) {
             Some(p) => p.log.handle(&mut ctx.process, from, message, &mut out),
             None => {
                 // The sender counts this node as a member, and does not know that it has no replica.
-                if message.requires_replica(self.removed_at.get(&id).copied().unwrap_or(0)) {
+                let removed_at = self.removed_at.get(&id).copied().unwrap_or(0);
+                if message.requires_replica(removed_at) || self.damaged.contains_key(&id) {
                     self.notices.push(PartitionNotice::NeedsSnapshot(id, from));
                 }
             }
@@ -336,10 +379,17 @@ impl Replicas {
 
     /// Sends the log's messages, applies its decided entries and handles its events.
     fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId, mut out: Outbox<Command>) {
-        let events = Partition::drain_outbox(id, ctx, &mut out);
+        let events = core::mem::take(&mut out.events);
         self.out = out;
         let Some(p) = self.all.get_mut(id) else { return };
+        p.send_messages(ctx, &mut self.out);
         p.apply_decided(ctx);
+        if let Some(journal) = &mut ctx.journal {
+            persistence::track(journal, p);
+            if !self.recovering.is_empty() && (p.log.is_current() || !p.log.is_member(&ctx.process)) {
+                self.recovering.remove(&id);
+            }
+        }
         // Votes confirm leadership just as replies to a leadership check do.
         p.answer_reads(ctx);
         if p.log.is_leader() && !p.log.is_serving() {
@@ -375,6 +425,10 @@ impl Replicas {
                 p.start_expiry(ctx);
                 self.end_election(id);
                 self.schedule_tick(ctx, id);
+                if ctx.has_durable {
+                    // Their gateways may have restarted while there was no leader.
+                    self.close_dead_sessions(ctx, id);
+                }
                 self.notices.push(PartitionNotice::Changed(id));
             }
             ReplicaEvent::Follows(_) => {
@@ -405,6 +459,9 @@ impl Replicas {
         if let Some(p) = self.remove(ctx, id) {
             let removed_at = self.removed_at.entry(id).or_default();
             *removed_at = (*removed_at).max(members.index).max(p.log.chosen());
+            if let Some(journal) = &mut ctx.journal {
+                journal.write_removal(id);
+            }
             self.end_election(id);
             self.ticking.remove(&id);
             self.notices.push(PartitionNotice::Changed(id));
@@ -419,6 +476,10 @@ impl Replicas {
             let due: Vec<PartitionId> =
                 self.elections.iter().filter(|(_, t)| **t <= now).map(|(id, _)| *id).collect();
             for id in due {
+                if !self.may_campaign(ctx, id) {
+                    self.elections.insert(id, now + ctx.config.election_wait_max / 3);
+                    continue;
+                }
                 self.campaign(ctx, id);
                 let is_open = self.all.get(id).is_some_and(|p| p.log.leader().is_none());
                 if is_open {
@@ -453,6 +514,10 @@ impl Replicas {
             |p: &mut Partition| core::mem::take(&mut p.sent_since_tick) || p.log.tick(&ctx.process, &mut out);
         if self.all.get_mut(id).is_some_and(needs_tick) {
             self.ticking.insert(id);
+        }
+        if let Some(journal) = &mut ctx.journal {
+            // The log is truncated only once the leader has synced what is decided.
+            journal.is_urgent |= self.all.get(id).is_some_and(|p| p.is_dirty);
         }
         self.process_outputs(ctx, id, out);
     }

@@ -4,8 +4,9 @@ mod status;
 
 pub use ring::members::Degradation;
 pub use status::{
-    CollectionListing, DissolveReport, InspectedReplica, KeyLocation, MemberView, NodeStats, NodeStatus,
-    PartitionView, RecoveryReport, ReplicaCounts, ReplicaKeyState, ScannedKey,
+    CollectionListing, DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView,
+    NodeStats, NodeStatus, PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ReplicaKeyState,
+    ScannedKey, UpgradeReport,
 };
 
 use crate::collections::{Query, QueryResult};
@@ -13,7 +14,7 @@ use crate::message::{JoinRefusal, Message};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
 use core::time::Duration;
-use ring::{NodeRef, PartitionId, Position, RingId};
+use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
 use store::{Change, ChangeRefusal, CommitId, Edit, EditResult, Key, StoreError, Value};
 
@@ -35,6 +36,9 @@ pub enum Request {
     },
     /// Replaces the join addresses after they were resolved again.
     Seeds(Vec<SocketAddr>),
+    /// Says whether some join name does not resolve. An empty durable node then creates no ring, because the node
+    /// with that name may have data.
+    SeedsUnresolved(bool),
     /// A linearizable read.
     Get {
         /// The key.
@@ -113,12 +117,25 @@ pub enum Request {
     },
     /// Hands over all replicas and leaves the ring. The reply comes when the node has left or timed out.
     Leave,
+    /// Prepares a durable node to exit and stay a member. The reply comes when it has handed over leadership or
+    /// timed out. A memory-only node has to leave instead.
+    Stop,
+    /// Retires a node that is down for good (`kvnode remove`).
+    Remove {
+        /// The node.
+        node: NodeId,
+    },
+    /// Raises the ring to the newest feature level (`kvnode upgrade finish`).
+    FinishUpgrade {
+        /// Only report what stands in the way.
+        is_dry_run: bool,
+    },
 }
 
 /// The reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To `Start` and `Seeds`.
+    /// To `Start`, `Seeds` and `SeedsUnresolved`.
     Ok,
     /// To `Get`. Version 0 means that the key does not exist.
     Value {
@@ -147,7 +164,7 @@ pub enum Reply {
     Edited(Box<Result<EditResult, StoreError>>),
     /// To `Query` and `QueryLocal`.
     Queried(Box<Result<QueryResult, StoreError>>),
-    /// To `Get`, `Change`, `Edit`, `Query` or `Transact`: the request failed without a result.
+    /// To `Get`, `Change`, `Edit`, `Query`, `Transact` or `FinishUpgrade`: the request failed without a result.
     Failed(Failure),
     /// To `Transact`.
     Transacted(Box<TxResponse>),
@@ -181,6 +198,15 @@ pub enum Reply {
         /// Whether every replica was handed over, or no node remains that could take one.
         is_clean: bool,
     },
+    /// To `Stop`.
+    Stopped {
+        /// Whether everything was handed over that could be. The node's data is safe either way.
+        is_clean: bool,
+    },
+    /// To `Remove`.
+    Removed(RemoveOutcome),
+    /// To `FinishUpgrade`.
+    Upgrade(Box<UpgradeReport>),
 }
 
 /// One call of a transaction: operations to execute against its log, optionally followed by the commit.
@@ -243,7 +269,7 @@ pub enum Failure {
     },
     /// Not applied: a queue is full.
     Busy,
-    /// Not applied: a member of the partition has reached its memory limit.
+    /// Not applied: a member of the partition has reached its memory limit, or has a nearly full disk.
     Full,
     /// Not applied: the key is reserved for internal use.
     KeyReserved,
@@ -410,4 +436,32 @@ pub enum Event {
         /// The number of keys that survived.
         keys: usize,
     },
+    /// An operator has removed this node from its ring. It has stopped.
+    Retired,
+    /// Another node was removed, or is durable and has left.
+    MemberRetired(NodeId),
+    /// This node's data directory lacks what the node once reported as synced, so it is an old copy. The node has
+    /// stopped.
+    Outdated {
+        /// The member that remembers the later state.
+        by: NodeRef,
+    },
+    /// The ring is at a feature level that this release does not support. The node has stopped.
+    FeatureLevelUnsupported {
+        /// The ring's level.
+        level: u32,
+    },
+    /// The ring's feature level was raised, so its nodes can no longer be rolled back.
+    FeatureLevelRaised {
+        /// The new level.
+        level: u32,
+    },
+    /// A node of an older release was not admitted, because it does not support the ring's feature level.
+    OldNodeRefused(NodeRef),
+    /// The stored snapshot of this partition is damaged. The replica is silent until it has a new one.
+    ReplicaDamaged(PartitionId),
+    /// This empty durable node creates no ring before these join addresses have said that they have no data.
+    AwaitingSeeds(Vec<SocketAddr>),
+    /// The disk has stalled, so this node gives up leadership; or it has been fast again for a while.
+    DiskStalled(bool),
 }

@@ -104,13 +104,14 @@ impl MessageKind {
         match message {
             Message::Join { .. }
             | Message::JoinAccepted(_)
+            | Message::JoinAcceptedAtLevel(..)
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }
             | Message::Dissolve { .. } => MessageKind::Join,
-            Message::Gossip(_) | Message::Chord(_) => MessageKind::Gossip,
+            Message::Gossip(_) | Message::Greeting(_) | Message::Chord(_) => MessageKind::Gossip,
             Message::Log { message, .. } => match &message.body {
                 PaxosBody::Prepare { .. }
                 | PaxosBody::Promise { .. }

@@ -6,6 +6,7 @@
 pub mod api;
 pub mod collections;
 pub mod counters;
+pub mod greeting;
 pub mod message;
 pub mod storage;
 pub mod trace;

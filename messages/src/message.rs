@@ -2,8 +2,8 @@
 //!
 //! | purpose | messages |
 //! |---|---|
-//! | joining a ring | `Join`, `JoinAccepted`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
-//! | membership | `Gossip`, `Chord`, `IdentityProbe`, `IdentityReply` |
+//! | joining a ring | `Join`, `JoinAccepted`, `JoinAcceptedAtLevel`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
+//! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`paxos::PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck` |
@@ -14,6 +14,7 @@
 
 use crate::api::{CollectionListing, ReplicaKeyState};
 use crate::collections::{Query, QueryResult};
+use crate::greeting::Greeting;
 use paxos::{Ballot, Index, Membership};
 use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeRef, PartitionId, Position, RingId};
@@ -65,6 +66,8 @@ pub enum JoinRefusal {
     },
     /// Another member of the ring has this node id.
     IdTaken,
+    /// The new node is durable, and the ring is still at feature level 0.
+    UpgradeNotFinished,
 }
 
 /// An operation that a gateway sends to a partition's leader.
@@ -308,6 +311,10 @@ pub enum Message {
         /// The index at which the new recovery epoch starts.
         start_index: Index,
     },
+    /// Like `JoinAccepted`, for a ring above feature level 0. Needs protocol 3.
+    JoinAcceptedAtLevel(Box<JoinGrant>, u32),
+    /// The sender's version, boot and feature level. Needs protocol 3.
+    Greeting(Box<Greeting>),
 }
 
 impl Message {
@@ -325,12 +332,24 @@ impl Message {
         None
     }
 
+    /// The oldest peer protocol that has this message. It is dropped on a connection with an older one.
+    pub fn protocol_min(&self) -> u32 {
+        let is_new = matches!(
+            self,
+            Message::JoinAcceptedAtLevel(..)
+                | Message::Greeting(_)
+                | Message::JoinDenied(JoinRefusal::UpgradeNotFinished)
+        );
+        if is_new { 3 } else { 2 }
+    }
+
     /// Whether the message is valid between nodes that are not in the same ring.
     pub fn is_cross_ring(&self) -> bool {
         matches!(
             self,
             Message::Join { .. }
                 | Message::JoinAccepted(_)
+                | Message::JoinAcceptedAtLevel(..)
                 | Message::JoinDenied(_)
                 | Message::RejoinProbe { .. }
                 | Message::RejoinDenied(_)

@@ -334,6 +334,15 @@ impl NodeProcess {
                 info!(member = %node, "member is permanently gone: another process now has its address")
             }
             Event::Replaced { by } => return Err(RunError::Replaced { by }),
+            event @ (Event::Retired
+            | Event::MemberRetired(_)
+            | Event::Outdated { .. }
+            | Event::FeatureLevelUnsupported { .. }
+            | Event::FeatureLevelRaised { .. }
+            | Event::OldNodeRefused(_)
+            | Event::ReplicaDamaged(_)
+            | Event::AwaitingSeeds(_)
+            | Event::DiskStalled(_)) => warn!(?event, "durability"),
             Event::PartitionRecovered { partition, recovery_epoch: lineage, keys } => {
                 warn!(partition = %partition, lineage, keys, "forced recovery of a partition without a quorum from its remaining data");
             }
@@ -358,6 +367,10 @@ impl NodeProcess {
                     info!(by = %by, "join deferred: {why}; retrying");
                     self.denied = Some(text);
                 }
+                Ok(())
+            }
+            JoinRefusal::UpgradeNotFinished => {
+                warn!(by = %by, "join deferred: run `kvnode upgrade finish` before adding a durable node");
                 Ok(())
             }
             JoinRefusal::IdTaken => Err(RunError::IdTaken { by, id: self.node.id }),

@@ -8,6 +8,7 @@
 //! 1. A partition that has a quorum is never touched.
 //! 2. The log continues at an index whose upper bits are the next recovery epoch and some random bits, so no
 //!    earlier index, version or membership recurs. Of two concurrent recoveries, the higher index wins.
+//! 3. Nothing is recovered while a silent durable member could return to a partition that lacks a quorum.
 //!
 //! Source: `docs/protocol.md`, on forced recovery.
 
@@ -123,7 +124,10 @@ impl ForcedRecovery {
 
     fn finish(&mut self, ctx: &mut Context) {
         let Some(s) = self.survey.take() else { return };
-        let mut report = RecoveryReport { unresponsive: s.awaited.len(), ..RecoveryReport::default() };
+        let absent = silent_durable_members(ctx, &s);
+        let is_dry_run = s.is_dry_run || !absent.is_empty();
+        let mut report =
+            RecoveryReport { unresponsive: s.awaited.len(), absent, ..RecoveryReport::default() };
         // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
         let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - RANDOM_BITS_SHIFT));
         for id in ctx.partitions.all() {
@@ -139,7 +143,7 @@ impl ForcedRecovery {
             let best = held.iter().max_by_key(|(n, h)| (h.members.index, h.recency, n.id));
             report.keys += best.map_or(0, |(_, h)| usize::try_from(h.keys).unwrap_or(0));
             report.partitions_lost += usize::from(best.is_none());
-            if s.is_dry_run {
+            if is_dry_run {
                 continue;
             }
             let to = best.map(|(n, _)| *n).or_else(|| ctx.table_placement(id).first().copied());
@@ -157,6 +161,25 @@ impl ForcedRecovery {
         report.share_ppm = u32::try_from(share).unwrap_or(u32::MAX);
         ctx.reply(s.request, Reply::Recovered(Box::new(report)));
     }
+}
+
+/// The durable nodes that have neither replied nor been removed, if any partition lacks a quorum. One that is not
+/// in the latest membership that was reported may be in a later one.
+fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
+    let mut silent = BTreeMap::new();
+    for id in ctx.partitions.all() {
+        let held = s.summaries.get(&id).map_or(&[][..], Vec::as_slice);
+        let newest = held.iter().map(|(_, h)| &h.members).max_by_key(|m| m.index);
+        if newest.is_some_and(|m| has_quorum(m, held)) {
+            continue;
+        }
+        let is_unknown = |n: &&NodeRef| n.id != ctx.me.id && ctx.members.get(n.id).is_none();
+        let unknown = newest.into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
+        let awaited = s.awaited.iter().filter_map(|id| Some(ctx.members.get(*id)?.info.node));
+        let nodes = unknown.chain(awaited).filter(|n| n.id.is_durable() && !ctx.process.is_dead(n.id));
+        silent.extend(nodes.map(|n| (n.id, n)));
+    }
+    silent.into_values().collect()
 }
 
 /// Whether a quorum of these members has reported a replica in this membership.

@@ -47,7 +47,7 @@ impl Inspections {
     pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId, key: &Key) {
         let (partition, _, _) = ctx.partitions.locate(key.as_bytes());
         let members = match replicas.get(partition) {
-            Some(p) => p.log.members().nodes.clone(),
+            Some(p) => p.log.members().nodes.iter().map(|n| ctx.resolve(*n)).collect(),
             None => ctx.table_placement(partition),
         };
         let own = local_key_state(ctx, replicas, key);

@@ -11,7 +11,8 @@
 //!    never returns to that ring under the same id.
 //! 2. A ring is bootstrapped again only if no live node has any of its data, and the nodes that had replicas
 //!    are proved dead or could not have decided anything without this node. The one exception is a single
-//!    holder that has been silent for a long time, in a ring of which no live node knows a key.
+//!    holder that has been silent for a long time, in a ring of which no live node knows a key. A ring
+//!    with an absent durable member is never bootstrapped again.
 //!
 //! Source: `docs/protocol.md`, on bootstrap and rejoin.
 
@@ -23,7 +24,7 @@ use messages::api::Phase;
 use messages::message::{JoinGrant, Message, RingInfo};
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
-use ring::{HashRing, NodeId, NodeRef, Position, RingId, Time, choose_position};
+use ring::{HashRing, NodeId, NodeKind, NodeRef, Position, RingId, Time, choose_position};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -155,12 +156,29 @@ impl Bootstrap {
     ) {
         let is_founder = founders.iter().any(|f| f.1.id == ctx.me.id);
         if is_founder && ctx.ring.is_some_and(|r| self.bootstrapped.insert(r)) {
-            replicas.bootstrap(ctx, &founders.iter().copied().collect());
+            replicas.bootstrap(ctx, &initial_holders(ctx, &founders));
             let count = u32::try_from(replicas.iter().count()).unwrap_or(u32::MAX);
             ctx.members.update_me(ctx.now, |m| m.replicas = count);
         }
         self.founders = founders;
         self.lost_since = None;
+    }
+
+    pub(crate) fn founders(&self) -> &[(Position, NodeRef)] {
+        &self.founders
+    }
+
+    /// The rings for which this node has created initial replicas.
+    pub(crate) fn history(&self) -> impl Iterator<Item = RingId> {
+        self.bootstrapped.iter().copied()
+    }
+
+    pub(crate) fn restore_history(&mut self, bootstrapped: Vec<RingId>) {
+        self.bootstrapped.extend(bootstrapped);
+    }
+
+    pub(crate) fn restore_ring(&mut self, founders: Vec<(Position, NodeRef)>, replaced: Vec<RingId>) {
+        (self.founders, self.replaced) = (founders, replaced);
     }
 
     /// The address of the node that bootstrapped this ring.
@@ -180,7 +198,11 @@ impl Bootstrap {
         members.extend(ctx.members.dead_infos().cloned());
         members.retain(|m| m.node.id != to.id);
         let founders = self.founders.clone();
-        ctx.send(to, Message::JoinAccepted(JoinGrant { info, position, members, founders }));
+        let grant = JoinGrant { info, position, members, founders };
+        match ctx.peers.feature_level {
+            0 => ctx.send(to, Message::JoinAccepted(grant)),
+            level => ctx.send(to, Message::JoinAcceptedAtLevel(Box::new(grant), level)),
+        }
     }
 
     /// The description of this node's ring for other nodes.
@@ -199,6 +221,7 @@ impl Bootstrap {
         ctx.phase == Phase::Member
             && ctx.ring.is_some_and(|r| by.replaced.contains(&r))
             && !replicas.may_have_data()
+            && !(ctx.me.id.is_durable() && ctx.members.has_data())
     }
 
     /// Whether this node should bootstrap again: no live node has data, and no node with data can return.
@@ -208,6 +231,7 @@ impl Bootstrap {
         let others = ctx.members.live_infos().filter(|m| m.node.id != ctx.me.id);
         if ctx.phase != Phase::Member
             || ctx.members.dead_infos().next().is_none()
+            || ctx.members.absent().next().is_some()
             || !(replicas.is_empty() || replicas.iter().any(|p| lacks_quorum(ctx, p)))
             || others.clone().any(has_something)
             || !knows_no_data(ctx, replicas)
@@ -240,6 +264,17 @@ impl Bootstrap {
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
             && replicas.iter().all(|p| p.log.is_indispensable(&ctx.process))
     }
+}
+
+/// The founders that get replicas: the durable ones if there are enough, and never a gateway.
+fn initial_holders(ctx: &Context, founders: &[(Position, NodeRef)]) -> HashRing {
+    let durable = founders.iter().filter(|f| f.1.id.is_durable()).count();
+    let holds = |id: NodeId| match id.kind() {
+        NodeKind::Durable => true,
+        NodeKind::Memory => durable < usize::from(ctx.partitions.space().replicas()),
+        NodeKind::Gateway => false,
+    };
+    founders.iter().copied().filter(|f| holds(f.1.id)).collect()
 }
 
 /// Whether the partition cannot elect a leader while its missing members stay away.

@@ -5,6 +5,7 @@
 //!    delayed messages prove nothing.
 //! 2. Before it accepts a proof, a process probes its own address in the same way. If another process replies
 //!    there, it is this process that has been replaced.
+//! 3. Nothing proves that a durable member is dead, since it can return at any address.
 //!
 //! Source: `docs/protocol.md`, "Proof of death".
 
@@ -57,7 +58,7 @@ pub(crate) struct DeathProofs {
 impl DeathProofs {
     /// Starts probing a member that is unresponsive, or at whose address another node has appeared.
     pub(crate) fn start_probing(&mut self, ctx: &mut Context, node: NodeRef) {
-        if node.id != ctx.me.id && !ctx.process.is_dead(node.id) {
+        if node.id != ctx.me.id && !node.id.is_durable() && !ctx.process.is_dead(node.id) {
             self.missing.entry(node.id).or_insert(MissingMember {
                 node,
                 since: ctx.now,

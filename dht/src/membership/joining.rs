@@ -10,18 +10,24 @@
 //!    key. A node leaves a larger ring for another only if it knows of no acknowledged write.
 //! 2. A serving node abandons its ring only in the step in which it joins the other, so it is always in one.
 //! 3. A node that has asked to join another ring admits no node meanwhile, so two nodes cannot swap rings.
+//! 4. An empty durable node may have lost its disk, so it bootstraps only once every join address has said that
+//!    it has no data.
+//! 5. A ring at feature level 0 admits no durable node, and one above it no node of peer protocol 2.
 
+mod admission;
 mod rejoin;
 
 use crate::context::Context;
 use crate::membership::bootstrap::{Bootstrap, knows_no_data};
+use crate::membership::greetings;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
 use messages::message::{JoinGrant, JoinRefusal, Message};
-use rand_core::RngCore;
+use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::{MemberInfo, MemberState};
-use ring::{NodeId, NodeRef, Partitions, RingId, Space, Time, choose_position};
+use ring::{NodeId, NodeRef, Partitions, RingId, Space, Time};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// A foreign ring is forgotten after this long without contact. A live one sends several probes per second.
@@ -54,7 +60,14 @@ pub(crate) struct Joining {
     probe_cursor: usize,
     foreign: Option<ForeignRing>,
     refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
-    bootstrap: Bootstrap,
+    last_old_applicant: Option<NodeId>,
+    /// When each join address last said that it has no data.
+    empty_seeds: BTreeMap<SocketAddr, Time>,
+    /// Whether some join name does not resolve.
+    pub(crate) has_unresolved_seeds: bool,
+    /// The join addresses that the operator was last told that this node waits for.
+    awaited_seeds: Vec<SocketAddr>,
+    pub(crate) bootstrap: Bootstrap,
 }
 
 /// Long enough for a ring that has lost this address to notice, and to send two rejoin probes.
@@ -83,6 +96,12 @@ impl Joining {
         skip_probation: bool,
         replication_factor: Option<u8>,
     ) {
+        if ctx.phase == Phase::Member && self.next_probe.is_none() {
+            // The node is back from its disk. It never sends `Join`, and never bootstraps.
+            self.set_seeds(ctx, seeds.clone());
+            self.seeds.iter().for_each(|addr| greetings::greet_address(ctx, *addr));
+            self.next_probe = Some(ctx.now);
+        }
         if ctx.phase != Phase::Idle {
             return;
         }
@@ -90,6 +109,7 @@ impl Joining {
         self.seeds = seeds;
         self.seeds.retain(|a| *a != ctx.me.addr);
         self.replication_factor = replication_factor;
+        ctx.peers.feature_level = if ctx.config.peer_protocol_max >= 3 { FEATURE_LEVEL_MAX } else { 0 };
         if skip_probation {
             self.bootstrap.create_ring(ctx, replicas, Vec::new());
             self.become_member(ctx, true);
@@ -137,7 +157,8 @@ impl Joining {
         }
     }
 
-    fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
+    pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
+        ctx.barrier();
         ctx.phase = Phase::Member;
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
@@ -203,70 +224,6 @@ impl Joining {
         self.next_probe = Some(ctx.now);
     }
 
-    /// Handles a join request.
-    pub(crate) fn on_join(
-        &mut self,
-        ctx: &mut Context,
-        replicas: &Replicas,
-        mut info: MemberInfo,
-        replication_factor: Option<u8>,
-        has_ring: bool,
-        admits_while_leaving: bool,
-    ) {
-        let from = info.node;
-        let admits = ctx.phase == Phase::Member || admits_while_leaving;
-        let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
-        if !admits || has_asked || ctx.ring.is_none() {
-            self.remember_applicant(ctx, info, has_ring);
-            let still_has_data = ctx.phase == Phase::Leaving && replicas.may_have_data();
-            let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
-            return ctx.send(from, Message::JoinDenied(refusal));
-        }
-        let own = ctx.partitions.space().replicas();
-        if replication_factor.is_some_and(|r| r != own) {
-            return ctx.send(from, Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: own }));
-        }
-        let known = ctx.members.get(from.id).map(|m| (m.info.node.addr, m.info.position));
-        let position = match known {
-            Some((addr, _)) if addr != from.addr => {
-                return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
-            }
-            Some((_, end)) => {
-                // A retry from a node that was admitted and does not know it yet.
-                ctx.members.record_contact(ctx.now, from.id);
-                end
-            }
-            None if may_abandon_ring(ctx, replicas) => {
-                self.bootstrap.add_applicant(ctx, info, has_ring);
-                return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
-            }
-            None => {
-                let jitter = ctx.rng.next_u64();
-                let position = choose_position(&ctx.hash_ring, &ctx.partitions, from.id, jitter);
-                (info.position, info.incarnation, info.state, info.replicas) =
-                    (position, 1, MemberState::Alive, 0);
-                ctx.members.merge(ctx.now, vec![info]);
-                position
-            }
-        };
-        self.bootstrap.send_join_accepted(ctx, from, position);
-    }
-
-    /// Remembers a node to admit or probe as soon as this node is a member of a ring.
-    fn remember_applicant(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
-        if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
-            return;
-        }
-        let id = info.node.id;
-        let is_new = self.bootstrap.add_applicant(ctx, info, has_ring);
-        // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
-        // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
-        // merge.
-        if is_new && has_ring && id < ctx.me.id && ctx.now < self.probation_until {
-            self.defer_until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
-        }
-    }
-
     /// Handles the acceptance of a join request. Returns whether this node has joined the ring.
     pub(crate) fn on_join_accepted(
         &mut self,
@@ -274,13 +231,13 @@ impl Joining {
         replicas: &mut Replicas,
         by: SocketAddr,
         grant: JoinGrant,
+        feature_level: u32,
     ) -> bool {
         let JoinGrant { info, position, members, founders } = grant;
         if self.bootstrap.was_founder_of(info.ring) {
             if ctx.ring != Some(info.ring) && self.join_pending_until > ctx.now {
                 // This node must not vote there under its old id, so the process restarts it with a new one.
-                ctx.phase = Phase::Left;
-                ctx.announce(Event::RestartRequired { at: by });
+                ctx.halt(Event::RestartRequired { at: by });
             }
             return false;
         }
@@ -304,6 +261,11 @@ impl Joining {
         };
         let (slot, offset) = partitions.space().split(position);
         let position = partitions.space().position(slot, offset);
+        if feature_level > FEATURE_LEVEL_MAX {
+            ctx.halt(Event::FeatureLevelUnsupported { level: feature_level });
+            return false;
+        }
+        ctx.peers.feature_level = feature_level;
         ctx.partitions = partitions;
         ctx.ring = Some(info.ring);
         let now = ctx.now;
@@ -322,6 +284,11 @@ impl Joining {
     /// Handles the refusal of a join request.
     pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
         self.join_pending_until = ctx.now;
+        if refusal == JoinRefusal::NotReady && self.seeds.contains(&from.addr) {
+            self.empty_seeds.insert(from.addr, ctx.now);
+        } else {
+            self.empty_seeds.remove(&from.addr);
+        }
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         }
@@ -363,10 +330,29 @@ impl Joining {
         is_new
     }
 
+    /// Starts the probation over unless every join address has recently said that it has no data.
+    fn wait_for_seeds(&mut self, ctx: &mut Context) {
+        let period = probation_period(ctx);
+        let is_empty =
+            |addr: &SocketAddr| self.empty_seeds.get(addr).is_some_and(|at| ctx.now.since(*at) < period);
+        let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(|addr| !is_empty(addr)).collect();
+        if awaited.is_empty() && !self.has_unresolved_seeds {
+            return;
+        }
+        self.probation_until = ctx.now + period;
+        if ctx.uptime() >= period && self.awaited_seeds != awaited {
+            self.awaited_seeds.clone_from(&awaited);
+            ctx.announce(Event::AwaitingSeeds(awaited));
+        }
+    }
+
     fn probe_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let now = ctx.now;
         if self.next_probe.is_none_or(|t| t > now) {
             return;
+        }
+        if ctx.phase == Phase::Probation && ctx.me.id.is_durable() {
+            self.wait_for_seeds(ctx);
         }
         let mut next = now + ctx.config.rejoin_probe_interval;
         let until = self.probation_until.max(self.defer_until);

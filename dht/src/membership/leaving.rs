@@ -85,7 +85,9 @@ impl Leaving {
             MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
             MemberState::Leaving | MemberState::Left => false,
         };
-        if !replicas.is_empty() && ctx.members.iter().any(stays) {
+        // A durable node's data outlasts the ring's last process, so leaving must not discard it.
+        let keeps_data = ctx.me.id.is_durable() && ctx.members.has_data();
+        if !replicas.is_empty() && (keeps_data || ctx.members.iter().any(stays)) {
             self.drained_at = None;
             if ctx.now.since(self.since) >= ctx.config.operation_deadline {
                 // The handover continues. The caller decides whether to keep waiting.
@@ -100,6 +102,8 @@ impl Leaving {
         if waited < LINGER || !is_idle && waited < ctx.config.operation_deadline {
             return;
         }
+        ctx.boots.has_left = true;
+        ctx.barrier();
         self.announce_leave(ctx);
         ctx.phase = Phase::Left;
         for id in core::mem::take(&mut self.requests) {
@@ -158,6 +162,5 @@ pub(crate) fn dissolve_ring(ctx: &mut Context, ring: RingId, other: RingId, at: 
     for n in to {
         ctx.send(n, Message::Dissolve { ring, other, at });
     }
-    ctx.phase = Phase::Left;
-    ctx.announce(Event::RingDissolved { ring, other, at });
+    ctx.halt(Event::RingDissolved { ring, other, at });
 }

@@ -196,7 +196,6 @@ fn peer(info: &MemberInfo) -> Peer {
 /// Caches the successors of a partition's position in one slot.
 fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
     if ctx.lookup_cache.record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect()) {
-        ctx.placement_changed_at = ctx.now;
-        ctx.placement_version += 1;
+        ctx.recheck_placement();
     }
 }

@@ -4,15 +4,18 @@ use super::DhtNode;
 use crate::admin::forced_recovery;
 use crate::admin::inspection;
 use crate::admin::listing;
+use crate::context::GONE_AFTER;
 use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
+use crate::membership::greetings;
 use crate::membership::leaving;
 use crate::partition::Caller;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
-use messages::message::{AttemptResult, Message, Rejection};
+use messages::greeting::Greeting;
+use messages::message::{AttemptResult, JoinGrant, Message, Rejection};
 use ring::members::{MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
 use store::CommandResult;
@@ -38,11 +41,9 @@ impl DhtNode {
                     self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
                 }
             }
-            Message::JoinAccepted(grant) => {
-                if self.joining.on_join_accepted(ctx, &mut self.replicas, from.addr, grant) {
-                    self.forget_ring();
-                }
-            }
+            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, 0),
+            Message::JoinAcceptedAtLevel(grant, level) => self.on_join_accepted(from, *grant, level),
+            Message::Greeting(greeting) => self.on_greeting(from, *greeting),
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
             Message::RejoinProbe { info, members } => {
                 self.joining.on_rejoin_probe(ctx, &mut self.replicas, from, &info, members);
@@ -127,13 +128,34 @@ impl DhtNode {
         }
     }
 
+    fn on_join_accepted(&mut self, from: NodeRef, grant: JoinGrant, level: u32) {
+        if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, level) {
+            self.forget_ring();
+        }
+    }
+
+    fn on_greeting(&mut self, from: NodeRef, greeting: Greeting) {
+        if self.ctx.ring.is_none() || self.ctx.phase == Phase::Left {
+            return;
+        }
+        greetings::on_greeting(&mut self.ctx, &mut self.replicas, from, greeting);
+        if self.ctx.phase == Phase::Left {
+            self.end_ring();
+        } else if self.greetings.next_timeout().is_none() && !self.ctx.peers.is_up_to_date(from.id) {
+            // The rest of this exchange may be lost.
+            self.greetings.schedule(&self.ctx, self.ctx.config.rejoin_probe_interval);
+        }
+    }
+
     /// Drops the state that belongs to this node's previous ring.
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
         self.snapshots = SnapshotTransfers::default();
+        self.ctx.peers.states.clear();
+        self.greetings.schedule(&self.ctx, Duration::ZERO);
     }
 
-    /// Replies to all pending requests after this node's ring was dissolved.
+    /// Replies to all pending requests after this node has stopped for good.
     pub(super) fn end_ring(&mut self) {
         self.replicas.clear(&mut self.ctx);
         self.leaving.abort(&mut self.ctx);
@@ -163,6 +185,7 @@ impl DhtNode {
             }
         }
         self.routing.sync(&mut self.ctx);
+        self.greetings.flush(&mut self.ctx);
         self.rebalancer.on_placement_change(&self.ctx);
         self.ctx.trace = None;
     }
@@ -213,13 +236,13 @@ impl DhtNode {
         match verdict {
             DeathVerdict::Pending => {}
             DeathVerdict::Replaced(by) => {
-                ctx.phase = Phase::Left;
-                ctx.announce(Event::Replaced { by });
+                ctx.halt(Event::Replaced { by });
                 self.replicas.clear(ctx);
             }
             DeathVerdict::Dead(nodes) => {
                 for node in nodes {
                     if ctx.process.prove_dead(node.id) {
+                        ctx.barrier();
                         ctx.announce(Event::ProvedDead(node));
                         self.replicas.on_node_lost(ctx, node.id);
                         self.replicas.on_proved_dead(ctx, node.id);
@@ -261,6 +284,19 @@ impl DhtNode {
         if let (Some(node), Some(announcement)) = (node, make_event) {
             ctx.announce(announcement(node));
         }
+        if matches!(event, MemberEvent::Up(_) | MemberEvent::Refuted(_)) {
+            self.greetings.schedule(ctx, Duration::ZERO);
+            if ctx.peers.retired.contains(&id) {
+                // Stale gossip, after the member table has forgotten that it left.
+                ctx.members.retire(ctx.now, id);
+            } else if id.is_durable() {
+                // The hash ring may not change, but leadership has to move back.
+                ctx.recheck_placement();
+            }
+        }
+        if matches!(event, MemberEvent::Up(_) | MemberEvent::Dead(_) | MemberEvent::Left(_)) {
+            ctx.store_node();
+        }
         if let (MemberEvent::Up(_), Some(node)) = (event, node) {
             // Earlier members at the same address may be dead, and a probe can now prove it.
             let at_address = ctx.members.iter().map(|m| m.info.node).filter(|n| n.addr == node.addr);
@@ -295,6 +331,9 @@ impl DhtNode {
             if ctx.process.prove_dead(id) {
                 self.replicas.on_proved_dead(ctx, id);
             }
+            if id.is_durable() {
+                greetings::retire(ctx, &mut self.replicas, id);
+            }
             self.replicas.close_all_dead_sessions(ctx);
         }
     }
@@ -308,15 +347,19 @@ impl DhtNode {
         self.next_load_report = ctx.now + LOAD_REPORT_INTERVAL;
         self.death_proofs.probe_replaced(ctx);
         let gone = ctx.members.iter().filter(|m| ctx.is_gone(m.info.node.id)).count();
-        if core::mem::replace(&mut self.gone, gone) < gone {
+        let is_sweep_due = ctx.has_durable && ctx.uptime() >= GONE_AFTER && !self.has_swept_sessions;
+        self.has_swept_sessions |= is_sweep_due;
+        if core::mem::replace(&mut self.gone, gone) < gone || is_sweep_due {
             self.replicas.close_all_dead_sessions(ctx);
         }
+        self.greetings.maintain(ctx);
+        self.replicas.request_repairs(ctx);
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let (keys, bytes) = (count(self.replicas.keys()), count(self.replicas.bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
-        let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
+        let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now || ctx.is_disk_full;
         let (late_ms, packet_bytes) =
             (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
         ctx.members.update_me(ctx.now, |m| {

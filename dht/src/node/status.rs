@@ -5,8 +5,10 @@ use crate::node::DhtNode;
 use crate::partition::{Partition, recovery_epoch};
 use core::time::Duration;
 use messages::api::{
-    KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, ReplicaCounts, ScannedKey,
+    DurabilityStatus, KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, ReplicaCounts,
+    ScannedKey,
 };
+use ring::members::MemberInfo;
 use ring::{NodeRef, Offset, PartitionId, Position};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -25,13 +27,14 @@ struct FaultTolerance {
 fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> FaultTolerance {
     let mut s = FaultTolerance { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
     let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring.len());
+    let is_absent = |n: &NodeRef| n.id.is_durable() && !ctx.is_live(n.id) && !ctx.process.is_dead(n.id);
     for members in partitions {
         let members = members.as_ref();
         let alive = members.iter().filter(|n| ctx.is_live(n.id)).count();
         let quorum = members.len() / 2 + 1;
         let dead = members.iter().filter(|n| ctx.process.is_dead(n.id)).count();
         let is_available = alive >= quorum || dead > 0 && dead < quorum && alive + dead == members.len();
-        s.under_replicated += usize::from(alive < full);
+        s.under_replicated += usize::from(alive < full || members.iter().any(is_absent));
         s.without_quorum += usize::from(!is_available);
         s.tolerated = s.tolerated.min(alive.saturating_sub(quorum));
     }
@@ -72,7 +75,8 @@ impl DhtNode {
         let ctx = &self.ctx;
         let alive: Vec<SocketAddr> = ctx.members.live_infos().map(|m| m.node.addr).collect();
         // Do not count a dead member that a newer process at the same address has replaced.
-        let lost = ctx.members.dead_infos().filter(|m| !alive.contains(&m.node.addr)).count();
+        let is_lost = |m: &&MemberInfo| m.node.id.is_durable() || !alive.contains(&m.node.addr);
+        let lost = ctx.members.dead_infos().filter(is_lost).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
         let s = fault_tolerance(ctx, self.all_members());
         NodeStatus {
@@ -103,6 +107,28 @@ impl DhtNode {
                 .map(|p| recovery_epoch(p.log.members().index))
                 .max()
                 .unwrap_or(0),
+            durability: self.durability_status(),
+        }
+    }
+
+    fn durability_status(&self) -> DurabilityStatus {
+        let ctx = &self.ctx;
+        let is_volatile =
+            |nodes: &[NodeRef]| nodes.iter().filter(|n| !n.id.is_durable()).count() > nodes.len() / 2;
+        let is_volatile = |id: &PartitionId| match self.replicas.get(*id) {
+            _ if !ctx.has_durable => true,
+            Some(p) => is_volatile(&p.log.members().nodes),
+            None => is_volatile(&ctx.table_placement(*id)),
+        };
+        DurabilityStatus {
+            feature_level: ctx.peers.feature_level,
+            members_durable: ctx.members.live_infos().filter(|m| m.node.id.is_durable()).count(),
+            absent: ctx.members.absent().map(|m| m.info.node).collect(),
+            partitions_volatile: ctx.partitions.all().filter(is_volatile).count(),
+            partitions_recovering: self.replicas.recovering_count(),
+            partitions_damaged: self.replicas.damaged.len(),
+            is_disk_full: ctx.is_disk_full,
+            is_disk_stalled: ctx.peers.has_slow_disk,
         }
     }
 
@@ -142,12 +168,22 @@ impl DhtNode {
         let mut info = self.ctx.members.me().clone();
         info.keys = u64::try_from(self.replicas.keys()).unwrap_or(0);
         info.bytes = u64::try_from(self.replicas.bytes()).unwrap_or(0);
-        let me = MemberView { info, is_suspected: false, heard_ago: Duration::ZERO, round_trip: None };
+        let version = Some(self.ctx.config.version.clone());
+        let me = MemberView {
+            info,
+            is_suspected: false,
+            heard_ago: Duration::ZERO,
+            round_trip: None,
+            version,
+            is_old: false,
+        };
         let others = self.ctx.members.iter().map(|m| MemberView {
             info: m.info.clone(),
             is_suspected: m.is_suspected,
             heard_ago: self.ctx.now.since(m.last_contact),
             round_trip: m.round_trip,
+            version: self.ctx.peers.report(m.info.node.id).map(|r| r.version.clone()),
+            is_old: self.ctx.peers.old.contains(&m.info.node.id),
         });
         let mut all: Vec<MemberView> = std::iter::once(me).chain(others).collect();
         all.sort_by_key(|m| m.info.node);
@@ -159,7 +195,7 @@ impl DhtNode {
     fn members_by_slot(&self, id: PartitionId) -> Vec<NodeRef> {
         let targets = self.ctx.table_placement(id);
         let members = match self.replicas.get(id) {
-            Some(p) => p.log.members().nodes.clone(),
+            Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
             None => targets.clone(),
         };
         let is_there = |n: &NodeRef| members.contains(n);
@@ -178,7 +214,7 @@ impl DhtNode {
             partition: id,
             extent: self.ctx.partitions.extent(id),
             members: self.members_by_slot(id).into_iter().map(|n| (n, self.ctx.is_live(n.id))).collect(),
-            leader: self.replicas.get(id).and_then(|p| p.log.leader()),
+            leader: self.replicas.get(id).and_then(|p| p.log.leader()).map(|n| self.ctx.resolve(n)),
         };
         self.ctx.partitions.all().map(view).collect()
     }

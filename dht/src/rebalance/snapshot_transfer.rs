@@ -7,10 +7,12 @@
 //! Invariants:
 //! 1. A transfer has one sender and numbered chunks, each of which is applied once.
 //! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
+//! 3. A durable receiver writes each chunk to its WAL, and acknowledges it when that is synced.
 //!
 //! Source: `docs/protocol.md`, "Members change by an entry".
 
 use crate::context::Context;
+use crate::context::journal::{Stream, StreamKind, WalPin};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::Message;
@@ -38,6 +40,8 @@ struct IncomingTransfer {
     id: u64,
     from: NodeRef,
     receiver: IncomingSnapshot,
+    /// Where a durable node writes the chunks.
+    stream: Option<Stream>,
     bytes: usize,
     last_chunk: Time,
 }
@@ -70,6 +74,11 @@ impl SnapshotTransfers {
     /// Bytes that have been received but not yet installed in a replica.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.incoming_bytes
+    }
+
+    /// The place in the WAL at which the oldest incoming snapshot starts.
+    pub(crate) fn oldest_incoming(&self) -> Option<WalPin> {
+        self.incoming.values().filter_map(|t| Some(t.stream?.start)).min()
     }
 
     /// Whether a snapshot of the partition is being sent to `to`.
@@ -203,7 +212,10 @@ impl SnapshotTransfers {
         if let Some((of, chunks, index)) = self.completed.get(&id)
             && *of == transfer
         {
-            return ctx.send(from, ack(*chunks, Some(*index)));
+            return send_ack(ctx, from, ack(*chunks, Some(*index)));
+        }
+        if ctx.is_disk_stalled() {
+            return;
         }
         let timeout = ctx.config.snapshot_timeout;
         let is_other = |t: &IncomingTransfer| t.id != transfer || t.from != from;
@@ -218,7 +230,9 @@ impl SnapshotTransfers {
             if chunk.number > 0 {
                 return;
             }
+            let unique = if ctx.journal.is_some() { ctx.next_id() } else { 0 };
             let fresh = IncomingTransfer {
+                stream: ctx.journal.as_ref().map(|j| j.open_stream(id, StreamKind::Incoming, unique)),
                 id: transfer,
                 from,
                 receiver: IncomingSnapshot::default(),
@@ -234,20 +248,24 @@ impl SnapshotTransfers {
         let bytes = chunk.size_bytes();
         t.bytes += bytes;
         self.incoming_bytes += bytes;
+        let stream = t.stream.filter(|_| chunk.number == t.receiver.chunks_received());
+        if let (Some(journal), Some(stream)) = (&mut ctx.journal, stream) {
+            journal.write_chunk(stream, chunk.clone());
+        }
         let complete = t.receiver.receive(chunk);
         let chunks = t.receiver.chunks_received();
         let Some((records, snapshot)) = complete.zip(snapshot) else {
-            return ctx.send(from, ack(chunks, None));
+            return send_ack(ctx, from, ack(chunks, None));
         };
         self.incoming.remove(&id);
         self.recount_incoming_bytes();
         self.requested.remove(&id);
         let index = snapshot.index;
-        if replicas.install(ctx, id, snapshot, records) {
+        if replicas.install(ctx, id, snapshot, records, stream) {
             ctx.totals.snapshots_installed += 1;
             self.completed.insert(id, (transfer, chunks, index));
             self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
-            ctx.send(from, ack(chunks, Some(index)));
+            send_ack(ctx, from, ack(chunks, Some(index)));
         }
     }
 
@@ -304,5 +322,12 @@ impl SnapshotTransfers {
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.next_check
+    }
+}
+
+fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {
+    match &ctx.journal {
+        Some(journal) => ctx.send_after_sync(journal.last_batch(), to, ack),
+        None => ctx.send(to, ack),
     }
 }

@@ -17,17 +17,11 @@ impl Replicas {
     /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
         let Some(p) = self.all.get(id) else { return };
-        let is_first = || {
-            let nodes = &p.log.members().nodes;
-            let preferred = usize::try_from(id.0).unwrap_or(0) % nodes.len().max(1);
-            let first =
-                nodes.iter().cycle().skip(preferred).take(nodes.len()).find(|n| ctx.is_eligible_leader(n.id));
-            first.is_some_and(|n| n.id == ctx.me.id)
-        };
         let at = if !p.log.is_member(&ctx.process) {
             // A non-member waits to be added, or to learn that it has been removed.
             ctx.now + ctx.config.snapshot_timeout
-        } else if wait == ElectionDelay::None || wait == ElectionDelay::RandomUnlessFirst && is_first() {
+        } else if wait == ElectionDelay::None || wait == ElectionDelay::RandomUnlessFirst && is_first(ctx, p)
+        {
             ctx.now
         } else {
             let max = self.election_wait(ctx, id);
@@ -47,6 +41,28 @@ impl Replicas {
         let trip = trip.min(ctx.config.suspect_after);
         let tries = self.election_attempts.get(&id).copied().unwrap_or(0).min(BACKOFF_DOUBLINGS_MAX);
         ctx.config.election_wait_max.max(trip * 3) * (1 << tries)
+    }
+
+    /// Whether a durable node can win an election: its disk works, and it has greeted a quorum. After a restart
+    /// it also waits for a leader among those members to contact it, because an election would reset its leases.
+    pub(super) fn may_campaign(&self, ctx: &Context, id: PartitionId) -> bool {
+        let Some(p) = self.all.get(id).filter(|p| ctx.journal.is_some() && p.log.is_member(&ctx.process))
+        else {
+            return true;
+        };
+        let waits = match (self.recovering.contains(&id), is_first(ctx, p)) {
+            (false, _) => 0,
+            (true, true) => 1,
+            (true, false) => 3,
+        };
+        let is_greeted = |n: &&NodeRef| {
+            let verified_at = ctx.peers.verified_at(n.id);
+            n.id == ctx.me.id
+                || ctx.process.is_dead(n.id)
+                || verified_at.is_some_and(|at| ctx.now.since(at) >= ctx.config.election_wait_max * waits)
+        };
+        let members = p.log.members();
+        !ctx.is_disk_stalled() && members.nodes.iter().filter(is_greeted).count() >= members.quorum()
     }
 
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
@@ -102,6 +118,14 @@ impl Replicas {
             }
         }
     }
+}
+
+/// Whether this node is the first eligible member, counting from the preferred leader.
+fn is_first(ctx: &Context, p: &Partition) -> bool {
+    let nodes = &p.log.members().nodes;
+    let preferred = usize::try_from(p.id.0).unwrap_or(0) % nodes.len().max(1);
+    let first = nodes.iter().cycle().skip(preferred).take(nodes.len()).find(|n| ctx.is_eligible_leader(n.id));
+    first.is_some_and(|n| n.id == ctx.me.id)
 }
 
 /// Asks the known members and the target members for newer decided entries, or for a removal notice.

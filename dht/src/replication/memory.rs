@@ -61,8 +61,12 @@ impl Replicas {
     pub(super) fn admit(&mut self, ctx: &Context, id: PartitionId, action: &Action) -> Option<Rejection> {
         let p = self.all.get(id).filter(|p| p.log.is_leader())?;
         let (size, headroom) = (action.size_bytes(), self.headroom_bytes(ctx));
-        let is_member_full =
-            ctx.members.iter().any(|m| m.info.is_full && p.log.members().contains(m.info.node.id));
+        if ctx.is_disk_stalled() {
+            return Some(Rejection::Busy);
+        }
+        let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
+        let is_member_full = ctx.is_disk_full
+            || ctx.members.iter().any(|m| is_full(m) && p.log.members().contains(m.info.node.id));
         let fits = !is_member_full && size + self.reclaimable_bytes() < headroom;
         if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
             None

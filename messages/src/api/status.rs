@@ -31,6 +31,60 @@ pub struct RecoveryReport {
     pub keys: usize,
     /// The highest recovery epoch of any partition, which counts the ring's forced recoveries.
     pub recovery_epoch: u64,
+    /// Durable members of partitions without a quorum that did not respond. They could return and form a quorum, so
+    /// nothing was done unless this is empty.
+    pub absent: Vec<NodeRef>,
+}
+
+/// The result of a request to remove a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemoveOutcome {
+    /// The node is retired for good.
+    Removed(NodeRef),
+    /// Nothing was done: it has left or was removed before.
+    AlreadyGone,
+    /// Refused: it is still in contact, or was until just now.
+    IsLive(NodeRef),
+    /// Refused: this node knows no member with that id.
+    Unknown,
+    /// Refused: this node is not in a ring.
+    NotReady,
+}
+
+/// The result of a request to finish an upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UpgradeReport {
+    /// The ring's feature level before the request.
+    pub level_before: u32,
+    /// Its level now.
+    pub level: u32,
+    /// The newest level that this node supports.
+    pub level_max: u32,
+    /// Members that do not support that level.
+    pub old: Vec<NodeRef>,
+    /// Members that did not say what they support.
+    pub silent: Vec<NodeRef>,
+}
+
+/// What a ring stores on disk, as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DurabilityStatus {
+    /// The ring's feature level.
+    pub feature_level: u32,
+    /// Live members with a data directory.
+    pub members_durable: usize,
+    /// Durable members that are down and were not removed.
+    pub absent: Vec<NodeRef>,
+    /// Partitions in which memory-only members are a quorum. A power failure can lose their writes.
+    pub partitions_volatile: usize,
+    /// Replicas of this node that have not caught up with a leader since its restart.
+    pub partitions_recovering: usize,
+    /// The part of those whose stored snapshot is damaged.
+    pub partitions_damaged: usize,
+    /// Whether this node's disk is nearly full.
+    pub is_disk_full: bool,
+    /// Whether this node's disk has stalled recently.
+    pub is_disk_stalled: bool,
 }
 
 /// What dissolving a ring discards. It was dissolved if the request named `ring` and `other` is set.
@@ -94,6 +148,8 @@ pub struct NodeStatus {
     pub foreign_ring: Option<RingId>,
     /// The highest recovery epoch of this node's replicas. Above 0, acknowledged writes may have been lost.
     pub recovery_epoch: u64,
+    /// What is stored on disk.
+    pub durability: DurabilityStatus,
 }
 
 /// Replicas in this node's memory by state.
@@ -187,6 +243,10 @@ pub struct MemberView {
     pub heard_ago: Duration,
     /// Round-trip time of pings, smoothed.
     pub round_trip: Option<Duration>,
+    /// Its release, if it has reported one.
+    pub version: Option<String>,
+    /// Whether it speaks only peer protocol 2, and so reports no release.
+    pub is_old: bool,
 }
 
 /// A partition, as this node sees it.

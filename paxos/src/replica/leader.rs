@@ -221,15 +221,14 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Forgets the progress of a member that has restarted from its disk, and tells it who leads. Returns whether
-    /// this replica leads that member, in which case the caller must tick it.
-    pub fn on_member_restarted(&mut self, process: &ProcessState, id: NodeId, out: &mut Outbox<C>) -> bool {
+    /// Forgets the progress of a member that has restarted from its disk, and tells it who leads. The caller must
+    /// tick this replica afterwards.
+    pub fn on_member_restarted(&mut self, process: &ProcessState, id: NodeId, out: &mut Outbox<C>) {
         let header = self.accept_header(process);
-        let Role::Leader(l) = &mut self.role else { return false };
-        let Some(f) = l.followers.iter_mut().find(|f| f.node.id == id) else { return false };
+        let Role::Leader(l) = &mut self.role else { return };
+        let Some(f) = l.followers.iter_mut().find(|f| f.node.id == id) else { return };
         *f = FollowerProgress { is_paused: true, ..FollowerProgress::new(f.node, f.sent) };
         out.messages.push((f.node, header.accept(self.log.last(), Vec::new())));
-        true
     }
 
     pub(super) fn on_accepted(

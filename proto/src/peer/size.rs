@@ -58,6 +58,8 @@ pub fn size_estimate(message: &Message) -> usize {
             },
             Message::SnapshotChunk { chunk: part, .. } => part.size_bytes(),
             Message::JoinAccepted(w) => (w.members.len() + w.founders.len()) * MEMBER,
+            Message::JoinAcceptedAtLevel(w, _) => (w.members.len() + w.founders.len()) * MEMBER,
+            Message::Greeting(g) => 2 * MEMBER + g.retired.len() * 10,
             Message::Gossip(gossip) => match gossip {
                 Gossip::Ping { updates, .. }
                 | Gossip::Ack { updates, .. }

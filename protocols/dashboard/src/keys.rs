@@ -191,7 +191,10 @@ pub(super) fn reply_json(key: &str, reply: Reply) -> JsonResponse {
         | Reply::Scanned { .. }
         | Reply::Recovered(_)
         | Reply::Dissolved(_)
-        | Reply::Left { .. }) => api_error_json(&unexpected(&other)),
+        | Reply::Left { .. }
+        | Reply::Stopped { .. }
+        | Reply::Removed(_)
+        | Reply::Upgrade(_)) => api_error_json(&unexpected(&other)),
     }
 }
 

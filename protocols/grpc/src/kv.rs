@@ -377,7 +377,10 @@ fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), Change
         | Reply::Recovered(_)
         | Reply::Dissolved(_)
         | Reply::Transacted(_)
-        | Reply::Left { .. }) => Err(ChangeError::Other(unexpected(&other))),
+        | Reply::Left { .. }
+        | Reply::Stopped { .. }
+        | Reply::Removed(_)
+        | Reply::Upgrade(_)) => Err(ChangeError::Other(unexpected(&other))),
     }
 }
 
@@ -413,7 +416,10 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
         | Reply::Recovered(_)
         | Reply::Dissolved(_)
         | Reply::Transacted(_)
-        | Reply::Left { .. }) => Err(unexpected(&other)),
+        | Reply::Left { .. }
+        | Reply::Stopped { .. }
+        | Reply::Removed(_)
+        | Reply::Upgrade(_)) => Err(unexpected(&other)),
     }
 }
 

@@ -9,7 +9,7 @@ use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use http_server::protocol::OverConnectionLimit;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{Step, TxLog};
-use messages::{Failure, Reply, Request as Ask};
+use messages::{Failure, Reply, Request as CoreRequest};
 use prost::Message;
 use proto::client_api::WireError;
 use proto::transaction_log;
@@ -42,25 +42,29 @@ impl GrpcApi {
     fn step(&self, op: v1::Operation) -> Result<PreparedStep, ApiError> {
         let PreparedOperation { request, finish } = self.operation(op)?;
         let step = match request {
-            Ask::Get { key } => Step { key, change: None },
-            Ask::Change { key, change } => Step { key, change: Some(change) },
-            Ask::Start { .. }
-            | Ask::Seeds(_)
-            | Ask::Edit { .. }
-            | Ask::Query { .. }
-            | Ask::QueryLocal { .. }
-            | Ask::Transact(_)
-            | Ask::Status
-            | Ask::Stats
-            | Ask::Inspect { .. }
-            | Ask::ListCollections
-            | Ask::Members
-            | Ask::Ring
-            | Ask::Locate { .. }
-            | Ask::Scan { .. }
-            | Ask::ForceRecovery { .. }
-            | Ask::Dissolve { .. }
-            | Ask::Leave => return Err(malformed(WireError::NoValue)),
+            CoreRequest::Get { key } => Step { key, change: None },
+            CoreRequest::Change { key, change } => Step { key, change: Some(change) },
+            CoreRequest::Start { .. }
+            | CoreRequest::Seeds(_)
+            | CoreRequest::Edit { .. }
+            | CoreRequest::Query { .. }
+            | CoreRequest::QueryLocal { .. }
+            | CoreRequest::Transact(_)
+            | CoreRequest::Status
+            | CoreRequest::Stats
+            | CoreRequest::Inspect { .. }
+            | CoreRequest::ListCollections
+            | CoreRequest::Members
+            | CoreRequest::Ring
+            | CoreRequest::Locate { .. }
+            | CoreRequest::Scan { .. }
+            | CoreRequest::ForceRecovery { .. }
+            | CoreRequest::Dissolve { .. }
+            | CoreRequest::SeedsUnresolved(_)
+            | CoreRequest::Stop
+            | CoreRequest::Remove { .. }
+            | CoreRequest::FinishUpgrade { .. }
+            | CoreRequest::Leave => return Err(malformed(WireError::NoValue)),
         };
         let finish =
             move |reply| finish.respond(reply).unwrap_or_else(|problem| Done::Error(problem.into_result()));
@@ -162,7 +166,7 @@ impl GrpcApi {
             is_read_only: r.only_reads,
         };
         let began = Instant::now();
-        let request = Ask::Transact(Box::new(tx_request));
+        let request = CoreRequest::Transact(Box::new(tx_request));
         let stopped = |c| {
             if r.repeated_commit {
                 // This attempt was not applied, but the first one may have been.
@@ -202,7 +206,10 @@ impl GrpcApi {
             | Reply::Scanned { .. }
             | Reply::Recovered(_)
             | Reply::Dissolved(_)
-            | Reply::Left { .. }) => return Err(unexpected(&other)),
+            | Reply::Left { .. }
+            | Reply::Stopped { .. }
+            | Reply::Removed(_)
+            | Reply::Upgrade(_)) => return Err(unexpected(&other)),
         };
         let (committed, failed_key) = match &done.outcome {
             TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),

@@ -23,6 +23,7 @@ mod degraded;
 mod detector;
 mod exchange;
 mod gossip;
+mod holders;
 pub mod info;
 mod probing;
 mod table;
@@ -36,9 +37,7 @@ pub use info::{MemberInfo, MemberState};
 pub use table::Member;
 
 use crate::ident::{NodeId, NodeRef};
-use crate::placement::HashRing;
 use crate::time::Time;
-use core::cmp::Reverse;
 use exchange::RelayedProbe;
 use gossip::UpdateQueue;
 use probing::ProbeSchedule;
@@ -207,25 +206,6 @@ impl Members {
     /// The entries of dead members that have not expired yet.
     pub fn dead_infos(&self) -> impl Iterator<Item = &MemberInfo> {
         self.iter().filter(|m| m.info.state == MemberState::Dead).map(|m| &m.info)
-    }
-
-    /// The nodes eligible for placement, if the members, their states or their positions have changed since
-    /// the last call. Leaving nodes are excluded unless all nodes are leaving. Of several nodes with one
-    /// address only the newest is included, since the others cannot still be running there.
-    pub fn poll_hash_ring(&mut self) -> Option<HashRing> {
-        if !core::mem::take(&mut self.table.has_changed) {
-            return None;
-        }
-        let mut others: Vec<&Member> =
-            self.iter().filter(|m| m.is_in_ring() && m.info.node.addr != self.me.node.addr).collect();
-        others.sort_unstable_by_key(|m| Reverse((m.info.node.addr, m.since, m.info.node.id)));
-        others.dedup_by_key(|m| m.info.node.addr);
-        let of = |state: MemberState| -> HashRing {
-            let all = others.iter().map(|m| &m.info).chain([&self.me]);
-            all.filter(|m| m.state == state).map(|m| (m.position, m.node)).collect()
-        };
-        let staying = of(MemberState::Alive);
-        Some(if staying.is_empty() { of(MemberState::Leaving) } else { staying })
     }
 
     /// Whether the ring may have acknowledged a write. Gossip sets this flag but never clears it.

@@ -67,6 +67,17 @@ impl Member {
         is_in_ring(self.info.state)
     }
 
+    /// Whether this is a durable node that is declared dead. It may return from its disk at any time.
+    pub fn is_absent(&self) -> bool {
+        self.info.state == MemberState::Dead && self.info.node.id.is_durable()
+    }
+
+    /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew of it,
+    /// it probably has been replaced.
+    pub fn is_expected(&self, now: Time, replace_after: Duration) -> bool {
+        self.is_absent() && !self.is_hearsay && now.since(self.since) < replace_after
+    }
+
     /// Notes that a ping was sent.
     pub(super) fn on_pinged(&mut self, now: Time, probe: u64) {
         if self.in_flight.len() >= IN_FLIGHT_MAX {
@@ -205,7 +216,7 @@ impl MemberTable {
     }
 
     fn evict_oldest_gone(&mut self) -> bool {
-        let gone = self.others.values().filter(|m| !m.is_in_ring());
+        let gone = self.others.values().filter(|m| !m.is_in_ring() && !m.is_absent());
         let oldest = gone.min_by_key(|m| (m.since, m.info.node.id)).map(|m| m.info.node.id);
         oldest.is_some_and(|id| self.others.remove(&id).is_some())
     }
@@ -213,7 +224,8 @@ impl MemberTable {
     /// Removes the entries of nodes that have been gone for `forget_after`.
     pub(super) fn forget(&mut self, config: &DetectorConfig, now: Time) {
         let before = self.others.len();
-        self.others.retain(|_, m| m.is_in_ring() || now.since(m.since) < config.forget_after);
+        self.others
+            .retain(|_, m| m.is_in_ring() || m.is_absent() || now.since(m.since) < config.forget_after);
         if self.others.len() != before {
             self.has_changed = true;
         }

@@ -126,11 +126,16 @@ impl Caller {
             | Request::Ring
             | Request::Locate { .. }
             | Request::ForceRecovery { is_dry_run: true }
+            | Request::FinishUpgrade { is_dry_run: true }
             | Request::Dissolve { ring: None } => Permission::Watch,
             Request::ForceRecovery { is_dry_run: false } => Permission::Administer("salvage"),
             Request::Dissolve { ring: Some(_) } => Permission::Administer("dissolve"),
-            Request::Leave => Permission::Administer("leave"),
-            Request::Start { .. } | Request::Seeds(_) => Permission::Administer("join"),
+            Request::Leave | Request::Stop => Permission::Administer("leave"),
+            Request::Remove { .. } => Permission::Administer("remove"),
+            Request::FinishUpgrade { is_dry_run: false } => Permission::Administer("upgrade"),
+            Request::Start { .. } | Request::Seeds(_) | Request::SeedsUnresolved(_) => {
+                Permission::Administer("join")
+            }
         };
         self.authorize(permission)
     }

@@ -131,7 +131,10 @@ pub fn conversion_bytes(reply: &Reply) -> usize {
         | Reply::Located(_)
         | Reply::Recovered(_)
         | Reply::Dissolved(_)
-        | Reply::Left { .. } => 0,
+        | Reply::Left { .. }
+        | Reply::Stopped { .. }
+        | Reply::Removed(_)
+        | Reply::Upgrade(_) => 0,
     }
 }
 

@@ -381,6 +381,7 @@ mod tests {
             operations_open: 0,
             foreign_ring: None,
             recovery_epoch: 0,
+            durability: Default::default(),
         }
     }
 

@@ -80,6 +80,26 @@ impl Journal {
                 "bad",
                 format!("forced recovery of partition {partition} without a quorum; {keys} keys survived"),
             ),
+            Event::Retired => ("bad", "this node was removed from the ring".to_owned()),
+            Event::MemberRetired(id) => ("note", format!("{id} was removed from the ring")),
+            Event::Outdated { .. } => ("bad", "this node's data directory is an old copy".to_owned()),
+            Event::FeatureLevelUnsupported { level } => {
+                ("bad", format!("this release does not support the ring's feature level {level}"))
+            }
+            Event::FeatureLevelRaised { level } => {
+                ("note", format!("the ring is now at feature level {level}"))
+            }
+            Event::OldNodeRefused(node) => {
+                ("note", format!("{} was not admitted: its release is too old", node.addr))
+            }
+            Event::ReplicaDamaged(partition) => {
+                ("bad", format!("the stored snapshot of partition {partition} is damaged"))
+            }
+            Event::AwaitingSeeds(_) => {
+                ("note", "waiting for all join addresses before creating a ring".to_owned())
+            }
+            Event::DiskStalled(true) => ("bad", "the disk has stalled".to_owned()),
+            Event::DiskStalled(false) => ("note", "the disk responds normally again".to_owned()),
             Event::JoinDenied { by, .. } => ("note", format!("{} has not admitted this node yet", by.addr)),
         };
         self.add(tone, text);

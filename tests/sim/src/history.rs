@@ -77,7 +77,10 @@ impl ClientOutcome {
                 | Reply::Recovered(_)
                 | Reply::Dissolved(_)
                 | Reply::Scanned { .. }
-                | Reply::Left { .. },
+                | Reply::Left { .. }
+                | Reply::Stopped { .. }
+                | Reply::Removed(_)
+                | Reply::Upgrade(_),
             )
             | None => ClientOutcome::Unknown,
         }

@@ -43,6 +43,8 @@ pub const MESSAGES: &[&str] = &[
     "message CatchUpHint",
     "message Removed",
     "message TransferLeadership",
+    "message JoinAcceptedAtLevel",
+    "message Greeting",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -73,6 +75,8 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::RecoverySurveyReply { .. } => 22,
         Message::ForceRecovery { .. } => 23,
         Message::Chord(_) => 24,
+        Message::JoinAcceptedAtLevel(..) => 35,
+        Message::Greeting(_) => 36,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,
@@ -103,6 +107,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 35);
+        assert_eq!(MESSAGES.len(), 37);
     }
 }

@@ -8,6 +8,7 @@
 use super::{FOREIGN_RING_TTL, ForeignRing, Joining, may_abandon_ring, probation_period};
 use crate::context::Context;
 use crate::membership::bootstrap::{Bootstrap, knows_no_data};
+use crate::membership::greetings;
 use crate::replication::Replicas;
 use messages::api::{Event, Phase};
 use messages::message::{Message, RingInfo};
@@ -85,6 +86,10 @@ impl Joining {
     /// other.
     fn on_probe_from_own_ring(&mut self, ctx: &mut Context, from: NodeRef) {
         ctx.members.record_contact(ctx.now, from.id);
+        if from.id.is_durable() || ctx.me.id.is_durable() {
+            // Either node may have moved to another address.
+            greetings::greet_unless_recent(ctx, from);
+        }
         if ctx.phase == Phase::Member && ctx.members.get(from.id).is_none() {
             let has_data = ctx.members.has_data();
             let all = ring::members::Gossip::Digest { entries: Vec::new(), has_data };

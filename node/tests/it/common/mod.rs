@@ -299,6 +299,10 @@ impl Map {
             Request::Locate { key } => Reply::Located(Box::new(self.locate(&key))),
             Request::Transact(t) => Reply::Transacted(Box::new(self.transact(*t))),
             Request::Scan { from, to, .. } => Reply::Scanned { keys: self.held(from, to), has_more: false },
+            Request::SeedsUnresolved(_)
+            | Request::Stop
+            | Request::Remove { .. }
+            | Request::FinishUpgrade { .. } => Reply::Ok,
             Request::Leave => {
                 *self.phase.lock().unwrap() = Phase::Left;
                 Reply::Left { is_clean: true }
@@ -340,6 +344,7 @@ impl Map {
             operations_open: 0,
             foreign_ring: None,
             recovery_epoch: 0,
+            durability: Default::default(),
         }
     }
 
@@ -363,6 +368,8 @@ impl Map {
 
     fn member(&self) -> MemberView {
         MemberView {
+            version: None,
+            is_old: false,
             info: MemberInfo {
                 node: self.me,
                 client_addr: Some(self.client),

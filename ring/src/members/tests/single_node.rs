@@ -267,7 +267,8 @@ fn the_hash_ring_is_rebuilt_for_membership_changes_but_not_for_load() {
     let mut m = lone(DetectorConfig::default(), 1, 2..=3);
     let mut after = |news: MemberInfo| {
         m.merge(Time::from_millis(2000), vec![news]);
-        m.poll_hash_ring().map(|circle| circle.iter().map(|(_, n)| n.id).collect::<BTreeSet<_>>())
+        m.poll_hash_ring(Time(0), 3, core::time::Duration::ZERO)
+            .map(|ring| ring.iter().map(|(_, n)| n.id).collect::<BTreeSet<_>>())
     };
     let of = |all: &[u64]| Some(all.iter().map(|i| node(*i).id).collect());
     assert_eq!(after(info(4, 1, MemberState::Alive)), of(&[1, 2, 3, 4]));

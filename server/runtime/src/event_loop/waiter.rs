@@ -58,6 +58,10 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::Scan { .. }
         | Request::ForceRecovery { .. }
         | Request::Dissolve { .. }
+        | Request::SeedsUnresolved(_)
+        | Request::Stop
+        | Request::Remove { .. }
+        | Request::FinishUpgrade { .. }
         | Request::Leave => None,
     }
 }

@@ -342,6 +342,15 @@ impl Traffic {
             | Event::PartitionRecovered { .. }
             | Event::ProvedDead(_)
             | Event::MemberDegraded(..)
+            | Event::Retired
+            | Event::MemberRetired(_)
+            | Event::Outdated { .. }
+            | Event::FeatureLevelUnsupported { .. }
+            | Event::FeatureLevelRaised { .. }
+            | Event::OldNodeRefused(_)
+            | Event::ReplicaDamaged(_)
+            | Event::AwaitingSeeds(_)
+            | Event::DiskStalled(_)
             | Event::Replaced { .. } => {}
         }
     }

@@ -95,7 +95,8 @@ impl<M: Machine> Run<M> {
             return Ok(());
         }
         let report = self.salvage(node.id, false)?;
-        let expected = RecoveryReport { keys: report.keys, recovery_epoch: report.recovery_epoch, ..would };
+        let expected =
+            RecoveryReport { keys: report.keys, recovery_epoch: report.recovery_epoch, ..would.clone() };
         if report != expected
             || report.recovery_epoch != 1
             || report.partitions == 0

@@ -1,0 +1,81 @@
+//! `kvnode upgrade finish`: raises the ring's feature level, once every member supports the new one.
+//!
+//! The node first greets all members to learn what they support. It then raises its own level, and greets them
+//! again. Members pass a higher level on, so the upgrade completes even if this node fails.
+
+use crate::context::Context;
+use crate::membership::greetings;
+use core::time::Duration;
+use messages::api::{Failure, Phase, Reply, RequestId, UpgradeReport};
+use messages::storage::FEATURE_LEVEL_MAX;
+use ring::{NodeRef, Time};
+
+/// How long members may take to acknowledge a greeting.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Debug)]
+struct PendingUpgrade {
+    request: RequestId,
+    is_dry_run: bool,
+    level_before: u32,
+    deadline: Time,
+}
+
+/// The upgrade that this node coordinates, if any.
+#[derive(Debug, Default)]
+pub(crate) struct Upgrade {
+    pending: Option<PendingUpgrade>,
+    next_check: Time,
+}
+
+impl Upgrade {
+    pub(crate) fn begin(&mut self, ctx: &mut Context, request: RequestId, is_dry_run: bool) {
+        if ctx.phase != Phase::Member {
+            return ctx.reply(request, Reply::Failed(Failure::NotReady { phase: ctx.phase }));
+        } else if self.pending.is_some() {
+            return ctx.reply(request, Reply::Failed(Failure::Busy));
+        }
+        ctx.peers.revision += 1;
+        let (level_before, deadline) = (ctx.peers.feature_level, ctx.now + ROUND_TIMEOUT);
+        self.pending = Some(PendingUpgrade { request, is_dry_run, level_before, deadline });
+        self.next_check = ctx.now;
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        let Some(u) = self.pending.as_mut().filter(|_| self.next_check <= ctx.now) else { return };
+        self.next_check = ctx.now + CHECK_INTERVAL;
+        let is_answered =
+            ctx.members.iter().all(|m| !m.is_in_ring() || ctx.peers.is_up_to_date(m.info.node.id));
+        if !is_answered && ctx.now < u.deadline && ctx.phase != Phase::Left {
+            return;
+        }
+        let is_due = ctx.peers.feature_level < FEATURE_LEVEL_MAX;
+        let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
+        if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
+            u.deadline = ctx.now + ROUND_TIMEOUT;
+            return greetings::raise_feature_level(ctx, FEATURE_LEVEL_MAX);
+        }
+        let (level_before, level, level_max) = (u.level_before, ctx.peers.feature_level, FEATURE_LEVEL_MAX);
+        ctx.reply(
+            u.request,
+            Reply::Upgrade(Box::new(UpgradeReport { level_before, level, level_max, old, silent })),
+        );
+        self.pending = None;
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.pending.as_ref().map(|_| self.next_check)
+    }
+}
+
+/// The members that do not support the newest level, and those that have not said so.
+fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
+    let is_old = |n: &NodeRef| {
+        ctx.peers.old.contains(&n.id)
+            || ctx.peers.report(n.id).is_some_and(|r| r.feature_level_max < FEATURE_LEVEL_MAX)
+    };
+    let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
+    let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
+    members.filter(|n| is_old(n) || is_silent(n)).partition(is_old)
+}

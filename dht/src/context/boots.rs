@@ -1,0 +1,41 @@
+//! The boot history of a durable node, by which it recognises that its directory is an old copy.
+
+use messages::storage::BootMark;
+
+/// The most boots that are remembered.
+const BOOTS_MAX: usize = 256;
+
+/// The boots of this node. A memory-only node has one.
+#[derive(Debug)]
+pub(crate) struct Boots {
+    /// Oldest first. The last one is the current boot.
+    pub(crate) marks: Vec<BootMark>,
+    pub(crate) has_left: bool,
+    pub(crate) is_outdated: bool,
+}
+
+impl Boots {
+    /// Starts the boot after `earlier`, the last of which ended with the batch `last_batch`.
+    pub(crate) fn after(mut earlier: Vec<BootMark>, last_batch: u64, token: u64) -> Boots {
+        let boot = earlier.last_mut().map_or(0, |previous| {
+            previous.batch = last_batch;
+            previous.boot + 1
+        });
+        earlier.push(BootMark { boot, token: token.max(1), batch: 0 });
+        earlier.drain(..earlier.len().saturating_sub(BOOTS_MAX));
+        Boots { marks: earlier, has_left: false, is_outdated: false }
+    }
+
+    pub(crate) fn current(&self) -> BootMark {
+        self.marks.last().copied().unwrap_or_default()
+    }
+
+    /// Whether this directory has been at `mark`, or `mark` is too old to tell.
+    pub(crate) fn includes(&self, mark: BootMark) -> bool {
+        self.marks.first().is_some_and(|oldest| mark.boot < oldest.boot)
+            || self
+                .marks
+                .iter()
+                .any(|m| (m.boot, m.token) == (mark.boot, mark.token) && m.batch >= mark.batch)
+    }
+}

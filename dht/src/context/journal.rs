@@ -1,0 +1,179 @@
+//! The journal of a durable node: the batch that is being collected, the batch that is being synced, and the
+//! effects that wait for each.
+//!
+//! Invariants:
+//! 1. A promise or vote is released only when the batch with its replica's state at that time is synced.
+//! 2. A *barrier* holds back every effect until its batch is synced. It is for rare changes on which anything
+//!    may depend: the boot count, the ring, the feature level, proofs of death and forced recovery.
+//! 3. Each replica *pins* the WAL from the first chunk of its latest checkpoint.
+
+use messages::Effect;
+use messages::storage::WalRecord;
+use paxos::{Replica, SyncPoint};
+use ring::{PartitionId, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use store::{Command, Records, SnapshotChunk};
+
+/// The size of the chunks of a snapshot that is written at once.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// A place in the WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WalPin {
+    pub(crate) batch: u64,
+    /// The bytes that were written before that batch, approximately.
+    pub(crate) position: u64,
+}
+
+/// A snapshot that is being written to the WAL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stream {
+    pub(crate) partition: PartitionId,
+    pub(crate) id: u64,
+    pub(crate) start: WalPin,
+}
+
+/// Where a snapshot comes from. A partition has at most one open stream of each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StreamKind {
+    Local,
+    Incoming,
+}
+
+impl StreamKind {
+    pub(crate) fn of(stream: u64) -> StreamKind {
+        if stream & 1 == 0 { StreamKind::Local } else { StreamKind::Incoming }
+    }
+
+    /// A stream id of this kind. `unique` is not 0.
+    pub(crate) fn id(self, unique: u64) -> u64 {
+        unique << 1 | u64::from(self == StreamKind::Incoming)
+    }
+}
+
+/// What happens when a batch is synced.
+#[derive(Debug, Default)]
+pub(crate) struct Completion {
+    pub(crate) points: Vec<(PartitionId, SyncPoint)>,
+    pub(crate) held: Vec<Effect>,
+    pub(crate) has_barrier: bool,
+}
+
+/// The write state of a durable node.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    /// The start of the batch that is being collected.
+    pub(crate) head: WalPin,
+    pub(crate) records: Vec<WalRecord>,
+    pub(crate) next: Completion,
+    /// The batch that is being synced, and when it was issued.
+    pub(crate) in_flight: Option<(Completion, Time)>,
+    pub(crate) released: VecDeque<Effect>,
+    /// Replicas with unwritten state.
+    pub(crate) dirty: Vec<PartitionId>,
+    /// Whether some of that state cannot wait for a batch that is written anyway.
+    pub(crate) is_urgent: bool,
+    pub(crate) has_node_changed: bool,
+    /// Whether the node has stopped for good and issued its last batch.
+    pub(crate) is_closed: bool,
+    /// The checkpoint that is being written in steps.
+    pub(crate) rewrite: Option<Stream>,
+    pins: BTreeMap<PartitionId, WalPin>,
+    pins_by_age: BTreeSet<(WalPin, PartitionId)>,
+}
+
+impl Journal {
+    /// Stores the node's state, and holds back all effects until it is synced.
+    pub(crate) fn barrier(&mut self) {
+        (self.has_node_changed, self.next.has_barrier) = (true, !self.is_closed);
+    }
+
+    /// The queue of the effects that wait for batch `number`, or `None` if that is synced.
+    pub(crate) fn held_for(&mut self, number: u64) -> Option<&mut Vec<Effect>> {
+        match &mut self.in_flight {
+            _ if number >= self.head.batch => Some(&mut self.next.held),
+            Some((completion, _)) if number + 1 == self.head.batch => Some(&mut completion.held),
+            Some(_) | None => None,
+        }
+    }
+
+    /// The number of the batch that has, or will have, the last record so far.
+    pub(crate) fn last_batch(&self) -> u64 {
+        self.head.batch - u64::from(self.records.is_empty())
+    }
+
+    pub(crate) fn open_stream(&self, partition: PartitionId, kind: StreamKind, unique: u64) -> Stream {
+        Stream { partition, id: kind.id(unique), start: self.head }
+    }
+
+    pub(crate) fn write_chunk(&mut self, stream: Stream, chunk: SnapshotChunk) {
+        self.records.push(WalRecord::Chunk { partition: stream.partition, stream: stream.id, chunk });
+    }
+
+    /// Completes a stream with the state of the log at its last chunk.
+    pub(crate) fn write_checkpoint(&mut self, stream: Stream, log: &mut Replica<Command>) {
+        let Stream { partition, id, start } = stream;
+        let (snapshot, update, point) = log.take_checkpoint();
+        self.records.push(WalRecord::Checkpoint { partition, stream: id, snapshot, update });
+        self.next.points.push((partition, point));
+        self.rewrite.take_if(|s| s.partition == partition);
+        self.pin(partition, Some(start));
+    }
+
+    /// Writes a whole replica in this batch.
+    pub(crate) fn write_replica(
+        &mut self,
+        stream: Stream,
+        log: &mut Replica<Command>,
+        records: &mut Records,
+    ) {
+        if let Some(open) = self.rewrite.filter(|s| s.partition == stream.partition) {
+            records.end_snapshot(snapshot_id(open));
+        }
+        records.begin_snapshot(snapshot_id(stream));
+        while let Some(chunk) = records.next_chunk(snapshot_id(stream), CHUNK_BYTES) {
+            self.write_chunk(stream, chunk);
+        }
+        self.write_checkpoint(stream, log);
+    }
+
+    /// Drops a replica. Its removal index is part of the node's state.
+    pub(crate) fn write_removal(&mut self, partition: PartitionId) {
+        self.records.push(WalRecord::Remove { partition });
+        self.has_node_changed = true;
+        self.rewrite.take_if(|s| s.partition == partition);
+        self.pin(partition, None);
+    }
+
+    /// Drops all replicas. Ballots start over in the next ring, so the votes in flight must not count there.
+    pub(crate) fn write_clear(&mut self) {
+        self.records.push(WalRecord::Clear);
+        self.barrier();
+        (self.rewrite, self.pins, self.pins_by_age) = Default::default();
+        self.dirty.clear();
+        self.next.points.clear();
+        if let Some((completion, _)) = &mut self.in_flight {
+            completion.points.clear();
+        }
+    }
+
+    pub(crate) fn pin(&mut self, partition: PartitionId, at: Option<WalPin>) {
+        if let Some(before) = self.pins.remove(&partition) {
+            self.pins_by_age.remove(&(before, partition));
+        }
+        if let Some(at) = at {
+            self.pins.insert(partition, at);
+            self.pins_by_age.insert((at, partition));
+        }
+    }
+
+    /// The replica with the oldest checkpoint.
+    pub(crate) fn oldest_pin(&self) -> Option<(WalPin, PartitionId)> {
+        self.pins_by_age.first().copied()
+    }
+}
+
+/// The id under which the records produce a stream's chunks. It differs from those of snapshot transfers.
+pub(crate) fn snapshot_id(stream: Stream) -> u64 {
+    !stream.id
+}

@@ -1,0 +1,65 @@
+//! What this node knows about other members from their greetings, and what it has to tell them.
+//! `membership::greetings` has the protocol.
+
+use messages::storage::BootMark;
+use ring::{NodeId, NodeRef, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The state that a member has reported in its current boot.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerReport {
+    pub(crate) boot: u64,
+    pub(crate) token: u64,
+    pub(crate) revision: u64,
+    pub(crate) version: String,
+    pub(crate) feature_level_max: u32,
+    pub(crate) avoids_leading: bool,
+}
+
+/// The state of the greetings with one member.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerState {
+    pub(crate) report: Option<PeerReport>,
+    /// The latest mark that it has reported. A durable node stores this.
+    pub(crate) mark: Option<BootMark>,
+    /// The boot token in its latest greeting.
+    pub(crate) token: u64,
+    /// The revision of this node that it has acknowledged, and its boot token at that time.
+    pub(crate) acked: (u64, u64),
+    /// When this node found that what the member remembers of it is in its history.
+    pub(crate) verified_at: Option<Time>,
+    pub(crate) greeted_at: Option<Time>,
+}
+
+/// The state that greetings exchange.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    pub(crate) states: BTreeMap<NodeId, PeerState>,
+    /// The nodes that speak only peer protocol 2.
+    pub(crate) old: BTreeSet<NodeId>,
+    /// The nodes that were removed, and the durable nodes that have left. It only grows.
+    pub(crate) retired: BTreeSet<NodeId>,
+    /// The nodes to which a message was dropped, because they have to be greeted first.
+    pub(crate) to_greet: Vec<NodeRef>,
+    pub(crate) feature_level: u32,
+    pub(crate) is_stopping: bool,
+    /// Whether this node's disk has stalled recently.
+    pub(crate) has_slow_disk: bool,
+    /// Counts the changes to the three fields above and to `retired`.
+    pub(crate) revision: u64,
+}
+
+impl Peers {
+    pub(crate) fn report(&self, id: NodeId) -> Option<&PeerReport> {
+        self.states.get(&id)?.report.as_ref()
+    }
+
+    pub(crate) fn verified_at(&self, id: NodeId) -> Option<Time> {
+        self.states.get(&id)?.verified_at
+    }
+
+    /// Whether a member has this node's latest revision, or cannot be told.
+    pub(crate) fn is_up_to_date(&self, id: NodeId) -> bool {
+        self.old.contains(&id) || self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
+    }
+}

@@ -1,0 +1,189 @@
+//! Durability: turns a node's state into batches for its write-ahead log (WAL), and back.
+//!
+//! To the rest of the ring, a node that restarts from its WAL was paused and lost some messages. Data is served
+//! from memory, and the WAL is read only at start. `context::journal` holds back what must wait for the disk.
+//!
+//! Invariants:
+//! 1. Each batch leaves the WAL with a state that the node really had.
+//! 2. A batch is declared obsolete only when all that it holds is stored again by a later one.
+//! 3. A node that has stopped for good writes one last batch, which changes no replica.
+//!
+//! Source: `docs/protocol.md`, "Durability".
+
+mod checkpoints;
+pub(crate) mod replay;
+
+use crate::context::Context;
+use crate::context::journal::WalPin;
+use crate::replication::Replicas;
+use messages::api::Phase;
+use messages::storage::{NodeRecord, WalRecord, WriteBatch};
+use messages::{Effect, Event, Message};
+use paxos::EntryPayload;
+use ring::Time;
+
+/// After a stall of its disk, a node avoids leading for this many times `disk_stall_after`.
+const SLOW_DISK_HOLD_FACTOR: u32 = 10;
+
+/// Issues the batches of a durable node.
+#[derive(Debug, Default)]
+pub(crate) struct WalWriter {
+    /// The node's state as last written, and the batch that has it.
+    node: (NodeRecord, u64),
+    /// The inputs to that state which change without a notice: the placement version and `has_data`.
+    node_inputs: (u64, bool),
+    retain_from: u64,
+    /// The last batch with more than checkpoints of unchanged replicas.
+    last_change: u64,
+    /// The last batch that changed a replica.
+    last_vote: u64,
+    slow_until: Option<Time>,
+}
+
+impl WalWriter {
+    /// A writer that continues after the batch `last`, in which the WAL was needed from `retain_from`.
+    pub(crate) fn new(node: NodeRecord, last: u64, retain_from: u64) -> WalWriter {
+        WalWriter { node: (node, 0), retain_from, last_change: last, ..WalWriter::default() }
+    }
+
+    /// Whether the next batch has to include the node's state.
+    pub(crate) fn needs_node_record(&self, ctx: &Context) -> bool {
+        ctx.journal.as_ref().is_some_and(|j| j.has_node_changed)
+            || self.node_inputs != (ctx.placement_version, ctx.members.has_data())
+    }
+
+    /// The next batch, if one is due and none is in flight. `node` is the node's state if it has changed, and
+    /// `incoming` the start of the oldest snapshot that is being received.
+    pub(crate) fn poll(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        mut node: Option<NodeRecord>,
+        incoming: Option<WalPin>,
+    ) -> Option<WriteBatch> {
+        let journal = ctx.journal.as_mut()?;
+        let number = journal.head.batch;
+        if journal.is_urgent || node.is_some() || !journal.records.is_empty() {
+            replicas.write_updates(journal);
+            self.last_change = number;
+            if !journal.records.is_empty() {
+                self.last_vote = number;
+            }
+        }
+        let written_bytes = journal.records.iter().map(record_bytes).sum();
+        checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
+        let journal = ctx.journal.as_mut()?;
+        if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() {
+            return None;
+        }
+        // A checkpoint is of the current state, which the rest of the node has to match.
+        replicas.write_updates(journal);
+        let pins = journal.oldest_pin().map(|(at, _)| at).into_iter().chain(incoming);
+        self.retain_from = pins.map(|at| at.batch).fold(number, u64::min).max(self.retain_from);
+        if node.is_none() && self.node.1 < self.retain_from {
+            node = Some(self.node.0.clone());
+        }
+        if let Some(node) = node {
+            journal.records.push(WalRecord::Node(Box::new(node.clone())));
+            self.node = (node, number);
+            self.node_inputs = (ctx.placement_version, ctx.members.has_data());
+        }
+        self.issue(ctx)
+    }
+
+    /// The last batch of a node that has stopped for good, unless that was issued already. Its replicas are no
+    /// longer in memory, so their unwritten state is dropped, together with the votes that depend on it.
+    pub(crate) fn close(&self, ctx: &mut Context) -> Option<WriteBatch> {
+        let journal = ctx.journal.as_mut()?;
+        if core::mem::replace(&mut journal.is_closed, true) {
+            return None;
+        }
+        let node = NodeRecord {
+            has_left: ctx.boots.has_left,
+            is_outdated: ctx.boots.is_outdated,
+            boots: ctx.boots.marks.clone(),
+            retired: ctx.peers.retired.iter().copied().collect(),
+            ..self.node.0.clone()
+        };
+        journal.records = vec![WalRecord::Node(Box::new(node))];
+        journal.next.points.clear();
+        journal.next.held.retain(|e| !is_vote(e));
+        self.issue(ctx)
+    }
+
+    fn issue(&self, ctx: &mut Context) -> Option<WriteBatch> {
+        let journal = ctx.journal.as_mut()?;
+        let (number, records) = (journal.head.batch, core::mem::take(&mut journal.records));
+        journal.head.batch += 1;
+        (journal.is_urgent, journal.has_node_changed) = (false, false);
+        journal.in_flight = Some((core::mem::take(&mut journal.next), ctx.now));
+        Some(WriteBatch { number, retain_from: self.retain_from, records })
+    }
+
+    /// Releases what waited for the batch in flight.
+    pub(crate) fn on_synced(&mut self, ctx: &mut Context, replicas: &mut Replicas, end_position: u64) {
+        let Some(journal) = &mut ctx.journal else { return };
+        let Some((completion, _)) = journal.in_flight.take() else { return };
+        journal.head.position = end_position;
+        journal.released.extend(completion.held);
+        if let Some(mark) = ctx.boots.marks.last_mut() {
+            // Batches without votes are left out, or reporting and storing marks would keep two disks busy.
+            mark.batch = self.last_vote;
+        }
+        for (id, point) in completion.points {
+            replicas.on_synced(ctx, id, point);
+        }
+    }
+
+    /// Notices that the disk has stalled, or has been fast again for a while.
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        if ctx.is_disk_stalled() {
+            self.slow_until = Some(ctx.now + ctx.config.disk_stall_after * SLOW_DISK_HOLD_FACTOR);
+        }
+        self.slow_until.take_if(|until| *until <= ctx.now);
+        if ctx.peers.has_slow_disk != self.slow_until.is_some() {
+            ctx.peers.has_slow_disk = self.slow_until.is_some();
+            ctx.peers.revision += 1;
+            ctx.recheck_placement();
+            ctx.announce(Event::DiskStalled(ctx.peers.has_slow_disk));
+        }
+    }
+
+    pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
+        let stall_after = ctx.config.disk_stall_after;
+        self.slow_until.or_else(|| Some(ctx.journal.as_ref()?.in_flight.as_ref()?.1 + stall_after))
+    }
+}
+
+/// Returns the next effect of a durable node that no longer waits for the disk.
+pub(crate) fn poll_effect(ctx: &mut Context) -> Option<Effect> {
+    let journal = ctx.journal.as_mut()?;
+    if ctx.phase == Phase::Left {
+        ctx.effects.retain(|e| !is_vote(e));
+    }
+    if journal.next.has_barrier {
+        journal.next.held.extend(ctx.effects.drain(..));
+    } else if let Some((completion, _)) = journal.in_flight.as_mut().filter(|(c, _)| c.has_barrier) {
+        completion.held.extend(ctx.effects.drain(..));
+    }
+    journal.released.pop_front().or_else(|| ctx.effects.pop_front())
+}
+
+fn is_vote(effect: &Effect) -> bool {
+    matches!(effect, Effect::Send { message: Message::Log { .. } | Message::SnapshotAck { .. }, .. })
+}
+
+/// The approximate size of a record's data.
+fn record_bytes(record: &WalRecord) -> usize {
+    match record {
+        WalRecord::Log { update, .. } => {
+            let bytes = |payload: &EntryPayload<store::Command>| match payload {
+                EntryPayload::Apply(command) => command.size_bytes(),
+                EntryPayload::NewLeader | EntryPayload::Reconfigure(_) => 0,
+            };
+            update.entries.iter().map(|(_, entry)| bytes(&entry.command)).sum()
+        }
+        WalRecord::Chunk { chunk, .. } => chunk.size_bytes(),
+        WalRecord::Node(_) | WalRecord::Checkpoint { .. } | WalRecord::Remove { .. } | WalRecord::Clear => 0,
+    }
+}

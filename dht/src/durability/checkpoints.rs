@@ -1,0 +1,75 @@
+//! Bounds the WAL by writing the replica with the oldest checkpoint again, a few chunks per batch.
+//!
+//! A checkpoint is the stream that a new replica gets, so it needs no frozen copy and pauses nothing. Rewriting
+//! starts when the WAL is half as long again as the live data, plus `wal_slack_bytes`. Each byte of log thereby
+//! causes at most two bytes of checkpoints, and the WAL stays below three times the live data even if all of that
+//! is in one partition.
+
+use crate::context::Context;
+use crate::context::journal::{Stream, StreamKind, snapshot_id};
+use crate::replication::Replicas;
+
+/// What a chunk and its checkpoint cost apart from the data.
+const CHUNK_OVERHEAD_BYTES: usize = 256;
+
+/// Adds chunks to the batch, which has `written_bytes` of other data, while the WAL is too long. Checkpoints
+/// from after the batch `last_change` stay, since writing them again would free nothing.
+pub(super) fn rewrite_oldest(
+    ctx: &mut Context,
+    replicas: &mut Replicas,
+    last_change: u64,
+    written_bytes: usize,
+) {
+    let live_bytes = replicas.bytes();
+    let length_max =
+        u64::try_from(live_bytes + live_bytes / 2 + ctx.config.wal_slack_bytes).unwrap_or(u64::MAX);
+    // Checkpoints must outpace the writes, and should add little to the latency of a small batch.
+    let mut budget = ctx.config.snapshot_chunk_bytes_max / 2 + 2 * written_bytes;
+    while budget > 0 {
+        let Some(stream) = next_stream(ctx, replicas, last_change, length_max) else { return };
+        let Some(journal) = &mut ctx.journal else { return };
+        let mut bytes = CHUNK_OVERHEAD_BYTES;
+        if let Some(p) = replicas.get_mut(stream.partition) {
+            let chunk_bytes = budget.min(ctx.config.snapshot_chunk_bytes_max);
+            let Some(chunk) = p.records.next_chunk(snapshot_id(stream), chunk_bytes) else {
+                journal.rewrite = None;
+                return;
+            };
+            bytes += chunk.size_bytes();
+            let is_last = chunk.metadata.is_some();
+            journal.write_chunk(stream, chunk);
+            if is_last {
+                journal.write_checkpoint(stream, &mut p.log);
+                p.written_in = journal.head.batch;
+            }
+        } else if let Some(log) = replicas.damaged.get_mut(&stream.partition) {
+            journal.write_checkpoint(Stream { id: 0, ..stream }, log);
+        }
+        budget = budget.saturating_sub(bytes);
+    }
+}
+
+/// The open stream, or a new one if the WAL is too long.
+fn next_stream(
+    ctx: &mut Context,
+    replicas: &mut Replicas,
+    last_change: u64,
+    length_max: u64,
+) -> Option<Stream> {
+    let journal = ctx.journal.as_ref()?;
+    if journal.rewrite.is_some() {
+        return journal.rewrite;
+    }
+    let (pin, partition) = journal.oldest_pin()?;
+    if journal.head.position.saturating_sub(pin.position) <= length_max || pin.batch > last_change {
+        return None;
+    }
+    let unique = ctx.next_id();
+    let journal = ctx.journal.as_mut()?;
+    let stream = journal.open_stream(partition, StreamKind::Local, unique);
+    if let Some(p) = replicas.get_mut(partition) {
+        p.records.begin_snapshot(snapshot_id(stream));
+    }
+    journal.rewrite = Some(stream);
+    journal.rewrite
+}

@@ -1,0 +1,209 @@
+//! Rebuilds a node's state from the batches of its WAL.
+//!
+//! The WAL may start in the middle of a partition's history. Its records count from its first checkpoint.
+
+use crate::context::journal::{Journal, Stream, StreamKind, WalPin};
+use crate::partition::Partition;
+use core::fmt;
+use messages::storage::{BootMark, NodeRecord, WalRecord, WriteBatch};
+use paxos::{LogSnapshot, LogUpdate, Replica};
+use ring::{NodeId, PartitionId};
+use std::collections::BTreeMap;
+use store::{Command, IncomingSnapshot, Records, SnapshotChunk};
+
+/// A recovered directory skips this many boots, to get ahead of those that its peers remember.
+const RECOVERY_BOOTS: u64 = 1000;
+
+/// Why a node cannot start from its WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreError {
+    /// The node has handed over its replicas and left. Nothing in the directory is needed any more.
+    HasLeft,
+    /// An operator has removed the node from its ring.
+    Removed,
+    /// A peer has shown that the directory is an old copy.
+    Outdated,
+    /// The ring is at this feature level, which this release does not support.
+    FeatureLevel(u32),
+    /// The WAL belongs to this other node.
+    WrongNode(NodeId),
+    /// The records are intact, but contradict each other.
+    Inconsistent,
+}
+
+impl fmt::Display for RestoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RestoreError::HasLeft => write!(f, "the node has left its ring"),
+            RestoreError::Removed => write!(f, "the node was removed from its ring"),
+            RestoreError::Outdated => {
+                write!(f, "the directory is older than what the node has told its peers")
+            }
+            RestoreError::FeatureLevel(level) => {
+                write!(f, "the ring is at the unknown feature level {level}")
+            }
+            RestoreError::WrongNode(id) => write!(f, "the log belongs to node {id}"),
+            RestoreError::Inconsistent => write!(f, "the records of the log contradict each other"),
+        }
+    }
+}
+
+impl core::error::Error for RestoreError {}
+
+/// What a WAL holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplaySummary {
+    /// The node's state; `None` if nothing was written yet.
+    pub node: Option<NodeRecord>,
+    /// Intact replicas.
+    pub replicas: usize,
+    /// Replicas whose snapshot is damaged. They keep their votes, and get their data from another member.
+    pub damaged: Vec<PartitionId>,
+    /// Replicas that end at a gap left by [`Replay::skip_damage`].
+    pub truncated: Vec<PartitionId>,
+    /// Keys in the intact replicas.
+    pub keys: usize,
+    /// The memory that they take.
+    pub bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct ReplayedReplica {
+    pub(crate) partition: Partition,
+    pub(crate) pin: WalPin,
+    pub(crate) is_damaged: bool,
+    is_truncated: bool,
+}
+
+#[derive(Debug)]
+struct ReplayedStream {
+    stream: Stream,
+    receiver: IncomingSnapshot,
+    complete: Option<Records>,
+}
+
+/// The state of a node after the batches read so far.
+#[derive(Debug, Default)]
+pub struct Replay {
+    pub(crate) node: Option<NodeRecord>,
+    pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
+    streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
+    /// The number and the end of the last batch.
+    pub(crate) last: WalPin,
+    pub(crate) retain_from: u64,
+    has_gaps: bool,
+}
+
+impl Replay {
+    /// Applies the next batch, which ends at `end_position`.
+    ///
+    /// # Errors
+    ///
+    /// [`RestoreError::Inconsistent`] if a record does not continue its partition's log.
+    pub fn apply(&mut self, batch: WriteBatch, end_position: u64) -> Result<(), RestoreError> {
+        let position = if self.last.batch == 0 { end_position } else { self.last.position };
+        let start = WalPin { batch: batch.number, position };
+        for record in batch.records {
+            match record {
+                WalRecord::Node(node) => self.node = Some(*node),
+                WalRecord::Log { partition, update } => self.apply_update(partition, update)?,
+                WalRecord::Chunk { partition, stream, chunk } => {
+                    self.apply_chunk(Stream { partition, id: stream, start }, chunk);
+                }
+                WalRecord::Checkpoint { partition, stream, snapshot, update } => {
+                    self.apply_checkpoint(Stream { partition, id: stream, start }, snapshot);
+                    self.apply_update(partition, update)?;
+                }
+                WalRecord::Remove { partition } => drop(self.replicas.remove(&partition)),
+                WalRecord::Clear => self.replicas.clear(),
+            }
+        }
+        (self.last, self.retain_from) =
+            (WalPin { batch: batch.number, position: end_position }, batch.retain_from);
+        Ok(())
+    }
+
+    fn apply_chunk(&mut self, stream: Stream, chunk: SnapshotChunk) {
+        let key = (stream.partition, StreamKind::of(stream.id));
+        if chunk.number == 0 {
+            self.streams.insert(
+                key,
+                ReplayedStream { stream, receiver: IncomingSnapshot::default(), complete: None },
+            );
+        }
+        if let Some(s) = self.streams.get_mut(&key).filter(|s| s.stream.id == stream.id) {
+            s.complete = s.receiver.receive(chunk);
+        }
+    }
+
+    fn apply_checkpoint(&mut self, at: Stream, snapshot: LogSnapshot) {
+        let stream =
+            self.streams.remove(&(at.partition, StreamKind::of(at.id))).filter(|s| s.stream.id == at.id);
+        let data = stream.and_then(|s| Some((s.complete?, s.stream.start)));
+        let is_damaged = data.is_none();
+        let (records, pin) = data.unwrap_or((Records::default(), at.start));
+        let partition = Partition::new(at.partition, Replica::from_snapshot(snapshot), records);
+        self.replicas
+            .insert(at.partition, ReplayedReplica { partition, pin, is_damaged, is_truncated: false });
+    }
+
+    fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
+        let Some(r) = self.replicas.get_mut(&id).filter(|r| !r.is_truncated) else { return Ok(()) };
+        r.is_truncated = !r.partition.log.replay(update);
+        if r.is_damaged {
+            while r.partition.log.next_decided().is_some() {}
+        } else {
+            r.partition.replay_decided();
+        }
+        if r.is_truncated && !self.has_gaps { Err(RestoreError::Inconsistent) } else { Ok(()) }
+    }
+
+    /// Declares that batches are missing here. A replica whose log has a gap stays as it was before the gap,
+    /// until its next checkpoint. This can lose votes, so it is only for offline recovery.
+    pub fn skip_damage(&mut self) {
+        self.has_gaps = true;
+    }
+
+    /// What the batches so far hold.
+    pub fn summary(&self) -> ReplaySummary {
+        let ids = |is: fn(&ReplayedReplica) -> bool| {
+            self.replicas.iter().filter(|(_, r)| is(r)).map(|(id, _)| *id).collect()
+        };
+        ReplaySummary {
+            node: self.node.clone(),
+            replicas: self.partitions().count(),
+            damaged: ids(|r| r.is_damaged),
+            truncated: ids(|r| r.is_truncated),
+            keys: self.partitions().map(|p| p.records.len()).sum(),
+            bytes: self.partitions().map(|p| p.records.bytes()).sum(),
+        }
+    }
+
+    /// The intact replicas.
+    pub fn partitions(&self) -> impl Iterator<Item = &Partition> {
+        self.replicas.values().filter(|r| !r.is_damaged).map(|r| &r.partition)
+    }
+
+    /// The batches of a new WAL with this state, which the node's peers accept even if they remember a later one.
+    /// There are none if the node's own state is missing.
+    pub fn into_recovered(self) -> impl Iterator<Item = WriteBatch> {
+        let node = self.node.map(|mut node| {
+            let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
+            (node.boots, node.is_outdated) = (vec![BootMark { boot, token: 0, batch: 0 }], false);
+            vec![WalRecord::Node(Box::new(node))]
+        });
+        let count = if node.is_some() { usize::MAX } else { 0 };
+        let replicas = (1..).zip(self.replicas.into_values().take(count)).map(|(unique, r)| {
+            let (mut journal, mut p) = (Journal::default(), r.partition);
+            let stream = journal.open_stream(p.id, StreamKind::Local, unique);
+            if r.is_damaged {
+                journal.write_checkpoint(Stream { id: 0, ..stream }, &mut p.log);
+            } else {
+                journal.write_replica(stream, &mut p.log, &mut p.records);
+            }
+            journal.records
+        });
+        let batches = (1..).zip(node.into_iter().chain(replicas));
+        batches.map(|(number, records)| WriteBatch { number, retain_from: 1, records })
+    }
+}

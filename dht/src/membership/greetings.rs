@@ -1,0 +1,224 @@
+//! Greetings: members exchange their versions, boots, feature level and retired nodes.
+//!
+//! A node greets a member until that member has acknowledged its latest revision. A greeting that asks for a
+//! reply gets one, which also says what the replier remembers of the sender's data directory.
+//!
+//! Invariants:
+//! 1. A durable node exchanges nothing else with a member before that member has replied in this boot. By then it
+//!    knows whether it was removed, and whether its directory is older than what it once told that member.
+//! 2. The state that a durable node reports counts only after it has made that check.
+//! 3. The feature level and the set of retired nodes only grow, and are synced before they have any effect.
+
+use crate::context::Context;
+use crate::context::peers::PeerReport;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::greeting::Greeting;
+use messages::storage::FEATURE_LEVEL_MAX;
+use messages::{Event, Message};
+use ring::members::Gossip;
+use ring::{NodeId, NodeRef, Time};
+use std::net::SocketAddr;
+
+/// The most members that are greeted at once. In larger memory-only rings, members greet each other only when
+/// there is a change to report.
+const ROUND_MAX: usize = 64;
+/// How many peers are told this node's progress in the WAL per second.
+const MARK_RECEIVERS: usize = 3;
+
+/// Schedules the greetings of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Greetings {
+    next_round: Option<Time>,
+    /// The latest revision for which a round was scheduled.
+    scheduled_revision: u64,
+    cursor: usize,
+    /// The last batch that was reported to peers.
+    reported_batch: u64,
+}
+
+impl Greetings {
+    /// Schedules a round, because a member may not be up to date.
+    pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
+        let is_needed = ctx.has_durable || ctx.peers.revision > 1 || ctx.hash_ring.len() <= ROUND_MAX;
+        if is_needed && ctx.config.peer_protocol_max >= 3 {
+            self.next_round = Some(ctx.now + delay);
+        }
+    }
+
+    /// Greets the nodes to which messages were dropped, and schedules a round if this node's state has changed.
+    pub(crate) fn flush(&mut self, ctx: &mut Context) {
+        while let Some(to) = ctx.peers.to_greet.pop() {
+            greet_unless_recent(ctx, to);
+        }
+        if self.scheduled_revision != ctx.peers.revision {
+            self.scheduled_revision = ctx.peers.revision;
+            self.schedule(ctx, Duration::ZERO);
+        }
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        if self.next_round.take_if(|at| *at <= ctx.now).is_none() {
+            return;
+        }
+        let members = ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node);
+        let outdated: Vec<NodeRef> = members.filter(|n| !ctx.peers.is_up_to_date(n.id)).collect();
+        if !outdated.is_empty() {
+            self.greet_some(ctx, &outdated, ROUND_MAX);
+            self.next_round = Some(ctx.now + ctx.config.rejoin_probe_interval);
+        }
+    }
+
+    fn greet_some(&mut self, ctx: &mut Context, nodes: &[NodeRef], count: usize) {
+        let (first, count) = (self.cursor % nodes.len().max(1), count.min(nodes.len()));
+        self.cursor = first + count;
+        nodes.iter().cycle().skip(first).take(count).for_each(|to| greet(ctx, *to));
+    }
+
+    /// Periodic work: reports this node's progress in the WAL, and forgets the nodes that are gone.
+    pub(crate) fn maintain(&mut self, ctx: &mut Context) {
+        let batch = ctx.boots.current().batch;
+        if core::mem::replace(&mut self.reported_batch, batch) != batch {
+            let durable = ctx.members.iter().filter(|m| m.is_in_ring() && m.info.node.id.is_durable());
+            let peers: Vec<NodeRef> = durable.map(|m| m.info.node).collect();
+            self.greet_some(ctx, &peers, MARK_RECEIVERS);
+        }
+        ctx.peers.states.retain(|id, _| ctx.members.get(*id).is_some());
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.next_round
+    }
+}
+
+/// Greets whichever member listens at an address. All addresses may have changed during a restart.
+pub(crate) fn greet_address(ctx: &mut Context, addr: SocketAddr) {
+    if addr != ctx.me.addr {
+        greet(ctx, NodeRef { id: NodeId::ANY, addr });
+    }
+}
+
+/// Greets a node in response to other traffic, at a bounded rate.
+pub(crate) fn greet_unless_recent(ctx: &mut Context, to: NodeRef) {
+    let greeted_at = ctx.peers.states.get(&to.id).and_then(|p| p.greeted_at);
+    if greeted_at.is_none_or(|at| ctx.now.since(at) >= ctx.config.ping_interval / 5) {
+        greet(ctx, to);
+    }
+}
+
+fn greet(ctx: &mut Context, to: NodeRef) {
+    let wants_reply = !ctx.peers.is_up_to_date(to.id) && !ctx.peers.retired.contains(&to.id);
+    let peer = ctx.peers.states.entry(to.id).or_default();
+    peer.greeted_at = Some(ctx.now);
+    let greeting = Greeting {
+        is_verified: !ctx.me.id.is_durable() || peer.verified_at.is_some(),
+        echo: peer.token,
+        acked_revision: peer.report.as_ref().filter(|r| r.token == peer.token).map_or(0, |r| r.revision),
+        remembered: peer.mark,
+        wants_reply,
+        info: ctx.members.me().clone(),
+        version: ctx.config.version.clone(),
+        feature_level: ctx.peers.feature_level,
+        feature_level_max: FEATURE_LEVEL_MAX,
+        mark: ctx.boots.current(),
+        avoids_leading: ctx.avoids_leading(ctx.me.id),
+        retired: ctx.peers.retired.iter().copied().collect(),
+        revision: ctx.peers.revision,
+    };
+    ctx.send(to, Message::Greeting(Box::new(greeting)));
+}
+
+/// Handles a greeting from a node of this ring. It may stop this node for good.
+pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: NodeRef, greeting: Greeting) {
+    if greeting.info.node != from || from.id == ctx.me.id {
+        return;
+    }
+    let is_reply = greeting.echo == ctx.boots.current().token;
+    if greeting.retired.contains(&ctx.me.id) {
+        ctx.peers.retired.insert(ctx.me.id);
+        return ctx.halt(Event::Retired);
+    } else if greeting.feature_level > FEATURE_LEVEL_MAX {
+        return ctx.halt(Event::FeatureLevelUnsupported { level: greeting.feature_level });
+    } else if is_reply && greeting.remembered.is_some_and(|mark| !ctx.boots.includes(mark)) {
+        ctx.boots.is_outdated = true;
+        return ctx.halt(Event::Outdated { by: from });
+    }
+    raise_feature_level(ctx, greeting.feature_level);
+    greeting.retired.iter().for_each(|id| retire(ctx, replicas, *id));
+    let peer = ctx.peers.states.entry(from.id).or_default();
+    peer.token = greeting.mark.token;
+    if is_reply {
+        peer.verified_at.get_or_insert(ctx.now);
+        let before = if peer.acked.1 == peer.token { peer.acked.0 } else { 0 };
+        peer.acked = (greeting.acked_revision.max(before), peer.token);
+    }
+    let is_late =
+        peer.report.as_ref().is_some_and(|r| (r.boot, r.revision) > (greeting.mark.boot, greeting.revision));
+    let wants_reply = greeting.wants_reply;
+    let mut has_restarted = false;
+    if greeting.is_verified && !is_late {
+        has_restarted = apply_report(ctx, replicas, greeting);
+    }
+    if wants_reply {
+        greet(ctx, from);
+    }
+    if has_restarted {
+        // After the reply, without which the member would drop these messages.
+        replicas.on_member_restarted(ctx, from.id);
+    }
+}
+
+/// Records a member's state. Returns whether this is the first report from a boot that followed a restart.
+fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) -> bool {
+    let Greeting { info, version, feature_level_max, mark, avoids_leading, revision, .. } = greeting;
+    let from = info.node;
+    ctx.members.handle_gossip(ctx.now, from, Gossip::Table { members: vec![info], has_data: false });
+    let peer = ctx.peers.states.entry(from.id).or_default();
+    let report = PeerReport {
+        boot: mark.boot,
+        token: mark.token,
+        revision,
+        version,
+        feature_level_max,
+        avoids_leading,
+    };
+    let before = peer.report.replace(report);
+    if from.id.is_durable() && peer.mark.is_none_or(|m| (m.boot, m.batch) < (mark.boot, mark.batch)) {
+        peer.mark = Some(mark);
+        ctx.store_node();
+    }
+    let is_new_boot = before.as_ref().map_or(mark.boot > 0, |b| b.boot < mark.boot);
+    if is_new_boot && before.is_some() {
+        // It may have been back before it was suspected, and it no longer leads anything.
+        replicas.on_node_lost(ctx, from.id);
+    }
+    if is_new_boot || before.is_some_and(|b| b.avoids_leading) != avoids_leading {
+        ctx.recheck_placement();
+    }
+    is_new_boot
+}
+
+/// Adopts a feature level that every member supports.
+pub(crate) fn raise_feature_level(ctx: &mut Context, level: u32) {
+    if level > ctx.peers.feature_level {
+        ctx.peers.feature_level = level;
+        ctx.peers.revision += 1;
+        ctx.barrier();
+        ctx.announce(Event::FeatureLevelRaised { level });
+    }
+}
+
+/// Records that a node will never vote again, because it has left or was removed.
+pub(crate) fn retire(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) {
+    if id == ctx.me.id || !ctx.peers.retired.insert(id) {
+        return;
+    }
+    ctx.peers.revision += 1;
+    ctx.barrier();
+    ctx.members.retire(ctx.now, id);
+    if ctx.process.prove_dead(id) {
+        ctx.announce(Event::MemberRetired(id));
+        replicas.on_node_lost(ctx, id);
+        replicas.on_proved_dead(ctx, id);
+    }
+}

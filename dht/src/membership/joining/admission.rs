@@ -1,0 +1,92 @@
+//! Admitting other nodes to this node's ring.
+
+use super::{Joining, may_abandon_ring, probation_period};
+use crate::context::Context;
+use crate::replication::Replicas;
+use messages::api::{Event, Phase};
+use messages::message::{JoinRefusal, Message};
+use rand_core::RngCore;
+use ring::choose_position;
+use ring::members::{MemberInfo, MemberState};
+
+impl Joining {
+    /// Handles a join request.
+    pub(crate) fn on_join(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        mut info: MemberInfo,
+        replication_factor: Option<u8>,
+        has_ring: bool,
+        admits_while_leaving: bool,
+    ) {
+        let from = info.node;
+        if ctx.peers.retired.contains(&from.id) {
+            return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
+        } else if ctx.ring.is_some() && ctx.peers.feature_level == 0 && from.id.is_durable() {
+            return ctx.send(from, Message::JoinDenied(JoinRefusal::UpgradeNotFinished));
+        } else if ctx.peers.feature_level > 0 && ctx.peers.old.contains(&from.id) {
+            if ctx.phase == Phase::Member && self.last_old_applicant.replace(from.id) != Some(from.id) {
+                ctx.announce(Event::OldNodeRefused(from));
+            }
+            // Its protocol has no better reason. This one keeps it from bootstrapping a second ring.
+            let refusal =
+                if ctx.members.has_data() { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
+            return ctx.send(from, Message::JoinDenied(refusal));
+        }
+        let admits = ctx.phase == Phase::Member || admits_while_leaving;
+        let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
+        if !admits || has_asked || ctx.ring.is_none() {
+            self.remember_applicant(ctx, info, has_ring);
+            let still_has_data = ctx.phase == Phase::Leaving && replicas.may_have_data()
+                || from.id.is_durable() && ctx.members.has_data();
+            let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
+            return ctx.send(from, Message::JoinDenied(refusal));
+        }
+        let own = ctx.partitions.space().replicas();
+        if replication_factor.is_some_and(|r| r != own) {
+            return ctx.send(from, Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: own }));
+        }
+        let known = ctx.members.get(from.id).map(|m| (m.info.node.addr, m.info.position));
+        let position = match known {
+            Some((addr, _)) if addr != from.addr && !from.id.is_durable() => {
+                return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
+            }
+            Some((_, end)) => {
+                // A retry from a node that was admitted and does not know it yet.
+                ctx.members.record_contact(ctx.now, from.id);
+                end
+            }
+            None if may_abandon_ring(ctx, replicas) => {
+                self.bootstrap.add_applicant(ctx, info, has_ring);
+                return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
+            }
+            None => {
+                let jitter = ctx.rng.next_u64();
+                let position = choose_position(&ctx.hash_ring, &ctx.partitions, from.id, jitter);
+                (info.position, info.incarnation, info.state, info.replicas) =
+                    (position, 1, MemberState::Alive, 0);
+                ctx.members.merge(ctx.now, vec![info]);
+                position
+            }
+        };
+        self.bootstrap.send_join_accepted(ctx, from, position);
+    }
+
+    /// Remembers a node to admit or probe as soon as this node is a member of a ring.
+    fn remember_applicant(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
+        if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
+            return;
+        }
+        let id = info.node.id;
+        let is_new = self.bootstrap.add_applicant(ctx, info, has_ring);
+        // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
+        // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
+        // merge.
+        // A durable node's probation is extended while it waits for its join addresses.
+        if (is_new || ctx.me.id.is_durable()) && has_ring && id < ctx.me.id && ctx.now < self.probation_until
+        {
+            self.defer_until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
+        }
+    }
+}

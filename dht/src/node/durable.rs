@@ -1,0 +1,164 @@
+//! The interface of a durable node: starting from a WAL, and writing to it.
+
+use super::DhtNode;
+use crate::config::Config;
+use crate::context::boots::Boots;
+use crate::context::journal::{Journal, WalPin};
+use crate::durability::WalWriter;
+use crate::durability::replay::{Replay, RestoreError};
+use crate::membership::greetings;
+use messages::api::Phase;
+use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord, RingRecord, WriteBatch};
+use rand_core::RngCore;
+use ring::members::{Member, MemberInfo, MemberState};
+use ring::{NodeRef, Partitions, Space, Time};
+use std::net::SocketAddr;
+
+impl DhtNode {
+    /// Creates a durable node from its WAL, which is empty at the first start. `me` has a durable id. The other
+    /// arguments are those of [`DhtNode::new`]. A node that was a member is one again at once.
+    ///
+    /// # Errors
+    ///
+    /// A [`RestoreError`] if the node must not run with this state.
+    pub fn durable(
+        config: Config,
+        me: NodeRef,
+        client_addr: Option<SocketAddr>,
+        seed: u64,
+        now: Time,
+        mut replay: Replay,
+    ) -> Result<DhtNode, RestoreError> {
+        assert!(me.id.is_durable(), "a node with a WAL has a durable id");
+        if replay.node.is_none() && replay.last.batch > 0 {
+            return Err(RestoreError::Inconsistent);
+        }
+        let stored = replay.node.take().unwrap_or(NodeRecord { id: me.id, ..NodeRecord::default() });
+        check(&stored, me)?;
+        let mut node = DhtNode::new(config, me, client_addr, seed, now);
+        node.wal = WalWriter::new(stored.clone(), replay.last.batch, replay.retain_from);
+        let ctx = &mut node.ctx;
+        let token = ctx.rng.next_u64();
+        ctx.begin_boot(Boots::after(stored.boots, replay.last.batch, token));
+        let mut journal = Journal::default();
+        journal.head = WalPin { batch: replay.last.batch + 1, ..replay.last };
+        journal.barrier();
+        ctx.peers.feature_level = stored.feature_level;
+        ctx.peers.retired.extend(&stored.retired);
+        for id in stored.dead.into_iter().chain(stored.retired) {
+            ctx.process.prove_dead(id);
+        }
+        node.joining.bootstrap.restore_history(stored.bootstrapped);
+        if stored.ring.is_some() {
+            replay.replicas.iter().for_each(|(id, r)| journal.pin(*id, Some(r.pin)));
+        } else {
+            // These replicas are of a ring that was still on probation.
+            journal.write_clear();
+        }
+        ctx.journal = Some(Box::new(journal));
+        if let Some(ring) = stored.ring {
+            node.rejoin(ring, replay)?;
+        }
+        node.drain_queues();
+        Ok(node)
+    }
+
+    fn rejoin(&mut self, ring: RingRecord, replay: Replay) -> Result<(), RestoreError> {
+        let RingRecord { info, position, founders, members, peer_marks, removed_at } = ring;
+        let ctx = &mut self.ctx;
+        ctx.partitions = Space::new(info.replication_factor)
+            .and_then(|space| Partitions::new(space, info.partitions))
+            .filter(|partitions| replay.replicas.keys().all(|id| partitions.contains(*id)))
+            .ok_or(RestoreError::Inconsistent)?;
+        ctx.ring = Some(info.ring);
+        let replicas = u32::try_from(replay.replicas.len()).unwrap_or(u32::MAX);
+        ctx.members.update_me(ctx.now, |m| (m.position, m.replicas) = (position, replicas));
+        ctx.members.set_has_data(info.has_data);
+        let addresses: Vec<SocketAddr> = members.iter().map(|m| m.node.addr).collect();
+        ctx.members.merge(ctx.now, members);
+        for (id, mark) in peer_marks {
+            ctx.peers.states.entry(id).or_default().mark = Some(mark);
+        }
+        self.joining.bootstrap.restore_ring(founders, info.replaced);
+        self.joining.become_member(ctx, false);
+        self.replicas.restore_removals(removed_at);
+        for r in replay.replicas.into_values() {
+            self.replicas.restore(ctx, r.partition, r.is_damaged);
+        }
+        addresses.into_iter().for_each(|addr| greetings::greet_address(ctx, addr));
+        Ok(())
+    }
+
+    /// The next batch for the WAL. Call it after [`DhtNode::poll_effect`] has returned `None`. There is none
+    /// on a memory-only node, and none until the previous one is synced.
+    pub fn poll_write(&mut self) -> Option<WriteBatch> {
+        if self.ctx.journal.as_ref()?.in_flight.is_some() {
+            return None;
+        }
+        if self.ctx.phase == Phase::Left {
+            return self.wal.close(&mut self.ctx);
+        }
+        let node = self.wal.needs_node_record(&self.ctx).then(|| self.node_record());
+        self.wal.poll(&mut self.ctx, &mut self.replicas, node, self.snapshots.oldest_incoming())
+    }
+
+    /// Handles the completed sync of the last batch. `end_position` counts all bytes ever written to the WAL.
+    pub fn handle_synced(&mut self, now: Time, end_position: u64) {
+        self.begin_input(now);
+        self.wal.on_synced(&mut self.ctx, &mut self.replicas, end_position);
+        self.drain_queues();
+    }
+
+    /// Sets whether the disk is nearly full. Writes that grow the data are then refused, as with full memory.
+    pub fn set_disk_full(&mut self, is_full: bool) {
+        self.ctx.is_disk_full = is_full;
+    }
+
+    fn node_record(&self) -> NodeRecord {
+        let ctx = &self.ctx;
+        // A member that is still expected back gets the same time again after a restart.
+        let entry = |m: &Member| {
+            let is_expected = m.is_in_ring() || m.is_expected(ctx.now, ctx.config.replace_after);
+            MemberInfo {
+                state: if is_expected { MemberState::Alive } else { m.info.state },
+                ..m.info.clone()
+            }
+        };
+        let is_member = matches!(ctx.phase, Phase::Member | Phase::Leaving);
+        let ring = self.joining.bootstrap.ring_info(ctx).filter(|_| is_member).map(|info| RingRecord {
+            info,
+            position: ctx.members.me().position,
+            founders: self.joining.bootstrap.founders().to_vec(),
+            members: ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(entry).collect(),
+            peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
+            removed_at: self.replicas.removals(),
+        });
+        NodeRecord {
+            id: ctx.me.id,
+            boots: ctx.boots.marks.clone(),
+            is_outdated: false,
+            has_left: false,
+            feature_level: ctx.peers.feature_level,
+            ring,
+            bootstrapped: self.joining.bootstrap.history().collect(),
+            dead: ctx.process.dead().filter(|id| !ctx.peers.retired.contains(id)).collect(),
+            retired: ctx.peers.retired.iter().copied().collect(),
+        }
+    }
+}
+
+fn check(stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {
+    if stored.id != me.id {
+        Err(RestoreError::WrongNode(stored.id))
+    } else if stored.feature_level > FEATURE_LEVEL_MAX {
+        Err(RestoreError::FeatureLevel(stored.feature_level))
+    } else if stored.has_left {
+        Err(RestoreError::HasLeft)
+    } else if stored.retired.contains(&me.id) {
+        Err(RestoreError::Removed)
+    } else if stored.is_outdated {
+        Err(RestoreError::Outdated)
+    } else {
+        Ok(())
+    }
+}

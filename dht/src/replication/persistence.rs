@@ -1,0 +1,113 @@
+//! The replicas of a durable node: what they write, and how they return to their partitions after a restart.
+//!
+//! Invariants:
+//! 1. A restarted replica is a follower. It campaigns only after a leader has had time to contact it.
+//! 2. A damaged replica keeps its votes and sends nothing, until it has a snapshot that is as new as its log.
+
+use super::{PartitionNotice, Replicas};
+use crate::context::Context;
+use crate::context::journal::{Journal, StreamKind};
+use crate::partition::Partition;
+use messages::storage::WalRecord;
+use paxos::{ElectionDelay, Index, SyncPoint};
+use rand_core::RngCore;
+use ring::{NodeId, NodeRef, PartitionId};
+
+/// Notes that a replica may have changed.
+pub(super) fn track(journal: &mut Journal, p: &mut Partition) {
+    journal.is_urgent |= p.log.has_unwritten_vote();
+    if !p.is_dirty && p.log.has_unwritten_state() {
+        p.is_dirty = true;
+        journal.dirty.push(p.id);
+    }
+}
+
+/// Writes a replica that did not come from a snapshot transfer, if this node is durable.
+pub(super) fn write_new_replica(ctx: &mut Context, p: &mut Partition) {
+    if ctx.journal.is_none() {
+        return;
+    }
+    let unique = ctx.next_id();
+    if let Some(journal) = &mut ctx.journal {
+        let stream = journal.open_stream(p.id, StreamKind::Local, unique);
+        journal.write_replica(stream, &mut p.log, &mut p.records);
+        journal.barrier();
+        p.written_in = journal.head.batch;
+    }
+}
+
+impl Replicas {
+    /// Adds a replica that was read from the WAL.
+    pub(crate) fn restore(&mut self, ctx: &mut Context, mut p: Partition, is_damaged: bool) {
+        let id = p.id;
+        if is_damaged {
+            ctx.announce(messages::Event::ReplicaDamaged(id));
+            self.damaged.insert(id, p.log);
+            return;
+        }
+        if p.log.is_member(&ctx.process) {
+            self.recovering.insert(id);
+        }
+        self.usage.recount(&mut p);
+        self.all.insert(id, p);
+        self.schedule_election(ctx, id, ElectionDelay::None);
+    }
+
+    /// The index at which each former replica was removed.
+    pub(crate) fn removals(&self) -> Vec<(PartitionId, Index)> {
+        self.removed_at.iter().map(|(id, index)| (*id, *index)).collect()
+    }
+
+    pub(crate) fn restore_removals(&mut self, removals: Vec<(PartitionId, Index)>) {
+        self.removed_at = removals.into_iter().collect();
+    }
+
+    /// The number of replicas that have not caught up with a leader since the restart.
+    pub(crate) fn recovering_count(&self) -> usize {
+        self.recovering.len() + self.damaged.len()
+    }
+
+    /// Adds the changes of all replicas to the batch.
+    pub(crate) fn write_updates(&mut self, journal: &mut Journal) {
+        journal.is_urgent = false;
+        while let Some(partition) = journal.dirty.pop() {
+            let Some(p) = self.all.get_mut(partition) else { continue };
+            p.is_dirty = false;
+            if let Some((update, point)) = p.log.take_update() {
+                p.written_in = journal.head.batch;
+                journal.records.push(WalRecord::Log { partition, update });
+                journal.next.points.push((partition, point));
+            }
+        }
+    }
+
+    pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
+        let Some(p) = self.all.get_mut(id) else { return };
+        if p.log.is_leader() {
+            self.drive(ctx, id, |p, ctx, out| p.log.on_synced(&ctx.process, point, out));
+        } else {
+            // A follower has no output.
+            p.log.on_synced(&ctx.process, point, &mut self.out);
+        }
+    }
+
+    /// Tells a member that has restarted which partitions this node leads.
+    pub(crate) fn on_member_restarted(&mut self, ctx: &mut Context, node: NodeId) {
+        let is_shared = |p: &&Partition| p.log.is_leader() && p.log.members().contains(node);
+        for id in self.iter().filter(is_shared).map(|p| p.id).collect::<Vec<_>>() {
+            self.drive(ctx, id, |p, ctx, out| p.log.on_member_restarted(&ctx.process, node, out));
+            self.schedule_tick(ctx, id);
+        }
+        self.close_all_dead_sessions(ctx);
+    }
+
+    /// Asks one live node per damaged replica for a snapshot. The members that the replica knows may be outdated.
+    pub(crate) fn request_repairs(&mut self, ctx: &mut Context) {
+        for (id, log) in &self.damaged {
+            let known = log.members().nodes.iter().copied().chain(ctx.target_members(*id));
+            let live: Vec<NodeRef> = known.filter(|n| n.id != ctx.me.id && ctx.is_live(n.id)).collect();
+            let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % live.len().max(1);
+            self.notices.extend(live.get(nth).map(|from| PartitionNotice::NeedsSnapshot(*id, *from)));
+        }
+    }
+}

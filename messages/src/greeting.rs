@@ -1,0 +1,37 @@
+//! What two members tell each other about themselves, beyond their entries in the member table.
+
+use crate::storage::BootMark;
+use ring::NodeId;
+use ring::members::MemberInfo;
+use serde::{Deserialize, Serialize};
+
+/// The sender's state, and what it knows about the receiver. Part of peer protocol 3.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Greeting {
+    /// The sender's entry in the member table, which has its current address.
+    pub info: MemberInfo,
+    /// Its release.
+    pub version: String,
+    /// The feature level of its ring.
+    pub feature_level: u32,
+    /// The highest level that it supports.
+    pub feature_level_max: u32,
+    /// Its boot, and its last synced batch.
+    pub mark: BootMark,
+    /// Whether it is stopping or has a stalled disk.
+    pub avoids_leading: bool,
+    /// The nodes that have left or were removed.
+    pub retired: Vec<NodeId>,
+    /// Incremented whenever the level, `avoids_leading` or `retired` changes.
+    pub revision: u64,
+    /// Whether the sender has found that the receiver's `remembered` mark is in its history.
+    pub is_verified: bool,
+    /// The boot token of the receiver to which the next two fields respond, or 0.
+    pub echo: u64,
+    /// The latest revision of the receiver that the sender has applied.
+    pub acked_revision: u64,
+    /// The latest mark that the receiver has reported to the sender, in any boot.
+    pub remembered: Option<BootMark>,
+    /// Whether the receiver has yet to acknowledge `revision`.
+    pub wants_reply: bool,
+}

@@ -1,0 +1,66 @@
+//! Which members hold replicas.
+//!
+//! Invariants:
+//! 1. A durable member that is *absent*, that is, declared dead, keeps its place for `replace_after`.
+//! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then, absent
+//!    members keep their places for good, because only a durable node may replace a durable one.
+//! 3. Gateways hold no replicas.
+
+use super::{Member, MemberInfo, MemberState, Members};
+use crate::ident::{NodeId, NodeKind};
+use crate::placement::HashRing;
+use crate::time::Time;
+use core::cmp::Reverse;
+use core::time::Duration;
+
+impl Members {
+    /// The nodes eligible for placement, if they may have changed since the last call. Leaving nodes are
+    /// excluded unless all nodes are leaving.
+    pub fn poll_hash_ring(
+        &mut self,
+        now: Time,
+        replicas: usize,
+        replace_after: Duration,
+    ) -> Option<HashRing> {
+        if !core::mem::take(&mut self.table.has_changed) && self.absent().next().is_none() {
+            return None;
+        }
+        let memory = self.memory_members();
+        let durable: Vec<&MemberInfo> = self.live_infos().filter(|m| m.node.id.is_durable()).collect();
+        let is_staying = |m: &&MemberInfo| m.state == MemberState::Alive;
+        let mut holders: Vec<&MemberInfo> = durable.iter().copied().filter(is_staying).collect();
+        if holders.len() + self.absent().count() < replicas {
+            holders.extend(self.absent().map(|m| &m.info).chain(memory.iter().copied().filter(is_staying)));
+        } else if holders.len() == durable.len() {
+            // A leaving member can be replaced only after the absent ones, so then they lose their places at once.
+            holders.extend(self.absent().filter(|m| m.is_expected(now, replace_after)).map(|m| &m.info));
+        }
+        if holders.is_empty() {
+            holders = durable.into_iter().chain(memory.into_iter().filter(|m| !is_staying(m))).collect();
+        }
+        Some(holders.into_iter().map(|m| (m.position, m.node)).collect())
+    }
+
+    /// The memory-only members. Of several with one address only the newest is included, since the others cannot
+    /// still be running there.
+    fn memory_members(&self) -> Vec<&MemberInfo> {
+        let mut others: Vec<&Member> =
+            self.iter().filter(|m| m.is_in_ring() && m.info.node.addr != self.me.node.addr).collect();
+        others.sort_unstable_by_key(|m| Reverse((m.info.node.addr, m.since, m.info.node.id)));
+        others.dedup_by_key(|m| m.info.node.addr);
+        let all = others.into_iter().map(|m| &m.info).chain([&self.me]);
+        all.filter(|m| m.node.id.kind() == NodeKind::Memory).collect()
+    }
+
+    /// The durable members that are declared dead. They are never forgotten, because they can return.
+    pub fn absent(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.iter().filter(|m| m.is_absent())
+    }
+
+    /// Marks a member as having left, with an entry that it cannot refute.
+    pub fn retire(&mut self, now: Time, id: NodeId) {
+        if let Some(info) = self.get(id).map(|m| m.info.clone()).filter(|i| i.state != MemberState::Left) {
+            self.apply(now, None, MemberInfo { incarnation: u64::MAX, state: MemberState::Left, ..info });
+        }
+    }
+}
