@@ -7,10 +7,13 @@
 //!    accept it from the sender's ring.
 //! 4. Every request gets exactly one reply, unless its process dies.
 
+mod connections;
+mod disks;
 mod faults;
 mod inspect;
 mod residue;
 
+pub use faults::Outage;
 pub use residue::Residue;
 
 use crate::coverage::Coverage;
@@ -18,15 +21,17 @@ use crate::invariants::{InvariantChecker, Violation, violated};
 use crate::machine::Machine;
 use crate::names;
 use crate::network::Network;
-use crate::process::{Clock, Input, Process};
+use crate::process::{Clock, Input, Process, ProcessKind};
 use crate::queue::Queue;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
+use crate::sync_rules::SyncChecker;
 use crate::transcript::Transcript;
+use crate::volume::{Exit, Volume, VolumeId};
 use core::time::Duration;
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
-use ring::{NodeId, NodeRef, Time};
-use std::collections::{BTreeMap, VecDeque};
+use ring::{NodeId, NodeKind, NodeRef, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 /// A timer that the driver of the run has scheduled.
@@ -40,6 +45,8 @@ pub enum SimTimer {
     FaultEnds(u64),
     /// Retry a graceful leave that failed.
     RetryLeave(NodeId),
+    /// Something is due for the operator of a durable run.
+    Operator,
     /// Evaluate the condition that the driver is waiting for.
     Poll,
 }
@@ -57,6 +64,11 @@ enum Queued {
     },
     /// A slow process handles its next queued input.
     Turn(NodeId),
+    /// The disk of this process writes or syncs its batch.
+    Disk {
+        node: NodeId,
+        serial: u64,
+    },
     Note(SimTimer),
 }
 
@@ -90,8 +102,25 @@ pub struct Cluster<M> {
     arrivals: Vec<Time>,
     /// A crash that triggers after a number of further effects.
     pending_crash: Option<PendingCrash>,
-    /// Processes that must restart because their ring was dissolved, each with the address to join.
-    restarts: Vec<(NodeRef, SocketAddr)>,
+    volumes: BTreeMap<VolumeId, Volume>,
+    disk_draw: SimRng,
+    sync_rules: SyncChecker,
+    serial_last: u64,
+    /// Whether any process was not a memory-only node of this release. Until then handshakes are left out.
+    has_handshakes: bool,
+    /// The events announced at each address, if a script has asked for them.
+    announcements: Option<BTreeMap<SocketAddr, Vec<Event>>>,
+}
+
+/// What a process does once it has carried out its effects.
+#[derive(Debug)]
+enum Reaction {
+    Exit(Exit),
+    /// It gives up its ring, and joins the one at this address as a new node.
+    Rejoin {
+        at: SocketAddr,
+        keeps_contents: bool,
+    },
 }
 
 /// A crash scheduled to happen partway through a process's output.
@@ -102,6 +131,7 @@ struct PendingCrash {
     effects_left: u64,
     /// Whether to skip the crash if a partition would lose its quorum.
     keeps_quorum: bool,
+    outage: Outage,
 }
 
 /// The overlay address of host number `host`.
@@ -131,7 +161,12 @@ impl<M: Machine> Cluster<M> {
             uptime: Duration::ZERO,
             arrivals: Vec::new(),
             pending_crash: None,
-            restarts: Vec::new(),
+            volumes: BTreeMap::new(),
+            disk_draw: SimRng::new(seed, RngStream::Disks),
+            sync_rules: SyncChecker::default(),
+            serial_last: 0,
+            has_handshakes: false,
+            announcements: None,
             settings: settings.clone(),
         }
     }
@@ -172,40 +207,83 @@ impl<M: Machine> Cluster<M> {
         self.completions.pop_front()
     }
 
-    /// Starts a process at `host` with the join addresses `seeds`, replacing any process there.
+    /// Records all announced events from now on, for [`Cluster::announcements`].
+    pub fn keep_announcements(&mut self) {
+        self.announcements.get_or_insert_default();
+    }
+
+    /// Starts a memory-only process at `host` with the join addresses `seeds`, replacing any process there.
     pub fn start(&mut self, host: u16, seeds: &[u16], skip_probation: bool) -> Result<NodeId, Violation> {
+        self.start_as(ProcessKind::Memory, host, seeds, skip_probation)
+    }
+
+    /// Like [`Cluster::start`], for any kind of process without a volume.
+    pub fn start_as(
+        &mut self,
+        kind: ProcessKind,
+        host: u16,
+        seeds: &[u16],
+        skip_probation: bool,
+    ) -> Result<NodeId, Violation> {
         let seeds = seeds.iter().map(|h| address(*h)).collect();
-        self.start_at(address(host), seeds, skip_probation)
+        self.start_at(kind, address(host), seeds, skip_probation)
     }
 
     fn start_at(
         &mut self,
+        kind: ProcessKind,
         addr: SocketAddr,
         seeds: Vec<SocketAddr>,
         skip_probation: bool,
     ) -> Result<NodeId, Violation> {
-        let drawn = self.draw.bits() | 1;
-        let me = NodeRef { id: NodeId(drawn), addr };
+        let node_kind = match kind {
+            ProcessKind::Old | ProcessKind::Memory => NodeKind::Memory,
+            ProcessKind::Gateway => NodeKind::Gateway,
+            ProcessKind::Durable(_) => panic!("a durable process starts from its volume"),
+        };
+        let me = NodeRef { id: NodeId::new(node_kind, self.draw.bits()), addr };
+        let (clock, seed) = self.draw_clock_and_seed();
+        let mut settings = self.settings.clone();
+        settings.config.peer_protocol_max = kind.protocol_max();
+        let machine = M::new(&settings, me, seed, clock.local(self.now));
+        self.launch(me, kind, machine, clock, seeds, skip_probation)?;
+        Ok(me.id)
+    }
+
+    fn draw_clock_and_seed(&mut self) -> (Clock, u64) {
+        let drift = self.settings.clock_drift_per_mille;
         let clock = Clock {
             offset: self.draw.below(1 << 40),
-            rate_per_mille: self.draw.between(
-                1000 - self.settings.clock_drift_per_mille,
-                1000 + self.settings.clock_drift_per_mille,
-            ),
+            rate_per_mille: self.draw.between(1000 - drift, 1000 + drift),
             reached: Time(0),
         };
-        let seed = self.draw.bits();
-        let machine = M::new(&self.settings, me, seed, clock.local(self.now));
+        (clock, self.draw.bits())
+    }
+
+    fn launch(
+        &mut self,
+        me: NodeRef,
+        kind: ProcessKind,
+        machine: M,
+        clock: Clock,
+        seeds: Vec<SocketAddr>,
+        skip_probation: bool,
+    ) -> Result<(), Violation> {
         self.transcript.note(self.now, "start", &[me.id.0]);
-        self.transcript.line(self.now, format_args!("start {me}"));
-        if let Some(old) = self.at_address.insert(me.addr, me.id) {
-            self.remove(old);
-            self.at_address.insert(me.addr, me.id);
+        self.transcript.line(self.now, format_args!("start {me} as {kind:?}"));
+        if let Some(old) = self.at_address.get(&me.addr) {
+            self.remove(*old, Exit::Killed);
         }
+        self.at_address.insert(me.addr, me.id);
+        self.has_handshakes |= kind != ProcessKind::Memory;
+        self.serial_last += 1;
         self.processes.insert(
             me.id,
             Process {
                 me,
+                serial: self.serial_last,
+                kind,
+                connections: BTreeSet::new(),
                 machine,
                 clock,
                 started: self.now,
@@ -220,7 +298,7 @@ impl<M: Machine> Cluster<M> {
             },
         );
         self.request(me.id, Request::Start { seeds, skip_probation, replication_factor: None })?;
-        Ok(me.id)
+        Ok(())
     }
 
     /// Submits a request to a process, with no network delay.
@@ -255,6 +333,10 @@ impl<M: Machine> Cluster<M> {
                 self.take_turn(node)?;
                 Ok(None)
             }
+            Queued::Disk { node, serial } => {
+                self.step_disk(node, serial)?;
+                Ok(None)
+            }
             Queued::Input { to, input } => {
                 self.arrive(to, input)?;
                 Ok(None)
@@ -265,7 +347,7 @@ impl<M: Machine> Cluster<M> {
     /// Checks the replica state of every process.
     pub fn check_all_records(&mut self) -> Result<(), Violation> {
         for p in self.processes.values() {
-            self.invariants.check_records(p.me.id, p.ring, p.machine.partitions())?;
+            self.invariants.check_records(p.me.id, p.ring_of_replicas(), p.machine.partitions())?;
         }
         Ok(())
     }
@@ -289,8 +371,9 @@ impl<M: Machine> Cluster<M> {
                 return Ok(());
             }
         };
-        if let Input::Message { from, .. } = &input
-            && !self.network.passes(from.addr, to.addr)
+        if let Input::Message { from, origin, message, .. } = &input
+            && (!self.network.passes(from.addr, to.addr)
+                || self.has_handshakes && !self.connect(*from, *origin, to, message)?)
         {
             return Ok(());
         }
@@ -305,7 +388,7 @@ impl<M: Machine> Cluster<M> {
             // `wake` stays set while a timeout is queued, so that no second one is scheduled.
             let is_kept = match &input {
                 Input::Timeout => is_due,
-                Input::Request { .. } => true,
+                Input::Request { .. } | Input::Connected { .. } | Input::Synced { .. } => true,
                 Input::Message { .. } | Input::Lost { .. } => p.waiting.len() < WAITING_MAX,
             };
             if is_kept {
@@ -336,7 +419,7 @@ impl<M: Machine> Cluster<M> {
             return self.drain_effects(to.id);
         }
         match input {
-            Input::Message { from, ring, message } => {
+            Input::Message { from, ring, message, .. } => {
                 if !p.machine.accepts(ring, &message) {
                     return Ok(());
                 }
@@ -354,6 +437,14 @@ impl<M: Machine> Cluster<M> {
                 self.transcript.note(self.now, "lost", &[to.id.0, peer.id.0]);
                 p.machine.handle_connection_lost(local, peer);
             }
+            Input::Connected { peer, protocol } => {
+                self.transcript.line(self.now, format_args!("{to} speaks protocol {protocol} with {peer}"));
+                p.machine.handle_peer_protocol(peer, protocol);
+            }
+            Input::Synced { end_position } => {
+                self.transcript.note(self.now, "synced", &[to.id.0, end_position]);
+                p.machine.handle_synced(local, end_position);
+            }
             Input::Timeout => {
                 self.transcript.note(self.now, "timeout", &[to.id.0]);
                 p.machine.handle_timeout(local);
@@ -364,7 +455,7 @@ impl<M: Machine> Cluster<M> {
 
     /// Drains a node's effects, checks its invariants and schedules its next timeout.
     fn drain_effects(&mut self, node: NodeId) -> Result<(), Violation> {
-        let mut has_left = false;
+        let mut reaction = None;
         while let Some(p) = self.processes.get_mut(&node) {
             let me = p.me;
             let effect = p.machine.poll_effect();
@@ -376,29 +467,32 @@ impl<M: Machine> Cluster<M> {
             match effect {
                 None => break,
                 Some(Effect::Send { to, message, .. }) => self.send(me, to, message)?,
-                Some(Effect::Reply { id, reply }) => has_left |= self.reply(node, id, reply)?,
-                Some(Effect::Announce(event)) => self.announce(node, event),
+                Some(Effect::Reply { id, reply }) => reaction = reaction.or(self.reply(node, id, reply)?),
+                Some(Effect::Announce(event)) => reaction = self.announce(node, event).or(reaction),
             }
         }
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
-        self.invariants.check_node(node, p.ring, p.machine.partitions())?;
-        p.handled += 1;
-        if p.handled.is_multiple_of(self.settings.records_check_interval)
-            && let Err(v) = self.invariants.check_records(node, p.ring, p.machine.partitions())
+        let ring = p.ring_of_replicas();
+        self.invariants.check_node(node, ring, p.machine.partitions())?;
+        if self.has_handshakes {
+            p.machine.partitions().try_for_each(|p| self.sync_rules.check_decided(node, p))?;
+        }
+        p.handled += u64::from(ring.is_some() || !node.is_durable());
+        // The first check of a restarted node sees the state that it has restored.
+        let is_restored = p.handled == 1 && node.is_durable();
+        if (is_restored || p.handled.is_multiple_of(self.settings.records_check_interval))
+            && let Err(v) = self.invariants.check_records(node, ring, p.machine.partitions())
         {
             self.transcript.line(self.now, format_args!("at {}", p.machine.describe()));
             return Err(v);
         }
-        if let Some(at) = self.restarts.iter().position(|g| g.0.id == node) {
-            let (me, seed) = self.restarts.swap_remove(at);
-            self.coverage.count("ring given up");
-            return self.start_at(me.addr, vec![seed], false).map(|_| ());
+        if let Some(reaction) = reaction {
+            return self.react(node, reaction);
         }
-        if has_left {
-            self.coverage.count("left");
-            self.remove(node);
-            return Ok(());
+        if let ProcessKind::Durable(volume) = p.kind {
+            self.begin_write(node, volume);
         }
+        let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         if let Some(next) = p.machine.next_timeout() {
             let at = p.clock.global(next).max(self.now + Duration::from_micros(1));
             if p.wake.is_none_or(|w| w > at) {
@@ -410,7 +504,34 @@ impl<M: Machine> Cluster<M> {
         Ok(())
     }
 
+    fn react(&mut self, node: NodeId, reaction: Reaction) -> Result<(), Violation> {
+        let Some((me, kind)) = self.processes.get(&node).map(|p| (p.me, p.kind)) else { return Ok(()) };
+        match (reaction, kind) {
+            (Reaction::Exit(Exit::Left), _) => {
+                self.coverage.count("left");
+                self.remove(node, Exit::Left);
+            }
+            (Reaction::Exit(exit), _) => self.exit(node, exit)?,
+            (Reaction::Rejoin { at, keeps_contents }, ProcessKind::Durable(volume)) => {
+                self.coverage.count("ring given up");
+                self.remove(node, Exit::Killed);
+                match self.volume(volume).clear(keeps_contents) {
+                    Ok(()) => drop(self.boot(me.addr, volume, vec![at], false)?),
+                    Err(exit) => self.volume(volume).release(exit),
+                }
+            }
+            (Reaction::Rejoin { at, .. }, _) => {
+                self.coverage.count("ring given up");
+                self.start_at(kind, me.addr, vec![at], false)?;
+            }
+        }
+        Ok(())
+    }
+
     fn send(&mut self, me: NodeRef, to: NodeRef, message: Message) -> Result<(), Violation> {
+        if me.id.is_durable() {
+            self.sync_rules.on_sent(me.id, to.id, &message)?;
+        }
         self.coverage.message(&message);
         let mut arrivals = core::mem::take(&mut self.arrivals);
         self.network.arrivals(self.now, me.addr, to.addr, &message, &mut arrivals);
@@ -420,20 +541,25 @@ impl<M: Machine> Cluster<M> {
                 format_args!("{} > {} lost {}", me.addr, to.addr, names::message(&message).1),
             );
         }
-        let ring = self.processes.get(&me.id).and_then(|p| p.ring);
+        let Some((ring, origin)) = self.processes.get(&me.id).map(|p| (p.ring, p.origin())) else {
+            return Ok(());
+        };
         let mut copies = Some(Box::new(message));
         for (i, at) in arrivals.iter().enumerate() {
             // Mostly there is one arrival, which needs no copy.
             let is_last = i + 1 == arrivals.len();
             let Some(message) = (if is_last { copies.take() } else { copies.clone() }) else { break };
-            self.queue_at(*at, Queued::Input { to, input: Input::Message { from: me, ring, message } });
+            self.queue_at(
+                *at,
+                Queued::Input { to, input: Input::Message { from: me, origin, ring, message } },
+            );
         }
         self.arrivals = arrivals;
         Ok(())
     }
 
-    /// Records a reply. Returns whether it reports that the node has left.
-    fn reply(&mut self, node: NodeId, id: RequestId, reply: Reply) -> Result<bool, Violation> {
+    /// Records a reply. Returns the exit that follows it, if any.
+    fn reply(&mut self, node: NodeId, id: RequestId, reply: Reply) -> Result<Option<Reaction>, Violation> {
         if self.requests.remove(&id).is_none_or(|r| r.0 != node) {
             return violated(
                 "replies",
@@ -442,31 +568,45 @@ impl<M: Machine> Cluster<M> {
         }
         self.transcript.note(self.now, core::mem::discriminant(&reply), &[node.0, id.0]);
         self.transcript.line(self.now, format_args!("reply {} of {node}: {reply:?}", id.0));
-        let has_left = reply == Reply::Left { is_clean: true };
+        let has_left = (reply == Reply::Left { is_clean: true }).then_some(Exit::Left);
+        let has_stopped = (reply == Reply::Stopped { is_clean: true }).then_some(Exit::Stopped);
         if reply == (Reply::Left { is_clean: false }) {
             self.coverage.count("left unclean");
             self.schedule(LEAVE_RETRY_DELAY, SimTimer::RetryLeave(node));
         }
         self.completions.push_back(Completion { id, reply: Some(reply) });
-        Ok(has_left)
+        Ok(has_left.or(has_stopped).map(Reaction::Exit))
     }
 
-    fn announce(&mut self, node: NodeId, event: Event) {
+    /// Records an event. Returns what the server does about it, if anything.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the server only logs the other events")]
+    fn announce(&mut self, node: NodeId, event: Event) -> Option<Reaction> {
         self.transcript.note(self.now, core::mem::discriminant(&event), &[node.0]);
         self.transcript.line(self.now, format_args!("{node} announces {event:?}"));
         self.coverage.event(&event);
-        let Some(p) = self.processes.get_mut(&node) else { return };
-        if let Event::Joined { ring, .. } | Event::Rebootstrapped { ring, .. } = event {
-            p.ring = Some(ring);
-        } else if let Event::EmptyRingAbandoned { .. } = event {
-            p.ring = None;
-        } else if let Event::RingDissolved { at, .. } | Event::RestartRequired { at } = event {
-            self.restarts.push((p.me, at));
+        let p = self.processes.get_mut(&node)?;
+        if let Some(all) = &mut self.announcements {
+            all.entry(p.me.addr).or_default().push(event.clone());
         }
+        match event {
+            Event::Joined { ring, .. } | Event::Rebootstrapped { ring, .. } => p.ring = Some(ring),
+            Event::EmptyRingAbandoned { .. } => p.ring = None,
+            Event::RingDissolved { at, .. } => return Some(Reaction::Rejoin { at, keeps_contents: true }),
+            Event::RestartRequired { at } => return Some(Reaction::Rejoin { at, keeps_contents: false }),
+            Event::Replaced { .. } if node.is_durable() => return Some(Reaction::Exit(Exit::Replaced)),
+            Event::Retired => return Some(Reaction::Exit(Exit::Retired)),
+            Event::Outdated { .. } => return Some(Reaction::Exit(Exit::Outdated)),
+            Event::FeatureLevelUnsupported { .. } => return Some(Reaction::Exit(Exit::FeatureLevel)),
+            _ => {}
+        }
+        None
     }
 
-    fn remove(&mut self, node: NodeId) {
+    fn remove(&mut self, node: NodeId, exit: Exit) {
         let Some(p) = self.processes.remove(&node) else { return };
+        if let ProcessKind::Durable(volume) = p.kind {
+            self.release_volume(node, volume, exit);
+        }
         self.at_address.remove(&p.me.addr);
         self.invariants.forget(node);
         self.uptime += p.age(self.now);

@@ -46,6 +46,30 @@ pub const EXPECTED: &[&str] = &[
     "message TransferLeadership",
 ];
 
+/// The further points that a thorough campaign of durable rings must reach.
+pub const EXPECTED_DURABLE: &[&str] = &[
+    "checkpoint in several chunks",
+    "checkpoint with undecided entries",
+    "death before a write",
+    "death between write and sync",
+    "death while sending",
+    "event AwaitingSeeds",
+    "event DiskStalled",
+    "event MemberRetired",
+    "event ReplicaDamaged",
+    "exit Damaged",
+    "exit DiskError",
+    "exit Outdated",
+    "exit Retired",
+    "exit Stopped",
+    "message Greeting",
+    "restart from disk",
+    "restart with undecided entries",
+    "segment deleted",
+    "stored replica removed",
+    "write without room",
+];
+
 /// How often each point was reached.
 #[derive(Clone, Debug)]
 pub struct Coverage {
@@ -148,7 +172,8 @@ impl Coverage {
     /// The expected points that were not reached.
     pub fn never_reached(&self) -> Vec<&'static str> {
         let reached = self.reached();
-        EXPECTED.iter().filter(|e| !reached.contains_key(**e)).copied().collect()
+        let durable = if reached.contains_key("checkpoint") { EXPECTED_DURABLE } else { &[] };
+        EXPECTED.iter().chain(durable).filter(|e| !reached.contains_key(**e)).copied().collect()
     }
 }
 

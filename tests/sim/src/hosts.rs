@@ -3,6 +3,10 @@
 //! Invariants:
 //! 1. An invariant violation fails the test, and so does a wait that times out.
 
+mod durable;
+
+pub use durable::durable_config;
+
 use crate::cluster::{Cluster, SimTimer, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;
@@ -58,7 +62,8 @@ impl<M: Machine> Hosts<M> {
     fn of(seed: u64, config: Config, broken: Option<&'static Mutation>) -> Hosts<M> {
         let drawn = Settings::draw(seed, Profile::Steady, Scenario::Load, 5, 0);
         let settings = Settings { config, mutation: broken, ..drawn };
-        let cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
+        let mut cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
+        cluster.keep_announcements();
         Hosts { cluster, done: BTreeMap::new() }
     }
 

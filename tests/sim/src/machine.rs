@@ -3,18 +3,43 @@
 //! The simulator is generic over it, so that it can be tested with toy stores known to be correct or buggy.
 
 use crate::settings::Settings;
-use dht::DhtNode;
 use dht::partition::Partition;
+use dht::{DhtNode, Replay, RestoreError};
+use messages::storage::WriteBatch;
 use messages::{Effect, Message, Request, RequestId};
 use ring::{NodeRef, RingId, Time};
 
 /// One node without IO.
-pub trait Machine {
+pub trait Machine: Sized {
     /// Whether replication checks apply. False for toy stores without replicas.
     const IS_REPLICATED: bool;
 
     /// A new process.
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> Self;
+    /// A durable process with the state from its disk. A toy store keeps nothing there.
+    fn restore(
+        settings: &Settings,
+        me: NodeRef,
+        seed: u64,
+        now: Time,
+        _replay: Replay,
+    ) -> Result<Self, RestoreError> {
+        Ok(Self::new(settings, me, seed, now))
+    }
+    /// The real node, unless this is a toy store.
+    fn core(&self) -> Option<&DhtNode> {
+        None
+    }
+    /// The next batch to write and sync.
+    fn poll_write(&mut self) -> Option<WriteBatch> {
+        None
+    }
+    /// The batch in flight is durable.
+    fn handle_synced(&mut self, _now: Time, _end_position: u64) {}
+    /// Whether the disk is nearly full.
+    fn set_disk_full(&mut self, _is_full: bool) {}
+    /// A handshake with `peer` has negotiated this protocol.
+    fn handle_peer_protocol(&mut self, _peer: NodeRef, _protocol: u32) {}
     /// Whether the node accepts this message from a member of `ring`.
     fn accepts(&self, _ring: Option<RingId>, _message: &Message) -> bool {
         true
@@ -50,6 +75,30 @@ impl Machine for DhtNode {
 
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> DhtNode {
         DhtNode::new(settings.config.clone(), me, None, seed, now)
+    }
+    fn restore(
+        settings: &Settings,
+        me: NodeRef,
+        seed: u64,
+        now: Time,
+        replay: Replay,
+    ) -> Result<DhtNode, RestoreError> {
+        DhtNode::durable(settings.config.clone(), me, None, seed, now, replay)
+    }
+    fn core(&self) -> Option<&DhtNode> {
+        Some(self)
+    }
+    fn poll_write(&mut self) -> Option<WriteBatch> {
+        DhtNode::poll_write(self)
+    }
+    fn handle_synced(&mut self, now: Time, end_position: u64) {
+        DhtNode::handle_synced(self, now, end_position);
+    }
+    fn set_disk_full(&mut self, is_full: bool) {
+        DhtNode::set_disk_full(self, is_full);
+    }
+    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+        DhtNode::handle_peer_protocol(self, peer, protocol);
     }
     fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
         DhtNode::accepts(self, ring, message)

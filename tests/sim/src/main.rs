@@ -1,7 +1,7 @@
 //! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
-use sim::{Profile, Scenario, Settings, SimOutcome, mutation, run_nodes, swarm};
+use sim::{Profile, Scenario, Settings, SimOutcome, Storage, mutation, run_nodes, swarm};
 use std::cell::RefCell;
 use std::io::Write;
 use std::process::ExitCode;
@@ -20,9 +20,10 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --trace            print every event; requires --seed
   --digests          print a hash of each run's transcript, to check that a change preserves behaviour
   --profile NAME     steady, messages, churn, crash, swarm or all (all)
-  --nodes N          initial nodes, 1 to 20 (5; grow-shrink grows to 9; random in a swarm)
+  --nodes N          initial nodes, 1 to 20 (5; grow-shrink grows to 9; random in a swarm or with disks)
   --ops N            client operations per run (400)
   --scenario NAME    load, hot, grow-shrink, transactions, collections or salvage (load)
+  --storage NAME     memory, durable or upgrade (memory); not with grow-shrink and salvage
   --break NAME       mutation testing: violate a rule, by default in runs that detect it; see --break list
   --harsh            more frequent faults and shorter failure detection timeouts
   --replicas N       replication factor (random)
@@ -38,6 +39,7 @@ struct Options {
     nodes: Option<u8>,
     ops: usize,
     scenario: Scenario,
+    storage: Storage,
     is_harsh: bool,
     broken: Option<&'static mutation::Mutation>,
     replicas: Option<u8>,
@@ -55,6 +57,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         nodes: None,
         ops: 400,
         scenario: Scenario::Load,
+        storage: Storage::Memory,
         is_harsh: false,
         broken: None,
         replicas: None,
@@ -105,6 +108,10 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                 let p = Profile::NAMES.iter().find(|n| n.0 == value);
                 o.profile = Some(p.ok_or_else(|| format!("no profile {value}"))?.1);
             }
+            "--storage" => {
+                let s = Storage::NAMES.iter().find(|n| n.0 == value);
+                o.storage = s.ok_or("--storage: memory, durable or upgrade")?.1;
+            }
             "--scenario" => {
                 o.scenario = match value.as_str() {
                     "load" => Scenario::Load,
@@ -119,6 +126,11 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
             other => return Err(format!("unknown flag {other}\n\n{USAGE}")),
         }
     }
+    complete(o)
+}
+
+/// Fills in what a mutation implies, and rejects options that exclude each other.
+fn complete(mut o: Options) -> Result<Options, String> {
     if let Some(rule) = o.broken {
         o.profile = o.profile.or(Some(rule.profile));
         o.replicas = o.replicas.or(rule.replicas);
@@ -126,6 +138,12 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         if o.scenario == Scenario::Load {
             o.scenario = rule.scenario;
         }
+        if o.storage == Storage::Memory {
+            o.storage = rule.storage;
+        }
+    }
+    if o.storage != Storage::Memory && matches!(o.scenario, Scenario::GrowShrink | Scenario::Salvage) {
+        return Err("the scenarios grow-shrink and salvage need --storage memory".to_owned());
     }
     Ok(o)
 }
@@ -193,12 +211,14 @@ fn main() -> ExitCode {
     let nodes = |seed| match profile {
         _ if is_growing => 9,
         Profile::Swarm => swarm::nodes(seed),
+        _ if options.storage != Storage::Memory => sim::operator::nodes(seed),
         Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::All => 5,
     };
     let settings = |seed| {
         let nodes = options.nodes.unwrap_or_else(|| nodes(seed));
         let s = Settings::draw(seed, profile, options.scenario, nodes, options.ops);
-        let s = s.with_replicas(options.replicas).with_harshness(options.is_harsh);
+        let s =
+            s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(options.storage);
         Settings { mutation: options.broken, ..s }
     };
     let default_hook = std::panic::take_hook();

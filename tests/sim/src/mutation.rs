@@ -7,17 +7,23 @@
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a rule concerns few of the messages")]
 
+mod durable;
+mod lazy_disk;
 mod rules;
 
+pub(crate) use durable::stored_batch;
+pub(crate) use lazy_disk::{Lazy, delete_segments_early};
 pub use rules::{Mutation, RULES, Rule, find};
 
 use crate::collections::mutation::CollectionMutator;
 use crate::machine::Machine;
 use crate::settings::Settings;
 use core::mem;
-use dht::DhtNode;
 use dht::partition::Partition;
+use dht::{DhtNode, Replay, RestoreError};
+use durable::EarlySync;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
+use messages::storage::WriteBatch;
 use messages::{Effect, Message, Request, RequestId};
 use paxos::{Ballot, EntryPayload, Index, Membership, PaxosBody};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
@@ -52,9 +58,27 @@ pub struct MutantNode {
     replays: VecDeque<(Time, NodeRef, Message)>,
     snapshot_keys: BTreeMap<(PartitionId, u64), BTreeSet<Key>>,
     collections: CollectionMutator,
+    early_sync: EarlySync,
 }
 
 impl MutantNode {
+    fn wrap(node: DhtNode, settings: &Settings, me: NodeRef, now: Time) -> MutantNode {
+        MutantNode {
+            node,
+            me,
+            rule: settings.mutation.expect("the run says which rule is broken").rule,
+            now,
+            injected_inbound: VecDeque::new(),
+            injected_outbound: VecDeque::new(),
+            proposed: BTreeMap::new(),
+            check_id: 0,
+            replays: VecDeque::new(),
+            snapshot_keys: BTreeMap::new(),
+            collections: CollectionMutator::default(),
+            early_sync: EarlySync::default(),
+        }
+    }
+
     fn inject_outbound(&mut self, to: NodeRef, message: Message) {
         self.injected_outbound.push_back(Effect::Send { to, message, trace: None });
     }
@@ -314,19 +338,32 @@ impl Machine for MutantNode {
     const IS_REPLICATED: bool = true;
 
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> MutantNode {
-        MutantNode {
-            node: <DhtNode as Machine>::new(settings, me, seed, now),
-            me,
-            rule: settings.mutation.expect("the run says which rule is broken").rule,
-            now,
-            injected_inbound: VecDeque::new(),
-            injected_outbound: VecDeque::new(),
-            proposed: BTreeMap::new(),
-            check_id: 0,
-            replays: VecDeque::new(),
-            snapshot_keys: BTreeMap::new(),
-            collections: CollectionMutator::default(),
-        }
+        MutantNode::wrap(<DhtNode as Machine>::new(settings, me, seed, now), settings, me, now)
+    }
+    fn restore(
+        settings: &Settings,
+        me: NodeRef,
+        seed: u64,
+        now: Time,
+        replay: Replay,
+    ) -> Result<MutantNode, RestoreError> {
+        Ok(MutantNode::wrap(DhtNode::restore(settings, me, seed, now, replay)?, settings, me, now))
+    }
+    fn core(&self) -> Option<&DhtNode> {
+        Some(&self.node)
+    }
+    fn poll_write(&mut self) -> Option<WriteBatch> {
+        self.take_batch()
+    }
+    fn handle_synced(&mut self, now: Time, end_position: u64) {
+        self.now = now;
+        self.on_synced(end_position);
+    }
+    fn set_disk_full(&mut self, is_full: bool) {
+        self.node.set_disk_full(is_full);
+    }
+    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+        self.node.handle_peer_protocol(peer, protocol);
     }
     fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
         self.node.accepts(ring, message)
@@ -334,7 +371,9 @@ impl Machine for MutantNode {
     fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
         self.now = now;
         let message = self.mutate_inbound(from, message);
+        let early = self.reply_before_sync(&message);
         self.node.handle_message(now, from, message);
+        early.into_iter().for_each(|reply| self.inject_outbound(from, reply));
     }
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.now = now;
@@ -347,6 +386,7 @@ impl Machine for MutantNode {
     fn handle_timeout(&mut self, now: Time) {
         self.now = now;
         self.node.handle_timeout(now);
+        self.prepare_before_sync();
         while let Some((_, from, message)) = self.replays.pop_front_if(|a| a.0 <= now) {
             self.node.handle_message(now, from, message);
         }
@@ -358,7 +398,9 @@ impl Machine for MutantNode {
             }
             match self.node.poll_effect() {
                 Some(Effect::Send { to, message, trace }) => {
-                    if let Some(message) = self.mutate_outbound(to, message) {
+                    if let Some(message) =
+                        self.mutate_outbound(to, message).and_then(|m| self.hold_vote(to, m))
+                    {
                         return Some(Effect::Send { to, message, trace });
                     }
                 }

@@ -77,6 +77,8 @@ pub struct Nemesis {
     is_bold: bool,
     is_harsh: bool,
     is_scripted: bool,
+    /// Whether an operator starts and stops the nodes instead.
+    has_operator: bool,
     is_lossless: bool,
     quiet_until: Time,
     /// Until this time some node's clock is frozen, so its timers do not fire.
@@ -98,7 +100,9 @@ impl Nemesis {
         Nemesis {
             is_bold: draw.chance(500),
             is_harsh: settings.is_harsh,
-            is_scripted: matches!(settings.scenario, Scenario::GrowShrink | Scenario::Salvage),
+            is_scripted: matches!(settings.scenario, Scenario::GrowShrink | Scenario::Salvage)
+                || settings.plan.is_some(),
+            has_operator: settings.plan.is_some(),
             // Rejoining depends on timing: a founder with a fast clock bootstraps a second ring.
             is_lossless: settings.network.loss_per_mille == 0 && settings.clock_drift_per_mille <= 80,
             quiet_until: Time(0),
@@ -128,6 +132,15 @@ impl Nemesis {
         self.outages
             .iter()
             .any(|(begin, end, _)| *begin <= to && end.is_none_or(|e| e + self.recovery >= from))
+    }
+
+    /// Records an outage that the operator causes.
+    pub fn excuse(&mut self, from: Time, to: Time) {
+        self.last_fault = Some(from);
+        match self.outages.last_mut() {
+            Some((_, Some(end), 0)) if *end >= from => *end = to,
+            _ => self.outages.push((from, Some(to), 0)),
+        }
     }
 
     /// Whether a fault is active or within its recovery time.
@@ -237,6 +250,9 @@ impl Nemesis {
     /// Heals all faults and starts enough nodes for full replication.
     pub fn heal<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         self.suspend(cluster, Duration::ZERO)?;
+        if self.has_operator {
+            return Ok(());
+        }
         // Restart every crashed host that has a node to join.
         for under in core::mem::take(&mut self.active).into_values() {
             if let ActiveFault::Down(host) = under {

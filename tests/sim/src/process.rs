@@ -5,11 +5,50 @@
 //! 2. A paused process handles nothing. Its inputs are queued and handled in order when it resumes.
 //! 3. A slow process handles one input at a time, in order, and each takes a fixed time.
 
+use crate::machine::Machine;
+use crate::volume::VolumeId;
 use core::time::Duration;
 use messages::{Message, Request, RequestId};
 use ring::{NodeRef, RingId, Time};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
+
+/// The release of a process, and where it keeps its replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProcessKind {
+    /// A memory-only node of the previous release.
+    Old,
+    /// A memory-only node.
+    Memory,
+    /// A virtual node of a process with a data directory. It holds no replicas.
+    Gateway,
+    /// A node with its data directory on this volume.
+    Durable(VolumeId),
+}
+
+impl ProcessKind {
+    /// The oldest peer protocol that it offers.
+    pub fn protocol_min(self) -> u32 {
+        match self {
+            ProcessKind::Old | ProcessKind::Memory => 2,
+            ProcessKind::Gateway | ProcessKind::Durable(_) => 3,
+        }
+    }
+
+    /// The newest peer protocol that it offers.
+    pub fn protocol_max(self) -> u32 {
+        if self == ProcessKind::Old { 2 } else { 3 }
+    }
+}
+
+/// The process at one end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    /// See [`Process::serial`].
+    pub serial: u64,
+    /// Its kind.
+    pub kind: ProcessKind,
+}
 
 /// An input to a process.
 #[derive(Clone, Debug)]
@@ -18,6 +57,8 @@ pub enum Input {
     Message {
         /// The sender.
         from: NodeRef,
+        /// The sender's process, which may have ended since.
+        origin: Origin,
         /// The ring that the sender was in.
         ring: Option<RingId>,
         /// The payload.
@@ -34,6 +75,18 @@ pub enum Input {
     Lost {
         /// The peer at the other end.
         peer: NodeRef,
+    },
+    /// A handshake has finished.
+    Connected {
+        /// The peer at the other end.
+        peer: NodeRef,
+        /// The negotiated protocol.
+        protocol: u32,
+    },
+    /// Its batch is durable.
+    Synced {
+        /// The WAL position at the end of the batch.
+        end_position: u64,
     },
     /// Its timer fired.
     Timeout,
@@ -85,6 +138,12 @@ impl Clock {
 pub struct Process<M> {
     /// Its identity.
     pub me: NodeRef,
+    /// Its number among all processes of the run, which tells the boots of a durable node apart.
+    pub serial: u64,
+    /// Its kind.
+    pub kind: ProcessKind,
+    /// The serial numbers of the processes with which it has had a handshake.
+    pub connections: BTreeSet<u64>,
     /// The node that it runs.
     pub machine: M,
     /// Its clock.
@@ -115,9 +174,23 @@ impl<M> Process<M> {
         self.ring.is_some() && !self.is_leaving && !self.is_paused
     }
 
+    /// What its peers learn about it in a handshake.
+    pub fn origin(&self) -> Origin {
+        Origin { serial: self.serial, kind: self.kind }
+    }
+
     /// Its uptime.
     pub fn age(&self, now: Time) -> Duration {
         now.since(self.started)
+    }
+}
+
+impl<M: Machine> Process<M> {
+    /// The ring that its replicas belong to. A durable node announces a new ring only once that is synced, and
+    /// until then this is `None`.
+    pub fn ring_of_replicas(&self) -> Option<RingId> {
+        // A node accepts this message only from its own ring.
+        self.ring.filter(|_| self.machine.accepts(self.ring, &Message::LeadershipCheck { check_id: 0 }))
     }
 }
 

@@ -25,6 +25,12 @@ pub enum RngStream {
     Transactions,
     /// The collections workload.
     Collections,
+    /// Durable node ids, disk latencies and what a power cut loses.
+    Disks,
+    /// The settings of a durable run.
+    DurableSettings,
+    /// Restarts, disk faults and upgrades.
+    Operator,
 }
 
 /// A seeded random number generator.
@@ -43,6 +49,9 @@ impl SimRng {
             RngStream::Nodes => 5,
             RngStream::Transactions => 6,
             RngStream::Collections => 7,
+            RngStream::Disks => 8,
+            RngStream::DurableSettings => 9,
+            RngStream::Operator => 10,
         });
         SimRng(rng)
     }

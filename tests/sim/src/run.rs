@@ -20,6 +20,7 @@ use crate::machine::Machine;
 use crate::mutation::MutantNode;
 use crate::nemesis::Nemesis;
 use crate::network::NetworkStats;
+use crate::operator::Operator;
 use crate::order;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::{Scenario, Settings};
@@ -98,6 +99,7 @@ struct Run<M> {
     cluster: Cluster<M>,
     workload: Workload,
     nemesis: Nemesis,
+    operator: Option<Operator>,
     history: History,
     /// The open requests of clients: (operation, client, key, action).
     open: BTreeMap<RequestId, (usize, usize, Key, ClientAction)>,
@@ -110,6 +112,8 @@ struct Run<M> {
     /// The open requests of clients of collections.
     open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
     issued: usize,
+    /// Operations during an upgrade. They do not count as issued, so that the load outlasts it.
+    issued_extra: usize,
     is_loading: bool,
     /// Whether every collection request in the current round got a result.
     are_queries_answered: bool,
@@ -132,6 +136,7 @@ impl<M: Machine> Run<M> {
             )
             .keeping_keys(settings.scenario == Scenario::GrowShrink),
             nemesis: Nemesis::new(settings, SimRng::new(seed, RngStream::Nemesis)),
+            operator: Operator::new(settings),
             history: History::default(),
             open: BTreeMap::new(),
             clients: TxnClients::new(SimRng::new(seed, RngStream::Transactions)),
@@ -140,6 +145,7 @@ impl<M: Machine> Run<M> {
             collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
             open_collection_calls: BTreeMap::new(),
             issued: 0,
+            issued_extra: 0,
             is_loading: false,
             are_queries_answered: true,
             undecided: 0,
@@ -160,6 +166,7 @@ impl<M: Machine> Run<M> {
                     // Faults can make each reply take half a minute. Let the pending requests finish without them.
                     self.is_loading = false;
                     self.nemesis.suspend(&mut self.cluster, limit)?;
+                    self.operate(Operator::heal)?;
                     self.until(limit, "the clients did not finish", Run::is_answered_now)?;
                 }
             }
@@ -168,6 +175,7 @@ impl<M: Machine> Run<M> {
         }
         self.is_loading = false;
         self.nemesis.heal(&mut self.cluster)?;
+        self.operate(Operator::heal)?;
         let heal_time = self.settings.stretched(HEAL_TIME);
         self.until(heal_time, "the ring did not heal", |r| {
             r.is_answered() && r.why_not_converged().is_none()
@@ -179,6 +187,7 @@ impl<M: Machine> Run<M> {
         self.final_transaction_reads()?;
         self.check_collections()?;
         self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
+        self.check_durable_residue()?;
         self.cluster.check_all_records()?;
         self.check_serializability()?;
         self.undecided = order::check(&self.history)?;
@@ -189,6 +198,11 @@ impl<M: Machine> Run<M> {
     fn form(&mut self, nodes: u8) -> Result<(), Violation> {
         if self.settings.has_faults_at_start {
             self.cluster.network().set_conditions(self.settings.network);
+        }
+        if self.operator.is_some() {
+            return self.until(self.settings.stretched(FORM_TIME) * 2, "the ring did not form", |r| {
+                r.why_not_converged().is_none()
+            });
         }
         let at_once = self.workload.draw().chance(500);
         self.cluster.start(1, &[1], at_once)?;
@@ -208,6 +222,7 @@ impl<M: Machine> Run<M> {
     fn start_load(&mut self) {
         self.cluster.network().set_conditions(self.settings.network);
         self.is_loading = true;
+        self.operator.iter_mut().for_each(Operator::begin_upgrade);
         for client in 0..self.settings.clients {
             self.schedule_client(client);
         }
@@ -226,6 +241,9 @@ impl<M: Machine> Run<M> {
 
     /// Why the ring is not yet fully replicated and idle, or `None` if it is.
     fn why_not_converged(&self) -> Option<String> {
+        if let Some(why) = self.operator.as_ref().and_then(Operator::unfinished) {
+            return Some(why);
+        }
         if let Some(p) = self.cluster.processes().find(|p| p.is_leaving || p.is_paused) {
             return Some(format!("{} is still leaving or paused", p.me));
         }
@@ -300,6 +318,8 @@ impl<M: Machine> Run<M> {
             None => return Ok(false),
             Some(SimTimer::Poll) => {
                 self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
+                self.operate(Operator::tick)?;
+                self.complete();
                 if self.is_loading
                     && (self.settings.network.is_faulty() || self.nemesis.is_fault_recent(self.cluster.now()))
                 {
@@ -310,13 +330,16 @@ impl<M: Machine> Run<M> {
             }
             Some(SimTimer::Client(client)) => self.issue_next(client)?,
             Some(SimTimer::Nemesis) if self.is_loading => {
-                self.nemesis.act(&mut self.cluster)?;
+                if self.operate(Operator::act)? != Some(true) {
+                    self.nemesis.act(&mut self.cluster)?;
+                }
                 let next = self.workload.draw().heavy_tailed(self.settings.fault_interval);
                 self.cluster.schedule(next, SimTimer::Nemesis);
             }
             Some(SimTimer::Nemesis) => {}
+            Some(SimTimer::Operator) => drop(self.operate(Operator::tick)?),
             Some(SimTimer::RetryLeave(node)) => {
-                if self.cluster.processes().any(|p| p.me.id == node) {
+                if self.cluster.processes().any(|p| p.me.id == node && p.is_leaving) {
                     self.cluster.request(node, Request::Leave)?;
                 }
             }
@@ -325,6 +348,19 @@ impl<M: Machine> Run<M> {
         self.complete();
         self.issue_next_calls()?;
         Ok(false)
+    }
+
+    /// Lets the operator of a durable run act, and records the outage that it may cause.
+    fn operate<T>(
+        &mut self,
+        action: impl FnOnce(&mut Operator, &mut Cluster<M>) -> Result<T, Violation>,
+    ) -> Result<Option<T>, Violation> {
+        let Some(operator) = &mut self.operator else { return Ok(None) };
+        let result = action(operator, &mut self.cluster)?;
+        if operator.is_disturbing() {
+            self.nemesis.excuse(self.cluster.now(), self.cluster.now() + POLL_INTERVAL);
+        }
+        Ok(Some(result))
     }
 
     fn is_answered_now(&mut self) -> bool {
@@ -342,12 +378,14 @@ impl<M: Machine> Run<M> {
                 history::ClientOutcome::Unknown => unknown,
             } += 1;
         }
+        let mut faults = self.nemesis.tally().clone();
+        faults.extend(self.operator.iter().flat_map(Operator::tally));
         SimOutcome {
             violation,
             ops,
             transactions: self.clients.fates,
             undisturbed: self.undisturbed(),
-            faults: self.nemesis.tally().clone(),
+            faults,
             network: self.cluster.network().tally(),
             coverage: self.cluster.coverage().clone(),
             digest: self.cluster.transcript().digest(),

@@ -1,12 +1,14 @@
 //! The settings of a run, generated from its seed before it starts.
 //!
 //! Invariants:
-//! 1. The seed, profile, scenario, node count and operation count identify a run.
+//! 1. The seed, profile, scenario, storage, node count and operation count identify a run.
 
 use crate::mutation;
 use crate::network::NetworkConditions;
+use crate::operator::Plan;
 use crate::rng::{RngStream, SimRng};
 use crate::swarm::{self, Swarm};
+use crate::volume::DiskSettings;
 use core::time::Duration;
 use dht::Config;
 
@@ -82,6 +84,8 @@ pub struct Settings {
     pub ops: usize,
     /// The settings of every node.
     pub config: Config,
+    /// The disks of durable nodes.
+    pub disk: DiskSettings,
     /// Network conditions during the safety phase.
     pub network: NetworkConditions,
     /// Whether there are faults while the ring forms.
@@ -100,6 +104,8 @@ pub struct Settings {
     pub cold_keys: u64,
     /// The nemesis settings of a swarm run.
     pub swarm: Option<Swarm>,
+    /// What the operator does, in a durable run: see [`Settings::with_storage`].
+    pub plan: Option<Plan>,
     /// The mutation that all nodes run with, if any.
     pub mutation: Option<&'static mutation::Mutation>,
 }
@@ -135,6 +141,7 @@ impl Settings {
             nodes: nodes.max(1),
             ops,
             config: config(&mut d),
+            disk: DiskSettings::default(),
             network: draw_network(&mut d, profile, delay),
             has_faults_at_start: profile != Profile::Steady && d.chance(250),
             clock_drift_per_mille: if d.chance(300) { d.between(1, 80) } else { 0 },
@@ -144,6 +151,7 @@ impl Settings {
             fault_interval: d.millis(400, 4000),
             cold_keys: if scenario == Scenario::Hot { d.between(1, 5) } else { d.between(20, 120) },
             swarm: None,
+            plan: None,
             mutation: None,
         };
         if profile == Profile::Swarm {
@@ -217,9 +225,11 @@ impl Settings {
         };
         let replicas = self.replicas_asked.map(|r| format!(" --replicas {r}")).unwrap_or_default();
         let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();
+        let storage =
+            self.plan.as_ref().map(|p| format!(" --storage {}", p.storage.name())).unwrap_or_default();
         let harsh = if self.is_harsh { " --harsh" } else { "" };
         format!(
-            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{replicas}{harsh}{broken} --trace",
+            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{broken} --trace",
             self.seed,
             self.profile_asked.name(),
             self.nodes,

@@ -3,21 +3,49 @@
 use super::{Cluster, PendingCrash, Queued};
 use crate::invariants::Violation;
 use crate::machine::Machine;
-use crate::process::Input;
+use crate::process::{Input, ProcessKind};
+use crate::volume::Exit;
 use core::time::Duration;
 use ring::{NodeId, NodeRef};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use storage::Loss;
+
+/// How a process dies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// It is killed. What it has written stays in the page cache.
+    Kill,
+    /// Its machine loses power.
+    PowerCut(Loss),
+    /// All machines with a volume lose power.
+    RingPowerCut(Loss),
+}
 
 impl<M: Machine> Cluster<M> {
     /// Kills a process and discards its memory. Peers may see their connection break.
     pub fn crash(&mut self, node: NodeId) {
+        self.end_process(node, Exit::Killed);
+    }
+
+    /// Makes a process die in this way.
+    pub fn inflict(&mut self, node: NodeId, outage: Outage) {
+        let kind = self.processes.get(&node).map(|p| p.kind);
+        self.crash(node);
+        match (outage, kind) {
+            (Outage::PowerCut(loss), Some(ProcessKind::Durable(volume))) => self.cut_power(volume, loss),
+            (Outage::RingPowerCut(loss), _) => self.cut_all_power(loss),
+            (Outage::Kill | Outage::PowerCut(_), _) => {}
+        }
+    }
+
+    pub(super) fn end_process(&mut self, node: NodeId, exit: Exit) {
         let Some(me) = self.processes.get(&node).map(|p| p.me) else { return };
         self.transcript.note(self.now, "crash", &[node.0]);
         if let Some(p) = self.processes.get(&node).filter(|_| self.transcript.is_printed()) {
             self.transcript.line(self.now, format_args!("crash {}", p.machine.describe()));
         }
-        self.remove(node);
+        self.remove(node, exit);
         let others: Vec<NodeRef> = self.processes.values().map(|p| p.me).collect();
         for to in others {
             if self.network.passes(me.addr, to.addr)
@@ -31,7 +59,13 @@ impl<M: Machine> Cluster<M> {
     /// Kills a process after it has sent `effects` more messages and replies, possibly partway through the
     /// output of one input. With `keeps_quorum`, the crash is skipped if a partition would lose its quorum.
     pub fn crash_after(&mut self, node: NodeId, effects: u64, keeps_quorum: bool) {
-        self.pending_crash = Some(PendingCrash { node, effects_left: effects, keeps_quorum });
+        self.pending_crash =
+            Some(PendingCrash { node, effects_left: effects, keeps_quorum, outage: Outage::Kill });
+    }
+
+    /// Like [`Cluster::crash_after`], for any outage and whatever becomes of the quorums.
+    pub fn inflict_after(&mut self, node: NodeId, effects: u64, outage: Outage) {
+        self.pending_crash = Some(PendingCrash { node, effects_left: effects, keeps_quorum: false, outage });
     }
 
     /// Whether a crash is pending.
@@ -52,7 +86,7 @@ impl<M: Machine> Cluster<M> {
             f.effects_left -= 1;
             return false;
         }
-        let keeps_quorum = f.keeps_quorum;
+        let (keeps_quorum, outage) = (f.keeps_quorum, f.outage);
         self.pending_crash = None;
         if keeps_quorum {
             let left = self.replication_health(&BTreeSet::from([node]));
@@ -60,7 +94,10 @@ impl<M: Machine> Cluster<M> {
                 return false;
             }
         }
-        self.crash(node);
+        if node.is_durable() {
+            self.coverage.count("death while sending");
+        }
+        self.inflict(node, outage);
         true
     }
 

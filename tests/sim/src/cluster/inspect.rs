@@ -3,16 +3,27 @@
 use super::Cluster;
 use crate::health::ReplicationHealth;
 use crate::machine::Machine;
-use crate::process::Process;
+use crate::process::{Process, ProcessKind};
 use core::time::Duration;
-use messages::RequestId;
+use messages::{Event, RequestId};
 use ring::{NodeId, NodeRef, RingId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 impl<M: Machine> Cluster<M> {
     /// The processes that exist, paused ones too.
     pub fn processes(&self) -> impl Iterator<Item = &Process<M>> {
         self.processes.values()
+    }
+
+    /// The process at an address.
+    pub fn process_at(&self, addr: SocketAddr) -> Option<&Process<M>> {
+        self.processes.get(self.at_address.get(&addr)?)
+    }
+
+    /// The events announced at an address since [`Cluster::keep_announcements`].
+    pub fn announcements(&self, addr: SocketAddr) -> &[Event] {
+        self.announcements.as_ref().and_then(|all| all.get(&addr)).map_or(&[], Vec::as_slice)
     }
 
     /// The processes that serve clients.
@@ -39,7 +50,8 @@ impl<M: Machine> Cluster<M> {
         let ring = self.ring();
         let in_ring = self.processes.values().filter(|p| ring.is_some() && p.ring == ring);
         let nodes: Vec<_> = in_ring.map(|p| (p.me.id, p.machine.partitions().collect())).collect();
-        let stay = self.processes.values().filter(|p| p.ring == ring && !p.is_leaving).count();
+        let stays = |p: &&Process<M>| p.ring == ring && !p.is_leaving && p.kind != ProcessKind::Gateway;
+        let stay = self.processes.values().filter(stays).count();
         let members = usize::from(self.settings.config.replication_factor).min(stay.max(1));
         ReplicationHealth::of(&nodes, without, self.settings.config.partitions, members)
     }

@@ -2,6 +2,14 @@
 
 use super::Cluster;
 use crate::machine::Machine;
+use crate::process::ProcessKind;
+use paxos::BOOT_SHIFT;
+use ring::NodeKind;
+
+/// What the checkpoint of a replica may take beyond its data, with the padding of its batches.
+const REPLICA_OVERHEAD_BYTES: usize = 1024;
+/// The active segment, the spare one, and one that is partly obsolete.
+const EXTRA_SEGMENTS: u64 = 3;
 
 /// Replicas and log entries that remain at the end of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,6 +29,40 @@ impl<M: Machine> Cluster<M> {
             out.entries += p.machine.partitions().map(|p| p.log.retained_entries()).sum::<u64>();
         }
         out
+    }
+
+    /// Describes something that a healed durable ring should not have: a session of an ended process, a replica
+    /// on a node without a disk, or a WAL that is too long for its data.
+    pub fn durable_residue(&self) -> Option<String> {
+        let durable = self.processes.values().filter(|p| p.me.id.is_durable()).count();
+        let has_enough = durable >= usize::from(self.settings.config.replication_factor);
+        for p in self.processes.values() {
+            let replicas = p.machine.partitions().count();
+            if replicas > 0 && (p.me.id.kind() == NodeKind::Gateway || has_enough && !p.me.id.is_durable()) {
+                return Some(format!("{} has no disk, but {replicas} replicas", p.me));
+            }
+            for led in p.machine.partitions().filter(|led| led.log.is_serving()) {
+                let mut sessions = led.records.sessions().iter().map(|(_, session)| session);
+                let leaked = sessions.find(|s| {
+                    !self.processes.contains_key(&s.gateway)
+                        || self.sync_rules.boot(s.gateway).is_some_and(|boot| s.nonce >> BOOT_SHIFT != boot)
+                });
+                if let Some(session) = leaked {
+                    return Some(format!("{} still has a session of an ended process: {session:?}", led.id));
+                }
+            }
+            let (ProcessKind::Durable(id), Some(node)) = (p.kind, p.machine.core()) else { continue };
+            let used = self.volumes.get(&id)?.wal.as_ref()?.used_bytes();
+            let live = u64::try_from(node.data_bytes() + (replicas + 1) * REPLICA_OVERHEAD_BYTES).ok()?;
+            let slack = u64::try_from(self.settings.config.wal_slack_bytes).ok()?;
+            // A small segment is up to two thirds header and seal.
+            let segment = self.settings.disk.segment_bytes;
+            let bound = (3 * live + slack) * segment / (segment - 1024) + EXTRA_SEGMENTS * segment;
+            if used > bound {
+                return Some(format!("{} uses {used} bytes of disk for {live} bytes of data", p.me));
+            }
+        }
+        None
     }
 
     /// Describes a leftover lock or unfinished transaction, if there is one.

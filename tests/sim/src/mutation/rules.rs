@@ -1,5 +1,6 @@
 //! The catalogue of mutations: the rule that each violates, and the kind of run that detects it.
 
+use crate::operator::Storage;
 use crate::settings::{Profile, Scenario};
 
 /// A protocol rule that a mutation violates.
@@ -35,6 +36,18 @@ pub enum Rule {
     EventsOrdered,
     RangesOneMoment,
     LeasesLast,
+    BatchSynced,
+    PrepareSynced,
+    PromiseSynced,
+    AcceptedSynced,
+    SnapshotSynced,
+    OwnVoteSynced,
+    PromisesStored,
+    DecidedStored,
+    TombstonesStored,
+    BootStored,
+    SegmentsKept,
+    TailSynced,
 }
 
 /// A mutation, and the settings of the runs that detect it.
@@ -54,6 +67,8 @@ pub struct Mutation {
     pub replicas: Option<u8>,
     /// Whether detection needs `--harsh`.
     pub is_harsh: bool,
+    /// Whether the nodes need disks.
+    pub storage: Storage,
 }
 
 const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
@@ -65,6 +80,7 @@ const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Pr
         scenario: Scenario::Hot,
         replicas: None,
         is_harsh: false,
+        storage: Storage::Memory,
     }
 }
 
@@ -81,8 +97,12 @@ const fn collection_mutation(rule: Rule, name: &'static str, how: &'static str) 
     in_scenario(Scenario::Collections, mutation(rule, name, how, Profile::Steady))
 }
 
+const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
+    Mutation { storage: Storage::Durable, replicas: Some(3), ..mutation(rule, name, how, profile) }
+}
+
 /// All mutations.
-pub const RULES: [Mutation; 29] = [
+pub const RULES: [Mutation; 41] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -213,6 +233,68 @@ pub const RULES: [Mutation; 29] = [
     collection_mutation(Rule::EventsOrdered, "events-ordered", "a watch batch is reversed"),
     collection_mutation(Rule::RangesOneMoment, "ranges-one-moment", "half of a range read is stale"),
     collection_mutation(Rule::LeasesLast, "leases-last", "every lease expires after one second"),
+    sync_mutation(
+        Rule::BatchSynced,
+        "batch-synced",
+        "a batch is acknowledged before it is synced",
+        Profile::Steady,
+    ),
+    sync_mutation(
+        Rule::PrepareSynced,
+        "prepare-synced",
+        "a Prepare leaves before its ballot is synced",
+        Profile::Messages,
+    ),
+    sync_mutation(
+        Rule::PromiseSynced,
+        "promise-synced",
+        "a Promise leaves before it is synced",
+        Profile::Messages,
+    ),
+    sync_mutation(
+        Rule::AcceptedSynced,
+        "accepted-synced",
+        "a vote leaves before it is synced",
+        Profile::Steady,
+    ),
+    sync_mutation(
+        Rule::SnapshotSynced,
+        "snapshot-synced",
+        "a snapshot is acknowledged before it is synced",
+        Profile::Churn,
+    ),
+    sync_mutation(
+        Rule::OwnVoteSynced,
+        "own-vote-synced",
+        "a leader counts its own vote before it is synced",
+        Profile::Steady,
+    ),
+    sync_mutation(
+        Rule::PromisesStored,
+        "promises-stored",
+        "a checkpoint omits the promise",
+        Profile::Messages,
+    ),
+    sync_mutation(
+        Rule::DecidedStored,
+        "decided-stored",
+        "entries that arrive decided are not stored",
+        Profile::Messages,
+    ),
+    sync_mutation(Rule::TombstonesStored, "tombstones-stored", "tombstones are not stored", Profile::Churn),
+    sync_mutation(Rule::BootStored, "boot-stored", "the boot count is not stored", Profile::Messages),
+    sync_mutation(
+        Rule::SegmentsKept,
+        "segments-kept",
+        "segments are deleted before the checkpoint that replaces them is synced",
+        Profile::Messages,
+    ),
+    sync_mutation(
+        Rule::TailSynced,
+        "tail-synced",
+        "the recovered tail is not written and synced again",
+        Profile::Crash,
+    ),
 ];
 
 /// Finds a mutation by its command-line name.

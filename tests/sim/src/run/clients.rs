@@ -5,6 +5,7 @@ use crate::cluster::SimTimer;
 use crate::history::{self, ClientAction};
 use crate::invariants::Violation;
 use crate::machine::Machine;
+use crate::operator::Operator;
 use crate::settings::Scenario;
 use crate::transactions::workload::PendingTxn;
 use messages::Request;
@@ -32,7 +33,12 @@ impl<M: Machine> Run<M> {
             self.schedule_client(client);
             return Ok(());
         };
-        self.issued += 1;
+        let is_upgrading = self.operator.as_ref().is_some_and(Operator::is_upgrading);
+        if is_upgrading && self.issued_extra < self.settings.ops * 2 {
+            self.issued_extra += 1;
+        } else {
+            self.issued += 1;
+        }
         if self.settings.scenario == Scenario::Transactions {
             let at = self.cluster.moment().0;
             let (open, request) = self.clients.begin(client, at);
@@ -127,6 +133,9 @@ impl<M: Machine> Run<M> {
 
     pub(super) fn complete(&mut self) {
         while let Some(done) = self.cluster.poll_completion() {
+            if let Some(operator) = &mut self.operator {
+                operator.on_reply(done.id, done.reply.as_ref());
+            }
             if let Some(messages::Reply::Recovered(report)) = done.reply {
                 self.recovery_report = Some(*report);
                 continue;

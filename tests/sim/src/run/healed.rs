@@ -1,6 +1,6 @@
 //! The liveness phase and the final history checks.
 
-use super::{Run, TRIES_MAX};
+use super::{HEAL_TIME, Run, TRIES_MAX};
 use crate::collections;
 use crate::history::ClientAction;
 use crate::invariants::{Violation, violated};
@@ -67,6 +67,16 @@ impl<M: Machine> Run<M> {
             }
         }
         violated("I6", "after healing, collections are unavailable or leases do not expire".to_owned())
+    }
+
+    /// After healing a durable ring, waits until nothing is left that restarts could have leaked.
+    pub(super) fn check_durable_residue(&mut self) -> Result<(), Violation> {
+        let limit = self.settings.stretched(HEAL_TIME);
+        if self.operator.is_none() || self.is_in_time(limit, |r| r.cluster.durable_residue().is_none())? {
+            return Ok(());
+        }
+        let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
+        violated("residue", format!("{}\n{nodes}", self.cluster.durable_residue().unwrap_or_default()))
     }
 
     pub(super) fn check_serializability(&self) -> Result<(), Violation> {

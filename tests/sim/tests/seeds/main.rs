@@ -1,6 +1,7 @@
 //! The node under seeds of every profile. These are requirements on the node, not on the simulator.
 
 mod collections;
+mod durable;
 mod leaving;
 mod load;
 mod mutation;

@@ -1,6 +1,6 @@
 //! Mutation testing: seeded runs must detect each deliberately violated rule.
 
-use sim::mutation::{Mutation, RULES};
+use sim::mutation::{Mutation, RULES, find};
 use sim::{Settings, run_nodes};
 
 /// A mutation must be detected within this many seeds.
@@ -25,7 +25,7 @@ const RARE: [&str; 5] =
 fn first_seen(rule: &'static Mutation) -> Option<(u64, String)> {
     (1..=SEEDS).find_map(|seed| {
         let s = Settings::draw(seed, rule.profile, rule.scenario, 5, 300).with_replicas(rule.replicas);
-        let s = s.with_harshness(rule.is_harsh);
+        let s = s.with_harshness(rule.is_harsh).with_storage(rule.storage);
         let o = run_nodes(&Settings { mutation: Some(rule), ..s }, false);
         o.violation.map(|v| (seed, v.invariant.to_owned()))
     })
@@ -45,6 +45,28 @@ fn assert_detected(are_meant: impl Fn(&str) -> bool) {
 #[test]
 fn quick_mutations_are_detected() {
     assert_detected(|name| QUICK.contains(&name));
+}
+
+#[test]
+fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
+    for (name, invariant) in [
+        ("batch-synced", "synced votes"),
+        ("prepare-synced", "synced votes"),
+        ("promise-synced", "synced votes"),
+        ("accepted-synced", "synced votes"),
+        ("snapshot-synced", "synced votes"),
+        ("own-vote-synced", "synced quorum"),
+        ("promises-stored", "restart"),
+        ("decided-stored", "restart"),
+        ("tombstones-stored", "restart"),
+        ("boot-stored", "boot counters"),
+        ("segments-kept", "restart"),
+        ("tail-synced", "restart"),
+    ] {
+        let seen = first_seen(find(name).expect("the mutation exists"));
+        println!("{name:20} {seen:?}");
+        assert_eq!(seen.map(|s| s.1).as_deref(), Some(invariant), "{name}");
+    }
 }
 
 #[test]

@@ -1,0 +1,175 @@
+//! Script verbs for durable nodes, their disks, and nodes of other kinds.
+//!
+//! A volume has the number of the host that first used it. Disk faults name the volume, which keeps its number
+//! when it moves to another host.
+
+use super::{Hosts, PARTITIONS};
+use crate::cluster::address;
+use crate::machine::Machine;
+use crate::process::ProcessKind;
+use crate::volume::{Exit, Volume, VolumeId};
+use dht::Config;
+use messages::api::{NodeStatus, RemoveOutcome, UpgradeReport};
+use messages::{Event, Reply, Request};
+use ring::NodeId;
+use storage::{Loss, MemoryDisk};
+
+/// Production timeouts, with sizes so small that checkpoints and segment deletion happen all the time.
+pub fn durable_config() -> Config {
+    Config {
+        partitions: PARTITIONS,
+        wal_slack_bytes: 16 << 10,
+        snapshot_chunk_bytes_max: 300,
+        ..Config::default()
+    }
+}
+
+impl Hosts {
+    /// Creates a fully replicated ring of durable hosts 1 to `count`, with [`durable_config`].
+    pub fn durable_ring(seed: u64, count: u16) -> Hosts {
+        Hosts::with(seed, durable_config()).formed_durable(count)
+    }
+}
+
+impl<M: Machine> Hosts<M> {
+    /// Starts durable hosts 1 to `count`, each naming all of them, and waits until the ring is fully replicated
+    /// and its disks are idle.
+    pub fn formed_durable(mut self, count: u16) -> Hosts<M> {
+        let all: Vec<u16> = (1..=count).collect();
+        for host in &all {
+            self.start_durable(*host, &all);
+        }
+        self.until("the ring formed", |h| h.is_fully_replicated(usize::from(count)) && h.are_disks_idle());
+        self
+    }
+
+    /// Starts or restarts a durable process from the volume with its host's number. It must start.
+    pub fn start_durable(&mut self, host: u16, seeds: &[u16]) -> NodeId {
+        self.start_from(host, host, seeds).unwrap_or_else(|exit| panic!("host {host} exits: {exit:?}"))
+    }
+
+    /// Starts a durable process from any volume, killing what runs at the host or on the volume.
+    pub fn start_from(&mut self, host: u16, volume: VolumeId, seeds: &[u16]) -> Result<NodeId, Exit> {
+        self.cluster.start_durable(host, volume, seeds, false).expect("no invariant is violated")
+    }
+
+    /// Starts a durable process with `--create`.
+    pub fn create_durable(&mut self, host: u16, seeds: &[u16]) -> Result<NodeId, Exit> {
+        self.cluster.start_durable(host, host, seeds, true).expect("no invariant is violated")
+    }
+
+    /// Starts a node of the previous release, which speaks only peer protocol 2.
+    pub fn start_old(&mut self, host: u16, seeds: &[u16], skip_probation: bool) -> NodeId {
+        self.cluster
+            .start_as(ProcessKind::Old, host, seeds, skip_probation)
+            .expect("no invariant is violated")
+    }
+
+    /// Starts a virtual node of a process with a data directory.
+    pub fn start_gateway(&mut self, host: u16, seeds: &[u16]) -> NodeId {
+        self.cluster.start_as(ProcessKind::Gateway, host, seeds, false).expect("no invariant is violated")
+    }
+
+    /// Whether a process runs at the host.
+    pub fn is_running(&self, host: u16) -> bool {
+        self.cluster.process_at(address(host)).is_some()
+    }
+
+    /// The node at a host.
+    pub fn node(&self, host: u16) -> &M {
+        &self.cluster.process_at(address(host)).unwrap_or_else(|| panic!("host {host} is down")).machine
+    }
+
+    /// The events that the processes at a host have announced, oldest first.
+    pub fn events(&self, host: u16) -> &[Event] {
+        self.cluster.announcements(address(host))
+    }
+
+    /// A volume, for faults and inspection.
+    pub fn volume(&mut self, volume: VolumeId) -> &mut Volume {
+        self.cluster.volume(volume)
+    }
+
+    /// Why the last process on a volume ended; `None` while it runs.
+    pub fn exit(&self, volume: VolumeId) -> Option<Exit> {
+        self.cluster.volumes().find(|v| v.0 == volume).and_then(|v| v.1.exit.clone())
+    }
+
+    /// Whether no batch is in flight.
+    pub fn are_disks_idle(&self) -> bool {
+        self.cluster.volumes().all(|(_, v)| v.batch_in_flight().is_none())
+    }
+
+    /// Cuts the power of a volume's machine, which loses everything that is not synced.
+    pub fn cut_power(&mut self, volume: VolumeId) {
+        self.cluster.cut_power(volume, Loss::All);
+    }
+
+    /// Cuts the power of all machines with a volume at the same instant.
+    pub fn cut_all_power(&mut self) {
+        self.cluster.cut_all_power(Loss::All);
+    }
+
+    /// Copies a volume, for [`Volume::restore`].
+    pub fn copy(&mut self, volume: VolumeId) -> MemoryDisk {
+        self.volume(volume).disk().fork()
+    }
+
+    /// Runs single events until the condition holds, for a fault that must hit between two of them.
+    pub fn step_until(&mut self, what: &str, is_so: impl Fn(&mut Hosts<M>) -> bool) {
+        let end = self.cluster.now() + super::LIMIT;
+        while !is_so(self) {
+            assert!(self.cluster.now() < end, "{what}: not within {:?}", super::LIMIT);
+            self.step();
+        }
+    }
+
+    /// Sends SIGTERM to a durable process, which exits. Returns whether its handover finished in time.
+    pub fn stop(&mut self, host: u16) -> bool {
+        let is_clean = self.call(host, Request::Stop) == Reply::Stopped { is_clean: true };
+        if self.is_running(host) {
+            self.crash(host);
+        }
+        is_clean
+    }
+
+    /// Asks a process to leave, and waits until it has left and exited.
+    pub fn leave(&mut self, host: u16) {
+        for _ in 0..12 {
+            if self.call(host, Request::Leave) == (Reply::Left { is_clean: true }) {
+                return;
+            }
+        }
+        panic!("host {host} never left\n{}", self.node(host).describe());
+    }
+
+    /// Runs `kvnode remove` at a host.
+    pub fn remove(&mut self, host: u16, node: NodeId) -> RemoveOutcome {
+        let Reply::Removed(outcome) = self.call(host, Request::Remove { node }) else {
+            panic!("host {host} did not answer the removal of {node}")
+        };
+        outcome
+    }
+
+    /// Runs `kvnode upgrade finish` at a host.
+    pub fn finish_upgrade(&mut self, host: u16, is_dry_run: bool) -> UpgradeReport {
+        let Reply::Upgrade(report) = self.call(host, Request::FinishUpgrade { is_dry_run }) else {
+            panic!("host {host} did not report on the upgrade")
+        };
+        *report
+    }
+
+    /// The status of a host.
+    pub fn status(&mut self, host: u16) -> NodeStatus {
+        let Reply::Status(status) = self.call(host, Request::Status) else {
+            panic!("host {host} has no status")
+        };
+        *status
+    }
+
+    /// Submits a request and waits for its reply.
+    pub fn call(&mut self, host: u16, request: Request) -> Reply {
+        let id = self.ask(host, request);
+        self.reply(id).unwrap_or_else(|| panic!("host {host} died before it replied"))
+    }
+}

@@ -1,0 +1,262 @@
+//! Checks the sync rules against a model of what each durable node has synced.
+//!
+//! A history shows a broken sync rule only if the power fails in a narrow window and the right nodes return
+//! first. These checks fail at the step that breaks the rule.
+//!
+//! Checks:
+//! 1. "synced votes": a `Prepare`, `Promise`, `Accepted` or final `SnapshotAck` reports only synced state.
+//! 2. "synced quorum": a leader decides an entry only when a quorum of the members has synced it.
+//! 3. "restart": a restarted node has every promise, entry and node fact that it had synced, or had restored
+//!    at its previous start. Volumes that were tampered with are exempt.
+//! 4. "boot counters": the counters that peers remember never repeat or regress over a restart.
+//!
+//! Source: `docs/protocol.md`, "Durability".
+
+#![allow(clippy::wildcard_enum_match_arm, reason = "few of the messages depend on a sync")]
+
+use crate::invariants::{Violation, violated};
+use dht::partition::Partition;
+use messages::Message;
+use messages::storage::{NodeRecord, WalRecord, WriteBatch};
+use paxos::{Index, PaxosBody, Replica};
+use ring::{NodeId, PartitionId};
+use std::collections::{BTreeMap, BTreeSet};
+use store::Command;
+
+/// What one durable node has synced.
+#[derive(Debug, Default)]
+struct Synced {
+    logs: BTreeMap<PartitionId, Replica<Command>>,
+    /// The highest index that it ever synced in each partition.
+    last_max: BTreeMap<PartitionId, Index>,
+    /// The newest membership of each replica that it has dropped.
+    dropped: BTreeMap<PartitionId, Index>,
+    record: Option<NodeRecord>,
+    /// Whether the last batch dropped all replicas. Messages that waited for it belong to an abandoned ring.
+    was_cleared: bool,
+    /// Whether the model may be ahead of the disk, or lack a damaged replica.
+    is_tampered: bool,
+    /// The highest leadership check id that it sent in this boot, and in earlier ones.
+    check_id_max: (u64, u64),
+    /// The highest promise count that it reported to each leader, in this boot and in earlier ones.
+    promise_count_max: BTreeMap<NodeId, (u64, u64)>,
+}
+
+/// The model of all durable nodes.
+#[derive(Debug, Default)]
+pub struct SyncChecker {
+    nodes: BTreeMap<NodeId, Synced>,
+    /// Nodes that some node has stored as retired. Quorums no longer need them.
+    retired: BTreeSet<NodeId>,
+}
+
+/// A replica's durable state, ordered so that it never decreases.
+fn progress(log: &Replica<Command>) -> impl Ord + core::fmt::Debug + use<> {
+    (log.members().index, log.promised(), log.last(), log.chosen())
+}
+
+impl SyncChecker {
+    /// The node's boot count, once it has synced it.
+    pub fn boot(&self, node: NodeId) -> Option<u64> {
+        Some(self.nodes.get(&node)?.record.as_ref()?.boots.last()?.boot)
+    }
+
+    /// The last node record that the node has synced.
+    pub fn record(&self, node: NodeId) -> Option<&NodeRecord> {
+        self.nodes.get(&node)?.record.as_ref()
+    }
+
+    /// Adds a synced batch to the model.
+    pub fn on_synced(&mut self, node: NodeId, batch: WriteBatch) -> Result<(), Violation> {
+        let synced = self.nodes.entry(node).or_default();
+        synced.was_cleared = false;
+        for record in batch.records {
+            let (partition, update) = match record {
+                WalRecord::Node(record) => {
+                    if let Some(before) = synced.record.as_ref().filter(|_| !synced.is_tampered)
+                        && let Some(what) = lost_fact(before, &record)
+                    {
+                        return violated(
+                            "restart",
+                            format!("{node} lost {what}: {before:?}, then {record:?}"),
+                        );
+                    }
+                    self.retired.extend(&record.retired);
+                    synced.record = Some(*record);
+                    continue;
+                }
+                WalRecord::Chunk { .. } => continue,
+                WalRecord::Remove { partition } => {
+                    synced.dropped.extend(synced.logs.remove(&partition).map(|l| (partition, l.chosen())));
+                    continue;
+                }
+                WalRecord::Clear => {
+                    (synced.logs, synced.dropped, synced.was_cleared) =
+                        (BTreeMap::new(), BTreeMap::new(), true);
+                    continue;
+                }
+                WalRecord::Checkpoint { partition, snapshot, update, .. } => {
+                    synced.logs.insert(partition, Replica::from_snapshot(snapshot));
+                    (partition, update)
+                }
+                WalRecord::Log { partition, update } => (partition, update),
+            };
+            let Some(log) = synced.logs.get_mut(&partition) else { continue };
+            let last_max = synced.last_max.entry(partition).or_default();
+            *last_max = (*last_max).max(update.after + u64::try_from(update.entries.len()).unwrap_or(0));
+            if !log.replay(update) {
+                let text =
+                    format!("batch {} of {node} does not continue the log of {partition}", batch.number);
+                return violated("restart", text);
+            }
+            while log.next_decided().is_some() {}
+        }
+        Ok(())
+    }
+
+    /// Checks the replicas that a node has restored, and makes them the model.
+    pub fn on_restored<'a>(
+        &mut self,
+        node: NodeId,
+        partitions: impl Iterator<Item = &'a Partition>,
+        is_tampered: bool,
+    ) -> Result<(), Violation> {
+        let synced = self.nodes.entry(node).or_default();
+        let before =
+            core::mem::replace(&mut synced.logs, partitions.map(|p| (p.id, p.log.clone())).collect());
+        synced.is_tampered = is_tampered;
+        for counter in synced.promise_count_max.values_mut().chain([&mut synced.check_id_max]) {
+            counter.1 = counter.1.max(counter.0);
+        }
+        for (id, log) in &synced.logs {
+            let last_max = synced.last_max.entry(*id).or_default();
+            *last_max = (*last_max).max(log.last());
+        }
+        for (id, old) in before.iter().filter(|_| !is_tampered) {
+            let new = synced.logs.get(id);
+            if new.is_none_or(|new| progress(new) < progress(old) || new.chosen() < old.chosen()) {
+                let (old, new) = (progress(old), new.map(progress));
+                return violated(
+                    "restart",
+                    format!(
+                        "{node} had synced {id} as (membership, promise, last, chosen) {old:?}, and has {new:?}"
+                    ),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes a batch that the disk may hold although it was never synced, because its process has died.
+    pub fn on_abandoned(&mut self, node: NodeId, batch: &WriteBatch) {
+        let synced = self.nodes.entry(node).or_default();
+        for record in &batch.records {
+            match record {
+                WalRecord::Remove { partition } => drop(synced.logs.remove(partition)),
+                WalRecord::Clear => synced.logs.clear(),
+                WalRecord::Node(record) => self.retired.extend(&record.retired),
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks a message that a durable node sends.
+    pub fn on_sent(&mut self, node: NodeId, to: NodeId, message: &Message) -> Result<(), Violation> {
+        let synced = self.nodes.entry(node).or_default();
+        if synced.is_tampered {
+            return Ok(());
+        }
+        if !synced.was_cleared && !synced.covers(message) {
+            let log = message.partition().and_then(|p| synced.logs.get(&p)).map(progress);
+            return violated(
+                "synced votes",
+                format!(
+                    "{node} sent {message:?}, but has synced (membership, promise, last, chosen) {log:?}"
+                ),
+            );
+        }
+        let (value, max) = match message {
+            Message::LeadershipCheck { check_id } => (*check_id, &mut synced.check_id_max),
+            Message::LeadershipCheckReply { promise_count, .. } => {
+                (*promise_count + 1, synced.promise_count_max.entry(to).or_default())
+            }
+            _ => return Ok(()),
+        };
+        max.0 = max.0.max(value);
+        if value <= max.1 {
+            return violated(
+                "boot counters",
+                format!("{node} sent {message:?}, and as much before it restarted"),
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that a quorum has synced what a leader has decided.
+    pub fn check_decided(&self, node: NodeId, p: &Partition) -> Result<(), Violation> {
+        let (members, chosen) = (p.log.members(), p.log.chosen());
+        if !p.log.is_leader() || chosen <= members.index {
+            return Ok(());
+        }
+        let has = |id: NodeId| {
+            let last = || self.nodes.get(&id).and_then(|n| n.last_max.get(&p.id));
+            !id.is_durable() || self.retired.contains(&id) || last().is_some_and(|last| *last >= chosen)
+        };
+        if members.nodes.iter().filter(|n| has(n.id)).count() >= members.quorum() {
+            return Ok(());
+        }
+        violated("synced quorum", format!("{node} decided {chosen} in {}, which no quorum has synced", p.id))
+    }
+}
+
+impl Synced {
+    /// Whether the synced state is at least what this message reports.
+    fn covers(&self, message: &Message) -> bool {
+        match message {
+            Message::Log { partition, message } => {
+                let (ballot, last, chosen) = match message.body {
+                    PaxosBody::Prepare { ballot, .. } => (ballot, 0, 0),
+                    PaxosBody::Promise { ballot, chosen, .. } => (ballot, chosen, chosen),
+                    PaxosBody::Accepted { ballot, up_to, chosen, .. } => (ballot, up_to, chosen),
+                    _ => return true,
+                };
+                let Some(log) = self.logs.get(partition) else {
+                    return self.dropped.get(partition).is_some_and(|at| *at >= message.membership);
+                };
+                log.members().index > message.membership
+                    || log.members().index == message.membership
+                        && log.promised() >= ballot
+                        && log.last() >= last
+                        && log.chosen() >= chosen
+            }
+            Message::SnapshotAck { partition, installed_at: Some(index), .. } => {
+                let log = self.logs.get(partition).map(Replica::chosen);
+                log.max(self.dropped.get(partition).copied()) >= Some(*index)
+            }
+            _ => true,
+        }
+    }
+}
+
+/// Names a fact that a node record has lost since an earlier one.
+fn lost_fact(before: &NodeRecord, after: &NodeRecord) -> Option<&'static str> {
+    let boot = |r: &NodeRecord| r.boots.last().map(|b| b.boot);
+    let is_same_ring = before.ring.as_ref().map(|r| r.info.ring) == after.ring.as_ref().map(|r| r.info.ring);
+    if boot(after) < boot(before) {
+        return Some("its boot count");
+    }
+    if !before.bootstrapped.iter().all(|r| after.bootstrapped.contains(r)) {
+        return Some("a ring that it bootstrapped");
+    }
+    let (Some(old), Some(new), true) = (&before.ring, &after.ring, is_same_ring) else { return None };
+    let keeps = |old: &[NodeId], new: &[NodeId]| old.iter().all(|id| new.contains(id));
+    let has = |(id, at): &(PartitionId, Index)| new.removed_at.iter().any(|t| t.0 == *id && t.1 >= *at);
+    [
+        ("its feature level", after.feature_level >= before.feature_level),
+        ("a retired id", keeps(&before.retired, &after.retired)),
+        ("the knowledge that its ring has data", new.info.has_data || !old.info.has_data),
+        ("a tombstone", old.removed_at.iter().all(has)),
+    ]
+    .into_iter()
+    .find_map(|(what, is_kept)| (!is_kept).then_some(what))
+}
