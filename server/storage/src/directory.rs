@@ -57,7 +57,12 @@ impl DataDir {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::NotFound { path }),
             result => result.context("lock", &path)?,
         };
-        if let Some(entry) = folder.list()?.foreign_entry() {
+        let listing = folder.list()?;
+        // Other programs also have files named `identity`. Ours has a valid header, or segments beside it.
+        let read_identity = || FileHeader::read(&folder.open(IDENTITY, Access::Read)?);
+        if let Some(entry) = listing.foreign_entry()
+            && (!listing.has(IDENTITY) || matches!(read_identity(), Err(Error::Damaged(_))))
+        {
             return Err(Error::Foreign { path, entry: entry.to_string_lossy().into_owned() });
         }
         Ok(DataDir { folder, is_writable, lock: Arc::new(lock) })

@@ -72,7 +72,7 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory has no identity file, and holds files of another program.
+    /// The directory has no log, and holds files of another program.
     #[error("{} is not a kvnode data directory and is not empty: it contains {entry:?}", path.display())]
     Foreign {
         /// The directory.

@@ -58,9 +58,9 @@ impl Listing {
         })
     }
 
-    /// An entry that shows that the directory belongs to another program.
+    /// An entry that shows that the directory belongs to another program, unless it has a valid identity file.
     pub(crate) fn foreign_entry(&self) -> Option<&OsString> {
-        if self.has(IDENTITY) || self.has(SET_ASIDE_PENDING) || !self.segments().is_empty() {
+        if self.has(SET_ASIDE_PENDING) || self.has(RECOVERED_MOVING) || !self.segments().is_empty() {
             return None;
         }
         let files = [IDENTITY_PENDING, SPARE_SEGMENT, NEXT_SEGMENT];

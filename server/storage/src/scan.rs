@@ -124,6 +124,8 @@ pub(crate) struct Scanner<'a> {
     first_batch: Option<u64>,
     /// Whether damage was reported since the last batch, which explains a gap in the numbers.
     follows_damage: bool,
+    /// Whether damage was reported before the first batch, which explains a late start.
+    is_start_damaged: bool,
     /// The size of the segments before the current one.
     finished_bytes: u64,
 }
@@ -146,6 +148,7 @@ impl<'a> Scanner<'a> {
             state: LogState::default(),
             first_batch: None,
             follows_damage: false,
+            is_start_damaged: false,
             finished_bytes: 0,
         };
         scanner.read_log()?;
@@ -158,6 +161,7 @@ impl<'a> Scanner<'a> {
 
     fn damage(&mut self, segment: u64, offset: u64, kind: DamageKind) -> Result<(), Error> {
         self.follows_damage = true;
+        self.is_start_damaged |= self.first_batch.is_none();
         let location = self.location(segment, offset);
         (self.visit)(Found::Damage(Damage { location: location.clone(), kind }), &|| location.clone())
     }
@@ -202,10 +206,12 @@ impl<'a> Scanner<'a> {
         }
         // The segment of the last batch is never deleted, so a log without batches still has its first segment.
         let needed_from = self.state.last_header.retain_from.max(1);
-        match self.first_batch.map_or(first <= 1, |batch| batch <= needed_from) {
-            true => Ok(()),
-            false if first > 1 => self.damage(first - 1, 0, DamageKind::MissingFile),
-            false => self.damage(first, SECTOR, DamageKind::MissingBatches),
+        if self.is_start_damaged || self.first_batch.map_or(first <= 1, |batch| batch <= needed_from) {
+            Ok(())
+        } else if first > 1 {
+            self.damage(first - 1, 0, DamageKind::MissingFile)
+        } else {
+            self.damage(first, SECTOR, DamageKind::MissingBatches)
         }
     }
 

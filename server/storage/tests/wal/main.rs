@@ -1,0 +1,10 @@
+//! The data directory under crashes, power cuts, damage and full disks.
+
+mod codec;
+mod crashes;
+mod damage;
+mod directory;
+mod memory_disk;
+mod os_disk;
+mod samples;
+mod support;

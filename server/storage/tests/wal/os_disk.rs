@@ -1,0 +1,120 @@
+//! A directory on the real file system.
+
+use crate::samples::{BATCHES, NODE, log_record};
+use crate::support::{SEGMENT_BYTES, replay};
+use messages::storage::WriteBatch;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use storage::{DataDir, Error, OsDisk};
+
+/// An empty directory that is deleted after the test.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn new(name: &str) -> Scratch {
+        let path = std::env::temp_dir().join(format!("kvnode-storage-{name}-{}", std::process::id()));
+        fs::create_dir(&path).expect("a temporary directory");
+        Scratch(path)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.0).ok();
+    }
+}
+
+fn open(path: &Path) -> Result<DataDir, Error> {
+    DataDir::open(Arc::new(OsDisk), path)
+}
+
+#[test]
+fn only_the_owner_can_access_the_directory_and_its_files() {
+    let scratch = Scratch::new("modes");
+    let path = scratch.0.join("parent/data");
+    let dir = open(&path).unwrap();
+    let mut wal = dir.create(NODE, SEGMENT_BYTES).unwrap();
+    for batch in &BATCHES[..4] {
+        wal.append(batch).unwrap();
+    }
+    wal.maintenance().run().unwrap();
+    assert!(wal.free_bytes().unwrap() > 0);
+    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    let modes: Vec<_> = fs::read_dir(&path).unwrap().map(|entry| mode(&entry.unwrap().path())).collect();
+    assert_eq!((mode(&path), modes), (0o700, vec![0o600; 5]));
+    drop(wal);
+    assert_eq!(mode(&dir.install(NODE, BATCHES[..2].to_vec(), SEGMENT_BYTES).unwrap().unwrap()), 0o700);
+    assert_eq!(replay(&dir).unwrap().0, BATCHES[..2]);
+}
+
+#[test]
+fn the_lock_is_held_until_the_last_user_is_dropped() {
+    let scratch = Scratch::new("lock");
+    let maintenance = open(&scratch.0).unwrap().create(NODE, SEGMENT_BYTES).unwrap().maintenance();
+    assert!(matches!(open(&scratch.0), Err(Error::Locked { .. })));
+    assert!(matches!(DataDir::open_read_only(Arc::new(OsDisk), &scratch.0), Err(Error::Locked { .. })));
+    drop(maintenance);
+    assert_eq!(open(&scratch.0).unwrap().node_id().unwrap(), Some(NODE));
+}
+
+#[test]
+fn a_mount_point_is_empty_but_a_directory_with_other_files_is_foreign() {
+    let scratch = Scratch::new("foreign");
+    fs::create_dir(scratch.0.join("lost+found")).unwrap();
+    assert_eq!(open(&scratch.0).unwrap().node_id().unwrap(), None);
+    fs::write(scratch.0.join("notes.txt"), "text").unwrap();
+    assert!(matches!(open(&scratch.0), Err(Error::Foreign { entry, .. }) if entry == "notes.txt"));
+    assert_eq!(fs::read_dir(&scratch.0).unwrap().count(), 2);
+}
+
+#[test]
+fn a_file_named_identity_of_another_program_is_foreign() {
+    let scratch = Scratch::new("identity");
+    fs::write(scratch.0.join("identity"), "a key or a certificate of another program").unwrap();
+    assert!(matches!(open(&scratch.0), Err(Error::Foreign { entry, .. }) if entry == "identity"));
+}
+
+#[test]
+fn a_check_creates_no_directory() {
+    let scratch = Scratch::new("missing");
+    let path = scratch.0.join("data");
+    assert!(matches!(DataDir::open_read_only(Arc::new(OsDisk), &path), Err(Error::NotFound { .. })));
+    assert!(!path.exists());
+}
+
+#[test]
+fn a_directory_without_write_permission_is_refused_unless_the_user_is_root() {
+    let scratch = Scratch::new("read-only");
+    fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o500)).unwrap();
+    let result = open(&scratch.0);
+    if rustix::process::getuid().is_root() {
+        result.unwrap().create(NODE, SEGMENT_BYTES).unwrap();
+    } else {
+        assert!(matches!(result, Err(Error::ReadOnly { .. })), "{result:?}");
+    }
+}
+
+#[test]
+fn maintenance_runs_beside_appends() {
+    let scratch = Scratch::new("threads");
+    let dir = open(&scratch.0).unwrap();
+    let mut wal = dir.create(NODE, SEGMENT_BYTES).unwrap();
+    let maintenance = wal.maintenance();
+    let batch = |number: u64| WriteBatch {
+        number,
+        retain_from: number.saturating_sub(9),
+        records: vec![log_record(vec![1; 100])],
+    };
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (1..=200).try_for_each(|number| wal.append(&batch(number)).map(drop)));
+        while !writer.is_finished() {
+            maintenance.run().unwrap();
+            std::thread::yield_now();
+        }
+        writer.join().unwrap().unwrap();
+    });
+    maintenance.run().unwrap();
+    assert_eq!(replay(&dir).unwrap().0, (189..=200).map(batch).collect::<Vec<_>>());
+}
