@@ -1,41 +1,45 @@
-//! The Prometheus text format.
+//! The samples of one scrape, encoded by `prometheus-client`.
 //!
-//! Source: Prometheus' "Exposition formats", text format 0.0.4.
+//! The library writes OpenMetrics, while `/metrics` serves Prometheus' text format 0.0.4, which `promtool` and
+//! older scrapers expect. The output is adapted in three places: there is no `# EOF` line, a counter is declared
+//! under its name with `_total`, and a whole bucket bound has no fraction.
 
 use super::registry::{METRICS, Metric, MetricKind, find};
-use core::fmt::Write;
+use core::fmt;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 
-/// Samples by metric, written in the registry's order.
+/// Samples by metric, written in the order of [`METRICS`].
 #[derive(Debug, Default)]
 pub struct Exposition {
-    lines: BTreeMap<&'static str, String>,
+    samples: BTreeMap<&'static str, Vec<Sample>>,
 }
 
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+#[derive(Debug)]
+struct Sample {
+    labels: Vec<(&'static str, String)>,
+    value: SampleValue,
 }
 
-fn labels(m: &Metric, values: &[&str], more: Option<(&str, &str)>) -> String {
-    let named = m.labels.iter().copied().zip(values.iter().copied()).chain(more);
-    let all: Vec<String> = named.map(|(n, v)| format!("{n}=\"{}\"", escaped(v))).collect();
-    if all.is_empty() { String::new() } else { format!("{{{}}}", all.join(",")) }
+#[derive(Debug)]
+enum SampleValue {
+    Integer(u64),
+    Float(f64),
+    Histogram { buckets: Vec<(f64, u64)>, sum: f64 },
 }
 
 impl Exposition {
     /// Adds a sample. The name must be in the registry, with a value for each of its labels.
     pub fn sample(&mut self, name: &'static str, values: &[&str], value: f64) {
-        let m = entry(name, values);
-        assert!(m.kind != MetricKind::Histogram, "{name} has buckets");
-        let line = self.lines.entry(name).or_default();
-        let _ = writeln!(line, "{name}{} {value}", labels(m, values, None));
+        self.add(name, values, SampleValue::Float(value));
     }
 
     /// Adds an integer sample.
     pub fn count(&mut self, name: &'static str, values: &[&str], count: u64) {
-        let m = entry(name, values);
-        let line = self.lines.entry(name).or_default();
-        let _ = writeln!(line, "{name}{} {count}", labels(m, values, None));
+        self.add(name, values, SampleValue::Integer(count));
     }
 
     /// Adds a histogram. `buckets` are upper bounds with non-cumulative counts; `rest` counts larger values.
@@ -47,44 +51,68 @@ impl Exposition {
         rest: u64,
         sum: f64,
     ) {
-        let m = entry(name, values);
-        assert!(m.kind == MetricKind::Histogram, "{name} has no buckets");
-        let line = self.lines.entry(name).or_default();
-        let mut total = 0;
-        for (bound, count) in buckets {
-            total += count;
-            let at = bound.to_string();
-            let _ = writeln!(line, "{name}_bucket{} {total}", labels(m, values, Some(("le", &at))));
-        }
-        total += rest;
-        let _ = writeln!(line, "{name}_bucket{} {total}", labels(m, values, Some(("le", "+Inf"))));
-        let _ = writeln!(line, "{name}_sum{} {sum}", labels(m, values, None));
-        let _ = writeln!(line, "{name}_count{} {total}", labels(m, values, None));
+        let buckets = [buckets, &[(f64::INFINITY, rest)]].concat();
+        self.add(name, values, SampleValue::Histogram { buckets, sum });
     }
 
-    /// The names that have a sample.
-    pub fn names(&self) -> impl Iterator<Item = &'static str> + '_ {
-        self.lines.keys().copied()
+    fn add(&mut self, name: &'static str, values: &[&str], value: SampleValue) {
+        let metric = find(name).expect("every written metric is in the registry");
+        assert!(metric.labels.len() == values.len(), "{name} has the labels {:?}", metric.labels);
+        let is_histogram = matches!(value, SampleValue::Histogram { .. });
+        assert!(is_histogram == (metric.kind == MetricKind::Histogram), "{name} is a {:?}", metric.kind);
+        let labels = metric.labels.iter().copied().zip(values.iter().map(|v| (*v).to_owned())).collect();
+        self.samples.entry(name).or_default().push(Sample { labels, value });
     }
 
     /// Renders all samples in the text format.
-    pub fn render(&self) -> String {
-        let mut out = String::with_capacity(16 << 10);
-        for m in METRICS {
-            if let Some(lines) = self.lines.get(m.name) {
-                let _ = writeln!(out, "# HELP {} {}", m.name, m.help);
-                let _ = writeln!(out, "# TYPE {} {}", m.name, m.kind.name());
-                out.push_str(lines);
-            }
-        }
-        out
+    pub fn render(self) -> String {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        let mut page = String::new();
+        text::encode_registry(&mut page, &registry).expect("writing to a String cannot fail");
+        page.split_inclusive('\n').map(shorten_bound).collect()
     }
 }
 
-fn entry(name: &str, values: &[&str]) -> &'static Metric {
-    let m = find(name).expect("every written metric is in the registry");
-    assert!(m.labels.len() == values.len(), "{name} has the labels {:?}", m.labels);
-    m
+/// Rewrites `le="1.0"` to `le="1"`. Prometheus 2 compares the label as text, so these would be two series.
+fn shorten_bound(line: &str) -> String {
+    let shortened = line.split_once("{le=\"").and_then(|(name, rest)| {
+        let (bound, rest) = rest.split_once('"')?;
+        Some(format!("{name}{{le=\"{}\"{rest}", bound.strip_suffix(".0")?))
+    });
+    shortened.unwrap_or_else(|| line.to_owned())
+}
+
+impl Collector for Exposition {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        for Metric { name, kind, help, .. } in METRICS {
+            let Some(samples) = self.samples.get(name) else { continue };
+            let kind = match kind {
+                MetricKind::Counter => MetricType::Counter,
+                MetricKind::Gauge => MetricType::Gauge,
+                MetricKind::Histogram => MetricType::Histogram,
+            };
+            let mut family = encoder.encode_descriptor(name, help, None, kind)?;
+            for sample in samples {
+                sample.value.encode(family.encode_family(&sample.labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SampleValue {
+    /// Counters use `encode_gauge` too, because `encode_counter` would append a second `_total`.
+    fn encode(&self, mut encoder: MetricEncoder) -> fmt::Result {
+        match self {
+            SampleValue::Integer(value) => encoder.encode_gauge(value),
+            SampleValue::Float(value) => encoder.encode_gauge(value),
+            SampleValue::Histogram { buckets, sum } => {
+                let count = buckets.iter().map(|(_, count)| count).sum();
+                encoder.encode_histogram::<NoLabelSet>(*sum, count, buckets, None)
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -92,14 +120,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_add_up_and_labels_are_escaped() {
+    fn the_page_is_in_the_text_format_with_cumulative_buckets_and_escaped_labels() {
         let mut e = Exposition::default();
-        e.histogram("kvnode_operation_duration_seconds", &["get"], &[(0.1, 2), (1.0, 3)], 1, 2.5);
-        e.sample("kvnode_build_info", &["a\"b"], 1.0);
-        let text = e.render();
-        assert!(text.contains("_bucket{operation=\"get\",le=\"1\"} 5\n"), "{text}");
-        assert!(text.contains("_bucket{operation=\"get\",le=\"+Inf\"} 6\n"), "{text}");
-        assert!(text.contains("_count{operation=\"get\"} 6\n"), "{text}");
-        assert!(text.contains("kvnode_build_info{version=\"a\\\"b\"} 1\n"), "{text}");
+        let buckets = [(0.0001, 2), (1.0, 3), (10.0, 0)];
+        e.histogram("kvnode_operation_duration_seconds", &["get"], &buckets, 1, 2.5);
+        e.count("kvnode_handovers_total", &[], u64::MAX);
+        e.count("kvnode_build_info", &["a\"b 1.0"], 1);
+        e.sample("kvnode_uptime_seconds", &[], 0.5);
+        let page = e.render();
+        assert_eq!(
+            page.lines().filter(|l| !l.starts_with("# HELP kvnode_")).collect::<Vec<_>>(),
+            [
+                "# TYPE kvnode_build_info gauge",
+                r#"kvnode_build_info{version="a\"b 1.0"} 1"#,
+                "# TYPE kvnode_uptime_seconds gauge",
+                "kvnode_uptime_seconds 0.5",
+                "# TYPE kvnode_operation_duration_seconds histogram",
+                r#"kvnode_operation_duration_seconds_sum{operation="get"} 2.5"#,
+                r#"kvnode_operation_duration_seconds_count{operation="get"} 6"#,
+                r#"kvnode_operation_duration_seconds_bucket{le="0.0001",operation="get"} 2"#,
+                r#"kvnode_operation_duration_seconds_bucket{le="1",operation="get"} 5"#,
+                r#"kvnode_operation_duration_seconds_bucket{le="10",operation="get"} 5"#,
+                r#"kvnode_operation_duration_seconds_bucket{le="+Inf",operation="get"} 6"#,
+                "# TYPE kvnode_handovers_total counter",
+                "kvnode_handovers_total 18446744073709551615",
+            ]
+        );
     }
 }
