@@ -1,6 +1,8 @@
 //! Parsers for setting values: addresses, durations and sizes.
 
 use core::fmt;
+use fundu::{CustomDurationParser, CustomTimeUnit, TimeUnit};
+use parse_size::UnitSystem;
 use rustix::net::netdevice::name_to_index;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::str::FromStr;
@@ -128,50 +130,37 @@ pub fn host(text: &str, port: u16) -> Result<Host, String> {
     }
 }
 
-/// `250ms`, `1.5s`, `2m`, `1h`.
+/// `250ms`, `1.5s`, `2m`, `1h`, or a sum such as `1m30s`. The result is in whole microseconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("\"{text}\" is not a duration such as 250ms, 1.5s or 2m");
-    // `1m30s` is the sum of its parts.
-    let next = text.as_bytes().windows(2).position(|w| w[0].is_ascii_alphabetic() && w[1].is_ascii_digit());
-    if let Some((first, rest)) = next.and_then(|at| text.split_at_checked(at + 1)) {
-        let (first, rest) = (duration(first).map_err(|_| wrong())?, duration(rest).map_err(|_| wrong())?);
-        return first.checked_add(rest).ok_or_else(wrong);
-    }
-    let (digits, unit) = split(text);
-    let unit_us: u64 = match unit {
-        "us" | "µs" => 1,
-        "ms" => 1000,
-        "s" | "sec" => 1_000_000,
-        "m" | "min" => 60_000_000,
-        "h" => 3_600_000_000,
-        "" if digits == "0" => 1,
-        _ => return Err(wrong()),
+    let units = [
+        CustomTimeUnit::with_default(TimeUnit::MicroSecond, &["us", "µs"]),
+        CustomTimeUnit::with_default(TimeUnit::MilliSecond, &["ms"]),
+        CustomTimeUnit::with_default(TimeUnit::Second, &["s", "sec"]),
+        CustomTimeUnit::with_default(TimeUnit::Minute, &["m", "min"]),
+        CustomTimeUnit::with_default(TimeUnit::Hour, &["h"]),
+    ];
+    let parser = |default_unit| {
+        let builder = CustomDurationParser::builder().time_units(&units).default_unit(default_unit);
+        builder.allow_time_unit_delimiter().parse_multiple(None).disable_exponent().disable_infinity().build()
     };
-    decimal(digits, unit_us).map(Duration::from_micros).ok_or_else(wrong)
+    let parse = |default_unit| Duration::try_from(parser(default_unit).parse(text.trim()).ok()?).ok();
+    // Only zero may omit its unit, and fundu has no option for that: the default unit must not matter.
+    let parsed = parse(TimeUnit::Second).filter(|d| parse(TimeUnit::Hour) == Some(*d)).ok_or_else(wrong)?;
+    u64::try_from(parsed.as_micros()).map(Duration::from_micros).map_err(|_| wrong())
 }
 
 /// `512MiB`, `512Mi`, `1.5G`, `1000000`, `1GB`; with `whole` also a percentage of it.
 pub fn size(text: &str, whole: Option<u64>) -> Result<u64, String> {
     let wrong = || format!("\"{text}\" is not a size such as 512MiB, 2GiB, 1GB or a number of bytes");
-    let (digits, unit) = split(text);
-    let unit: u64 = match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "ki" | "kib" => 1 << 10,
-        "m" | "mi" | "mib" => 1 << 20,
-        "g" | "gi" | "gib" => 1 << 30,
-        "t" | "ti" | "tib" => 1 << 40,
-        "kb" => 1000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        "%" => {
-            let whole = whole.ok_or_else(wrong)?;
-            let percent = u64::from_str(digits).ok().filter(|p| (1..=100).contains(p)).ok_or_else(wrong)?;
-            return Ok(whole / 100 * percent);
-        }
-        _ => return Err(wrong()),
-    };
-    decimal(digits, unit).ok_or_else(wrong)
+    let compact: String = text.split_whitespace().collect();
+    if let Some(percent) = compact.strip_suffix('%') {
+        let percent = u64::from_str(percent).ok().filter(|p| (1..=100).contains(p)).ok_or_else(wrong)?;
+        return Ok(whole.ok_or_else(wrong)? / 100 * percent);
+    }
+    // `1G` is binary, like `1GiB`. Only `1GB` is decimal.
+    let units = if compact.ends_with(['b', 'B']) { UnitSystem::Decimal } else { UnitSystem::Binary };
+    parse_size::Config::new().with_unit_system(units).parse_size(compact).map_err(|_| wrong())
 }
 
 /// `true` or `false`, also written as `1`/`0`, `yes`/`no` or `on`/`off`.
@@ -181,26 +170,6 @@ pub fn boolean(text: &str) -> Result<bool, String> {
         "false" | "0" | "no" | "off" => Ok(false),
         _ => Err(format!("\"{text}\" is neither true nor false")),
     }
-}
-
-fn split(text: &str) -> (&str, &str) {
-    let at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (digits, unit) = text.split_at(at);
-    (digits, unit.trim())
-}
-
-/// `digits`, with at most nine decimals, times `unit`.
-fn decimal(digits: &str, unit: u64) -> Option<u64> {
-    let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
-    if whole.is_empty() || part.len() > 9 || (part.is_empty() && digits.contains('.')) {
-        return None;
-    }
-    let mut value = u128::from(u64::from_str(whole).ok()?) * u128::from(unit);
-    if !part.is_empty() {
-        let scale = 10u128.pow(u32::try_from(part.len()).ok()?);
-        value += u128::from(u64::from_str(part).ok()?) * u128::from(unit) / scale;
-    }
-    u64::try_from(value).ok()
 }
 
 /// Parses the URL of a trace collector. An empty string disables tracing.
@@ -237,26 +206,73 @@ mod tests {
 
     #[test]
     fn durations() {
-        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(duration("0"), Ok(Duration::ZERO));
-        assert_eq!(duration("1m30s"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("1h0m0.5s"), Ok(Duration::from_millis(3_600_500)));
-        for bad in ["", "5", "ms", "1.s", "-1s", "1 week"] {
-            assert!(duration(bad).is_err(), "{bad}");
+        for (text, micros) in [
+            ("0", 0),
+            ("0s", 0),
+            ("7us", 7),
+            ("7µs", 7),
+            ("1.9us", 1),
+            ("250ms", 250_000),
+            ("0.001ms", 1),
+            ("1.5s", 1_500_000),
+            ("1.123456789s", 1_123_456),
+            ("007sec", 7_000_000),
+            ("2m", 120_000_000),
+            ("0.5min", 30_000_000),
+            ("1h", 3_600_000_000),
+            ("0.333h", 1_198_800_000),
+            ("5 s", 5_000_000),
+            ("5\ts ", 5_000_000),
+            ("0 ", 0),
+            ("1m30s", 90_000_000),
+            ("30s1m", 90_000_000),
+            ("1 m30 s", 90_000_000),
+            ("1s1s", 2_000_000),
+            ("1s0", 1_000_000),
+            ("1.5m0.5s", 90_500_000),
+            ("1h0m0.5s", 3_600_500_000),
+            ("18446744073709551615us", u64::MAX),
+        ] {
+            assert_eq!(duration(text), Ok(Duration::from_micros(micros)), "{text}");
+        }
+        let too_long = "18446744073709551615s";
+        for bad in ["", "5", "1m30", "1m10", "5 3s", "ms", "-1s", "1e3s", "inf", "1M", "1 week", too_long] {
+            assert!(duration(bad).is_err_and(|cause| cause.contains("such as 250ms")), "{bad}");
         }
     }
 
     #[test]
     fn sizes() {
-        assert_eq!(size("512MiB", None), Ok(512 << 20));
-        assert_eq!(size("1.5G", None), Ok(3 << 29));
-        assert_eq!(size("512Mi", None), Ok(512 << 20), "as Kubernetes writes it");
-        assert_eq!(size("1000", None), Ok(1000));
-        assert_eq!(size("70%", Some(1000)), Ok(700));
-        for bad in ["", "12X", "200%", "70%G", "99999999999999999999"] {
-            assert!(size(bad, Some(1)).is_err(), "{bad}");
+        for (text, bytes) in [
+            ("0", 0),
+            ("1000", 1000),
+            ("007b", 7),
+            ("1k", 1 << 10),
+            ("1Ki", 1 << 10),
+            ("1kib", 1 << 10),
+            ("512M", 512 << 20),
+            ("512Mi", 512 << 20),
+            ("512MiB", 512 << 20),
+            ("512 MIB", 512 << 20),
+            ("1.5G", 3 << 29),
+            ("2\tGiB ", 2 << 30),
+            ("1T", 1 << 40),
+            ("1Ti", 1 << 40),
+            ("4.35kB", 4350),
+            ("1Mb", 1_000_000),
+            ("1GB ", 1_000_000_000),
+            ("1.000000001tb", 1_000_000_001_000),
+            ("1.1G", 1_181_116_006),
+            ("18446744073709551615", u64::MAX),
+            ("70%", 700),
+            ("100 %", 1000),
+        ] {
+            assert_eq!(size(text, Some(1000)), Ok(bytes), "{text}");
         }
+        for bad in ["", "G", "12X", "-1", "0%", "1.5%", "200%", "70%G", "99999999999999999999", "99999999T"] {
+            assert!(size(bad, Some(1)).is_err_and(|cause| cause.contains("such as 512MiB")), "{bad}");
+        }
+        assert!(size("70%", None).is_err());
     }
 
     #[test]
