@@ -315,7 +315,7 @@ fn run(
         Command::Completions(c) => c.run(&mut Cli::command()),
         Command::Version => show::version(),
         Command::Certs(c) => c.run()?,
-        Command::Copy(c) => block_on(true, c.run(&target, cli.output != Some(Format::Json)))??,
+        Command::Copy(c) => block_on(true, c.run(&target, format != Format::Json))??,
         Command::Bench(c) => block_on(true, c.run(&target))??,
         Command::Healthcheck(c) => block_on(false, c.run(&target))??,
         Command::Get(c) => block_on(false, c.run(&target))??,
