@@ -81,6 +81,13 @@ pub const SETTINGS: &[Setting] = &[
         "Host names or addresses of nodes in the ring to join; without any, the node bootstraps a new ring",
     ),
     setting(
+        "data-dir",
+        &["KVNODE_DATA_DIR"],
+        "DIR",
+        "",
+        "Directory in which the node stores its identity and data, created if missing; without it, data is in memory only",
+    ),
+    setting(
         "http-listen",
         &["KVNODE_HTTP_LISTEN"],
         "ADDR[:PORT]",
@@ -136,7 +143,8 @@ pub const SETTINGS: &[Setting] = &[
             &["KVNODE_CREATE"],
             "",
             "false",
-            "Bootstrap a ring unless a join address answers or an existing ring reclaims this node within about a second",
+            "Bootstrap a ring unless a join address answers or an existing ring reclaims this node within about a second; \
+             with --data-dir, only if the directory is empty, so do not leave it set",
         )
     },
     setting(
@@ -226,6 +234,13 @@ pub const SETTINGS: &[Setting] = &[
         "TIME",
         "900ms",
         "Declare a node dead and replace it after this long without a response; unless set, kept above --suspect-after",
+    ),
+    setting(
+        "replace-after",
+        &["KVNODE_REPLACE_AFTER"],
+        "TIME",
+        "1m",
+        "Copy the replicas of a node with --data-dir to other such nodes after it has been down for this long",
     ),
     setting(
         "join-timeout",

@@ -25,6 +25,8 @@ pub struct Settings {
     pub advertise: Option<SocketAddr>,
     /// The join addresses (seeds).
     pub join: Vec<Host>,
+    /// The data directory. `None` keeps the data in memory only.
+    pub data_dir: Option<PathBuf>,
     /// The client address to bind. `None` means the peer address with port 8000.
     pub http_listen: Option<SocketAddr>,
     /// The client address to advertise instead. Port 0 means the bound port.
@@ -65,6 +67,8 @@ pub struct Settings {
     pub suspect_after: Duration,
     /// How long a node may be unresponsive before it is declared dead.
     pub dead_after: Duration,
+    /// How long a durable node may be down before it is replaced.
+    pub replace_after: Duration,
     /// The node exits if it has not joined a ring within this time. `None` retries forever.
     pub join_timeout: Option<Duration>,
     /// The trace collector's URL. `None` disables tracing.
@@ -88,6 +92,7 @@ impl Settings {
     /// Like [`Settings::from_layers`], with an explicit process memory limit.
     pub fn with_memory_limit(layers: &Layers, allowed_bytes: u64) -> Result<Settings, Diagnostic> {
         let time = |name: &str| checked(layers, name, parse::duration);
+        let path = |name: &str| Some(layers.get(name).0).filter(|p| !p.is_empty()).map(PathBuf::from);
         let bytes = |name: &str| {
             let n = checked(layers, name, |t| parse::size(t, None))?;
             usize::try_from(n)
@@ -151,11 +156,12 @@ impl Settings {
             listen: checked(layers, "listen", |t| parse::listen(t, PEER_PORT))?,
             advertise: checked(layers, "advertise", advertised)?,
             join: checked(layers, "join", hosts)?,
+            data_dir: path("data-dir"),
             http_listen: checked(layers, "http-listen", client(CLIENT_PORT))?,
             http_advertise: checked(layers, "http-advertise", advertised)?,
             dns_listen: checked(layers, "dns-listen", client(DNS_PORT))?,
             http_names: checked(layers, "http-names", names)?,
-            users: Some(layers.get("users").0).filter(|p| !p.is_empty()).map(PathBuf::from),
+            users: path("users"),
             etcd_listen: checked(layers, "etcd-listen", client(ETCD_PORT))?,
             etcd_collection: checked(layers, "etcd-collection", collection)?,
             create: checked(layers, "create", parse::boolean)?,
@@ -171,6 +177,7 @@ impl Settings {
             ping_interval: time("ping-interval")?,
             suspect_after: time("suspect-after")?,
             dead_after: time("dead-after")?,
+            replace_after: time("replace-after")?,
             join_timeout: (!join_timeout.is_zero()).then_some(join_timeout),
             otlp_endpoint: checked(layers, "otlp-endpoint", parse::collector)?,
             trace_per_million: checked(layers, "trace-ratio", parse::per_million)?,
@@ -256,6 +263,7 @@ impl Settings {
             ping_interval: self.ping_interval,
             suspect_after: self.suspect_after,
             dead_after: self.dead_after,
+            replace_after: self.replace_after,
             reports_transactions: true,
             ..core
         }
@@ -325,6 +333,7 @@ mod tests {
         assert_eq!(ours.operation_deadline, core.operation_deadline);
         assert_eq!(ours.suspect_after, core.suspect_after);
         assert_eq!(ours.dead_after, core.dead_after);
+        assert_eq!(ours.replace_after, core.replace_after);
         assert_eq!(ours.ping_interval, core.ping_interval);
         assert_eq!((ours.key_bytes_max, ours.value_bytes_max), (core.key_bytes_max, core.value_bytes_max));
         assert_eq!(ours.operations_max, core.operations_max);

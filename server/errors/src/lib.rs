@@ -36,6 +36,8 @@ pub enum Exit {
     Auth = 7,
     /// The command completed, but reported findings that need attention.
     Findings = 8,
+    /// The data directory cannot be used.
+    Storage = 9,
     /// Could not bind.
     Bind = 10,
     /// Could not join in time.
@@ -59,6 +61,7 @@ impl Exit {
             Exit::Connect => 6,
             Exit::Auth => 7,
             Exit::Findings => 8,
+            Exit::Storage => 9,
             Exit::Bind => 10,
             Exit::Join => 11,
             Exit::Conflict => 12,
@@ -251,6 +254,24 @@ catalogue! {
     JOIN_UNRESOLVED = "KV-JOIN-002", Unavailable, 502, Join, NotDone;
     /// The ring at the join address has a different id or replication factor.
     RING_CONFLICT = "KV-JOIN-003", FailedPrecondition, 409, Conflict, NotDone;
+    /// Another process uses the data directory.
+    DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
+    /// The path is not a kvnode data directory: it is missing, or holds other files.
+    DATA_FOREIGN = "KV-DATA-002", FailedPrecondition, 409, Storage, NotDone;
+    /// The data directory is not writable.
+    DATA_READ_ONLY = "KV-DATA-003", FailedPrecondition, 409, Storage, NotDone;
+    /// The data directory or the ring needs a newer release.
+    DATA_NEWER = "KV-DATA-004", FailedPrecondition, 409, Storage, NotDone;
+    /// The write-ahead log is damaged.
+    DATA_DAMAGED = "KV-DATA-005", DataLoss, 500, Storage, NotDone;
+    /// The data directory is an old copy.
+    DATA_OUTDATED = "KV-DATA-006", FailedPrecondition, 409, Storage, NotDone;
+    /// Reading, writing or syncing the data directory failed.
+    DATA_IO = "KV-DATA-007", Internal, 500, Storage, Unknown;
+    /// The volume of the data directory has no space left.
+    DATA_NO_SPACE = "KV-DATA-008", ResourceExhausted, 507, Storage, NotDone;
+    /// The node that owns the data directory was removed from its ring.
+    NODE_REMOVED = "KV-DATA-009", FailedPrecondition, 409, Conflict, NotDone;
     /// An internal error.
     INTERNAL = "KV-INT-001", Internal, 500, Internal, Unknown;
 }

@@ -10,6 +10,7 @@ use runtime::peer::Peers;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use telemetry::disk::DiskStats;
 use telemetry::history::MetricsHistory;
 use telemetry::journal::Journal;
 use telemetry::logging::LogTail;
@@ -55,6 +56,8 @@ pub struct ServerInfo {
     pub recent: Arc<RecentActivity>,
     /// The transport, if there is one.
     pub peers: Option<Arc<Peers>>,
+    /// The state of the data directory, if the node has one.
+    pub disk: Option<Arc<DiskStats>>,
     /// Recent cluster events.
     pub journal: Journal,
     /// Metric samples of the last hour.
@@ -99,6 +102,7 @@ impl ServerInfo {
             memory_budget: Arc::default(),
             recent: Arc::default(),
             peers: None,
+            disk: None,
             journal: Journal::default(),
             history: MetricsHistory::default(),
             is_tracing: false,

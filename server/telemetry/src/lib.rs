@@ -2,6 +2,7 @@
 //!
 //! Nothing here influences how a request is served.
 
+pub mod disk;
 pub mod history;
 pub mod hot_keys;
 pub mod journal;

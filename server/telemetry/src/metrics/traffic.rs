@@ -122,16 +122,19 @@ pub fn outcome(reply: &Reply) -> OutcomeKind {
     }
 }
 
-/// The latency histogram of one operation type, since the process started.
+/// A latency histogram since the process started.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Latency {
-    pub(super) buckets: [u64; LATENCY_BOUNDS_SECONDS.len()],
-    pub(super) overflow: u64,
-    pub(super) sum_seconds: f64,
+pub struct Latency {
+    /// The non-cumulative count for each of [`LATENCY_BOUNDS_SECONDS`].
+    pub buckets: [u64; LATENCY_BOUNDS_SECONDS.len()],
+    /// The count above the last bound.
+    pub overflow: u64,
+    /// The sum of all samples.
+    pub sum_seconds: f64,
 }
 
 impl Latency {
-    fn record(&mut self, took: Duration) {
+    pub(crate) fn record(&mut self, took: Duration) {
         let seconds = took.as_secs_f64();
         self.sum_seconds += seconds;
         let at = LATENCY_BOUNDS_SECONDS.iter().position(|b| seconds <= *b);
