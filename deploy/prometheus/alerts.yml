@@ -93,3 +93,45 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is dropping trace spans'
           description: 'The collector does not accept them: check the log of the node, --otlp-endpoint and --trace-ratio. Operations are not affected.'
+      - alert: KvnodeDiskFull
+        expr: 'kvnode_disk_full == 1'
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} refuses writes because its disk is nearly full'
+          description: 'Free space on the volume of its data directory, or enlarge it.'
+      - alert: KvnodeDiskNearlyFull
+        expr: 'kvnode_disk_free_bytes < kvnode_disk_used_bytes and kvnode_durable == 1'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has less free disk space than its log takes'
+          description: 'Free space on the volume of its data directory, or enlarge it, before writes are refused.'
+      - alert: KvnodeDiskSlow
+        expr: 'histogram_quantile(0.99, rate(kvnode_disk_sync_duration_seconds_bucket[5m])) > 0.1'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The p99 sync latency of {{ $labels.instance }} is above 0.1 s'
+          description: 'Writes wait for syncs. Move other load off the disk, or use a faster one.'
+      - alert: KvnodeMemberAbsent
+        expr: 'max by (job) (kvnode_members_absent) > 0'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A durable member is down'
+          description: 'kvnode status names it. Start it, or run kvnode remove if it is gone for good.'
+      - alert: KvnodeNotDurable
+        expr: 'max by (job) (kvnode_partitions_volatile) > 0 and max by (job) (kvnode_members_durable) > 0'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A restart of all nodes can lose writes, although some nodes are durable'
+          description: 'Memory-only members are a quorum of some partitions. Start more nodes with --data-dir.'
+      - alert: KvnodeReplicasDamaged
+        expr: 'kvnode_partitions_damaged > 0'
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has damaged snapshots on its disk'
+          description: 'Other members refill the replicas if they have a quorum. Check the disk.'

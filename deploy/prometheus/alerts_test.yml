@@ -41,7 +41,47 @@ tests:
         values: '0+60x40'
       - series: 'kvnode_trace_spans_total{instance="a",job="kvnode",outcome="dropped"}'
         values: '7x40'
+      - series: 'kvnode_disk_full{instance="a",job="kvnode"}'
+        values: '0x40'
+      - series: 'kvnode_disk_free_bytes{instance="a",job="kvnode"}'
+        values: '900x40'
+      - series: 'kvnode_disk_used_bytes{instance="a",job="kvnode"}'
+        values: '100x40'
+      - series: 'kvnode_durable{instance="a",job="kvnode"}'
+        values: '1x40'
+      - series: 'kvnode_disk_sync_duration_seconds_bucket{instance="a",job="kvnode",le="0.1"}'
+        values: '0+60x40'
+      - series: 'kvnode_disk_sync_duration_seconds_bucket{instance="a",job="kvnode",le="0.25"}'
+        values: '0+60x40'
+      - series: 'kvnode_disk_sync_duration_seconds_bucket{instance="a",job="kvnode",le="+Inf"}'
+        values: '0+60x40'
+      - series: 'kvnode_members_absent{instance="a",job="kvnode"}'
+        values: '0x40'
+      - series: 'kvnode_partitions_volatile{instance="a",job="kvnode"}'
+        values: '0x40'
+      - series: 'kvnode_members_durable{instance="a",job="kvnode"}'
+        values: '3x40'
+      - series: 'kvnode_partitions_damaged{instance="a",job="kvnode"}'
+        values: '0x40'
     alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeReplicasDamaged
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeNotDurable
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeMemberAbsent
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeDiskSlow
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeDiskNearlyFull
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeDiskFull
+        exp_alerts: []
       - alertname: KvnodeSpansDropped
         eval_time: 30m
         exp_alerts: []
@@ -294,3 +334,91 @@ tests:
             exp_annotations:
               summary: 'Some keys can be neither read nor written'
               description: 'Partitions have lost their quorum: restart the failed nodes, or see kvnode salvage --help.'
+  - name: KvnodeDiskFull fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_disk_full{instance="a",job="kvnode"}'
+        values: '1x40'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeDiskFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvnode, instance: a}
+            exp_annotations:
+              summary: 'a refuses writes because its disk is nearly full'
+              description: 'Free space on the volume of its data directory, or enlarge it.'
+  - name: KvnodeDiskNearlyFull fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_disk_free_bytes{instance="a",job="kvnode"}'
+        values: '50x40'
+      - series: 'kvnode_disk_used_bytes{instance="a",job="kvnode"}'
+        values: '100x40'
+      - series: 'kvnode_durable{instance="a",job="kvnode"}'
+        values: '1x40'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeDiskNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode, instance: a}
+            exp_annotations:
+              summary: 'a has less free disk space than its log takes'
+              description: 'Free space on the volume of its data directory, or enlarge it, before writes are refused.'
+  - name: KvnodeDiskSlow fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_disk_sync_duration_seconds_bucket{instance="a",job="kvnode",le="0.1"}'
+        values: '0+30x40'
+      - series: 'kvnode_disk_sync_duration_seconds_bucket{instance="a",job="kvnode",le="0.25"}'
+        values: '0+60x40'
+      - series: 'kvnode_disk_sync_duration_seconds_bucket{instance="a",job="kvnode",le="+Inf"}'
+        values: '0+60x40'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeDiskSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode, instance: a}
+            exp_annotations:
+              summary: 'The p99 sync latency of a is above 0.1 s'
+              description: 'Writes wait for syncs. Move other load off the disk, or use a faster one.'
+  - name: KvnodeMemberAbsent fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_members_absent{instance="a",job="kvnode"}'
+        values: '1x40'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeMemberAbsent
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode}
+            exp_annotations:
+              summary: 'A durable member is down'
+              description: 'kvnode status names it. Start it, or run kvnode remove if it is gone for good.'
+  - name: KvnodeNotDurable fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_partitions_volatile{instance="a",job="kvnode"}'
+        values: '1024x40'
+      - series: 'kvnode_members_durable{instance="a",job="kvnode"}'
+        values: '1x40'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeNotDurable
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode}
+            exp_annotations:
+              summary: 'A restart of all nodes can lose writes, although some nodes are durable'
+              description: 'Memory-only members are a quorum of some partitions. Start more nodes with --data-dir.'
+  - name: KvnodeReplicasDamaged fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_partitions_damaged{instance="a",job="kvnode"}'
+        values: '2x40'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeReplicasDamaged
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode, instance: a}
+            exp_annotations:
+              summary: 'a has damaged snapshots on its disk'
+              description: 'Other members refill the replicas if they have a quorum. Check the disk.'

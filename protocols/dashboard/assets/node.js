@@ -35,7 +35,7 @@ function drain() {
     said.replaceChildren(h("div", { class: `said ${answer.clean ? "" : "note"}` }, words));
   });
   return h("section", { class: "card stack" }, h("h2", {}, "Leave the ring"),
-    h("p", { class: "soft" }, "Drain the node before maintenance, or to remove it permanently."), open, dialog, said);
+    h("p", { class: "soft" }, "Drain the node to remove it permanently, or before maintenance if it has no data directory."), open, dialog, said);
 }
 
 export function node() {
@@ -47,6 +47,10 @@ export function node() {
     ["Keys stored", (x) => count(x.status.keys)], ["Leases stored", (x) => count(x.status.leases)],
     ["Memory for data", (x) => `${bytes(x.status.bytes)} of ${bytes(x.status.bytes_max)}`],
     ["Resident memory", (x) => bytes(x.inside.resident_bytes)],
+    ["Kind", (x) => x.status.durability.kind],
+    ["Feature level", ({ status: { durability: d } }) => `${d.feature_level} of ${d.feature_level_max}`],
+    ["Disk", ({ status: { durability: { disk } } }) => (disk ? `${bytes(disk.used_bytes)} used, ${bytes(disk.free_bytes)} free` : "none")],
+    ["Last sync", ({ status: { durability: { disk } } }) => (disk ? micros(disk.last_sync_microseconds) : "–")],
   ]);
   const work = facts([
     ["Voting replicas", (x) => x.inside.pieces.active], ["Replicas awaiting a snapshot", (x) => x.inside.pieces.incomplete],

@@ -29,7 +29,7 @@ export function nodeTable(look, choose) {
   const nameOf = (m) => {
     const notes = [m.is_self && "this node", look.partners.has(m.node) && "shares data"].filter(Boolean);
     return {
-      text: brief(m.overlay_address) + (notes.length ? ` (${notes.join(", ")})` : ""), title: m.overlay_address,
+      text: brief(m.overlay_address) + (notes.length ? ` (${notes.join(", ")})` : ""), title: `${m.overlay_address}, ${m.kind}, version ${m.is_old ? "old" : m.version || "unknown"}`,
       dot: members.length > COLOURED_MAX ? undefined : colour(m.node),
     };
   };
@@ -40,7 +40,7 @@ export function nodeTable(look, choose) {
     made: (tr) => { tr.tabIndex = -1; },
     cells: [
       nameOf(m),
-      { text: m.state, badge: TONES[m.state] || "x" }, { text: percent(m.share), cls: "num" },
+      { text: m.is_absent ? "absent" : m.state, badge: TONES[m.state] || "x" }, { text: percent(m.share), cls: "num" },
       { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
       { text: isGone(m) || m.is_self || m.round_trip_microseconds === null ? "–" : `${(m.round_trip_microseconds / 1000).toFixed(2)} ms`, cls: "num" },
     ],

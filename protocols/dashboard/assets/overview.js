@@ -16,6 +16,7 @@ const TILES = [
 ];
 
 const isIn = (m) => m.state === "alive" || m.state === "leaving";
+const capitalized = (s) => s && `${s[0].toUpperCase()}${s.slice(1)}.`;
 
 /** How the ring is, as good, note or bad, and the sentences that say so. */
 function health(state) {
@@ -45,7 +46,7 @@ export function overview() {
     if (state && what !== "feed") {
       text(sentence, state.status.sentence);
       const [tone, why] = health(state);
-      const lines = [...why, state.status.access].filter(Boolean);
+      const lines = [...why, capitalized(state.status.durability.sentence), state.status.access].filter(Boolean);
       box.className = `card health ${tone}`;
       const now = [...reasons.children].map((li) => li.textContent);
       if (now.join("\n") !== lines.join("\n")) reasons.replaceChildren(...lines.map((l) => h("li", {}, l)));

@@ -196,7 +196,16 @@ impl Dashboard {
         let core_state = core_state.await;
         let waiting = info.queued_messages();
         let uptime = info.started.elapsed();
-        metrics::scrape(info.version, uptime, is_ready, waiting, core_state.as_ref(), &info.traffic).render()
+        metrics::scrape(
+            info.version,
+            uptime,
+            is_ready,
+            waiting,
+            core_state.as_ref(),
+            &info.traffic,
+            info.disk.as_deref(),
+        )
+        .render()
     }
 
     /// The frequently changing state: status, members, internals, readiness and rates.

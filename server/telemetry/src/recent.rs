@@ -88,7 +88,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             Failure::NotReady { .. } => not_done("the node is not ready"),
             Failure::Unavailable { .. } => not_done("no quorum responded"),
             Failure::Busy => not_done("a queue is full"),
-            Failure::Full => not_done("memory is full"),
+            Failure::Full => not_done("memory or disk is full"),
             Failure::KeyReserved | Failure::KeyTwice | Failure::KeyNotInLog | Failure::TooManyKeys { .. } => {
                 not_done("invalid keys")
             }

@@ -5,7 +5,9 @@ use super::traffic::{
     ABORT_REASONS, FAILURE_REASONS, LATENCY_BOUNDS_SECONDS, MEMBER_EVENTS, OperationKind, OutcomeKind,
     Traffic,
 };
+use crate::disk::DiskStats;
 use messages::api::{MemberView, NodeStats, NodeStatus, Phase};
+use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::MemberState;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,6 +31,7 @@ pub fn scrape(
     messages_waiting: usize,
     core_state: Option<&CoreState>,
     traffic: &Traffic,
+    disk_stats: Option<&DiskStats>,
 ) -> Exposition {
     let mut e = Exposition::default();
     e.count("kvnode_build_info", &[version], 1);
@@ -39,12 +42,14 @@ pub fn scrape(
     e.count("kvnode_process_resident_bytes", &[], resident_bytes().unwrap_or(0));
     if let Some(core_state) = core_state {
         status(&mut e, &core_state.status);
+        durability(&mut e, &core_state.status);
         node_stats(&mut e, &core_state.stats);
         for m in core_state.members.iter().filter(|m| m.info.state == MemberState::Alive) {
             let trip = m.round_trip.unwrap_or_default().as_secs_f64();
             e.sample("kvnode_peer_round_trip_seconds", &[&m.info.node.addr.to_string()], trip);
         }
     }
+    disk(&mut e, disk_stats.unwrap_or(&DiskStats::default()));
     operations(&mut e, traffic);
     member_events(&mut e, traffic);
     peers(&mut e, traffic);
@@ -71,6 +76,30 @@ fn status(e: &mut Exposition, s: &NodeStatus) {
     e.count("kvnode_leases", &[], s.leases);
     e.count("kvnode_memory_bytes", &[], s.bytes);
     e.count("kvnode_memory_limit_bytes", &[], s.bytes_max);
+}
+
+fn durability(e: &mut Exposition, s: &NodeStatus) {
+    let d = &s.durability;
+    e.count("kvnode_durable", &[], u64::from(s.node.id.is_durable()));
+    e.count("kvnode_feature_level", &[], u64::from(d.feature_level));
+    e.count("kvnode_feature_level_max", &[], u64::from(FEATURE_LEVEL_MAX));
+    e.count("kvnode_members_durable", &[], to_u64(d.members_durable));
+    e.count("kvnode_members_absent", &[], to_u64(d.absent.len()));
+    e.count("kvnode_partitions_volatile", &[], to_u64(d.partitions_volatile));
+    e.count("kvnode_partitions_recovering", &[], to_u64(d.partitions_recovering));
+    e.count("kvnode_partitions_damaged", &[], to_u64(d.partitions_damaged));
+    e.count("kvnode_disk_full", &[], u64::from(d.is_disk_full));
+    e.count("kvnode_disk_stalled", &[], u64::from(d.is_disk_stalled));
+}
+
+fn disk(e: &mut Exposition, disk: &DiskStats) {
+    e.count("kvnode_disk_used_bytes", &[], disk.used_bytes());
+    e.count("kvnode_disk_free_bytes", &[], disk.free_bytes());
+    e.sample("kvnode_disk_load_seconds", &[], disk.load_time().as_secs_f64());
+    e.count("kvnode_disk_written_bytes_total", &[], disk.written_bytes());
+    let latency = disk.sync_latency();
+    let buckets: Vec<(f64, u64)> = LATENCY_BOUNDS_SECONDS.into_iter().zip(latency.buckets).collect();
+    e.histogram("kvnode_disk_sync_duration_seconds", &[], &buckets, latency.overflow, latency.sum_seconds);
 }
 
 fn node_stats(e: &mut Exposition, i: &NodeStats) {
