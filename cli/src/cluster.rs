@@ -5,8 +5,9 @@ use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
 use clap::Args;
 use errors::{Diagnostic, Exit};
+use proto::v1;
 use serde_json::json;
-use service::status::{self, address_of, id_of, phase_name, state_name};
+use service::status::{self, address_of, id_of, kind_name, phase_name, state_name};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,6 +41,49 @@ pub(super) struct Leave {
     /// Wait this long first, so that load balancers can drain the node
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = config::duration)]
     after: Duration,
+}
+
+/// What the ring survives, and the state of the node's disk.
+fn durability_lines(s: &v1::StatusResponse) -> String {
+    let summary = status::durability_summary(s).map(|summary| format!("{summary}\n"));
+    let disk = s.durability.as_ref().and_then(|d| d.disk.as_ref()).map(|disk| {
+        format!(
+            "{} bytes on disk in {}, {} bytes free; the last sync took {} us\n",
+            disk.used_bytes, disk.path, disk.free_bytes, disk.last_sync_microseconds
+        )
+    });
+    summary.into_iter().chain(disk).collect()
+}
+
+fn durability_facts(d: &v1::Durability) -> Vec<(&'static str, String)> {
+    let mut facts = vec![
+        ("kind", kind_name(d.kind()).to_owned()),
+        ("feature_level", d.feature_level.to_string()),
+        ("survives_restart", d.survives_restart.to_string()),
+        ("members_durable", d.members_durable.to_string()),
+        ("members_absent", d.absent.len().to_string()),
+        ("partitions_volatile", d.partitions_volatile.to_string()),
+        ("partitions_recovering", d.partitions_recovering.to_string()),
+        ("partitions_damaged", d.partitions_damaged.to_string()),
+    ];
+    if let Some(disk) = &d.disk {
+        facts.extend([
+            ("data_dir", disk.path.clone()),
+            ("disk_used_bytes", disk.used_bytes.to_string()),
+            ("disk_free_bytes", disk.free_bytes.to_string()),
+            ("last_sync_microseconds", disk.last_sync_microseconds.to_string()),
+        ]);
+    }
+    facts
+}
+
+/// A member's release for a table: `old` if it predates the reporting of versions, `-` if it is not known.
+pub(super) fn version_text(m: &v1::Member) -> &str {
+    match m.version.as_str() {
+        _ if m.is_old => "old",
+        "" => "-",
+        version => version,
+    }
 }
 
 impl Status {
@@ -83,6 +127,7 @@ impl Status {
         if !s.access.is_empty() {
             plain.push_str(&format!("{}\n", s.access));
         }
+        plain.push_str(&durability_lines(&s));
         for f in &s.findings {
             plain.push_str(&format!("finding: {f}\n"));
         }
@@ -92,6 +137,7 @@ impl Status {
         }
         let json = status::status(&s);
         let mut table: Vec<Vec<String>> = facts.into_iter().map(|(n, v)| vec![n.to_owned(), v]).collect();
+        table.extend(s.durability.iter().flat_map(durability_facts).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
         table.extend(notes.into_iter().map(|n| vec!["note".to_owned(), n]));
         let mut output = Output::new(plain, json, rows(&["WHAT", "VALUE"], table));
@@ -114,15 +160,19 @@ impl Members {
                 if m.is_self { format!("{id} *") } else { id.clone() },
                 overlay.clone(),
                 client.to_owned(),
-                state_name(m.state),
+                if m.is_absent { "absent".to_owned() } else { state_name(m.state) },
                 m.keys.to_string(),
                 m.bytes.to_string(),
                 format!("{} ms", m.heard_ago_milliseconds),
                 trip,
                 m.end.clone(),
+                kind_name(m.kind()).to_owned(),
+                version_text(m).to_owned(),
             ]);
         }
-        let head = &["NODE", "OVERLAY", "CLIENTS", "STATE", "KEYS", "BYTES", "HEARD", "RTT", "END"];
+        let head = &[
+            "NODE", "OVERLAY", "CLIENTS", "STATE", "KEYS", "BYTES", "HEARD", "RTT", "END", "KIND", "VERSION",
+        ];
         let table = rows(head, table);
         Ok(Output::new(columns(&table), status::members(&members), table))
     }

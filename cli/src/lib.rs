@@ -7,6 +7,7 @@ mod child;
 mod client_error;
 mod cluster;
 mod collection;
+mod confirm;
 mod copy;
 mod dissolve;
 mod flags;
@@ -19,10 +20,12 @@ mod lock;
 #[doc(hidden)]
 pub mod operation;
 mod output;
+mod remove;
 mod salvage;
 mod services;
 mod show;
 mod txn;
+mod upgrade;
 mod user;
 
 use clap::error::ErrorKind;
@@ -227,6 +230,10 @@ enum Command {
     Locate(cluster::Locate),
     /// Make a node hand over its data and leave the ring
     Leave(cluster::Leave),
+    /// Retire a node that is down for good
+    Remove(remove::Remove),
+    /// Show or finish a rolling upgrade
+    Upgrade(upgrade::Upgrade),
     /// Force recovery of partitions that have lost their quorum
     Salvage(salvage::Salvage),
     /// Resolve a split brain: discard this ring's data and join the other ring
@@ -336,6 +343,8 @@ fn run(
         Command::Ring(c) => block_on(false, c.run(&target))??,
         Command::Locate(c) => block_on(false, c.run(&target))??,
         Command::Leave(c) => block_on(false, c.run(&target))??,
+        Command::Remove(c) => block_on(false, c.run(&target))??,
+        Command::Upgrade(c) => block_on(false, c.run(&target))??,
         Command::Salvage(c) => block_on(false, c.run(&target))??,
         Command::Dissolve(c) => block_on(false, c.run(&target))??,
     };

@@ -6,6 +6,7 @@ use super::output::{Output, columns, rows};
 use clap::Args;
 use errors::{Diagnostic, Exit};
 use serde_json::json;
+use service::status;
 
 /// Force recovery of partitions that have lost their quorum.
 #[derive(Debug, Args)]
@@ -13,6 +14,7 @@ use serde_json::json;
     long_about = "Force recovery of partitions that have lost their quorum.\n\nThe keys of a partition without a quorum \
     are unavailable until the lost nodes return. If they never will, this command restarts the partition from the data on the \
     reachable nodes. Acknowledged writes that only the lost nodes had are lost, even if those nodes return later. \
+    Durable members that are down must first be retired with 'kvnode remove'. \
     Without --yes, this is a dry run.",
     after_help = "Examples:\n  kvnode salvage\n  kvnode salvage --yes --timeout 1m"
 )]
@@ -39,6 +41,11 @@ impl Salvage {
         ];
         let word = match (r.intervals, r.executed) {
             (0, _) => "every partition has a quorum: nothing to salvage".to_owned(),
+            (n, false) if !r.absent.is_empty() => format!(
+                "{n} partitions, {share:.2} % of the key space, have no quorum, but these durable members could return: {}. \
+                 Start them. If their disks are lost for good: kvnode remove ID for each, then kvnode salvage --yes",
+                status::node_list(&r.absent)
+            ),
             (n, false) => format!(
                 "{n} partitions, {share:.2} % of the key space, have no quorum; this was a dry run. If the lost nodes will \
                  never return: kvnode salvage --yes"
@@ -57,6 +64,7 @@ impl Salvage {
             "intervals_failed": r.intervals_failed,
             "keys": r.keys,
             "lineage": r.lineage,
+            "absent": status::nodes(&r.absent),
         });
         let text = format!("{word}\n{}", columns(&table));
         let is_open = r.intervals_failed > 0 || r.intervals > 0 && !r.executed;

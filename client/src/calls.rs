@@ -182,6 +182,22 @@ impl Client {
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.dissolve(request).await).await
     }
 
+    /// Retires a member that is down for good, through the node at the first endpoint. `member` is its id or its
+    /// address. With `execute` false, it is a dry run. Never fails over.
+    pub async fn remove_member(&self, member: &str, execute: bool) -> Result<v1::RemoveResponse, Error> {
+        let request = v1::RemoveRequest { node: member.to_owned(), execute };
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.remove(request).await).await
+    }
+
+    /// Raises the ring to the newest feature level, through the node at the first endpoint. No node can be rolled
+    /// back after that. The response names the members that prevent it. With `execute` false, it is a dry run.
+    /// Never fails over.
+    pub async fn finish_upgrade(&self, execute: bool) -> Result<v1::FinishUpgradeResponse, Error> {
+        let request = v1::FinishUpgradeRequest { execute };
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.finish_upgrade(request).await)
+            .await
+    }
+
     /// Makes the node at the first endpoint hand over its replicas and leave the ring. Returns whether all of
     /// them found a new owner. Never fails over.
     pub async fn leave(&self) -> Result<bool, Error> {

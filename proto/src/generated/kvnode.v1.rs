@@ -2,7 +2,8 @@
 /// A node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
-    /// The node's ID, which is new each time the process starts.
+    /// The node's ID. A durable node keeps it in its data directory. Any other
+    /// node gets a new one each time the process starts.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     /// The address for peer traffic, such as "10.2.1.3:14195".
@@ -13,7 +14,7 @@ pub struct Node {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 /// The node and its ring.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
     /// The responding node.
     #[prost(message, optional, tag = "1")]
@@ -76,6 +77,70 @@ pub struct StatusResponse {
     /// Leases in this node's memory, all replicas counted.
     #[prost(uint64, tag = "20")]
     pub leases: u64,
+    /// What the ring stores on disk. Unset if the node is too old to say.
+    #[prost(message, optional, tag = "21")]
+    pub durability: ::core::option::Option<Durability>,
+}
+/// What a ring stores on disk, as one node sees it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Durability {
+    /// The kind of the responding node.
+    #[prost(enumeration = "NodeKind", tag = "1")]
+    pub kind: i32,
+    /// The ring's feature level.
+    #[prost(uint32, tag = "2")]
+    pub feature_level: u32,
+    /// The newest level that this node supports. If it is higher, an upgrade is
+    /// unfinished.
+    #[prost(uint32, tag = "3")]
+    pub feature_level_max: u32,
+    /// The number of live durable members.
+    #[prost(uint32, tag = "4")]
+    pub members_durable: u32,
+    /// Durable members that are down and were not removed.
+    #[prost(message, repeated, tag = "5")]
+    pub absent: ::prost::alloc::vec::Vec<Node>,
+    /// Whether every acknowledged write survives a restart of all nodes at once.
+    #[prost(bool, tag = "6")]
+    pub survives_restart: bool,
+    /// The number of partitions of the ring.
+    #[prost(uint32, tag = "7")]
+    pub partitions: u32,
+    /// Partitions in which memory-only members are a quorum. A power failure can
+    /// lose their writes.
+    #[prost(uint32, tag = "8")]
+    pub partitions_volatile: u32,
+    /// This node's replicas that have not caught up since its restart.
+    #[prost(uint32, tag = "9")]
+    pub partitions_recovering: u32,
+    /// How many of those have a damaged snapshot on disk.
+    #[prost(uint32, tag = "10")]
+    pub partitions_damaged: u32,
+    /// This node's data directory; unset if it has none.
+    #[prost(message, optional, tag = "11")]
+    pub disk: ::core::option::Option<Disk>,
+}
+/// A node's data directory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Disk {
+    /// Its path.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The size of its write-ahead log.
+    #[prost(uint64, tag = "2")]
+    pub used_bytes: u64,
+    /// The space left on its file system.
+    #[prost(uint64, tag = "3")]
+    pub free_bytes: u64,
+    /// Whether the disk is nearly full, so that writes that add data are refused.
+    #[prost(bool, tag = "4")]
+    pub full: bool,
+    /// Whether the disk has stalled recently, so that the node leads no partitions.
+    #[prost(bool, tag = "5")]
+    pub stalled: bool,
+    /// How long the latest group commit took to write and sync.
+    #[prost(uint64, tag = "6")]
+    pub last_sync_microseconds: u64,
 }
 /// The request for Members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -117,6 +182,18 @@ pub struct Member {
     /// Whether it is the responding node.
     #[prost(bool, tag = "9")]
     pub is_self: bool,
+    /// Where it keeps its replicas.
+    #[prost(enumeration = "NodeKind", tag = "10")]
+    pub kind: i32,
+    /// Its program version; empty if it has not reported one.
+    #[prost(string, tag = "11")]
+    pub version: ::prost::alloc::string::String,
+    /// Whether its release predates feature levels, and so reports no version.
+    #[prost(bool, tag = "12")]
+    pub is_old: bool,
+    /// Whether it is a durable member that is down and was not removed.
+    #[prost(bool, tag = "13")]
+    pub is_absent: bool,
 }
 /// Nested message and enum types in `Member`.
 pub mod member {
@@ -246,7 +323,7 @@ pub struct SalvageRequest {
     pub execute: bool,
 }
 /// What a forced recovery did, or would do.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SalvageResponse {
     /// False for a dry run.
     #[prost(bool, tag = "1")]
@@ -275,6 +352,60 @@ pub struct SalvageResponse {
     /// The recovery epoch: the number of forced recoveries, including this one.
     #[prost(uint64, tag = "9")]
     pub lineage: u64,
+    /// Durable members that do not respond, but could return and form a quorum.
+    /// They must be removed before the recovery can be performed.
+    #[prost(message, repeated, tag = "10")]
+    pub absent: ::prost::alloc::vec::Vec<Node>,
+}
+/// The request to remove a member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveRequest {
+    /// The member's ID, or its overlay or client address as IP or IP:PORT. An
+    /// address must match exactly one member that is down.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Whether to remove it. If false, this is a dry run.
+    #[prost(bool, tag = "2")]
+    pub execute: bool,
+}
+/// The member that was removed, or would be.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveResponse {
+    /// False for a dry run, and if the member was already gone.
+    #[prost(bool, tag = "1")]
+    pub executed: bool,
+    /// The member. Its address is empty if it is no longer known.
+    #[prost(message, optional, tag = "2")]
+    pub node: ::core::option::Option<Node>,
+    /// Whether it had left or been removed before.
+    #[prost(bool, tag = "3")]
+    pub already_gone: bool,
+}
+/// The request to finish an upgrade.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishUpgradeRequest {
+    /// Whether to raise the feature level. If false, this is a dry run.
+    #[prost(bool, tag = "1")]
+    pub execute: bool,
+}
+/// The state of an upgrade. It is finished if the level is `feature_level_max`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FinishUpgradeResponse {
+    /// Whether this call raised the feature level.
+    #[prost(bool, tag = "1")]
+    pub executed: bool,
+    /// The ring's feature level after the call.
+    #[prost(uint32, tag = "2")]
+    pub feature_level: u32,
+    /// The newest level that this node supports.
+    #[prost(uint32, tag = "3")]
+    pub feature_level_max: u32,
+    /// Members that do not support that level.
+    #[prost(message, repeated, tag = "4")]
+    pub old: ::prost::alloc::vec::Vec<Node>,
+    /// Members that did not say what they support.
+    #[prost(message, repeated, tag = "5")]
+    pub silent: ::prost::alloc::vec::Vec<Node>,
 }
 /// The request to dissolve the node's ring.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -556,6 +687,43 @@ impl Phase {
         }
     }
 }
+/// Where a node keeps its replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NodeKind {
+    /// The responding node is too old to say. Its ring is memory-only.
+    Unspecified = 0,
+    /// In memory only.
+    Memory = 1,
+    /// In memory and in a data directory.
+    Durable = 2,
+    /// A virtual node of a durable process. It holds no replicas.
+    Gateway = 3,
+}
+impl NodeKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "NODE_KIND_UNSPECIFIED",
+            Self::Memory => "NODE_KIND_MEMORY",
+            Self::Durable => "NODE_KIND_DURABLE",
+            Self::Gateway => "NODE_KIND_GATEWAY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NODE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "NODE_KIND_MEMORY" => Some(Self::Memory),
+            "NODE_KIND_DURABLE" => Some(Self::Durable),
+            "NODE_KIND_GATEWAY" => Some(Self::Gateway),
+            _ => None,
+        }
+    }
+}
 /// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -792,6 +960,7 @@ pub mod cluster_client {
         /// Forced recovery: restarts every partition that has lost its quorum from the
         /// surviving replicas, or does a dry run. Acknowledged writes that only the
         /// lost nodes had are discarded. `lineage` counts these recoveries.
+        /// FAILED_PRECONDITION while a durable member could return with its data.
         pub async fn salvage(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvageRequest>,
@@ -839,6 +1008,53 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Cluster", "Dissolve"));
+            crate::unary::ask(&mut self.inner, req, path, codec).await
+        }
+        /// Retires a member that is down for good, or does a dry run. The member can
+        /// never return. FAILED_PRECONDITION if it is still in contact; NOT_FOUND if
+        /// it is unknown.
+        pub async fn remove(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveRequest>,
+        ) -> std::result::Result<tonic::Response<super::RemoveResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Remove");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Remove"));
+            crate::unary::ask(&mut self.inner, req, path, codec).await
+        }
+        /// Raises the ring to the newest feature level if every member supports it, or
+        /// does a dry run. After that, no node can be rolled back. Idempotent.
+        pub async fn finish_upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinishUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishUpgradeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Cluster/FinishUpgrade",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Cluster", "FinishUpgrade"));
             crate::unary::ask(&mut self.inner, req, path, codec).await
         }
         /// The node's statistics for the last hour.
@@ -932,6 +1148,7 @@ pub mod cluster_server {
         /// Forced recovery: restarts every partition that has lost its quorum from the
         /// surviving replicas, or does a dry run. Acknowledged writes that only the
         /// lost nodes had are discarded. `lineage` counts these recoveries.
+        /// FAILED_PRECONDITION while a durable member could return with its data.
         async fn salvage(
             &self,
             request: tonic::Request<super::SalvageRequest>,
@@ -943,6 +1160,22 @@ pub mod cluster_server {
             request: tonic::Request<super::DissolveRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DissolveResponse>,
+            tonic::Status,
+        >;
+        /// Retires a member that is down for good, or does a dry run. The member can
+        /// never return. FAILED_PRECONDITION if it is still in contact; NOT_FOUND if
+        /// it is unknown.
+        async fn remove(
+            &self,
+            request: tonic::Request<super::RemoveRequest>,
+        ) -> std::result::Result<tonic::Response<super::RemoveResponse>, tonic::Status>;
+        /// Raises the ring to the newest feature level if every member supports it, or
+        /// does a dry run. After that, no node can be rolled back. Idempotent.
+        async fn finish_upgrade(
+            &self,
+            request: tonic::Request<super::FinishUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishUpgradeResponse>,
             tonic::Status,
         >;
         /// The node's statistics for the last hour.
@@ -1325,6 +1558,94 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DissolveSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Cluster/Remove" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::RemoveRequest>
+                    for RemoveSvc<T> {
+                        type Response = super::RemoveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::remove(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Cluster/FinishUpgrade" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinishUpgradeSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::FinishUpgradeRequest>
+                    for FinishUpgradeSvc<T> {
+                        type Response = super::FinishUpgradeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FinishUpgradeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::finish_upgrade(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinishUpgradeSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

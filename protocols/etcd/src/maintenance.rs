@@ -82,7 +82,7 @@ impl Etcd {
         Ok((local.max(self.leadership.last_revision()), 0))
     }
 
-    /// A NOSPACE alarm for each member whose memory is full.
+    /// A NOSPACE alarm for each member whose memory or disk is full.
     pub(super) async fn alarms(&self) -> Result<Vec<AlarmMember>, Status> {
         let members = self.members().await?.into_iter().map(|m| m.info);
         let full = members.filter(|m| m.is_full && m.state == MemberState::Alive);
@@ -119,7 +119,7 @@ impl Etcd {
 impl Maintenance for Etcd {
     type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
 
-    /// The only alarm is NOSPACE, for full memory, and it clears itself.
+    /// The only alarm is NOSPACE, for full memory or a full disk, and it clears itself.
     async fn alarm(&self, r: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         if r.get_ref().action == i32::from(AlarmAction::Activate) {
             return not_implemented("Alarm with ACTIVATE");

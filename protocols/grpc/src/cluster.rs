@@ -42,6 +42,17 @@ impl Cluster for GrpcApi {
         Ok(Response::new(self.0.dissolve(&r.get_ref().ring).await?))
     }
 
+    async fn remove(&self, r: Request<v1::RemoveRequest>) -> Result<Response<v1::RemoveResponse>, Status> {
+        Ok(Response::new(self.0.remove_member(&r.get_ref().node, !r.get_ref().execute).await?))
+    }
+
+    async fn finish_upgrade(
+        &self,
+        r: Request<v1::FinishUpgradeRequest>,
+    ) -> Result<Response<v1::FinishUpgradeResponse>, Status> {
+        Ok(Response::new(self.0.finish_upgrade(!r.get_ref().execute).await?))
+    }
+
     async fn leave(&self, _: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
         Ok(Response::new(v1::LeaveResponse { clean: self.0.leave_ring().await? }))
     }

@@ -168,7 +168,7 @@ catalogue! {
     OUTCOME_UNKNOWN = "KV-OP-002", DeadlineExceeded, 504, Timeout, Unknown;
     /// The node is overloaded: a queue is full.
     NODE_BUSY = "KV-OP-003", ResourceExhausted, 429, Timeout, NotDone;
-    /// A node that holds the key's partition has reached its memory limit.
+    /// A node that holds the key's partition has reached its memory limit, or its disk is nearly full.
     MEMORY_FULL = "KV-OP-004", ResourceExhausted, 507, Timeout, NotDone;
     /// The node is not in a ring.
     NODE_NOT_READY = "KV-NODE-001", Unavailable, 503, Timeout, NotDone;
@@ -186,6 +186,14 @@ catalogue! {
     BENCH_OFF = "KV-NODE-007", PermissionDenied, 403, Auth, NotDone;
     /// The last node of a ring cannot leave, because its data would be lost.
     LEAVE_REFUSED = "KV-NODE-008", FailedPrecondition, 409, Condition, NotDone;
+    /// The member cannot be removed: it is still in contact, or the address matches several members.
+    REMOVE_REFUSED = "KV-NODE-009", FailedPrecondition, 409, Condition, NotDone;
+    /// The node knows no member with this id or address.
+    MEMBER_NOT_FOUND = "KV-NODE-010", NotFound, 404, NotFound, NotDone;
+    /// The upgrade cannot be finished: some nodes run an older release or do not respond.
+    UPGRADE_BLOCKED = "KV-NODE-011", FailedPrecondition, 409, Condition, NotDone;
+    /// A forced recovery is refused, because a durable member could return with its data.
+    SALVAGE_BLOCKED = "KV-NODE-012", FailedPrecondition, 409, Condition, NotDone;
     /// The request is malformed.
     REQUEST_MALFORMED = "KV-REQ-001", InvalidArgument, 400, Usage, NotDone;
     /// The batch has too many operations, or reads more data than fits in one response.
@@ -238,6 +246,8 @@ catalogue! {
     TLS_FAILED = "KV-TLS-010", Unauthenticated, 401, Auth, NotDone;
     /// The command line is invalid.
     USAGE = "KV-CFG-001", InvalidArgument, 400, Usage, NotDone;
+    /// The command cannot be undone, and was not confirmed at the prompt or with `--yes`.
+    NOT_CONFIRMED = "KV-CFG-006", InvalidArgument, 400, Usage, NotDone;
     /// An unknown `KVNODE_` variable.
     VARIABLE_UNKNOWN = "KV-CFG-002", InvalidArgument, 400, Usage, NotDone;
     /// An unknown key in the configuration file.

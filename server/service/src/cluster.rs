@@ -2,8 +2,9 @@
 
 use super::Api;
 use super::error::{ApiError, closed, failure, phase_text, unexpected};
+use crate::durability;
 use crate::slot_ranges::{self, SlotRange};
-use crate::status::contents;
+use crate::status::{contents, node_list};
 use errors::Diagnostic;
 use messages::api::{Degradation, MemberView, NodeStatus, Phase};
 use messages::{Reply, Request as Ask};
@@ -15,12 +16,13 @@ use runtime::peer::{PACKETS_FIX, PeerError};
 use store::Key;
 
 const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
+const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
 
-fn to_u32(n: usize) -> u32 {
+pub(crate) fn to_u32(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-fn node(n: NodeRef) -> v1::Node {
+pub(crate) fn node(n: NodeRef) -> v1::Node {
     v1::Node { id: n.id.to_string(), overlay_address: n.addr.to_string() }
 }
 
@@ -59,6 +61,19 @@ fn last_member_error(own: &NodeStatus) -> Diagnostic {
             "start another node with '--join {}' first; to discard the data, stop the process with SIGTERM",
             own.node.addr
         ),
+    )
+}
+
+fn salvage_blocked(absent: &[NodeRef]) -> Diagnostic {
+    let absent: Vec<v1::Node> = absent.iter().copied().map(node).collect();
+    Diagnostic::new(
+        errors::SALVAGE_BLOCKED,
+        "nothing was salvaged",
+        format!(
+            "these durable members could return with their data and form a quorum: {}",
+            node_list(&absent)
+        ),
+        "start them; if their disks are lost for good, run 'kvnode remove ID' for each, then salvage again",
     )
 }
 
@@ -103,24 +118,34 @@ fn findings(s: &NodeStatus) -> Vec<String> {
         out.push(format!("memory is full: {} of {} bytes; writes are refused", s.bytes, s.bytes_max));
     } else if s.writes_refused > 0 {
         let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
+        let (lack, fix) = match s.durability.members_durable {
+            0 => ("memory", MEMORY_FIX),
+            _ => ("memory or disk space", MEMORY_OR_DISK_FIX),
+        };
         out.push(format!(
-            "{} {writes} refused for lack of memory in the last minute: {MEMORY_FIX}",
+            "{} {writes} refused for lack of {lack} in the last minute: {fix}",
             s.writes_refused
         ));
     }
+    out.extend(durability::findings(s));
     out
 }
 
-/// Names the other members that are out of memory: writes to their partitions are refused at every node.
+/// Names the other members that are out of memory or disk space: writes to their partitions are refused at every node.
 fn full_members(members: &[MemberView], me: NodeRef) -> Option<String> {
     let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && can_take_data(m));
+    // Gossip does not say which of the two a durable member lacks.
+    let (what, fix) = match full.clone().any(|m| m.info.node.id.is_durable()) {
+        true => ("memory or disk", MEMORY_OR_DISK_FIX),
+        false => ("memory", MEMORY_FIX),
+    };
     let addresses: Vec<String> = full.map(|m| m.info.node.addr.to_string()).collect();
     let first = addresses.first()?;
     let others = match addresses.len() - 1 {
         0 => String::new(),
         n => format!(" and {n} more"),
     };
-    Some(format!("memory is full at {first}{others}, so writes are refused: {MEMORY_FIX}"))
+    Some(format!("{what} is full at {first}{others}, so writes are refused: {fix}"))
 }
 
 fn member(m: &MemberView, me: NodeRef) -> v1::Member {
@@ -141,6 +166,10 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         round_trip_microseconds: m.round_trip.map(|d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX)),
         end: format!("{:032x}", m.info.position),
         is_self: m.info.node == me,
+        kind: i32::from(durability::kind(m.info.node.id)),
+        version: m.version.clone().unwrap_or_default(),
+        is_old: m.is_old,
+        is_absent: m.info.state == MemberState::Dead && m.info.node.id.is_durable(),
     }
 }
 
@@ -155,7 +184,7 @@ fn piece(p: &SlotRange) -> v1::Piece {
 }
 
 impl Api {
-    async fn call_core(&self, core_request: Ask) -> Result<Reply, ApiError> {
+    pub(crate) async fn call_core(&self, core_request: Ask) -> Result<Reply, ApiError> {
         let reply = self.handle.request(core_request).await.map_err(closed)?;
         if let Reply::Failed(f) = &reply {
             return Err(failure(f, ""));
@@ -163,7 +192,7 @@ impl Api {
         Ok(reply)
     }
 
-    async fn node_status(&self) -> Result<NodeStatus, ApiError> {
+    pub(crate) async fn node_status(&self) -> Result<NodeStatus, ApiError> {
         let reply = self.call_core(Ask::Status).await?;
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(unexpected(&reply)) }
     }
@@ -222,6 +251,7 @@ impl Api {
             uptime_seconds: self.info.started.elapsed().as_secs(),
             lineage: s.recovery_epoch,
             access: self.info.access.exposure(self.info.client_bound).sentence,
+            durability: Some(durability::to_proto(&s, self.info.disk.as_deref())),
         })
     }
 
@@ -289,7 +319,11 @@ impl Api {
             );
             return Err(report.into());
         }
+        if !is_dry_run && !r.absent.is_empty() {
+            return Err(salvage_blocked(&r.absent).into());
+        }
         Ok(v1::SalvageResponse {
+            absent: r.absent.iter().copied().map(node).collect(),
             executed: !is_dry_run,
             silent_members: to_u32(r.unresponsive),
             intervals: to_u32(r.partitions),
@@ -299,6 +333,19 @@ impl Api {
             intervals_failed: to_u32(r.failed),
             keys: u64::try_from(r.keys).unwrap_or(u64::MAX),
             lineage: r.recovery_epoch,
+        })
+    }
+
+    /// Raises the ring's feature level if every member supports the newest, or only reports on that.
+    pub async fn finish_upgrade(&self, is_dry_run: bool) -> Result<v1::FinishUpgradeResponse, ApiError> {
+        let reply = self.call_core(Ask::FinishUpgrade { is_dry_run }).await?;
+        let Reply::Upgrade(r) = reply else { return Err(unexpected(&reply)) };
+        Ok(v1::FinishUpgradeResponse {
+            executed: !is_dry_run && r.level > r.level_before,
+            feature_level: r.level,
+            feature_level_max: r.level_max,
+            old: r.old.iter().copied().map(node).collect(),
+            silent: r.silent.iter().copied().map(node).collect(),
         })
     }
 
@@ -383,6 +430,22 @@ mod tests {
             recovery_epoch: 0,
             durability: Default::default(),
         }
+    }
+
+    #[test]
+    fn an_absent_member_stays_a_finding_after_its_replicas_are_replaced() {
+        let mut s = status(1, 0, true);
+        s.durability.absent.push(s.node);
+        assert!(matches!(&findings(&s)[..], [f] if f.contains(&format!("'kvnode remove {}'", s.node.id))));
+    }
+
+    #[test]
+    fn volatile_partitions_are_a_finding_only_in_a_ring_with_durable_members() {
+        let mut s = status(0, 0, true);
+        (s.ring, s.durability.partitions_volatile) = (Some(RingId(1)), 1);
+        assert!(findings(&s).is_empty());
+        s.durability.members_durable = 1;
+        assert!(matches!(&findings(&s)[..], [f] if f.starts_with("1 of 1 partitions")));
     }
 
     #[test]

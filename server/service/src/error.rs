@@ -159,9 +159,11 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         ),
         Failure::Full => r(
             errors::MEMORY_FULL,
-            "memory is full; nothing was done".into(),
-            "a node that stores the key has reached its --max-memory".into(),
-            "add nodes, raise --max-memory (KVNODE_MAX_MEMORY), or delete keys".into(),
+            "memory or disk is full; nothing was done".into(),
+            "a node that stores the key has reached its --max-memory, or its disk is nearly full".into(),
+            "delete keys, add nodes, raise --max-memory (KVNODE_MAX_MEMORY) or free disk space; 'kvnode status' names \
+             the node"
+                .into(),
         ),
         Failure::KeyTooLong { size_bytes, limit_bytes } => r(
             errors::KEY_TOO_LONG,

@@ -25,6 +25,39 @@ pub fn state_name(s: i32) -> String {
     name.trim_start_matches("STATE_").to_ascii_lowercase()
 }
 
+/// The lowercase name of a node's kind. A server that reports none has only memory-only members.
+pub fn kind_name(kind: v1::NodeKind) -> &'static str {
+    match kind {
+        v1::NodeKind::Unspecified | v1::NodeKind::Memory => "memory",
+        v1::NodeKind::Durable => "durable",
+        v1::NodeKind::Gateway => "gateway",
+    }
+}
+
+/// Nodes for a sentence: "n-… at 10.2.1.3:14195, n-… at …".
+pub fn node_list(nodes: &[v1::Node]) -> String {
+    nodes.iter().map(|n| format!("{} at {}", n.id, n.overlay_address)).collect::<Vec<_>>().join(", ")
+}
+
+/// Nodes as a JSON array.
+pub fn nodes(nodes: &[v1::Node]) -> Json {
+    nodes.iter().map(|n| json!({ "node": n.id, "overlay_address": n.overlay_address })).collect()
+}
+
+/// What the ring survives, in one sentence; `None` if the node is in no ring or too old to say.
+pub fn durability_summary(s: &v1::StatusResponse) -> Option<String> {
+    let d = s.durability.as_ref().filter(|_| !s.ring.is_empty())?;
+    let durable = plural(d.members_durable, "durable node");
+    Some(if d.survives_restart {
+        format!("{durable}: the data survives a restart of all nodes")
+    } else if d.members_durable == 0 && d.absent.is_empty() {
+        "memory only: the data does not survive a restart of all nodes".to_owned()
+    } else {
+        let (volatile, all) = (d.partitions_volatile, d.partitions);
+        format!("{durable}: a restart of all nodes can lose writes in {volatile} of {all} partitions")
+    })
+}
+
 fn plural(n: impl Into<u64>, what: &str) -> String {
     let n = n.into();
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
@@ -52,10 +85,35 @@ pub fn health_summary(s: &v1::StatusResponse) -> String {
 pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
     let is_replaced = s.members_lost > 0 && s.fully_replicated && s.findings.is_empty();
     let who = || plural(s.members_lost, "member");
-    is_replaced
-        .then(|| format!("{} lost in the last hour; all replicas have been replaced", who()))
-        .into_iter()
-        .collect()
+    let replaced =
+        is_replaced.then(|| format!("{} lost in the last hour; all replicas have been replaced", who()));
+    let unfinished =
+        s.durability.as_ref().filter(|d| !s.ring.is_empty() && d.feature_level < d.feature_level_max);
+    let upgrade = unfinished.map(|d| {
+        format!(
+            "an upgrade is unfinished: the ring is at feature level {} of {}; see 'kvnode upgrade status'",
+            d.feature_level, d.feature_level_max
+        )
+    });
+    replaced.into_iter().chain(upgrade).collect()
+}
+
+fn durability(s: &v1::StatusResponse) -> Option<Json> {
+    let d = s.durability.as_ref()?;
+    let disk = d.disk.as_ref().map(|disk| {
+        json!({
+            "path": disk.path, "used_bytes": disk.used_bytes, "free_bytes": disk.free_bytes, "full": disk.full,
+            "stalled": disk.stalled, "last_sync_microseconds": disk.last_sync_microseconds,
+        })
+    });
+    Some(json!({
+        "sentence": durability_summary(s), "kind": kind_name(d.kind()), "survives_restart": d.survives_restart,
+        "feature_level": d.feature_level, "feature_level_max": d.feature_level_max,
+        "members_durable": d.members_durable, "absent": nodes(&d.absent),
+        "partitions": d.partitions, "partitions_volatile": d.partitions_volatile,
+        "partitions_recovering": d.partitions_recovering, "partitions_damaged": d.partitions_damaged,
+        "disk": disk,
+    }))
 }
 
 /// The status of the node and its ring.
@@ -69,7 +127,7 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "fully_replicated": s.fully_replicated, "keys": s.keys, "bytes": s.bytes, "bytes_max": s.bytes_max,
         "pieces": s.pieces, "operations_open": s.operations_open, "foreign_ring": s.foreign_ring,
         "leases": s.leases, "lineage": s.lineage, "access": s.access,
-        "findings": s.findings, "notes": notes(s),
+        "findings": s.findings, "notes": notes(s), "durability": durability(s),
     })
 }
 
@@ -81,6 +139,7 @@ pub fn members(members: &[v1::Member]) -> Json {
             "client_address": m.client_address, "state": state_name(m.state), "keys": m.keys, "bytes": m.bytes,
             "heard_ago_milliseconds": m.heard_ago_milliseconds,
             "round_trip_microseconds": m.round_trip_microseconds, "end": m.end, "is_self": m.is_self,
+            "kind": kind_name(m.kind()), "version": m.version, "is_old": m.is_old, "is_absent": m.is_absent,
         })
     };
     json!({ "members": members.iter().map(one).collect::<Vec<_>>() })
