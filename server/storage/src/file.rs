@@ -1,16 +1,21 @@
 //! An open file of the data directory, whose errors name it.
 
-use crate::disk::DiskFile;
+use crate::disk::{DiskFile, SECTOR_BYTES};
 use crate::error::{Error, IoContext};
 use crate::{to_u64, to_usize};
+use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-/// [`SECTOR_BYTES`](crate::SECTOR_BYTES) as a file offset.
+/// [`SECTOR_BYTES`] as a file offset.
 pub(crate) const SECTOR: u64 = 512;
 
 /// The size of the largest single read or write. A multiple of the sector size.
 pub(crate) const IO_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) fn is_zero(sector: &[u8]) -> bool {
+    sector == [0; SECTOR_BYTES]
+}
 
 #[derive(Debug)]
 pub(crate) struct OpenFile {
@@ -43,10 +48,16 @@ impl OpenFile {
         in_pieces(range, |offset, zeros| self.write_at(offset, zeros))
     }
 
-    /// Writes a range again with its own contents, so that the next sync covers it.
+    /// Writes a range of written sectors again with their own contents, so that the next sync covers them.
+    ///
+    /// Fails if one has become zero: the kernel has evicted a page that a failed sync did not write.
     pub(crate) fn rewrite(&self, range: Range<u64>) -> Result<(), Error> {
         in_pieces(range, |offset, buffer| {
             self.read_at(offset, buffer)?;
+            if buffer.chunks(SECTOR_BYTES).any(is_zero) {
+                let cause = io::Error::other("the last batch was lost from the page cache after it was read");
+                return Err(cause).context("rewrite", &self.path);
+            }
             self.write_at(offset, buffer)
         })
     }

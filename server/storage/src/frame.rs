@@ -11,7 +11,7 @@
 use crate::codec::EncodedBatch;
 use crate::disk::SECTOR_BYTES;
 use crate::error::Error;
-use crate::file::{IO_BYTES_MAX, OpenFile, SECTOR};
+use crate::file::{IO_BYTES_MAX, OpenFile, SECTOR, is_zero};
 use crate::header::{append_checksum, strip_checksum};
 use crate::{to_u64, to_usize};
 use bytes::{Buf, BufMut};
@@ -68,10 +68,6 @@ pub(crate) enum Sector {
     /// A later part of a batch.
     Continuation,
     Corrupt,
-}
-
-fn is_zero(sector: &[u8]) -> bool {
-    sector == [0; SECTOR_BYTES]
 }
 
 fn classify(sector: &[u8]) -> Sector {

@@ -88,7 +88,7 @@ pub(crate) struct LogState {
     /// Where the next frame goes in the active segment.
     pub(crate) offset: u64,
     pub(crate) last_header: BatchHeader,
-    /// The segment and the extent of the last batch or seal.
+    /// The segment and the extent of the last batch or seal. `None` if it has a zero sector but is proved synced.
     pub(crate) last_frame: Option<(u64, Range<u64>)>,
     /// An empty segment after the active one, left by a crash before the seal.
     pub(crate) unused_segment: Option<u64>,
@@ -249,6 +249,7 @@ impl<'a> Scanner<'a> {
                     return Ok(End::Open(offset));
                 }
                 self.read_batch(offset, header, body.into())?;
+                self.state.last_frame = (!has_zero_sector).then_some((segment, offset..next));
                 offset = next;
                 continue;
             }
@@ -300,7 +301,6 @@ impl<'a> Scanner<'a> {
         self.report.end_position = header.end_position;
         self.state.active.last_batch = header.number;
         self.state.last_header = header;
-        self.state.last_frame = Some((segment, offset..end));
 
         let batch =
             WriteBatch { number: header.number, retain_from: header.retain_from, records: decoded.records };

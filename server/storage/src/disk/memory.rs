@@ -131,6 +131,11 @@ impl MemoryDisk {
         self.0.lock().syncs_until_failure = Some(syncs);
     }
 
+    /// Drops the clean pages from the page cache, including those that a failed sync did not write.
+    pub fn evict_cache(&self) {
+        self.0.lock().volume.files.values_mut().for_each(FileData::evict);
+    }
+
     /// Limits the total size of the files, or removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.lock().capacity_bytes = bytes;

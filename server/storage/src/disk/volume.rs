@@ -80,14 +80,18 @@ impl FileData {
         self.stale.retain(|_, sector| !(std::mem::take(&mut sector.is_dirty) && survives()));
     }
 
-    fn power_cut(&mut self, survives: &mut impl FnMut() -> bool) {
-        for (sector, mut stale) in std::mem::take(&mut self.stale) {
-            if !(stale.is_dirty && survives()) {
-                stale.on_disk.resize(SECTOR_BYTES, 0);
-                let cached = self.cached.iter_mut().skip(sector * SECTOR_BYTES);
-                cached.zip(stale.on_disk).for_each(|(byte, old)| *byte = old);
-            }
+    /// Reads the clean sectors from the disk again.
+    pub(super) fn evict(&mut self) {
+        for (sector, mut stale) in self.stale.extract_if(.., |_, stale| !stale.is_dirty) {
+            stale.on_disk.resize(SECTOR_BYTES, 0);
+            let cached = self.cached.iter_mut().skip(sector * SECTOR_BYTES);
+            cached.zip(stale.on_disk).for_each(|(byte, old)| *byte = old);
         }
+    }
+
+    fn power_cut(&mut self, survives: &mut impl FnMut() -> bool) {
+        self.fail_sync(survives);
+        self.evict();
         if self.durable_size != self.cached.len() && !survives() {
             self.cached.truncate(self.durable_size);
         }

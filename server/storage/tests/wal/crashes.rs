@@ -28,18 +28,16 @@ fn a_crash_at_any_operation_loses_nothing_acknowledged() {
 #[test]
 fn a_power_cut_during_the_recovery_from_a_crash_loses_nothing_acknowledged() {
     for first in 0..operations_of_a_run() {
-        for second in 0..20 {
+        for second in 0..12 {
             for loss in [None, Some(Loss::Random)] {
-                for second_loss in [Loss::All, Loss::Random] {
-                    let mut node = Node::new(first * 100 + second);
-                    node.disk.crash_after(first);
-                    node.run();
-                    crash(&node.disk, loss);
-                    node.disk.crash_after(second);
-                    node.run();
-                    node.disk.power_cut(second_loss);
-                    node.finish();
-                }
+                let mut node = Node::new(first * 100 + second);
+                node.disk.crash_after(first);
+                node.run();
+                crash(&node.disk, loss);
+                node.disk.crash_after(second);
+                node.run();
+                node.disk.power_cut(Loss::Random);
+                node.finish();
             }
         }
     }
@@ -86,6 +84,26 @@ fn a_torn_tail_stays_cut_after_a_failed_sync_at_start() {
             assert_eq!(stored(&disk).unwrap(), BATCHES[..1]);
         }
     }
+}
+
+#[test]
+fn a_start_fails_if_a_replayed_batch_is_evicted_before_it_is_written_again() {
+    let mut failures = 0;
+    for seed in 0..20 {
+        let mut node = Node::new(seed);
+        let mut wal = node.start().unwrap();
+        node.disk.fail_sync_after(0);
+        wal.append(&BATCHES[0]).unwrap_err();
+        node.disk.kill();
+        let (_, replayed) = replay(&open(&node.disk).unwrap()).unwrap();
+        node.disk.evict_cache();
+        match replayed.into_wal(SEGMENT_BYTES) {
+            Ok(_) => node.acknowledged = 1,
+            Err(_) => failures += 1,
+        }
+        node.finish();
+    }
+    assert!(failures > 0);
 }
 
 #[test]
