@@ -4,6 +4,7 @@ mod codec;
 mod crashes;
 mod damage;
 mod directory;
+mod golden;
 mod memory_disk;
 mod os_disk;
 mod samples;

@@ -1,0 +1,73 @@
+//! The directory `tests/format-1` was written by the first release with storage. Never regenerate it: every later
+//! release must read it to the same contents.
+
+use crate::samples::{NODE, ballot, every_record, node_record, node_ref, put};
+use crate::support::{disk_with, image, replay};
+use messages::storage::{WalRecord, WriteBatch};
+use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
+use ring::PartitionId;
+use std::path::Path;
+use std::sync::Arc;
+use storage::{DataDir, OsDisk};
+use store::{Command, Data, Key, Records, SessionSeq, Value};
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/format-1");
+const SEGMENT_BYTES: u64 = 2560;
+
+/// Every kind of record. Then a replica with a snapshot at index 2, a decided entry and an undecided one.
+fn batches() -> Vec<WriteBatch> {
+    let partition = PartitionId(9);
+    let write = |seq, key, value| put(SessionSeq { session: 1, seq, acked_up_to: 0 }, key, value);
+    let mut state = Records::default();
+    state.apply(1, &Command::OpenSession { gateway: NODE, nonce: 1 });
+    state.apply(2, &write(1, "in-snapshot", vec![1; 600]));
+    state.begin_snapshot(6);
+    let chunk = state.next_chunk(6, usize::MAX).expect("a chunk");
+    let members = Membership { index: 0, nodes: vec![node_ref(NODE.0, "192.0.2.4:14195")] };
+    let snapshot = LogSnapshot { index: 2, members, led_by: ballot(1) };
+    let update = |chosen, accepted_up_to, commands: Vec<Command>| {
+        let entry = |command| Entry { created_by: ballot(1), command: EntryPayload::Apply(command) };
+        let entries = commands.into_iter().map(|command| (ballot(1), Arc::new(entry(command)))).collect();
+        LogUpdate { promised: ballot(1), chosen, chosen_by_all: 2, accepted_up_to, after: 2, entries }
+    };
+    let commands = vec![write(2, "decided", vec![2]), write(3, "undecided", vec![3])];
+    let records = [
+        every_record(),
+        vec![
+            WalRecord::Chunk { partition, stream: 6, chunk },
+            WalRecord::Checkpoint { partition, stream: 6, snapshot, update: update(2, 2, Vec::new()) },
+        ],
+        vec![WalRecord::Log { partition, update: update(3, 4, commands) }],
+    ];
+    (1..).zip(records).map(|(number, records)| WriteBatch { number, retain_from: 1, records }).collect()
+}
+
+#[test]
+fn format_1_replays_to_its_pinned_contents() {
+    let dir = DataDir::open_read_only(Arc::new(OsDisk), Path::new(GOLDEN)).unwrap();
+    assert_eq!(dir.node_id().unwrap(), Some(NODE));
+    assert_eq!(replay(&dir).unwrap().0, batches());
+
+    let mut state = dht::Replay::default();
+    let replayed = dir.replay(|batch, end_position, _| state.apply(batch, end_position)).unwrap();
+    assert_eq!((replayed.report().segments, replayed.report().end_position), (2, 2560));
+    let summary = state.summary();
+    assert_eq!((summary.node, summary.replicas, summary.keys), (Some(node_record()), 1, 2));
+    let partition = state.partitions().next().unwrap();
+    assert_eq!((partition.id, partition.log.chosen()), (PartitionId(9), 3));
+    for (key, version, value) in [("in-snapshot", 2, vec![1; 600]), ("decided", 3, vec![2])] {
+        let record = store::Record { version, value: Some(Value::encode(&Data::Bytes(value))) };
+        assert!(partition.records.iter().any(|found| found == (&Key::new(key.as_bytes()), &record)), "{key}");
+    }
+}
+
+/// A node that is rolled back must be able to read what this release wrote.
+#[test]
+fn this_release_writes_format_1_byte_for_byte() {
+    let written = image(&disk_with(&batches(), SEGMENT_BYTES));
+    assert_eq!(written.len(), 3);
+    for (path, bytes) in written {
+        let golden = Path::new(GOLDEN).join(path.file_name().unwrap());
+        assert!(std::fs::read(&golden).ok() == bytes, "{} differs", golden.display());
+    }
+}
