@@ -306,6 +306,9 @@ impl<M: Machine> Cluster<M> {
         self.request_next += 1;
         let id = RequestId(self.request_next);
         self.requests.insert(id, (node, self.now));
+        if let Request::Remove { node } = request {
+            self.sync_rules.on_removal(node);
+        }
         match self.processes.get_mut(&node) {
             None => self.abandon_request(id),
             Some(p) => {

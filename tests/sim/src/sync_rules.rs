@@ -46,7 +46,7 @@ struct Synced {
 #[derive(Debug, Default)]
 pub struct SyncChecker {
     nodes: BTreeMap<NodeId, Synced>,
-    /// Nodes that some node has stored as retired. Quorums no longer need them.
+    /// Nodes that have left, or whose removal was requested. Quorums no longer need them.
     retired: BTreeSet<NodeId>,
 }
 
@@ -61,9 +61,10 @@ impl SyncChecker {
         Some(self.nodes.get(&node)?.record.as_ref()?.boots.last()?.boot)
     }
 
-    /// The last node record that the node has synced.
-    pub fn record(&self, node: NodeId) -> Option<&NodeRecord> {
-        self.nodes.get(&node)?.record.as_ref()
+    /// Notes a request to remove a node. Its receiver decides without that node at once, and holds back the
+    /// consequences until the removal is synced.
+    pub fn on_removal(&mut self, node: NodeId) {
+        self.retired.insert(node);
     }
 
     /// Adds a synced batch to the model.
@@ -81,7 +82,7 @@ impl SyncChecker {
                             format!("{node} lost {what}: {before:?}, then {record:?}"),
                         );
                     }
-                    self.retired.extend(&record.retired);
+                    self.retired.extend(record.has_left.then_some(node));
                     synced.record = Some(*record);
                     continue;
                 }
@@ -132,7 +133,9 @@ impl SyncChecker {
             let last_max = synced.last_max.entry(*id).or_default();
             *last_max = (*last_max).max(log.last());
         }
-        for (id, old) in before.iter().filter(|_| !is_tampered) {
+        // A ring on probation has had no client, and is not restored.
+        let was_member = synced.record.as_ref().is_some_and(|r| r.ring.is_some());
+        for (id, old) in before.iter().filter(|_| was_member && !is_tampered) {
             let new = synced.logs.get(id);
             if new.is_none_or(|new| progress(new) < progress(old) || new.chosen() < old.chosen()) {
                 let (old, new) = (progress(old), new.map(progress));
@@ -154,7 +157,7 @@ impl SyncChecker {
             match record {
                 WalRecord::Remove { partition } => drop(synced.logs.remove(partition)),
                 WalRecord::Clear => synced.logs.clear(),
-                WalRecord::Node(record) => self.retired.extend(&record.retired),
+                WalRecord::Node(record) => self.retired.extend(record.has_left.then_some(node)),
                 _ => {}
             }
         }
