@@ -21,7 +21,8 @@ const ANSWER_BYTES_MAX: u64 = 64 << 10;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode healthcheck\n  kvnode healthcheck --endpoint 10.2.1.3:8000")]
 pub(super) struct Healthcheck {
-    /// Also exit 0 while none of the node's join addresses resolves: some
+    /// Also exit 0 while none of the node's join addresses resolves, or while
+    /// a durable node runs and no node at those addresses is ready: some
     /// platforms publish DNS names only for healthy containers
     #[arg(long)]
     or_awaiting_names: bool,
@@ -32,7 +33,7 @@ pub(super) struct Healthcheck {
 
 /// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for DNS lookups. Container engines allow three seconds for the whole check.
+/// The timeout for DNS lookups and probes of peers. Container engines allow three seconds for the whole check.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Healthcheck {
@@ -55,7 +56,9 @@ impl Healthcheck {
         };
         let timeout = target.timeout.unwrap_or(TIMEOUT);
         let path = if self.live { "/livez" } else { "/readyz?verbose" };
-        let answer = match tokio::time::timeout(timeout, probe(&endpoint, path, files)).await {
+        let answer = tokio::time::timeout(timeout, probe(&endpoint, path, files)).await;
+        let has_answered = matches!(answer, Ok(Ok(_)));
+        let answer = match answer {
             Ok(Ok(answer)) => answer,
             // A restart would not fix an expired certificate. It would stop every node and lose the ring's data.
             Ok(Err(e)) if self.live && tls::explain(&e, || None, "its certificate").is_some() => {
@@ -65,12 +68,17 @@ impl Healthcheck {
             Err(_) => (false, format!("{endpoint} did not answer within {:?}\n", timeout)),
         };
         let (is_ready, text) = answer;
-        let is_waiting = !is_ready && self.or_awaiting_names && awaits_names(&settings()?).await;
+        let is_waiting = !is_ready
+            && self.or_awaiting_names
+            && match settings()? {
+                settings if settings.data_dir.is_some() => has_answered && awaits_peers(&settings).await,
+                settings => awaits_names(&settings).await,
+            };
         let word = match (is_ready, is_waiting) {
             (true, _) if self.live => "live",
             (false, _) if self.live => "not live",
             (true, _) => "ready",
-            (false, true) => "waiting for its join addresses to resolve",
+            (false, true) => "waiting for its join addresses",
             (false, false) => "not ready",
         };
         let json = json!({ (if self.live { "live" } else { "ready" }): is_ready, "endpoint": endpoint, "checks": text.lines().collect::<Vec<_>>() });
@@ -94,15 +102,41 @@ async fn awaits_names(settings: &Settings) -> bool {
     for Host { host, port } in settings.join.clone() {
         lookups.spawn(async move { lookup_host((host, port)).await.is_ok_and(|mut a| a.next().is_some()) });
     }
-    let has_address = async {
-        while let Some(found) = lookups.join_next().await {
-            if matches!(found, Ok(true)) {
+    !any_succeeds(lookups).await
+}
+
+/// Whether a durable node is waiting for its peers: it has join addresses, and no node there is ready. Such a node
+/// must be found by name before it can have a quorum. Beside a ready peer it only has to catch up, which a rolling
+/// update must wait for. Peers are assumed to have this node's client port.
+async fn awaits_peers(settings: &Settings) -> bool {
+    let port = settings.local_client_addr().port();
+    let files = settings.security.as_ref().map(|s| s.files.clone());
+    let mut probes = JoinSet::new();
+    for Host { host, .. } in settings.join.clone() {
+        let files = files.clone();
+        probes.spawn(async move {
+            for peer in lookup_host((host, port)).await.into_iter().flatten() {
+                if matches!(probe(&peer.to_string(), "/readyz", files.clone()).await, Ok((true, _))) {
+                    return true;
+                }
+            }
+            false
+        });
+    }
+    !probes.is_empty() && !any_succeeds(probes).await
+}
+
+/// Whether one of the tasks returns true within [`NAMES_TIMEOUT`].
+async fn any_succeeds(mut tasks: JoinSet<bool>) -> bool {
+    let any = async {
+        while let Some(result) = tasks.join_next().await {
+            if matches!(result, Ok(true)) {
                 return true;
             }
         }
         false
     };
-    !tokio::time::timeout(NAMES_TIMEOUT, has_address).await.unwrap_or(false)
+    tokio::time::timeout(NAMES_TIMEOUT, any).await.unwrap_or(false)
 }
 
 /// Connects without verifying the certificate's host name, since the probe sends no secrets.
