@@ -29,8 +29,6 @@ struct Synced {
     logs: BTreeMap<PartitionId, Replica<Command>>,
     /// The highest index that it ever synced in each partition.
     last_max: BTreeMap<PartitionId, Index>,
-    /// The newest membership of each replica that it has dropped.
-    dropped: BTreeMap<PartitionId, Index>,
     record: Option<NodeRecord>,
     /// Whether the last batch dropped all replicas. Messages that waited for it belong to an abandoned ring.
     was_cleared: bool,
@@ -88,12 +86,11 @@ impl SyncChecker {
                 }
                 WalRecord::Chunk { .. } => continue,
                 WalRecord::Remove { partition } => {
-                    synced.dropped.extend(synced.logs.remove(&partition).map(|l| (partition, l.chosen())));
+                    synced.logs.remove(&partition);
                     continue;
                 }
                 WalRecord::Clear => {
-                    (synced.logs, synced.dropped, synced.was_cleared) =
-                        (BTreeMap::new(), BTreeMap::new(), true);
+                    (synced.logs, synced.was_cleared) = (BTreeMap::new(), true);
                     continue;
                 }
                 WalRecord::Checkpoint { partition, snapshot, update, .. } => {
@@ -213,6 +210,12 @@ impl SyncChecker {
 }
 
 impl Synced {
+    /// The index of a synced tombstone.
+    fn removed_at(&self, partition: PartitionId) -> Option<Index> {
+        let tombstones = &self.record.as_ref()?.ring.as_ref()?.removed_at;
+        tombstones.iter().find(|t| t.0 == partition).map(|t| t.1)
+    }
+
     /// Whether the synced state is at least what this message reports.
     fn covers(&self, message: &Message) -> bool {
         match message {
@@ -224,7 +227,7 @@ impl Synced {
                     _ => return true,
                 };
                 let Some(log) = self.logs.get(partition) else {
-                    return self.dropped.get(partition).is_some_and(|at| *at >= message.membership);
+                    return self.removed_at(*partition) > Some(message.membership);
                 };
                 log.members().index > message.membership
                     || log.members().index == message.membership
@@ -234,7 +237,7 @@ impl Synced {
             }
             Message::SnapshotAck { partition, installed_at: Some(index), .. } => {
                 let log = self.logs.get(partition).map(Replica::chosen);
-                log.max(self.dropped.get(partition).copied()) >= Some(*index)
+                log.max(self.removed_at(*partition)) >= Some(*index)
             }
             _ => true,
         }
