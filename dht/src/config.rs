@@ -80,6 +80,8 @@ pub struct Config {
     pub reports_transactions: bool,
     /// How long a durable member may be down before another durable node takes over its replicas.
     pub replace_after: Duration,
+    /// Whether an empty durable node creates a ring only after every join address has said that it has no data.
+    pub waits_for_seeds: bool,
     /// How much longer than one and a half times the live data the WAL may get before checkpoints shorten it.
     pub wal_slack_bytes: usize,
     /// A disk has stalled when one sync takes this long.
@@ -130,6 +132,7 @@ impl Default for Config {
             commit_id_retention: Duration::from_secs(60),
             reports_transactions: false,
             replace_after: Duration::from_secs(60),
+            waits_for_seeds: true,
             wal_slack_bytes: 32 << 20,
             disk_stall_after: Duration::from_secs(1),
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -335,7 +335,10 @@ impl DhtNode {
     /// Handles the transport's hint that the connection to `peer` broke or could not be established.
     pub fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
         self.begin_input(now);
-        self.ctx.members.connection_lost(self.ctx.now, peer.id);
+        // A durable member may have moved while messages for its former address were still queued.
+        if self.ctx.members.get(peer.id).is_none_or(|m| m.info.node.addr == peer.addr) {
+            self.ctx.members.connection_lost(self.ctx.now, peer.id);
+        }
         self.drain_queues();
     }
 

@@ -8,13 +8,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{self, UnixDatagram};
 use tracing::warn;
 
-/// The node is handing over its replicas and shutting down.
+/// The node is shutting down.
 pub(crate) const STOPPING: &str = "STOPPING=1";
 
 /// The node has joined a ring and serves local clients at `clients`. The address is the last word so that
 /// scripts can read it: the configuration may have changed since the start.
 pub(crate) fn ready(clients: SocketAddr) -> String {
     format!("READY=1\nSTATUS=in a ring, for clients at {clients}")
+}
+
+/// The node is reading its data directory, which may take longer than the unit's start timeout.
+pub(crate) fn loading(percent: u64) -> String {
+    format!("EXTEND_TIMEOUT_USEC=90000000\nSTATUS=reading the data directory: {percent}%")
 }
 
 /// Sends `state` if `NOTIFY_SOCKET` is set.

@@ -1,6 +1,7 @@
 //! Fatal errors of a node process, each with a code, a cause with the actual values, and a fix.
 
 use core::time::Duration;
+use errors::Diagnostic;
 use ring::{NodeId, NodeRef};
 use std::net::SocketAddr;
 
@@ -90,6 +91,9 @@ pub enum RunError {
     /// The certificates cannot be used.
     #[error(transparent)]
     Security(#[from] tls::Error),
+    /// The data directory cannot be used, or the ring no longer accepts its node.
+    #[error("{}: {}", .0.message, .0.cause)]
+    Data(Box<Diagnostic>),
     /// A bug, or a failure of the operating system.
     #[error("{cause}")]
     Internal {
@@ -98,7 +102,23 @@ pub enum RunError {
     },
 }
 
+impl From<Diagnostic> for RunError {
+    fn from(diagnostic: Diagnostic) -> RunError {
+        RunError::Data(Box::new(diagnostic))
+    }
+}
+
+impl From<storage::Error> for RunError {
+    fn from(error: storage::Error) -> RunError {
+        runtime::wal::diagnose(&error).into()
+    }
+}
+
 impl RunError {
+    pub(crate) fn internal(cause: impl core::fmt::Display) -> RunError {
+        RunError::Internal { cause: cause.to_string() }
+    }
+
     /// The stable code, as in the catalogue of all errors.
     pub fn code(&self) -> &'static str {
         match self {
@@ -110,6 +130,7 @@ impl RunError {
                 "KV-JOIN-003"
             }
             RunError::Security(e) => e.code(),
+            RunError::Data(d) => d.code.code,
             RunError::Internal { .. } => "KV-INT-001",
         }
     }
@@ -138,10 +159,14 @@ impl RunError {
             RunError::ReplicationFactor { ring, .. } => {
                 format!("start with --replication-factor {ring} or without it; a ring's factor is set by its creator")
             }
+            RunError::IdTaken { id, .. } if id.is_durable() => {
+                "move the data directory away, so that the node starts with a new id".to_owned()
+            }
             RunError::IdTaken { .. } => "restart the node: it picks a new random id at every start".to_owned(),
             RunError::Replaced { .. } => {
                 "no action needed if the other process replaces this one; otherwise give one of them another address".to_owned()
             }
+            RunError::Data(d) => d.fix.clone(),
             RunError::Security(e) => e.fix().to_owned(),
             RunError::Internal { .. } => "restart the node; if the error recurs, report it with the log".to_owned(),
         }
@@ -155,6 +180,7 @@ impl RunError {
             RunError::JoinTimeout { .. } | RunError::Unresolved { .. } => 11,
             RunError::ReplicationFactor { .. } | RunError::IdTaken { .. } | RunError::Replaced { .. } => 12,
             RunError::Security(e) => errors::lookup(e.code()).map_or(7, |c| c.exit.number()),
+            RunError::Data(d) => d.code.exit.number(),
             RunError::Internal { .. } => 1,
         }
     }

@@ -46,7 +46,7 @@ impl FromStr for HostPort {
     fn from_str(text: &str) -> Result<HostPort, HostPortError> {
         let text = text.trim();
         if let Ok(addr) = text.parse::<SocketAddr>() {
-            return Ok(HostPort { host: addr.ip().to_string(), port: addr.port() });
+            return Ok(addr.into());
         }
         let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
         if let Ok(ip) = bare.parse::<IpAddr>() {
@@ -60,6 +60,12 @@ impl FromStr for HostPort {
         let is_name =
             !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
         if is_name && port > 0 { Ok(HostPort { host: host.to_owned(), port }) } else { Err(bad()) }
+    }
+}
+
+impl From<SocketAddr> for HostPort {
+    fn from(addr: SocketAddr) -> HostPort {
+        HostPort { host: addr.ip().to_string(), port: addr.port() }
     }
 }
 
@@ -90,17 +96,54 @@ pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
     (found.into_iter().collect(), failed)
 }
 
+/// How a node gets into a ring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartMode {
+    /// It creates a ring, unless an existing one admits or reclaims it during its probation.
+    Create,
+    /// It joins a ring, and may create one only if it is among the seeds.
+    Join,
+    /// It joins a ring, and never creates one.
+    JoinOnly,
+    /// It is a member already, by its data directory.
+    Restored,
+}
+
 /// The parameters with which the core is started once a host resolves.
 #[derive(Clone, Debug)]
 pub struct StartRequest {
     /// The seed hosts.
     pub hosts: Vec<HostPort>,
-    /// Creates a ring unless an existing one admits or reclaims the node during its probation.
-    pub may_create: bool,
+    /// Whether the node may create a ring.
+    pub mode: StartMode,
     /// The replication factor that the ring must have, if it was set explicitly.
     pub replication_factor: Option<u8>,
     /// This node's bound and advertised address. A seed equal to the first is replaced by the second.
     pub own: (SocketAddr, SocketAddr),
+}
+
+impl StartRequest {
+    /// Like [`resolve`], with this node's own address as the core is to see it.
+    async fn resolve(&self) -> (Vec<SocketAddr>, Vec<String>) {
+        let (mut seeds, failed) = resolve(&self.hosts).await;
+        seeds.iter_mut().filter(|s| is_bound(**s, self.own.0)).for_each(|s| *s = self.own.1);
+        seeds.retain(|s| self.mode != StartMode::JoinOnly || *s != self.own.1);
+        (seeds, failed)
+    }
+
+    /// Whether some host is not this node. One that does not resolve may be another node that is down.
+    pub(crate) async fn has_peers(&self) -> bool {
+        let (seeds, failed) = self.resolve().await;
+        seeds.iter().any(|s| *s != self.own.1) || !failed.is_empty()
+    }
+
+    fn request(&self, mut seeds: Vec<SocketAddr>) -> Request {
+        // The core may create a ring if it is given no address, or its own among them.
+        if self.mode == StartMode::Create && !seeds.is_empty() {
+            seeds.push(self.own.1);
+        }
+        Request::Start { seeds, skip_probation: false, replication_factor: self.replication_factor }
+    }
 }
 
 /// Whether `addr` reaches a listener bound at `bound`, directly or through a wildcard address.
@@ -121,8 +164,8 @@ pub async fn start_and_resolve(
     let mut members = SeedMembership::default();
     let has_names = start.hosts.iter().any(|h| h.host.parse::<IpAddr>().is_err());
     loop {
-        let (mut seeds, failed) = resolve(&start.hosts).await;
-        seeds.iter_mut().filter(|s| is_bound(**s, start.own.0)).for_each(|s| *s = start.own.1);
+        let (mut seeds, failed) = start.resolve().await;
+        let is_unresolved = !failed.is_empty();
         if !failed.is_empty() {
             // The name of a stopped container may not resolve until it is back, so keep its last address.
             let all: BTreeSet<SocketAddr> = seeds.into_iter().chain(known.iter().copied()).collect();
@@ -130,22 +173,18 @@ pub async fn start_and_resolve(
         }
         record_failures(&failures, failed);
         // Without any address, the core would assume that it is the first node.
-        if start.may_create || !seeds.is_empty() {
+        if matches!(start.mode, StartMode::Create | StartMode::Restored) || !seeds.is_empty() {
             if seeds != known {
                 info!(addresses = ?seeds, "join addresses");
                 known.clone_from(&seeds);
             }
-            let request = if is_started {
-                Request::Seeds(seeds)
-            } else {
-                // The core may create a ring if it is given no address, or its own among them.
-                if start.may_create && !seeds.is_empty() {
-                    seeds.push(start.own.1);
+            // The core must never see an incomplete list without the flag.
+            let flag = Request::SeedsUnresolved(is_unresolved);
+            let list = if is_started { Request::Seeds(seeds) } else { start.request(seeds) };
+            for request in if is_unresolved { [flag, list] } else { [list, flag] } {
+                if handle.request(request).await.is_err() {
+                    return;
                 }
-                Request::Start { seeds, skip_probation: false, replication_factor: start.replication_factor }
-            };
-            if handle.request(request).await.is_err() {
-                return;
             }
             is_started = true;
         }

@@ -114,6 +114,7 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
             ListenSetting::Auto { port } => Listen::Auto { port },
         },
         join: s.join.into_iter().map(|Host { host, port }| HostPort { host, port }).collect(),
+        data_dir: s.data_dir,
         http_listen: s.http_listen,
         advertise: s.advertise,
         http_advertise: s.http_advertise,
@@ -135,6 +136,9 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
 }
 
 fn report(e: &RunError) -> Diagnostic {
+    if let RunError::Data(diagnostic) = e {
+        return (**diagnostic).clone();
+    }
     let code = lookup(e.code()).unwrap_or(INTERNAL);
     Diagnostic::new(code, "the node cannot run", e.to_string(), e.fix())
 }

@@ -8,6 +8,7 @@ use core::time::Duration;
 use dht::Config;
 use runtime::peer::PeerOptions;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use telemetry::logging::LogTail;
 use telemetry::traces::TraceSettings;
@@ -31,6 +32,8 @@ pub struct RunSettings {
     pub listen: Listen,
     /// Join addresses; without any the node creates a ring.
     pub join: Vec<HostPort>,
+    /// The data directory; without one the node is memory-only.
+    pub data_dir: Option<PathBuf>,
     /// The client port's address; none takes the overlay address and [`config::CLIENT_PORT`].
     pub http_listen: Option<SocketAddr>,
     /// The overlay address to advertise instead of the bound one; port 0 stands for the bound port.
@@ -78,6 +81,7 @@ impl Default for RunSettings {
         RunSettings {
             listen: Listen::At(SocketAddr::from(([127, 0, 0, 1], crate::seeds::OVERLAY_PORT))),
             join: Vec::new(),
+            data_dir: None,
             http_listen: None,
             advertise: None,
             http_advertise: None,

@@ -17,6 +17,9 @@ pub(crate) struct WelcomeInfo {
     pub(crate) replication_factor: u8,
     /// The hosts through which it joined a ring; none if it has created one.
     pub(crate) joined: Option<String>,
+    /// Whether it is back in its ring from its data directory.
+    pub(crate) is_restored: bool,
+    pub(crate) data_dir: Option<PathBuf>,
     /// The CA certificate that clients must trust; `None` without TLS.
     pub(crate) ca_file: Option<PathBuf>,
 }
@@ -54,6 +57,7 @@ fn screen(f: &WelcomeInfo) -> String {
         f.overlay.to_string()
     };
     let what = match &f.joined {
+        _ if f.is_restored => "is back in its ring, from its data directory".to_owned(),
         Some(hosts) => format!("is a member of the ring that it joined through {hosts}"),
         None => format!("is running: a new ring of one node, replication factor {}", f.replication_factor),
     };
@@ -66,10 +70,12 @@ fn screen(f: &WelcomeInfo) -> String {
         IpAddr::V4(ip) if ip.is_loopback() => Ipv4Addr::from_bits(ip.to_bits() + 1).to_string(),
         IpAddr::V4(_) | IpAddr::V6(_) => "ADDRESS".to_owned(),
     };
-    let end = match f.joined {
-        Some(_) => "Ctrl-C hands its data over to the other nodes and stops it.",
-        None => "Ctrl-C stops it. Data is in memory only and is lost when the last node stops.",
+    let end = match (&f.data_dir, &f.joined) {
+        (Some(dir), _) => &format!("Ctrl-C stops it. Its data stays in {}.", dir.display()),
+        (None, Some(_)) => "Ctrl-C hands its data over to the other nodes and stops it.",
+        (None, None) => "Ctrl-C stops it. Data is in memory only: to keep it, start with --data-dir DIR.",
     };
+    let data = if f.data_dir.is_some() { " --data-dir DIR" } else { "" };
     let build = if cfg!(debug_assertions) {
         "This is a debug build. For real load, use 'cargo run --release'.\n"
     } else {
@@ -80,7 +86,7 @@ fn screen(f: &WelcomeInfo) -> String {
          Dashboard     {scheme}://{}/\n  \
          Write a key   kvnode put greeting hello{at}\n  \
          Read it       kvnode get greeting{at}\n  \
-         Add a node    kvnode --listen {other} --join {overlay}\n  \
+         Add a node    kvnode --listen {other} --join {overlay}{data}\n  \
          Learn more    kvnode --help\n\n{end}\n{build}\n",
         env!("CARGO_PKG_VERSION"),
         f.clients,
@@ -98,6 +104,8 @@ mod tests {
             clients: at(8000),
             replication_factor: 3,
             joined: joined.map(str::to_owned),
+            is_restored: false,
+            data_dir: None,
             ca_file: None,
         }
     }
@@ -121,6 +129,14 @@ mod tests {
             "{other}"
         );
         assert!(other.contains("--join fd00::3\n"), "{other}");
+    }
+
+    #[test]
+    fn a_durable_node_says_where_its_data_stays() {
+        let data_dir = Some(PathBuf::from("kv"));
+        let said = screen(&WelcomeInfo { is_restored: true, data_dir, ..facts("127.0.0.1", None) });
+        assert!(said.contains("back in its ring") && said.contains("stays in kv."), "{said}");
+        assert!(!said.contains("memory") && said.lines().all(|l| l.len() <= 80), "{said}");
     }
 
     #[test]

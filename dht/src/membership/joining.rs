@@ -351,7 +351,7 @@ impl Joining {
         if self.next_probe.is_none_or(|t| t > now) {
             return;
         }
-        if ctx.phase == Phase::Probation && ctx.me.id.is_durable() {
+        if ctx.phase == Phase::Probation && ctx.me.id.is_durable() && ctx.config.waits_for_seeds {
             self.wait_for_seeds(ctx);
         }
         let mut next = now + ctx.config.rejoin_probe_interval;

@@ -26,6 +26,7 @@ async fn the_loop_replies_and_exits_when_the_last_handle_is_dropped() {
         events,
         tracer: None,
         recent: Default::default(),
+        wal: None,
         overlay: None,
         clients: None,
     })

@@ -167,6 +167,7 @@ async fn messages_arrive_in_order_in_both_directions() {
 async fn a_message_by_address_reaches_whoever_listens_and_names_its_sender() {
     let (mut a, mut b) = (node(1).await, node(2).await);
     a.send(NodeRef { id: NodeId::ANY, addr: b.me.addr }, probe(5));
+    assert!(matches!(b.input().await, PeerInput::Protocol(from, PROTOCOL_MAX) if from == a.me));
     match b.input().await {
         PeerInput::Messages { from, messages, .. } => assert_eq!((from, messages), (a.me, vec![probe(5)])),
         other => panic!("{other:?}"),
@@ -283,7 +284,10 @@ async fn another_protocol_version_is_refused_by_both_sides() {
         }
     });
     a.send(NodeRef { id: NodeId(5), addr }, probe(1));
-    assert_eq!(a.problem().await, PeerError::Version { addr, theirs: LATER });
+    assert_eq!(
+        a.problem().await,
+        PeerError::Version { addr, theirs: LATER, ours: (PROTOCOL_MIN, PROTOCOL_MAX) }
+    );
 }
 
 #[tokio::test(flavor = "local")]

@@ -6,12 +6,22 @@
 use super::{PeerWireError, address, wire};
 use bytes::Bytes;
 use prost::Message as _;
-use ring::{NodeId, NodeRef, RingId};
+use ring::{NodeId, NodeKind, NodeRef, RingId};
 
 /// The oldest protocol version that this program supports.
 pub const PROTOCOL_MIN: u32 = 2;
 /// The newest protocol version that this program supports.
-pub const PROTOCOL_MAX: u32 = 2;
+pub const PROTOCOL_MAX: u32 = 3;
+/// The first protocol version whose nodes know that a node can return with its id, or hold no replicas.
+const PROTOCOL_DURABLE: u32 = 3;
+
+/// The oldest and newest protocol version that the node `me` offers.
+pub fn offered_protocols(me: NodeId) -> (u32, u32) {
+    match me.kind() {
+        NodeKind::Memory => (PROTOCOL_MIN, PROTOCOL_MAX),
+        NodeKind::Durable | NodeKind::Gateway => (PROTOCOL_DURABLE, PROTOCOL_MAX),
+    }
+}
 
 /// The handshake request of the connecting side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +106,7 @@ impl Hello {
 
     /// The response of the node `me`, which is a member of `ring`.
     pub fn respond(&self, me: NodeRef, ring: Option<RingId>) -> Welcome {
-        let ours = (PROTOCOL_MIN, PROTOCOL_MAX);
+        let ours = offered_protocols(me.id);
         let answer = match common_version(ours, self.protocol) {
             None => Err(HandshakeRejection::Version),
             Some(_) if self.expected != NodeId::ANY && self.expected != me.id => {
@@ -177,8 +187,17 @@ mod tests {
     }
 
     #[test]
+    fn durable_nodes_and_gateways_refuse_protocol_2() {
+        for kind in [NodeKind::Durable, NodeKind::Gateway] {
+            let me = node(NodeId::new(kind, 7).0);
+            assert_eq!(hello(0, (2, 2)).respond(me, None).result, Err(HandshakeRejection::Version));
+            assert_eq!(hello(0, (2, 3)).respond(me, None).result, Ok(3));
+        }
+    }
+
+    #[test]
     fn another_version_or_another_node_is_refused() {
-        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(2));
+        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(3));
         assert_eq!(hello(0, (2, 2)).respond(node(2), None).result, Ok(2));
         assert_eq!(hello(2, (1, 1)).respond(node(2), None).result, Err(HandshakeRejection::Version));
         assert_eq!(hello(3, (2, 2)).respond(node(2), None).result, Err(HandshakeRejection::WrongNode));

@@ -18,7 +18,7 @@ mod bounded;
 mod handshake;
 mod size;
 
-pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
+pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, offered_protocols};
 pub use size::size_estimate;
 
 use bounded::DecodeBudget;

@@ -264,6 +264,7 @@ impl Settings {
             suspect_after: self.suspect_after,
             dead_after: self.dead_after,
             replace_after: self.replace_after,
+            waits_for_seeds: !self.create,
             reports_transactions: true,
             ..core
         }

@@ -17,6 +17,7 @@ mod http2;
 mod idle_connections;
 mod inbound;
 mod liveness;
+pub mod loading;
 pub mod pages;
 pub mod protocol;
 mod relay;

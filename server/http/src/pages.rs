@@ -10,7 +10,7 @@ use service::readiness::{Check, Readiness};
 use tonic::Status;
 use tonic::body::Body;
 
-const TEXT: &str = "text/plain; charset=utf-8";
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Serves the probe endpoints.
 pub(super) struct ProbePages {
@@ -76,7 +76,7 @@ pub fn options() -> Response<Body> {
     response
 }
 
-fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Response<Body> {
+pub(super) fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(Bytes::from(text.into()))));
     *response.status_mut() = code;
     let headers = response.headers_mut();

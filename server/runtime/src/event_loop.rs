@@ -5,8 +5,8 @@
 //! that arrived together are therefore batched: one Accept, one leadership check and one write per peer.
 //!
 //! Invariants:
-//! 1. Only the loop's thread touches the core. Nothing on it blocks on a socket, a client or a long-held
-//!    lock, and slow work is offloaded (`crate::offload`).
+//! 1. Only the loop's thread touches the core. Nothing on it blocks on a socket, a disk, a client or a
+//!    long-held lock, and slow work is offloaded (`crate::offload`).
 //! 2. The time passed to the core is monotonic.
 //! 3. Every request completes exactly once: with the core's reply, at its deadline, or when the loop stops.
 //! 4. Each iteration bounds the number of client requests and the time spent on them, so peers never starve.
@@ -21,6 +21,7 @@ mod waiter;
 
 use crate::memory_budget::MemoryBudget;
 use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
+use crate::wal::{BatchSender, WalInput};
 use ::core::cell::{Cell, RefCell};
 use ::core::future::poll_fn;
 use ::core::ops::RangeInclusive;
@@ -81,6 +82,7 @@ impl Clock {
 struct LoopState {
     core: Box<dyn Core>,
     transport: Transport,
+    wal: Option<BatchSender>,
     events: mpsc::Sender<Event>,
     waiters: FxHashMap<RequestId, ReplyWaiter>,
     /// How many of the waiters wait for an operation, as opposed to a watch or an administrative request.
@@ -120,6 +122,7 @@ impl EventLoop {
         events: mpsc::Sender<Event>,
         tracer: Option<Tracer>,
         recent: Arc<RecentActivity>,
+        wal: Option<BatchSender>,
     ) -> EventLoop {
         EventLoop(Rc::new_cyclic(|inner| {
             let inner = inner.clone();
@@ -131,6 +134,7 @@ impl EventLoop {
             let state = LoopState {
                 core,
                 transport: Transport::new(Arc::clone(peers), on_input),
+                wal,
                 events,
                 waiters: FxHashMap::default(),
                 operations: 0,
@@ -196,9 +200,21 @@ impl EventLoop {
                     }
                 }
             }
+            PeerInput::Protocol(peer, protocol) => state.core.handle_peer_protocol(peer, protocol),
             PeerInput::Activity(peer) => state.core.handle_peer_activity(now, peer),
             PeerInput::Lost(peer) => state.core.handle_connection_lost(now, peer),
             PeerInput::PacketSize(peer, bytes) => state.core.handle_packet_size(peer, bytes),
+        }
+        self.schedule_iteration();
+    }
+
+    /// Passes input from the WAL's writer to the core.
+    fn on_wal_input(&self, input: WalInput) {
+        let now = self.now();
+        let core = &mut self.0.state.borrow_mut().core;
+        match input {
+            WalInput::Synced(end_position) => core.handle_synced(now, end_position),
+            WalInput::DiskFull(is_full) => core.set_disk_full(is_full),
         }
         self.schedule_iteration();
     }
@@ -355,6 +371,8 @@ impl EventLoop {
                 None => break,
             }
         }
+        // Before the sockets are written, so that the sync overlaps with the round trip to the followers.
+        inner.state.borrow_mut().start_write();
         if !defers_flush {
             inner.state.borrow_mut().transport.flush();
         }
@@ -436,6 +454,15 @@ impl EventLoop {
 impl LoopState {
     fn next_timeout(&self) -> Option<Time> {
         self.core.next_timeout().into_iter().chain(self.deadlines.first().map(|(at, _)| *at)).min()
+    }
+
+    /// Hands the core's next batch to the WAL's writer.
+    fn start_write(&mut self) {
+        let Some(wal) = &mut self.wal else { return };
+        if let Some(batch) = self.core.poll_write() {
+            wal.send(batch);
+        }
+        wal.update_peak(self.core.data_bytes(), || self.core.wal_peak_bytes());
     }
 
     /// Handles the node's messages to itself, and expired timers.

@@ -1,4 +1,5 @@
-//! The IO shell around the core: the event loop that owns it, the transport to other nodes, and the memory budget.
+//! The IO shell around the core: the event loop that owns it, the transport to other nodes, the WAL's threads, and the
+//! memory budget.
 //!
 //! Nothing here knows a client protocol. Other threads reach the core through [`handle::NodeHandle`], and tasks on the
 //! loop's thread through [`event_loop::EventLoop`].
@@ -16,3 +17,4 @@ pub mod peer;
 pub mod request_budget;
 pub mod signals;
 pub mod task;
+pub mod wal;

@@ -13,11 +13,12 @@
 //!    above tolerate loss.
 //! 3. Sending never blocks: what the socket does not accept immediately is queued in the link.
 //! 4. Large frames use a bounded share of the node's memory (`frame_budget`).
-//!
-//! Assumes: node ids are never reused (`ring::ident`).
+//! 5. A message is written only to a connection whose protocol version has it.
+//! 6. No address excludes a durable id for good: such a node can return at any address.
 
 mod accept;
 mod connect;
+mod departed;
 mod frame;
 mod frame_budget;
 mod handshake;
@@ -53,6 +54,8 @@ pub enum PeerInput {
         /// The trace contexts of traced messages, by index in `messages`.
         traces: Vec<(usize, Trace)>,
     },
+    /// A handshake with this node has negotiated this protocol version. It precedes the messages of that connection.
+    Protocol(NodeRef, u32),
     /// A large message from this node is arriving, so it is alive.
     Activity(NodeRef),
     /// The connection to a node broke or could not be made.

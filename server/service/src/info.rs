@@ -16,6 +16,7 @@ use telemetry::journal::Journal;
 use telemetry::logging::LogTail;
 use telemetry::metrics::Traffic;
 use telemetry::recent::RecentActivity;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -58,6 +59,8 @@ pub struct ServerInfo {
     pub peers: Option<Arc<Peers>>,
     /// The state of the data directory, if the node has one.
     pub disk: Option<Arc<DiskStats>>,
+    /// Why the node has not yet replaced its damaged or outdated data directory, if it has such a one.
+    pub repair: Option<watch::Receiver<String>>,
     /// Recent cluster events.
     pub journal: Journal,
     /// Metric samples of the last hour.
@@ -103,6 +106,7 @@ impl ServerInfo {
             recent: Arc::default(),
             peers: None,
             disk: None,
+            repair: None,
             journal: Journal::default(),
             history: MetricsHistory::default(),
             is_tracing: false,

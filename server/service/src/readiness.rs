@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Ready implies that the last self-probe succeeded and is at most a few probe intervals old.
 //! 2. A node is not ready until it has received its replicas, so a rolling replacement can wait on readiness.
-//!    After that, it stays ready while it receives more.
+//!    After that, it stays ready while it receives more. A restarted durable node must have caught up in all of them.
 //! 3. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
 //!    second while it is not ready. It also probes immediately after a ring event.
 
@@ -129,12 +129,28 @@ impl Readiness {
             }
             Some(p) => (true, format!("a read succeeded {} ms ago", p.at.elapsed().as_millis())),
         };
-        vec![
+        let mut checks = vec![
             Check { name: "joined", is_ok: phase == Phase::Member, reason: joined },
             Check { name: "members", is_ok: s.members_alive > 0, reason: members },
             Check { name: "filled", is_ok: has_replicas, reason: filled },
             Check { name: "quorum", is_ok: probe_ok, reason: probe },
-        ]
+        ];
+        checks.extend(self.storage_check(s));
+        checks
+    }
+
+    /// The condition that only a process with a data directory has.
+    fn storage_check(&self, status: &NodeStatus) -> Option<Check> {
+        if let Some(repair) = &self.info.repair {
+            return Some(Check { name: "loaded", is_ok: false, reason: repair.borrow().clone() });
+        }
+        self.info.disk.as_ref()?;
+        let (behind, replicas) = (status.durability.partitions_recovering, status.replicas);
+        let reason = match behind {
+            0 => "every replica has caught up since the start".to_owned(),
+            _ => format!("{behind} of {} replicas have not caught up since the start", replicas.max(behind)),
+        };
+        Some(Check { name: "recovered", is_ok: behind == 0, reason })
     }
 
     /// Waits until a probe has succeeded.

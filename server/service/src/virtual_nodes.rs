@@ -2,7 +2,8 @@
 //!
 //! The process's first node serves the clients and is not one of them. A virtual node joins through the first
 //! node, owns positions and replicas like any other, and differs only in its id. All of them stop with the
-//! process, so several replicas of a key may be lost at once, as in Scalaris.
+//! process, so several replicas of a key may be lost at once, as in Scalaris. In a process with a data directory
+//! they are gateways instead, which hold no replicas: a restart of the process must not cost the ring a quorum.
 //!
 //! Invariants:
 //! 1. A node is listed only after it has joined, and until it is told to stop.
@@ -14,7 +15,7 @@ use core::time::Duration;
 use dht::{Config, DhtNode};
 use messages::{Event, Reply, Request};
 use parking_lot::Mutex;
-use ring::{NodeId, NodeRef};
+use ring::{NodeId, NodeKind, NodeRef};
 use runtime::event_loop::{self, Clock, LoopSetup, LoopThread};
 use runtime::handle::NodeHandle;
 use runtime::listener::bind;
@@ -44,6 +45,8 @@ const QUEUE_MAX: usize = 256;
 /// What all nodes of the process have in common.
 #[derive(Clone, Debug)]
 pub struct VirtualNodeSpec {
+    /// The kind of each virtual node.
+    pub kind: NodeKind,
     /// The overlay address of the first node.
     pub overlay: SocketAddr,
     /// Where the process answers clients.
@@ -224,10 +227,7 @@ impl VirtualNode {
             bind(any_port).await.map_err(|e| format!("the overlay port {any_port} cannot be bound: {e}"))?;
         let addr = listener.local_addr().map_err(|e| e.to_string())?;
         let random = || getrandom::u64().map_err(|e| format!("no random numbers: {e}"));
-        let mut id = NodeId(random()?);
-        while id == NodeId::ANY {
-            id = NodeId(random()?);
-        }
+        let id = NodeId::new(spec.kind, random()?);
         let me = NodeRef { id, addr };
         let (handle, calls) = NodeHandle::channel(QUEUE_MAX);
         let (events_in, events) = mpsc::channel(QUEUE_MAX);
@@ -245,6 +245,7 @@ impl VirtualNode {
             events: events_in,
             tracer: None,
             recent: Arc::default(),
+            wal: None,
             overlay: Some(listener),
             clients: None,
         });

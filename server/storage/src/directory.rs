@@ -73,6 +73,11 @@ impl DataDir {
         &self.folder.path
     }
 
+    /// The space that is left on the file system.
+    pub fn free_bytes(&self) -> Result<u64, Error> {
+        self.folder.disk.free_bytes(self.path()).context("read the free space of", self.path())
+    }
+
     /// The node that owns the directory, or `None` if it has no log. Reads only the identity file.
     pub fn node_id(&self) -> Result<Option<NodeId>, Error> {
         let listing = self.folder.list()?;

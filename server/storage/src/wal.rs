@@ -8,7 +8,7 @@
 use crate::codec;
 use crate::directory::DataDir;
 use crate::disk::Access;
-use crate::error::{Error, IoContext};
+use crate::error::Error;
 use crate::file::{OpenFile, SECTOR};
 use crate::frame::{self, BatchHeader};
 use crate::header::FileHeader;
@@ -113,6 +113,11 @@ impl Wal {
         Ok(self.last_header.end_position)
     }
 
+    /// The end position of the last batch.
+    pub fn end_position(&self) -> u64 {
+        self.last_header.end_position
+    }
+
     /// The work that must run beside the appends.
     pub fn maintenance(&self) -> Maintenance {
         self.maintenance.clone()
@@ -125,7 +130,7 @@ impl Wal {
 
     /// The space that is left on the file system.
     pub fn free_bytes(&self) -> Result<u64, Error> {
-        self.dir.folder.disk.free_bytes(self.dir.path()).context("read the free space of", self.dir.path())
+        self.dir.free_bytes()
     }
 
     fn update_maintenance(&self) {

@@ -147,6 +147,7 @@ async fn serve(ip: Ipv4Addr) -> Res<SocketAddr> {
         events,
         tracer: None,
         recent: Default::default(),
+        wal: None,
         overlay: None,
         clients: Some(
             clients.and_then(|c| c.listen_on(listener)).map_err(|e| format!("cannot answer clients: {e}"))?,

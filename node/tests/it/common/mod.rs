@@ -166,6 +166,7 @@ pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
         events: mpsc::channel(1).0,
         tracer: None,
         recent: Default::default(),
+        wal: None,
         overlay: None,
         clients: Some(clients.listen_on(listener).unwrap()),
     });
@@ -228,6 +229,7 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
         events: mpsc::channel(1).0,
         tracer: None,
         recent: Default::default(),
+        wal: None,
         overlay: None,
         clients: Some(clients.listen_on(listener).unwrap()),
     };

@@ -1,6 +1,7 @@
 //! The interface through which the event loop drives a sans-IO core.
 
 use dht::DhtNode;
+use messages::storage::WriteBatch;
 use messages::tx::report::TxReport;
 use messages::{Effect, Message, Request, RequestId, Trace};
 use ring::{NodeRef, RingId, Time};
@@ -20,6 +21,25 @@ pub trait Core {
 
     /// The connection to a node broke or could not be made.
     fn handle_connection_lost(&mut self, _now: Time, _peer: NodeRef) {}
+
+    /// Reports the protocol version that a handshake with a peer has negotiated.
+    fn handle_peer_protocol(&mut self, _peer: NodeRef, _protocol: u32) {}
+
+    /// Returns the next batch for the WAL, if none is in flight.
+    fn poll_write(&mut self) -> Option<WriteBatch> {
+        None
+    }
+
+    /// The batch in flight is durable.
+    fn handle_synced(&mut self, _now: Time, _end_position: u64) {}
+
+    /// Sets whether the disk is nearly full.
+    fn set_disk_full(&mut self, _is_full: bool) {}
+
+    /// How long the WAL can get with the current data.
+    fn wal_peak_bytes(&self) -> u64 {
+        0
+    }
 
     /// Reports the largest packet that reaches a peer; `None` if there is no restriction.
     fn handle_packet_size(&mut self, _peer: NodeRef, _packet_bytes: Option<u16>) {}
@@ -72,6 +92,26 @@ impl Core for DhtNode {
 
     fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
         DhtNode::handle_connection_lost(self, now, peer);
+    }
+
+    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+        DhtNode::handle_peer_protocol(self, peer, protocol);
+    }
+
+    fn poll_write(&mut self) -> Option<WriteBatch> {
+        DhtNode::poll_write(self)
+    }
+
+    fn handle_synced(&mut self, now: Time, end_position: u64) {
+        DhtNode::handle_synced(self, now, end_position);
+    }
+
+    fn set_disk_full(&mut self, is_full: bool) {
+        DhtNode::set_disk_full(self, is_full);
+    }
+
+    fn wal_peak_bytes(&self) -> u64 {
+        DhtNode::wal_peak_bytes(self)
     }
 
     fn handle_packet_size(&mut self, peer: NodeRef, packet_bytes: Option<u16>) {

@@ -4,6 +4,7 @@ use super::alarm::Alarm;
 use super::{AdmissionTicket, Clock, Core, EventLoop};
 use crate::handle::QueuedRequest;
 use crate::peer::{PeerInputHandler, Peers, serve_peers};
+use crate::wal::WalPort;
 use crate::{offload, task};
 use core::fmt;
 use messages::Event;
@@ -36,6 +37,8 @@ pub struct LoopSetup {
     pub tracer: Option<Tracer>,
     /// Where the loop records transactions and hot keys.
     pub recent: Arc<RecentActivity>,
+    /// The WAL's writer, if the core is durable.
+    pub wal: Option<WalPort>,
     /// The peer listener.
     pub overlay: Option<TcpListener>,
     /// The client listener.
@@ -97,8 +100,17 @@ pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
 
 /// Runs a node on the current local runtime until `stopped` is cancelled or all node handles are dropped.
 pub async fn run(setup: LoopSetup, stopped: CancellationToken) -> io::Result<()> {
-    let LoopSetup { core, clock, peers, calls, events, tracer, recent, overlay, clients } = setup;
-    let event_loop = EventLoop::new(core, clock, &peers, events, tracer, recent);
+    let LoopSetup { core, clock, peers, calls, events, tracer, recent, wal, overlay, clients } = setup;
+    let (batches, wal_inputs) = wal.map(|WalPort { sender, inputs }| (sender, inputs)).unzip();
+    let event_loop = EventLoop::new(core, clock, &peers, events, tracer, recent, batches);
+    if let Some(mut inputs) = wal_inputs {
+        let receiver = event_loop.clone();
+        task::spawn_local(async move {
+            while let Some(input) = inputs.recv().await {
+                receiver.on_wal_input(input);
+            }
+        });
+    }
     if let Some(listener) = overlay {
         let receiver = event_loop.clone();
         let on_input: PeerInputHandler = Rc::new(move |input| receiver.on_peer_input(input));

@@ -9,7 +9,7 @@ use crate::offload::{is_large, run_blocking_if_large};
 use crate::task;
 use bytes::{Buf, BytesMut};
 use core::time::Duration;
-use proto::peer::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
+use proto::peer::{HandshakeRejection, Hello, Welcome, offered_protocols};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 const READ_BYTES_MIN: usize = 64 << 10;
 /// How often activity is reported while a large message from a peer is arriving.
@@ -76,7 +76,10 @@ async fn serve_connection(
         Ok(sender.map(|sender| (stream, sender)))
     };
     match timeout(peers.options.handshake_timeout, greeting).await {
-        Ok(Ok(Some((stream, sender)))) => read_frames(stream, sender, peers, on_input).await,
+        Ok(Ok(Some((stream, (sender, protocol))))) => {
+            on_input(PeerInput::Protocol(sender, protocol));
+            read_frames(stream, sender, peers, on_input).await
+        }
         Ok(Ok(None)) => Ok(()),
         Ok(Err(e)) => Err(e),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out")),
@@ -113,15 +116,15 @@ async fn accept_tls(
     Ok(None)
 }
 
-/// Reads and answers the peer's handshake. Returns the peer if it is accepted.
+/// Reads and answers the peer's handshake. Returns the peer and the protocol version if it is accepted.
 async fn accept_handshake(
     stream: &mut MaybeTlsStream,
     from: SocketAddr,
     peers: &Peers,
     has_slot: bool,
-) -> io::Result<Option<NodeRef>> {
+) -> io::Result<Option<(NodeRef, u32)>> {
     let refusal = |why| Welcome {
-        protocol: (PROTOCOL_MIN, PROTOCOL_MAX),
+        protocol: offered_protocols(peers.me.id),
         ring: peers.ring(),
         sender: peers.me,
         result: Err(why),
@@ -167,9 +170,9 @@ async fn accept_handshake(
         if has_slot { hello.respond(peers.me, peers.ring()) } else { refusal(HandshakeRejection::Busy) };
     write_handshake(stream, &answer.encode()).await?;
     match answer.result {
-        Ok(_) => {
+        Ok(protocol) => {
             echo_mtu_probe(stream, hello.packet_bytes).await?;
-            Ok(Some(hello.sender))
+            Ok(Some((hello.sender, protocol)))
         }
         Err(why) => {
             let theirs = format!("{} to {}", hello.protocol.0, hello.protocol.1);
@@ -209,9 +212,9 @@ async fn read_frames(
             let decoded_bytes_max = peers.options.decoded_bytes_max;
             match run_blocking_if_large(size, move || frame::decode(bytes, decoded_bytes_max)).await {
                 Ok(taken) => {
-                    if taken.unknown > 0 {
-                        let unknown = taken.unknown;
-                        debug!(peer = %sender, unknown, "skipped messages from a newer protocol version");
+                    if taken.unknown > 0 && peers.may_log(sender.addr.ip(), "undecodable") {
+                        let (messages, fix) = (taken.unknown, "report this with the versions of both nodes");
+                        error!(peer = %sender, messages, fix, "dropped peer messages that cannot be decoded");
                     }
                     ring = taken.ring;
                     let before = messages.len();

@@ -11,7 +11,7 @@
 use super::handshake::perform_handshake;
 use super::{PeerError, Peers};
 use core::time::Duration;
-use proto::peer::{Hello, PROTOCOL_MAX, PROTOCOL_MIN};
+use proto::peer::{Hello, offered_protocols};
 use ring::{NodeId, NodeRef};
 use socket2::SockRef;
 use std::io;
@@ -40,6 +40,8 @@ const MTU_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct PeerConnection {
     pub(super) stream: MaybeTlsStream,
     pub(super) peer: NodeRef,
+    /// The negotiated protocol version.
+    pub(super) protocol: u32,
     /// The payload of a full-size packet.
     pub(super) packet_bytes: usize,
     /// The largest packet size that passes, if the path drops full-size packets.
@@ -161,7 +163,7 @@ async fn attempt(
     let packet_bytes = usize::try_from(segment).unwrap_or(0).min(PACKET_BYTES_MAX);
     let mut stream = connect_tls(stream, addr, peers, mtu_limit).await?;
     let hello = Hello {
-        protocol: (PROTOCOL_MIN, PROTOCOL_MAX),
+        protocol: offered_protocols(peers.me.id),
         ring: peers.ring(),
         sender: peers.me,
         expected,
@@ -170,11 +172,11 @@ async fn attempt(
     let greeting =
         timeout(options.handshake_timeout, perform_handshake(&mut stream, &hello, addr, peers.secure()))
             .await;
-    let welcome = greeting.map_err(|_| {
+    let (sender, protocol) = greeting.map_err(|_| {
         let cause = format!("no response within {} ms", options.handshake_timeout.as_millis());
         PeerError::Silent { addr, cause }
     })??;
-    if welcome.sender.id == peers.me.id && addr != peers.me.addr {
+    if sender == peers.me.id && addr != peers.me.addr {
         return Err(PeerError::Refused { addr, why: "it is this node itself" });
     }
     match timeout(PACKET_WAIT, send_mtu_probe(&mut stream, packet_bytes)).await {
@@ -182,7 +184,7 @@ async fn attempt(
         Ok(Err(e)) => return Err(PeerError::Silent { addr, cause: e.to_string() }),
         Err(_) => return Err(PeerError::Packets { addr, passing: None }),
     }
-    Ok(PeerConnection { stream, peer: NodeRef { id: welcome.sender.id, addr }, packet_bytes, mtu_limit })
+    Ok(PeerConnection { stream, peer: NodeRef { id: sender, addr }, protocol, packet_bytes, mtu_limit })
 }
 
 /// Connects, clamping the MSS in both directions if `mtu_limit` is set.

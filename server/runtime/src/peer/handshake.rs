@@ -2,7 +2,7 @@
 
 use crate::node_tls::NodeTls;
 use bytes::Bytes;
-use proto::peer::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, PeerWireError, Welcome};
+use proto::peer::{HandshakeRejection, Hello, PeerWireError, Welcome};
 use ring::NodeId;
 use std::io;
 use std::net::SocketAddr;
@@ -58,14 +58,16 @@ pub enum PeerError {
     },
     /// No common protocol version.
     #[error(
-        "{addr} supports peer protocol versions {} to {}, but this node supports {PROTOCOL_MIN} to {PROTOCOL_MAX}",
-        theirs.0, theirs.1
+        "{addr} supports peer protocol versions {} to {}, but this node supports {} to {}",
+        theirs.0, theirs.1, ours.0, ours.1
     )]
     Version {
         /// The peer's overlay address.
         addr: SocketAddr,
         /// The lowest and highest version that the peer supports.
         theirs: (u32, u32),
+        /// Those that this node offers.
+        ours: (u32, u32),
     },
     /// A different node now listens at the address.
     #[error("{addr} is now {real}, not {expected}")]
@@ -140,6 +142,9 @@ impl PeerError {
             }
             PeerError::NotKvnode { .. } => {
                 "use a node's overlay address (port 14195 by default), not its client port"
+            }
+            PeerError::Version { theirs, ours, .. } if theirs.1 < ours.0 => {
+                "upgrade every node to this release without --data-dir, and run 'kvnode upgrade finish' before using --data-dir"
             }
             PeerError::Malformed { .. } | PeerError::Version { .. } => "run the same version on every node",
             PeerError::Packets { .. } => PACKETS_FIX,
@@ -228,13 +233,13 @@ async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> Ha
     HandshakeError::Foreign(head)
 }
 
-/// Performs the connecting side of the handshake, and returns the peer's response.
+/// Performs the connecting side of the handshake, and returns the peer's id and the protocol version.
 pub(super) async fn perform_handshake(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &Hello,
     addr: SocketAddr,
     secure: Option<&Arc<NodeTls>>,
-) -> Result<Welcome, PeerError> {
+) -> Result<(NodeId, u32), PeerError> {
     // A rejected client certificate is reported only after the TLS handshake.
     let silent = |e: io::Error| match secure.and_then(|s| s.explain(&e)) {
         Some(cause) => PeerError::Security { addr, cause },
@@ -254,8 +259,10 @@ pub(super) async fn perform_handshake(
     })?;
     let welcome = Welcome::decode(body).map_err(|cause| PeerError::Malformed { addr, cause })?;
     match welcome.result {
-        Ok(_) => Ok(welcome),
-        Err(HandshakeRejection::Version) => Err(PeerError::Version { addr, theirs: welcome.protocol }),
+        Ok(protocol) if protocol >= hello.protocol.0 => Ok((welcome.sender.id, protocol)),
+        Ok(_) | Err(HandshakeRejection::Version) => {
+            Err(PeerError::Version { addr, theirs: welcome.protocol, ours: hello.protocol })
+        }
         Err(HandshakeRejection::WrongNode) => {
             Err(PeerError::WrongNode { addr, expected: hello.expected, real: welcome.sender.id })
         }

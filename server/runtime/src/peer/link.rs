@@ -5,6 +5,7 @@
 //! messages, which are encoded on another thread.
 
 use super::connect::{PeerConnection, connect, wait_for_full_mtu};
+use super::departed::Departed;
 use super::frame::FrameBuffer;
 use super::writer::{Writer, split};
 use super::{PeerError, PeerInput, PeerInputHandler, Peers};
@@ -27,8 +28,6 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// How many ids are remembered of nodes that are permanently gone from this address.
-const GONE_MAX: usize = 64;
 /// A full-size packet is sent at least this often, to detect a path that has started to drop them.
 const FULL_PACKET_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection that lasted this long resets the reconnect backoff.
@@ -47,6 +46,7 @@ struct QueuedMessage {
 #[derive(Debug)]
 struct OpenConnection {
     peer: NodeRef,
+    protocol: u32,
     writer: Writer,
     frames: FrameBuffer,
     has_sent: bool,
@@ -104,6 +104,7 @@ impl Link {
             Some(open)
                 if (to == open.peer.id || to == NodeId::ANY)
                     && state.queue.is_empty()
+                    && message.protocol_min() <= open.protocol
                     && !offload::is_large(size) =>
             {
                 open.frames.put(&message, trace, peers, open.peer);
@@ -203,8 +204,9 @@ impl Link {
         }
     }
 
-    /// Dequeues about `bytes_max` of messages for `peer`. Also returns the next recipient if it is another node.
-    fn take(&self, peer: NodeId, bytes_max: usize) -> (Vec<QueuedMessage>, Option<NodeId>) {
+    /// Dequeues one batch of messages for a connection. Also returns the next recipient if it is another node.
+    fn take(&self, open: &OpenConnection, peers: &Peers) -> (Vec<QueuedMessage>, Option<NodeId>) {
+        let (peer, bytes_max) = (open.peer.id, peers.options.batch_bytes_max);
         let state = &mut *self.state.borrow_mut();
         let (mut taken, mut size) = (Vec::new(), 0);
         while let Some(first) = state.queue.front() {
@@ -215,8 +217,12 @@ impl Link {
                 break;
             }
             let Some(item) = state.queue.pop_front() else { break };
-            size += item.size;
             state.bytes -= item.size;
+            if item.message.protocol_min() > open.protocol {
+                peers.sub_waiting(1);
+                continue;
+            }
+            size += item.size;
             taken.push(item);
         }
         (taken, None)
@@ -239,11 +245,11 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
     let options = &peers.options;
     let mut backoff = options.backoff_min;
     let mut failing_since: Option<Instant> = None;
-    let mut gone: VecDeque<NodeId> = VecDeque::new();
+    let mut gone = Departed::default();
     let (mut mtu_limit, mut is_mtu_restored) = (None, false);
     while let Some(expected) = link.next_receiver(options.idle_after).await {
-        if gone.contains(&expected) {
-            let dropped = link.retain(&peers, |id| !gone.contains(&id));
+        if gone.contains(expected) {
+            let dropped = link.retain(&peers, |id| !gone.contains(id));
             notify_lost(&link, &on_input, &dropped);
             continue;
         }
@@ -252,6 +258,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
             Ok(connection) => {
                 let (since, peer) = (Instant::now(), connection.peer);
                 failing_since = None;
+                on_input(PeerInput::Protocol(peer, connection.protocol));
                 if core::mem::replace(&mut mtu_limit, connection.mtu_limit) != connection.mtu_limit {
                     on_input(PeerInput::PacketSize(peer, mtu_limit));
                 }
@@ -267,6 +274,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
                     DisconnectReason::MtuRestored => is_mtu_restored = true,
                     DisconnectReason::Broken(cause) => {
                         debug!(peer = %peer, cause, "connection lost");
+                        gone.forget_durable();
                         notify_lost(&link, &on_input, &[peer.id]);
                         // Keep backing off if connections break right after they open.
                         if since.elapsed() > STABLE_AFTER {
@@ -283,10 +291,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
                     && expected != NodeId::ANY
                 {
                     let dropped = link.retain(&peers, |id| id == real || id == NodeId::ANY);
-                    gone.extend(&dropped);
-                    while gone.len() > GONE_MAX {
-                        gone.pop_front();
-                    }
+                    gone.insert(&dropped);
                     notify_lost(&link, &on_input, &dropped);
                     continue;
                 }
@@ -339,10 +344,10 @@ async fn write_all_messages(
     peers: &Arc<Peers>,
     on_input: &PeerInputHandler,
     connection: PeerConnection,
-    gone: &VecDeque<NodeId>,
+    gone: &Departed,
 ) -> DisconnectReason {
     let options = &peers.options;
-    let PeerConnection { stream, peer, packet_bytes, mtu_limit } = connection;
+    let PeerConnection { stream, peer, protocol, packet_bytes, mtu_limit } = connection;
     let (mut reader, writer) = split(stream);
     let ended = wait_for_end(&mut reader);
     let idle = sleep(options.idle_after);
@@ -356,6 +361,7 @@ async fn write_all_messages(
     let packet_at = Instant::now();
     let mut open = OpenConnection {
         peer,
+        protocol,
         writer,
         frames: FrameBuffer::default(),
         has_sent: false,
@@ -363,7 +369,7 @@ async fn write_all_messages(
         packet_at,
     };
     loop {
-        let (items, other) = link.take(peer.id, options.batch_bytes_max);
+        let (items, other) = link.take(&open, peers);
         if !items.is_empty() || !open.frames.is_empty() || open.writer.has_unsent() {
             let size = items.iter().map(|i| i.size).sum();
             let waiting = open.frames.messages() + items.len();
@@ -390,9 +396,9 @@ async fn write_all_messages(
             }
             continue;
         }
-        if other.is_some_and(|id| gone.contains(&id)) {
+        if other.is_some_and(|id| gone.contains(id)) {
             // Members occasionally still address a dead process. Keep the connection to its successor.
-            let dropped = link.retain(peers, |id| !gone.contains(&id));
+            let dropped = link.retain(peers, |id| !gone.contains(id));
             notify_lost(link, on_input, &dropped);
             continue;
         }

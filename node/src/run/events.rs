@@ -1,0 +1,165 @@
+//! Logs the core's events, and reacts to those that concern the process.
+
+use super::stop::{Disposal, Restart};
+use super::{NodeProcess, host_names, load};
+use crate::run_error::RunError;
+use crate::seeds::StartMode;
+use crate::{notify, welcome};
+use messages::Event;
+use messages::api::Degradation;
+use messages::message::JoinRefusal;
+use ring::{NodeRef, RingId};
+use runtime::peer::PACKETS_FIX;
+use std::net::SocketAddr;
+use telemetry::logging::SERVING_TARGET;
+use tracing::{info, warn};
+
+impl NodeProcess {
+    pub(super) fn on_event(&mut self, event: Event) -> Result<(), RunError> {
+        self.journal.record(&event);
+        match event {
+            Event::Joined { ring, is_founder } => self.on_joined(ring, is_founder),
+            Event::Rebootstrapped { ring, nodes } => {
+                let members = nodes.len() + 1;
+                info!(ring = %ring, members, "no node had any of the ring's data: bootstrapped it again with the nodes present");
+            }
+            Event::RestartRequired { at } => {
+                info!(at = %at, "restarting as a new node to rejoin a ring that it left while that ring was empty");
+                self.restart = Some(Restart { join_at: Some(at), directory: Disposal::Reset });
+            }
+            Event::EmptyRingAbandoned { ring } => {
+                self.joined.send_replace(false);
+                info!(ring = %ring, "abandoned an empty ring to join another");
+            }
+            Event::RingDissolved { ring, other, at } => {
+                warn!(ring = %ring, other = %other, at = %at, "ring dissolved by command: discarding its data to join another ring");
+                self.restart = Some(Restart { join_at: Some(at), directory: Disposal::SetAside });
+            }
+            Event::JoinDenied { by, refusal } => self.on_denied(by, refusal)?,
+            Event::ForeignRing { by, ring } => {
+                let fix = "decide which ring's data to keep, and see `kvnode dissolve --help`";
+                warn!(by = %by, ring = %ring, fix, "split brain: another ring with data responds at a known address");
+            }
+            Event::MemberUp(node) => info!(member = %node, "member is up"),
+            Event::MemberSuspected(node) => warn!(member = %node, "member is not responding"),
+            Event::MemberDegraded(node, Degradation::Slow) => {
+                warn!(member = %node, "member is much slower than the others and leads no partitions; give it more CPU")
+            }
+            Event::MemberDegraded(node, Degradation::SmallPackets(size)) => {
+                warn!(member = %node, fix = PACKETS_FIX, "only packets up to {size} bytes pass to this member; it leads no partitions")
+            }
+            Event::MemberDead(node) => warn!(member = %node, "member is considered dead"),
+            Event::MemberLeft(node) => info!(member = %node, "member left"),
+            Event::ProvedDead(node) => {
+                info!(member = %node, "member is permanently gone: another process now has its address")
+            }
+            Event::Replaced { by } => return Err(RunError::Replaced { by }),
+            Event::Retired => return Err(load::removed(self.node.id, self.settings.data_dir.as_deref())),
+            Event::MemberRetired(id) => {
+                info!(member = %id, "member is retired for good: it has left or was removed")
+            }
+            Event::Outdated { by } => {
+                warn!(by = %by, "a member remembers later writes of this node than its data directory has");
+                // The core has marked the directory, so the next start treats it as an old copy.
+                self.restart = Some(Restart { join_at: None, directory: Disposal::Keep });
+            }
+            Event::FeatureLevelUnsupported { level } => return Err(load::unsupported_level(level)),
+            Event::FeatureLevelRaised { level } => {
+                info!(level, "the ring's feature level was raised: its nodes can no longer be rolled back")
+            }
+            Event::OldNodeRefused(node) => {
+                warn!(node = %node, fix = "upgrade that node", "refused a node whose release does not support the ring's feature level")
+            }
+            Event::ReplicaDamaged(partition) => {
+                warn!(partition = %partition, "the stored snapshot of a replica is damaged: fetching it from another member")
+            }
+            Event::AwaitingSeeds(seeds) => self.on_awaiting_seeds(&seeds),
+            Event::DiskStalled(true) => {
+                warn!(
+                    fix = "check the disk and its load",
+                    "the disk has stalled: this node gives up leadership"
+                )
+            }
+            Event::DiskStalled(false) => info!("the disk is responsive again"),
+            Event::PartitionRecovered { partition, recovery_epoch: lineage, keys } => {
+                warn!(partition = %partition, lineage, keys, "forced recovery of a partition without a quorum from its remaining data");
+            }
+        }
+        Ok(())
+    }
+
+    fn on_joined(&self, ring: RingId, is_creator: bool) {
+        self.joined.send_replace(true);
+        let (hosts, leave_timeout) = (self.settings.join.len(), self.settings.leave_timeout);
+        tracing::debug!(hosts, ?leave_timeout, "number of join hosts and leave timeout");
+        notify::send_state(&notify::ready(self.client_addr_here));
+        if self.mode == StartMode::JoinOnly {
+            return info!(ring = %ring, "joined the ring as a gateway");
+        }
+        let role = if is_creator { "creator" } else { "member" };
+        let client = self.client_addr;
+        let next = format!("kvnode --endpoint {client} status");
+        info!(target: SERVING_TARGET, ring = %ring, role, clients = %client, next, "joined the ring and serving");
+        welcome::serving(&welcome::WelcomeInfo {
+            overlay: self.node.addr,
+            clients: client,
+            replication_factor: self.settings.core.replication_factor,
+            joined: (!is_creator).then(|| host_names(&self.settings.join)),
+            is_restored: self.mode == StartMode::Restored,
+            data_dir: self.settings.data_dir.clone(),
+            ca_file: self.settings.security.as_ref().and_then(|s| s.files.ca.clone()),
+        });
+    }
+
+    fn on_awaiting_seeds(&mut self, seeds: &[SocketAddr]) {
+        let silent = seeds
+            .iter()
+            .map(SocketAddr::to_string)
+            .chain(self.dns_failures.lock().iter().cloned())
+            .collect::<Vec<_>>()
+            .join(", ");
+        let fix = "start those nodes; for a new ring without them, start this node once with --create";
+        info!(
+            silent,
+            fix,
+            "the data directory is empty: creating no ring before every join address has said that it has no data"
+        );
+        self.denied = Some(format!(
+            "an empty data directory creates no ring while these may have data: {silent} ({fix})"
+        ));
+    }
+
+    fn on_denied(&mut self, by: NodeRef, refusal: JoinRefusal) -> Result<(), RunError> {
+        match refusal {
+            _ if *self.joined.borrow() => {
+                warn!(by = %by, ?refusal, "ignored a join rejection: this node is already in a ring");
+                Ok(())
+            }
+            JoinRefusal::NotReady | JoinRefusal::FormerRing => {
+                let why = if refusal == JoinRefusal::NotReady {
+                    "it is not in a ring itself yet"
+                } else {
+                    "its ring is shutting down or may come back"
+                };
+                let text = format!("{by} answered that {why}");
+                if self.denied.as_ref() != Some(&text) {
+                    info!(by = %by, "join deferred: {why}; retrying");
+                    self.denied = Some(text);
+                }
+                Ok(())
+            }
+            JoinRefusal::UpgradeNotFinished => {
+                let fix = "upgrade every node and run 'kvnode upgrade finish', or start this one without --data-dir";
+                warn!(by = %by, fix, "join deferred: the ring admits no node with --data-dir before its upgrade is finished");
+                self.denied = Some(format!("the ring of {by} has not finished its upgrade ({fix})"));
+                Ok(())
+            }
+            JoinRefusal::IdTaken => Err(RunError::IdTaken { by, id: self.node.id }),
+            JoinRefusal::ReplicationFactor { ring } => Err(RunError::ReplicationFactor {
+                by,
+                ring,
+                ours: self.settings.replication_factor.unwrap_or(self.settings.core.replication_factor),
+            }),
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Creates a node's core: a new one, or the one that its data directory holds.
+//!
+//! Invariant: a directory that cannot be used is not modified.
+
+use super::random;
+use super::repair::Repair;
+use crate::listen::Sockets;
+use crate::notify;
+use crate::run_error::RunError;
+use crate::settings::RunSettings;
+use core::time::Duration;
+use dht::{Config, DhtNode, Replay, RestoreError};
+use errors::{DATA_DAMAGED, DATA_NEWER, Diagnostic, NODE_REMOVED};
+use ring::{NodeId, NodeKind, NodeRef};
+use runtime::event_loop::Clock;
+use runtime::wal::{self, WalPort, WalSizes, WalThreads};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use storage::{DataDir, Error, OsDisk, Progress, Report};
+use telemetry::disk::DiskStats;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+/// Clients wait in the listen backlog for a load that takes less than this. After it, they are told the progress.
+const QUIET_TIME: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A core that has not been started.
+pub(super) struct Loaded {
+    pub(super) core: DhtNode,
+    pub(super) node: NodeRef,
+    pub(super) clock: Clock,
+    /// Whether the node is back as a member of its ring.
+    pub(super) is_restored: bool,
+    pub(super) wal: Option<(WalPort, WalThreads)>,
+    pub(super) disk: Option<Arc<DiskStats>>,
+    /// Set if the directory is damaged or outdated. The core is then that of a gateway.
+    pub(super) repair: Option<Repair>,
+}
+
+/// Locks a data directory, which is created if it is missing.
+pub(super) fn lock(path: &Path) -> Result<DataDir, RunError> {
+    Ok(DataDir::open(Arc::new(OsDisk), path)?)
+}
+
+/// Creates the core, and answers probes on the client port for as long as that takes.
+pub(super) async fn load(
+    dir: Option<DataDir>,
+    settings: &RunSettings,
+    sockets: &Sockets,
+) -> Result<Loaded, RunError> {
+    let (percent, progress) = watch::channel(0);
+    let loader = Loader {
+        config: settings.core.clone(),
+        addr: sockets.addr,
+        client_addr: sockets.client_addr,
+        percent,
+    };
+    let Some(dir) = dir else { return loader.without_wal(NodeKind::Memory) };
+    let path = dir.path().to_owned();
+    let pages = async {
+        sleep(QUIET_TIME).await;
+        http_server::loading::serve(&sockets.clients, settings.peers.secure.clone(), progress.clone()).await
+    };
+    let log = async {
+        loop {
+            sleep(PROGRESS_INTERVAL).await;
+            let percent = *progress.borrow();
+            info!(dir = %path.display(), percent, "reading the data directory");
+            notify::send_state(&notify::loading(percent));
+        }
+    };
+    tokio::select! {
+        loaded = tokio::task::spawn_blocking(move || loader.read(&dir)) => loaded.map_err(RunError::internal)?,
+        never = pages => match never {},
+        never = log => never,
+    }
+}
+
+struct Loader {
+    config: Config,
+    addr: SocketAddr,
+    client_addr: SocketAddr,
+    percent: watch::Sender<u64>,
+}
+
+impl Loader {
+    fn without_wal(&self, kind: NodeKind) -> Result<Loaded, RunError> {
+        let (node, clock) = (NodeRef { id: NodeId::new(kind, random()?), addr: self.addr }, Clock::start());
+        let core = DhtNode::new(self.config.clone(), node, Some(self.client_addr), random()?, clock.now());
+        Ok(Loaded { core, node, clock, is_restored: false, wal: None, disk: None, repair: None })
+    }
+
+    fn gateway(&self, repair: Repair) -> Result<Loaded, RunError> {
+        Ok(Loaded { repair: Some(repair), ..self.without_wal(NodeKind::Gateway)? })
+    }
+
+    fn read(&self, dir: &DataDir) -> Result<Loaded, RunError> {
+        let began = Instant::now();
+        let mut replay = Replay::default();
+        let apply = |batch, end_position, Progress { read_bytes, total_bytes }| {
+            self.percent.send_replace(100 * read_bytes / total_bytes.max(1));
+            replay.apply(batch, end_position)
+        };
+        let stored = dir.node_id().and_then(|id| id.map(|id| Ok((id, dir.replay(apply)?))).transpose());
+        let (id, replayed) = match stored {
+            Ok(Some((id, replayed))) => (id, Some(replayed)),
+            Ok(None) => (NodeId::new(NodeKind::Durable, random()?), None),
+            Err(damage @ Error::Damaged(_)) => {
+                drop(replay);
+                return self.gateway(Repair::damaged(dir, &damage)?);
+            }
+            Err(e) => return Err(e.into()),
+        };
+        let used_bytes = replayed.as_ref().map_or(0, |r| r.report().bytes);
+        let sizes = WalSizes::for_capacity(dir.free_bytes()?.saturating_add(used_bytes));
+        let wal_slack_bytes = sizes.slack_bytes(self.config.wal_slack_bytes);
+        let config = Config { wal_slack_bytes, ..self.config.clone() };
+        let (node, clock, summary) = (NodeRef { id, addr: self.addr }, Clock::start(), replay.summary());
+        let path = dir.path().display();
+        let core = match DhtNode::durable(
+            config,
+            node,
+            Some(self.client_addr),
+            random()?,
+            clock.now(),
+            replay,
+        ) {
+            Ok(core) => core,
+            Err(RestoreError::HasLeft) => {
+                info!(dir = %path, former = %id, "the node of this data directory has left its ring: starting as a new node");
+                dir.reset()?;
+                return self.read(dir);
+            }
+            Err(RestoreError::Outdated) => return self.gateway(Repair::outdated(dir, id, summary.node)),
+            Err(RestoreError::Removed) => return Err(removed(id, Some(dir.path()))),
+            Err(RestoreError::FeatureLevel(level)) => return Err(unsupported_level(level)),
+            Err(e @ (RestoreError::WrongNode(_) | RestoreError::Inconsistent)) => {
+                let fix = format!("see what is left with 'kvnode data check {path}'; nothing was modified");
+                let cause = format!("{path}: {e}");
+                return Err(Diagnostic::new(DATA_DAMAGED, "the data directory is damaged", cause, fix).into());
+            }
+        };
+        let wal = if let Some(replayed) = replayed {
+            log_findings(replayed.report());
+            let wal = replayed.into_wal(sizes.segment_bytes)?;
+            let (replicas, keys, took_ms) = (summary.replicas, summary.keys, began.elapsed().as_millis());
+            info!(dir = %path, replicas, keys, bytes = used_bytes, took_ms, "loaded the data directory");
+            wal
+        } else {
+            dir.create(id, sizes.segment_bytes)?
+        };
+        let disk = Arc::new(DiskStats::new(dir.path().to_owned(), began.elapsed()));
+        let wal = wal::start(wal, sizes, Arc::clone(&disk)).map_err(RunError::internal)?;
+        let is_restored = summary.node.is_some_and(|node| node.ring.is_some());
+        Ok(Loaded { core, node, clock, is_restored, wal: Some(wal), disk: Some(disk), repair: None })
+    }
+}
+
+fn log_findings(report: &Report) {
+    if let Some(at) = &report.torn_tail {
+        info!(%at, "discarded an incomplete last write, which was never acknowledged");
+    }
+    if let Some(first) = report.damaged_chunks.first() {
+        let (chunks, first) = (report.damaged_chunks.len(), &first.location);
+        warn!(chunks, %first, fix = "check the disk", "skipped damaged snapshot chunks");
+    }
+}
+
+/// The error of a node that an operator has removed.
+pub(super) fn removed(id: NodeId, dir: Option<&Path>) -> RunError {
+    let fix = match dir {
+        Some(dir) => {
+            format!("to add this machine as a new node, move {} away and start it with --join", dir.display())
+        }
+        None => "start the node again to add it as a new member".to_owned(),
+    };
+    let cause = format!("node {id} was retired for good, by 'kvnode remove' or by a node that replaced it");
+    Diagnostic::new(NODE_REMOVED, "this node was removed from its ring", cause, fix).into()
+}
+
+/// The error of a node whose ring has finished an upgrade to a later release.
+pub(super) fn unsupported_level(level: u32) -> RunError {
+    let cause = format!(
+        "the ring is at feature level {level}, and this release supports up to {}",
+        messages::storage::FEATURE_LEVEL_MAX
+    );
+    let fix = "run the release that the other nodes run; there is no rollback after 'kvnode upgrade finish'";
+    Diagnostic::new(DATA_NEWER, "the ring needs a newer release", cause, fix).into()
+}

@@ -1,0 +1,209 @@
+//! Stops a node, in order to exit or to start over.
+//!
+//! On a signal, a memory-only node leaves its ring and hands over its replicas. A durable node hands over only its
+//! leadership, and stays a member.
+
+use super::{NodeProcess, RunOutcome, wal_failure};
+use crate::notify;
+use crate::run_error::RunError;
+use crate::settings::RunSettings;
+use core::future::pending;
+use core::time::Duration;
+use messages::{Reply, Request};
+use runtime::handle::{HandleError, NodeHandle};
+use runtime::signals::{StopSignal, StopSignals};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+/// Timeout for the status request that precedes leaving.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a node that has left still answers messages in flight; longer than peers need to learn of it.
+const LINGER: Duration = Duration::from_millis(250);
+/// How long the last messages to peers may take.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
+/// Within this after the first signal the process ends.
+const STOP_TIMEOUT: Duration = Duration::from_millis(9600);
+/// Client calls in flight get at least this long, even after [`STOP_TIMEOUT`].
+const DRAIN_MIN: Duration = Duration::from_millis(100);
+/// How long client calls in flight may take when the node starts over.
+const DRAIN_BEFORE_RESTART: Duration = Duration::from_millis(500);
+/// How often a stopping durable node checks whether its ring still has a quorum.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How a node starts over.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restart {
+    /// A member of the ring to join. It replaces the join addresses, which may belong to an abandoned ring.
+    pub(super) join_at: Option<SocketAddr>,
+    pub(super) directory: Disposal,
+}
+
+/// What becomes of the data directory before a node starts over.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Disposal {
+    Keep,
+    /// Its contents are moved to a subfolder.
+    SetAside,
+    /// It is emptied, since it holds no data.
+    Reset,
+}
+
+impl NodeProcess {
+    /// Stops the node, and returns the settings with which it starts over.
+    pub(super) async fn start_over(mut self, restart: Restart) -> Result<RunOutcome, RunError> {
+        if !self.peers.flushed(FLUSH_TIMEOUT).await && restart.join_at.is_some() {
+            let messages = self.peers.waiting();
+            warn!(messages, "not all members were notified; they may keep the old ring");
+        }
+        self.shutdown.cancel();
+        let drained = async { while self.clients.join_next().await.is_some() {} };
+        if timeout(DRAIN_BEFORE_RESTART, drained).await.is_err() {
+            info!("aborted client calls in flight");
+        }
+        // The restarted node needs the ports and the directory's lock.
+        self.running.stop().await;
+        if let Some(threads) = &mut self.wal_threads
+            && let Some(error) = threads.ended().await
+        {
+            return Err(error.into());
+        }
+        match (&self.dir, restart.directory) {
+            (None, _) | (_, Disposal::Keep) => {}
+            (Some(dir), Disposal::Reset) => dir.reset()?,
+            (Some(dir), Disposal::SetAside) => {
+                if let Some(to) = dir.set_aside()? {
+                    let fix = "delete that folder once it is no longer needed";
+                    warn!(to = %to.display(), fix, "set the data directory's contents aside: continuing as a new node");
+                }
+            }
+        }
+        let join = restart.join_at.map_or_else(|| self.settings.join.clone(), |at| vec![at.into()]);
+        let mut settings = RunSettings { join, create: false, ..self.settings };
+        settings.core.waits_for_seeds = true;
+        Ok(RunOutcome::Restart(Box::new(settings)))
+    }
+
+    /// Takes the process's gateways out of the ring, before it starts over as a durable node.
+    pub(super) async fn leave_as_gateway(&self) {
+        let leaving = async {
+            self.drain.before_exit().await;
+            tokio::join!(self.handle.request(Request::Leave), self.virtual_nodes.leave_all())
+        };
+        // A gateway holds nothing, so a timeout loses nothing.
+        let _ = timeout(self.settings.leave_timeout, leaving).await;
+    }
+
+    /// Whether this node is the ring's last member, as far as it knows.
+    async fn is_last(&self) -> bool {
+        let status = timeout(STATUS_TIMEOUT, self.handle.request(Request::Status)).await;
+        matches!(status, Ok(Ok(Reply::Status(s))) if s.members_alive <= 1 && s.members_lost == 0)
+    }
+
+    /// Hands over and returns the exit code. A second signal exits immediately.
+    pub(super) async fn stop(mut self, signal: StopSignal, mut signals: StopSignals) -> Result<u8, RunError> {
+        notify::send_state(notify::STOPPING);
+        let began = Instant::now();
+        let (handle, clients) = (self.handle.clone(), self.drain.clone());
+        let virtual_nodes = Arc::clone(&self.virtual_nodes);
+        let leave_timeout = self.settings.leave_timeout;
+        let (was_joined, is_durable) = (*self.joined.borrow(), self.node.id.is_durable());
+        let is_last = self.dir.is_none() && self.is_last().await;
+        let what = match (is_durable, is_last) {
+            (true, _) => "shutting down: handing over leadership",
+            (false, true) => "shutting down",
+            (false, false) => "leaving the ring: handing over replicas",
+        };
+        info!(?signal, "{what}; a second signal exits immediately");
+        let hand_over = async {
+            clients.before_exit().await;
+            tokio::select! {
+                end = hand_over(&handle, is_durable) => end,
+                () = quorum_lost(&handle, is_durable) => Ok(Reply::Stopped { is_clean: true }),
+            }
+        };
+        let leaving = async {
+            let first = timeout(leave_timeout, hand_over);
+            // The timeout also covers a virtual node that a client has just added and that is slow to join.
+            let others = timeout(leave_timeout, virtual_nodes.leave_all());
+            tokio::join!(first, others).0
+        };
+        tokio::pin!(leaving);
+        let left = loop {
+            tokio::select! {
+                left = &mut leaving => break left,
+                second = signals.next() => return Ok(second.exit_code()),
+                error = wal_failure(&mut self.wal_threads) => return Err(error),
+                Some(event) = self.events.recv() => {
+                    if let Err(e) = self.on_event(event) {
+                        warn!("{e}");
+                    }
+                }
+            }
+        };
+        self.log_end(left, was_joined, is_last);
+        // Reject requests that peers sent before they learned of the leave, so their outcome is not unknown.
+        tokio::select! {
+            () = sleep(LINGER) => {}
+            second = signals.next() => return Ok(second.exit_code()),
+        }
+        // A member that stays has nothing that its peers must still learn.
+        if was_joined && !is_durable && !self.peers.flushed(FLUSH_TIMEOUT).await {
+            warn!(messages = self.peers.waiting(), "messages to peers were not sent");
+        }
+        self.shutdown.cancel();
+        let drain = (began + STOP_TIMEOUT).saturating_duration_since(Instant::now()).max(DRAIN_MIN);
+        let drained = async { while self.clients.join_next().await.is_some() {} };
+        tokio::select! {
+            _ = timeout(drain, drained) => {}
+            () = quorum_lost(&handle, is_durable) => {}
+            second = signals.next() => return Ok(second.exit_code()),
+        }
+        Ok(0)
+    }
+
+    fn log_end(&self, left: Result<Result<Reply, HandleError>, Elapsed>, was_joined: bool, is_last: bool) {
+        let waited_s = self.settings.leave_timeout.as_secs();
+        let dir = self.dir.as_ref().map(|dir| tracing::field::display(dir.path().display()));
+        match left {
+            _ if !was_joined => info!("stopped before joining a ring"),
+            Ok(Ok(Reply::Stopped { .. })) => {
+                info!(dir, "stopped; start the node with the same data directory to resume")
+            }
+            Ok(Ok(_)) if is_last => info!("the last node of its ring has ended; the ring's data is gone"),
+            Ok(Ok(Reply::Left { is_clean: true })) => info!("left the ring"),
+            Ok(Ok(reply)) => warn!(?reply, "left the ring with an unexpected reply"),
+            Ok(Err(e)) => warn!("left without handing over: {e}"),
+            Err(_) if dir.is_some() => {
+                warn!(waited_s, dir, "handover timed out; the node's data is in its directory")
+            }
+            Err(_) => warn!(waited_s, "handover timed out; the replicas on other nodes continue"),
+        }
+    }
+}
+
+/// Asks the core to hand over. It replies periodically while that continues.
+async fn hand_over(handle: &NodeHandle, is_durable: bool) -> Result<Reply, HandleError> {
+    loop {
+        match handle.request(if is_durable { Request::Stop } else { Request::Leave }).await {
+            Ok(Reply::Left { is_clean: false } | Reply::Stopped { is_clean: false }) => {}
+            end => return end,
+        }
+    }
+}
+
+/// Completes on a durable node when no partition has a quorum, as when the whole ring stops. Calls in flight cannot finish then.
+async fn quorum_lost(handle: &NodeHandle, is_durable: bool) {
+    if !is_durable {
+        return pending().await;
+    }
+    loop {
+        sleep(QUORUM_CHECK_INTERVAL).await;
+        let status = handle.request(Request::Status).await;
+        if matches!(status, Ok(Reply::Status(s)) if s.partitions_without_quorum == s.partitions) {
+            return;
+        }
+    }
+}

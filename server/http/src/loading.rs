@@ -1,0 +1,94 @@
+//! Answers the client port while a node reads its data directory: the process is live, but not ready.
+
+use crate::pages::{TEXT, error_response, respond};
+use core::convert::Infallible;
+use core::future::ready;
+use core::pin::pin;
+use core::time::Duration;
+use errors::Diagnostic;
+use http::{Request, Response, StatusCode, header};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use runtime::node_tls::NodeTls;
+use runtime::task;
+use service::error::ApiError;
+use std::sync::Arc;
+use tls::MaybeTlsStream;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::body::Body;
+
+/// Further clients wait in the listen backlog.
+const CONNECTIONS_MAX: usize = 256;
+/// A connection is closed after this time, so that idle ones cannot keep probes out.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Serves `listener` until the future is dropped, which also closes its connections. `percent` is the progress.
+pub async fn serve(
+    listener: &TcpListener,
+    tls: Option<Arc<NodeTls>>,
+    percent: watch::Receiver<u64>,
+) -> Infallible {
+    let (slots, loaded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), CancellationToken::new());
+    let _loaded = loaded.clone().drop_guard();
+    loop {
+        let slot = Arc::clone(&slots).acquire_owned().await;
+        let Ok((socket, _)) = listener.accept().await else {
+            sleep(Duration::from_millis(20)).await;
+            continue;
+        };
+        let connection = serve_connection(socket, tls.clone(), percent.clone(), loaded.clone());
+        task::spawn(async move {
+            let _ = timeout(CONNECTION_TIME_MAX, connection).await;
+            drop(slot);
+        });
+    }
+}
+
+async fn serve_connection(
+    socket: TcpStream,
+    tls: Option<Arc<NodeTls>>,
+    percent: watch::Receiver<u64>,
+    loaded: CancellationToken,
+) -> Option<()> {
+    let stream = match tls {
+        Some(tls) if tls::speaks_tls(&socket).await.ok()? => tls.accept_client(socket).await.ok()?.0,
+        // Probes work without TLS in every mode.
+        Some(_) | None => MaybeTlsStream::Plain(socket),
+    };
+    let service = service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, *percent.borrow()))));
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().keep_alive(false);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        biased;
+        ended = connection.as_mut() => return ended.ok(),
+        () = loaded.cancelled() => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await.ok()
+}
+
+fn answer(request: &Request<Incoming>, percent: u64) -> Response<Body> {
+    let progress = format!("reading the data directory: {percent}%");
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    match request.uri().path() {
+        "/livez" => respond(StatusCode::OK, TEXT, "ok\n"),
+        "/readyz" => {
+            respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("loaded: not ok: {progress}\nnot ready\n"))
+        }
+        _ => {
+            let (message, fix) = ("the node is starting; nothing was done", "retry, or use another node");
+            let report = Diagnostic::new(errors::NODE_NOT_READY, message, progress, fix);
+            if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+                Status::from(ApiError::from(report)).into_http()
+            } else {
+                error_response(&report)
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The threads that write a durable node's write-ahead log (WAL).
+//!
+//! The event loop hands one batch at a time to the writer thread, which encodes, writes and syncs it. A second thread
+//! deletes obsolete segments and preallocates the next, so that neither delays a commit.
+//!
+//! Invariants:
+//! 1. The event loop never waits for the disk.
+//! 2. After a failed write or sync, no batch is reported as synced.
+
+mod diagnosis;
+mod space;
+
+pub use diagnosis::diagnose;
+pub use space::WalSizes;
+
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use messages::storage::WriteBatch;
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::thread::{Builder, sleep};
+use std::time::Instant;
+use storage::{Error, Maintenance, Wal};
+use telemetry::disk::DiskStats;
+use tokio::sync::mpsc;
+use tracing::{error, info, warn};
+
+/// How often the free space is read while batches are written, and how often a batch that found none is retried.
+const SPACE_INTERVAL_BUSY: Duration = Duration::from_millis(50);
+/// How often it is read on an idle node. Other programs may use or free space.
+const SPACE_INTERVAL_IDLE: Duration = Duration::from_secs(1);
+/// The WAL's peak size is estimated again when the data has changed by this much.
+const ESTIMATE_STEP_BYTES: usize = 64 << 10;
+
+/// What the writer tells the event loop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WalInput {
+    /// The batch in flight is durable, and ends at this position.
+    Synced(u64),
+    /// The disk has become nearly full, or has room again.
+    DiskFull(bool),
+}
+
+/// The event loop's connection to the writer, which ends when this is dropped.
+#[derive(Debug)]
+pub struct WalPort {
+    pub(crate) sender: BatchSender,
+    /// Bounded by the protocol: one batch is in flight, and the flag changes at most once per space check.
+    pub(crate) inputs: mpsc::UnboundedReceiver<WalInput>,
+}
+
+/// The sending half of a [`WalPort`].
+#[derive(Debug)]
+pub(crate) struct BatchSender {
+    batches: Sender<WriteBatch>,
+    peak_bytes: Arc<AtomicU64>,
+    /// The size of the data when `peak_bytes` was estimated.
+    estimated_at: Option<usize>,
+}
+
+impl BatchSender {
+    pub(crate) fn send(&self, batch: WriteBatch) {
+        // If the writer has ended, it has reported why.
+        let _ = self.batches.send(batch);
+    }
+
+    /// Updates how large the WAL may get. `estimate` visits every replica, so it is called only if the data has changed.
+    pub(crate) fn update_peak(&mut self, data_bytes: usize, estimate: impl FnOnce() -> u64) {
+        if self.estimated_at.is_none_or(|at| at.abs_diff(data_bytes) >= ESTIMATE_STEP_BYTES) {
+            self.estimated_at = Some(data_bytes);
+            self.peak_bytes.store(estimate(), Ordering::Relaxed);
+        }
+    }
+}
+
+/// The running threads, as the process supervises them.
+#[derive(Debug)]
+pub struct WalThreads {
+    /// Closed when both threads have released the WAL.
+    failures: mpsc::UnboundedReceiver<Error>,
+}
+
+impl WalThreads {
+    /// Waits for a write or sync to fail. Returns `None` once the threads have ended, which they do after the event loop.
+    pub async fn ended(&mut self) -> Option<Error> {
+        self.failures.recv().await
+    }
+}
+
+/// Starts the threads that append to `wal`.
+pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(WalPort, WalThreads)> {
+    let (batches, queue) = channel();
+    let (to_loop, inputs) = mpsc::unbounded_channel();
+    let (failed, failures) = mpsc::unbounded_channel();
+    let (wake_maintenance, wakeups) = sync_channel(1);
+    let (maintenance, peak_bytes) = (wal.maintenance(), Arc::new(AtomicU64::new(0)));
+    let writer = Writer {
+        position: wal.end_position(),
+        maintenance: maintenance.clone(),
+        wal,
+        sizes,
+        stats,
+        to_loop,
+        wake_maintenance,
+        peak_bytes: Arc::clone(&peak_bytes),
+    };
+    spawn("kvnode-wal", failed.clone(), move || writer.run(&queue))?;
+    spawn("kvnode-wal-gc", failed, move || maintain(&maintenance, &wakeups))?;
+    let sender = BatchSender { batches, peak_bytes, estimated_at: None };
+    Ok((WalPort { sender, inputs }, WalThreads { failures }))
+}
+
+fn spawn(
+    name: &str,
+    failed: mpsc::UnboundedSender<Error>,
+    run: impl FnOnce() -> Result<(), Error> + Send + 'static,
+) -> io::Result<()> {
+    let thread = Builder::new().name(name.to_owned()).spawn(move || match run() {
+        // The other thread reports the error that poisoned the log.
+        Ok(()) | Err(Error::Poisoned) => {}
+        Err(e) => drop(failed.send(e)),
+    });
+    thread.map(drop)
+}
+
+fn maintain(maintenance: &Maintenance, wakeups: &Receiver<()>) -> Result<(), Error> {
+    while wakeups.recv().is_ok() {
+        match maintenance.run() {
+            Err(Error::Full { .. }) => sleep(SPACE_INTERVAL_BUSY),
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
+struct Writer {
+    wal: Wal,
+    maintenance: Maintenance,
+    sizes: WalSizes,
+    stats: Arc<DiskStats>,
+    to_loop: mpsc::UnboundedSender<WalInput>,
+    wake_maintenance: SyncSender<()>,
+    peak_bytes: Arc<AtomicU64>,
+    position: u64,
+}
+
+impl Writer {
+    fn run(mut self, queue: &Receiver<WriteBatch>) -> Result<(), Error> {
+        self.check_space(false)?;
+        let mut checked = (Instant::now(), self.position);
+        loop {
+            match queue.recv_timeout(SPACE_INTERVAL_IDLE) {
+                Ok(batch) => self.append(&batch)?,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            self.start_maintenance();
+            let has_grown = self.position - checked.1 >= self.sizes.segment_bytes / 4;
+            if has_grown || checked.0.elapsed() >= SPACE_INTERVAL_BUSY {
+                self.check_space(false)?;
+                checked = (Instant::now(), self.position);
+            }
+        }
+    }
+
+    /// Makes a batch durable. Without room for it, this waits until there is some, and the node does not vote meanwhile.
+    fn append(&mut self, batch: &WriteBatch) -> Result<(), Error> {
+        let began = Instant::now();
+        let mut is_reported = false;
+        let position = loop {
+            match self.wal.append(batch) {
+                Err(Error::Full { .. }) if self.to_loop.is_closed() => return Ok(()),
+                Err(e @ Error::Full { .. }) => {
+                    if !core::mem::replace(&mut is_reported, true) {
+                        error!(
+                            fix = diagnose(&e).fix,
+                            "{e}; this node acknowledges nothing until there is space"
+                        );
+                    }
+                    self.check_space(true)?;
+                    self.start_maintenance();
+                    sleep(SPACE_INTERVAL_BUSY);
+                }
+                result => break result?,
+            }
+        };
+        self.notify(WalInput::Synced(position));
+        self.stats.record_batch(position - self.position, began.elapsed());
+        self.position = position;
+        Ok(())
+    }
+
+    fn start_maintenance(&self) {
+        if self.maintenance.is_due() {
+            // One pending wakeup is enough.
+            let _ = self.wake_maintenance.try_send(());
+        }
+    }
+
+    fn check_space(&self, is_exhausted: bool) -> Result<(), Error> {
+        let (used_bytes, free_bytes) = (self.wal.used_bytes(), self.wal.free_bytes()?);
+        let (was_full, peak_bytes) = (self.stats.is_full(), self.peak_bytes.load(Ordering::Relaxed));
+        let reserve_bytes = self.sizes.reserve_bytes(used_bytes, peak_bytes, was_full);
+        let is_full = is_exhausted || free_bytes < reserve_bytes;
+        self.stats.set_space(used_bytes, free_bytes, is_full);
+        if is_full == was_full {
+            return Ok(());
+        }
+        self.notify(WalInput::DiskFull(is_full));
+        let dir = self.stats.path.display();
+        if is_full {
+            let fix = "free space on that volume, enlarge it, delete keys, or add nodes";
+            warn!(%dir, used_bytes, free_bytes, reserve_bytes, fix, "the disk is nearly full: refusing writes that add data");
+        } else {
+            info!(%dir, used_bytes, free_bytes, "the disk has room again: accepting all writes");
+        }
+        Ok(())
+    }
+
+    fn notify(&self, input: WalInput) {
+        // The event loop may have stopped.
+        let _ = self.to_loop.send(input);
+    }
+}
