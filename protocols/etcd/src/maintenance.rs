@@ -135,7 +135,7 @@ impl Maintenance for Etcd {
         let alarms =
             self.alarms().await?.into_iter().map(|a| format!("memberID:{} alarm:NOSPACE ", a.member_id));
         let errors = (leader == 0).then(|| NO_LEADER.to_owned()).into_iter().chain(alarms).collect();
-        let size = to_i64(s.bytes.max(1));
+        let size = to_i64(self.api.info().disk.as_ref().map_or(s.bytes, |disk| disk.used_bytes()).max(1));
         Ok(Response::new(StatusResponse {
             header: self.header(revision).await?,
             version: VERSION.to_owned(),
