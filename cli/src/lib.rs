@@ -9,6 +9,7 @@ mod cluster;
 mod collection;
 mod confirm;
 mod copy;
+mod data;
 mod dissolve;
 mod flags;
 mod healthcheck;
@@ -234,6 +235,8 @@ enum Command {
     Remove(remove::Remove),
     /// Show or finish a rolling upgrade
     Upgrade(upgrade::Upgrade),
+    /// Check or recover the data directory of a stopped node
+    Data(data::Data),
     /// Force recovery of partitions that have lost their quorum
     Salvage(salvage::Salvage),
     /// Resolve a split brain: discard this ring's data and join the other ring
@@ -345,6 +348,7 @@ fn run(
         Command::Leave(c) => block_on(false, c.run(&target))??,
         Command::Remove(c) => block_on(false, c.run(&target))??,
         Command::Upgrade(c) => block_on(false, c.run(&target))??,
+        Command::Data(c) => c.run()?,
         Command::Salvage(c) => block_on(false, c.run(&target))??,
         Command::Dissolve(c) => block_on(false, c.run(&target))??,
     };

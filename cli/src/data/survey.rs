@@ -1,0 +1,165 @@
+//! Reads a whole data directory, past any damage, and describes it.
+
+use crate::output::{Output, columns, print_stderr, rows};
+use dht::{Replay, ReplaySummary};
+use errors::{Diagnostic, Exit};
+use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord};
+use runtime::wal::diagnose;
+use serde_json::{Value as Json, json};
+use std::io::{self, IsTerminal};
+use std::time::{Duration, Instant};
+use storage::{DataDir, FORMAT_VERSION, Found, Location, Report};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Synced data that cannot be read.
+#[derive(Debug)]
+struct Problem {
+    location: Option<Location>,
+    what: String,
+}
+
+/// What a data directory holds, and what is wrong with it.
+#[derive(Debug)]
+pub(super) struct Survey {
+    pub(super) replay: Replay,
+    pub(super) summary: ReplaySummary,
+    report: Report,
+    /// Damage that keeps the node from starting.
+    log_damage: Vec<Problem>,
+}
+
+impl Survey {
+    pub(super) fn read(dir: &DataDir) -> Result<Survey, Diagnostic> {
+        let (mut replay, mut log_damage, mut reported) = (Replay::default(), Vec::new(), Instant::now());
+        // Gaps are then reported by the summary, and do not stop the rest of a batch from being applied.
+        replay.skip_damage();
+        let report = dir.scan(|found| match found {
+            Found::Damage(damage) => {
+                log_damage.push(Problem { what: damage.kind.to_string(), location: Some(damage.location) });
+            }
+            Found::Batch { batch, end_position, progress } => {
+                let number = batch.number;
+                if let Err(error) = replay.apply(batch, end_position) {
+                    log_damage.push(Problem { location: None, what: format!("batch {number}: {error}") });
+                }
+                if reported.elapsed() >= PROGRESS_INTERVAL && io::stderr().is_terminal() {
+                    print_stderr(format!(
+                        "read {} of {} MiB",
+                        progress.read_bytes >> 20,
+                        progress.total_bytes >> 20
+                    ));
+                    reported = Instant::now();
+                }
+            }
+        });
+        let (report, summary) = (report.map_err(|e| diagnose(&e))?, replay.summary());
+        if let Some(node) = summary.node.as_ref().filter(|node| node.feature_level > FEATURE_LEVEL_MAX) {
+            return Err(Diagnostic::new(
+                errors::DATA_NEWER,
+                "a newer release wrote the data directory",
+                format!("its ring is at feature level {}", node.feature_level),
+                "run the release that wrote it, or a later one; nothing was modified",
+            ));
+        }
+        if !summary.truncated.is_empty() {
+            let what = format!("the logs of {} replicas end early, at a gap", summary.truncated.len());
+            log_damage.push(Problem { location: None, what });
+        }
+        Ok(Survey { replay, summary, report, log_damage })
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.summary.node.as_ref().is_some_and(|node| node.is_outdated)
+    }
+
+    fn is_removed(&self) -> bool {
+        self.summary.node.as_ref().is_some_and(|node| !node.has_left && node.retired.contains(&node.id))
+    }
+
+    /// The state of the directory as a word for scripts, and a sentence with what to do.
+    fn state(&self) -> (&'static str, &'static str) {
+        if self.is_removed() {
+            ("removed", "the node was removed from its ring: start it with an empty directory")
+        } else if !self.log_damage.is_empty() {
+            (
+                "damaged",
+                "the log is damaged: if the other nodes have a quorum, replace this node; otherwise see 'kvnode data recover --help'",
+            )
+        } else if self.is_outdated() {
+            (
+                "outdated",
+                "the directory is an old copy: if the other nodes have a quorum, replace this node; otherwise see \
+                 'kvnode data recover --help'",
+            )
+        } else if !self.summary.damaged.is_empty() || !self.report.damaged_chunks.is_empty() {
+            (
+                "snapshots_damaged",
+                "some snapshots are damaged: the node can start, and other members refill its replicas",
+            )
+        } else {
+            ("intact", "the data directory is intact")
+        }
+    }
+
+    pub(super) fn verdict(&self) -> &'static str {
+        self.state().1
+    }
+
+    /// The node's own record, if recovery would yield a directory that the node can start from.
+    pub(super) fn check_recoverable(&self) -> Result<&NodeRecord, Diagnostic> {
+        let (code, cause) = match &self.summary.node {
+            Some(_) if self.is_removed() => (errors::NODE_REMOVED, "the node was removed from its ring"),
+            Some(node) => return Ok(node),
+            None => (errors::DATA_DAMAGED, "no record of the node and its ring is readable"),
+        };
+        let fix = "start the node with an empty directory; if partitions then lack a quorum, see 'kvnode salvage --help'";
+        Err(Diagnostic::new(code, "the directory cannot be recovered; nothing was modified", cause, fix))
+    }
+
+    /// The description, below the line `heading`. Its exit code says whether anything is wrong.
+    pub(super) fn output(&self, heading: &str) -> Output {
+        let (summary, report, node) = (&self.summary, &self.report, self.summary.node.as_ref());
+        let facts: [(&str, Json); 12] = [
+            ("state", self.state().0.into()),
+            ("node", node.map(|n| n.id.to_string()).into()),
+            ("ring", node.and_then(|n| n.ring.as_ref()).map(|r| r.info.ring.to_string()).into()),
+            ("has_left", node.map(|n| n.has_left).into()),
+            ("format", FORMAT_VERSION.into()),
+            ("feature_level", node.map(|n| n.feature_level).into()),
+            ("replicas", summary.replicas.into()),
+            ("replicas_damaged", summary.damaged.len().into()),
+            ("keys", summary.keys.into()),
+            ("memory_bytes", summary.bytes.into()),
+            ("disk_bytes", report.bytes.into()),
+            ("torn_tail", report.torn_tail.is_some().into()),
+        ];
+        let text = |value: &Json| match value.as_str() {
+            Some(text) => text.to_owned(),
+            None if value.is_null() => "-".to_owned(),
+            None => value.to_string(),
+        };
+        let mut table: Vec<Vec<String>> =
+            facts.iter().map(|(name, value)| vec![(*name).to_owned(), text(value)]).collect();
+        let chunks = report.damaged_chunks.iter().map(|chunk| {
+            (Some(&chunk.location), format!("a snapshot chunk of partition {} is corrupt", chunk.partition))
+        });
+        let mut damage = Vec::new();
+        for (location, what) in
+            self.log_damage.iter().map(|p| (p.location.as_ref(), p.what.clone())).chain(chunks)
+        {
+            table.push(vec![
+                "damage".to_owned(),
+                location.map_or_else(|| what.clone(), |at| format!("{at}: {what}")),
+            ]);
+            let file = location.map(|at| at.file.display().to_string());
+            damage.push(json!({ "file": file, "offset": location.map(|at| at.offset), "what": what }));
+        }
+        let json = facts.into_iter().chain([("damage", damage.into())]).collect();
+        let exit = if self.state().0 == "intact" { Exit::Done } else { Exit::Findings };
+        Output {
+            exit,
+            ..Output::new(format!("{heading}\n{}", columns(&table)), json, rows(&["FACT", "VALUE"], table))
+        }
+    }
+}

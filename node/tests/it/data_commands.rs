@@ -1,0 +1,96 @@
+//! `kvnode data check` and `kvnode data recover` on the directory of a real node.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use crate::processes::{Node, address, kvnode, wait};
+use serde_json::Value as Json;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// A temporary directory that does not exist yet, and is deleted when dropped.
+pub(crate) struct Scratch(PathBuf);
+
+impl Scratch {
+    pub(crate) fn new(last: u8) -> Scratch {
+        Scratch(std::env::temp_dir().join(format!("kvnode-commands-{}-{last}", std::process::id())))
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        self.0.to_str().unwrap()
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// The exit code of a command, and its result or error.
+pub(crate) fn run(args: &[&str]) -> (i32, Json) {
+    let out = kvnode().args(args).args(["-o", "json"]).output().unwrap();
+    let text = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
+    (out.status.code().unwrap(), serde_json::from_str(&text).unwrap_or(Json::String(text)))
+}
+
+/// The error code of a command that must fail.
+pub(crate) fn error_code(args: &[&str]) -> String {
+    let (_, json) = run(args);
+    json["error"]["code"].as_str().unwrap_or_else(|| panic!("{args:?}: {json}")).to_owned()
+}
+
+fn start(last: u8, dir: &Scratch) -> Node {
+    let node = Node::spawn(last, address(last).to_string(), "", &["--data-dir", dir.path()]);
+    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    node
+}
+
+/// The file that contains `needle`, its bytes, and the offset of `needle`.
+fn find(dir: &Path, needle: &[u8]) -> (PathBuf, Vec<u8>, usize) {
+    let mut files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let found = files.find_map(|path| {
+        let bytes = fs::read(&path).ok()?;
+        let at = bytes.windows(needle.len()).position(|window| window == needle)?;
+        Some((path, bytes, at))
+    });
+    found.unwrap()
+}
+
+#[test]
+fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
+    let dir = Scratch::new(224);
+    let check = ["data", "check", dir.path()];
+    assert_eq!(error_code(&["data", "recover", dir.path(), "--yes"]), "KV-DATA-002");
+    assert!(!dir.0.exists());
+
+    let node = start(224, &dir);
+    for (key, value) in [("before", "1"), ("hit", "needle"), ("after", "2"), ("last", "3")] {
+        assert_eq!(node.run_cli(&["put", key, value]).0, Some(0));
+    }
+    let (_, status) = run(&["status", "--endpoint", &node.ip.to_string()]);
+    assert_eq!(status["durability"]["survives_restart"], true, "{status}");
+    assert!(status["durability"]["disk"]["used_bytes"].as_u64().unwrap() > 0, "{status}");
+    assert_eq!(error_code(&check), "KV-DATA-001");
+    drop(node);
+    let (exit, intact) = run(&check);
+    assert_eq!((exit, &intact["node"], &intact["ring"]), (0, &status["node"], &status["ring"]), "{intact}");
+
+    let (file, mut bytes, at) = find(&dir.0, b"needle");
+    bytes[at] ^= 1;
+    fs::write(&file, &bytes).unwrap();
+    let (exit, damaged) = run(&check);
+    assert_eq!((exit, damaged["damage"][0]["file"].as_str()), (8, file.to_str()), "{damaged}");
+    assert_eq!(run(&["data", "recover", dir.path(), "--dry-run"]).1["executed"], false);
+    assert_eq!(error_code(&["data", "recover", dir.path()]), "KV-CFG-006");
+    assert_eq!(run(&check).1, damaged);
+
+    let (exit, recovered) = run(&["data", "recover", dir.path(), "--yes"]);
+    assert_eq!(exit, 0, "{recovered}");
+    let original = Path::new(recovered["set_aside"].as_str().unwrap()).join(file.file_name().unwrap());
+    assert!(fs::read(original).unwrap() == bytes);
+    assert_eq!(run(&check).0, 0);
+    let node = start(224, &dir);
+    for (key, value) in [("before", "1"), ("after", "2"), ("last", "3")] {
+        assert_eq!(node.run_cli(&["get", key]).1.trim(), value);
+    }
+    assert_eq!(node.run_cli(&["get", "hit"]).0, Some(3));
+}

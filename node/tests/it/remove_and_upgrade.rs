@@ -1,0 +1,58 @@
+//! `kvnode remove`, `kvnode upgrade` and `kvnode salvage` on real processes.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use crate::data_commands::{Scratch, error_code, run};
+use crate::processes::{Node, address, wait};
+
+#[test]
+fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
+    let (dirs, first, second) = ([Scratch::new(225), Scratch::new(226)], address(225), address(226));
+    let _first = Node::spawn(225, first.to_string(), "", &["--data-dir", dirs[0].path()]);
+    let lost = Node::spawn(226, first.to_string(), "", &["--data-dir", dirs[1].path()]);
+    let (endpoint, second) = (format!("--endpoint={first}"), second.to_string());
+    let status = || run(&["status", &endpoint]);
+    wait("the second node is ready", || lost.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("both hold all data", || {
+        let (exit, status) = status();
+        exit == 0 && status["durability"]["members_durable"] == 2
+    });
+    assert_eq!(run(&["put", "k", "v", &endpoint]).0, 0);
+    assert_eq!(error_code(&["remove", &second, "--yes", &endpoint]), "KV-NODE-009");
+    assert_eq!(error_code(&["remove", "n-0123456789abcdef", "--yes", &endpoint]), "KV-NODE-010");
+
+    drop(lost);
+    wait("it is absent", || status().1["durability"]["absent"][0].is_object());
+    let id = status().1["durability"]["absent"][0]["node"].as_str().unwrap().to_owned();
+    assert!(status().1["findings"].to_string().contains(&format!("kvnode remove {id}")));
+    assert_eq!(error_code(&["salvage", "--yes", &endpoint]), "KV-NODE-012");
+    assert_eq!(error_code(&["remove", &second, &endpoint]), "KV-CFG-006");
+
+    wait("it is removed", || run(&["remove", &second, "--yes", &endpoint]).1["executed"] == true);
+    let (exit, again) = run(&["remove", &id, "--yes", &endpoint]);
+    assert!(exit == 0 && again["already_gone"] == true, "{again}");
+    wait("the survivor serves", || run(&["get", "k", &endpoint]).0 == 0);
+}
+
+#[test]
+fn remove_and_upgrade_finish_need_the_administer_permission() {
+    let dir = Scratch::new(227);
+    std::fs::create_dir(dir.path()).unwrap();
+    let users = format!("{}/users.toml", dir.path());
+    let token = |name: &str, permission: &str| {
+        let (_, user) = run(&["user", "--users", &users, "add", name, permission]);
+        format!("--token={}", user["token"].as_str().unwrap())
+    };
+    let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--watch"));
+    let node = Node::spawn(227, address(227).to_string(), "", &["--users", &users]);
+    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    let (ip, endpoint) = (node.ip.to_string(), format!("--endpoint={}", node.ip));
+
+    assert_eq!(error_code(&["upgrade", "finish", &endpoint, &viewer]), "KV-ACC-003");
+    assert_eq!(error_code(&["remove", &ip, "--yes", &endpoint, &viewer]), "KV-ACC-003");
+    assert_eq!(error_code(&["remove", &ip, "--yes", &endpoint, &admin]), "KV-NODE-009");
+    for (verb, token) in [("status", &viewer), ("finish", &admin)] {
+        let (exit, upgrade) = run(&["upgrade", verb, &endpoint, token]);
+        assert!(exit == 0 && upgrade["finished"] == true && upgrade["executed"] == false, "{upgrade}");
+        assert_eq!(upgrade["members"][0]["version"], env!("CARGO_PKG_VERSION"));
+    }
+}
