@@ -77,6 +77,11 @@ impl Servers {
         }
         Ok(Servers { channels, addrs, secure })
     }
+
+    /// The connections, for calls that [`run`] does not make.
+    pub fn channels(&self) -> &[Channel] {
+        &self.channels
+    }
 }
 
 /// The size of the load.

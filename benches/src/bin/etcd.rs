@@ -8,10 +8,11 @@
 
 use benches::VALUE_BYTES;
 use benches::closed_loop::{Keys, LoadResult, repeat};
+use benches::etcd_cluster::EtcdCluster;
 use benches::key_text;
 use benches::usage::CpuClock;
 use harness::Res;
-use harness::process::{Node, loopback, start_ring};
+use harness::process::{Node, start_ring};
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -24,8 +25,7 @@ use proto::etcd::etcdserverpb::{
 };
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc};
@@ -34,8 +34,6 @@ use tonic::transport::{Channel, Endpoint};
 
 const WARM_UP: Duration = Duration::from_secs(1);
 const STARTS_WITHIN: Duration = Duration::from_secs(30);
-/// The last octets of the addresses of etcd's members.
-const MEMBERS: [u8; 3] = [202, 203, 204];
 /// The watchers of each event. They share ten streams, as in etcd's own benchmark, and then have one each.
 const WATCHERS: usize = 1000;
 const STREAMS: [usize; 2] = [10, WATCHERS];
@@ -87,60 +85,6 @@ fn settings() -> Res<Settings> {
             .ok_or_else(|| format!("{flag} needs a number, not {value:?}"))?;
     }
     Ok(all)
-}
-
-/// A member of the etcd cluster, which is killed on drop.
-struct Member {
-    child: Child,
-    at: SocketAddr,
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        // Errors mean that the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// The etcd cluster and its data directory, which is removed on drop.
-struct Members {
-    all: Vec<Member>,
-    data: PathBuf,
-}
-
-impl Drop for Members {
-    fn drop(&mut self) {
-        self.all.clear();
-        // Errors are ignored: a reboot clears `/dev/shm`.
-        let _ = std::fs::remove_dir_all(&self.data);
-    }
-}
-
-impl Members {
-    fn start() -> Res<Members> {
-        let data = Path::new("/dev/shm").join(format!("kvnode-benches-{}", std::process::id()));
-        let mut members = Members { all: Vec::new(), data };
-        let peer = |last: u8| format!("http://{}:2380", loopback(last));
-        let cluster = MEMBERS.map(|last| format!("m{last}={}", peer(last))).join(",");
-        for last in MEMBERS {
-            let (name, at) = (format!("m{last}"), SocketAddr::from((loopback(last), 2379)));
-            let (peer, client) = (peer(last), format!("http://{at}"));
-            let child = Command::new("etcd")
-                .args(["--name", &name, "--initial-cluster", &cluster, "--initial-cluster-state", "new"])
-                .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-                .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-                .arg("--data-dir")
-                .arg(members.data.join(&name))
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .map_err(|e| format!("cannot start etcd, which Debian has as etcd-server: {e}"))?;
-            members.all.push(Member { child, at });
-        }
-        Ok(members)
-    }
 }
 
 fn text(e: impl Display) -> String {
@@ -410,10 +354,9 @@ fn print_row(name: &str, unit: &str, [etcd, ring]: [f64; 2]) {
     println!("| {name} | {etcd:.0} {unit} | {ring:.0} {unit} | {:.2} |", ring / etcd);
 }
 
-async fn compare(settings: Settings, members: &Members, nodes: &[Node]) -> Res<()> {
+async fn compare(settings: Settings, members: &EtcdCluster, nodes: &[Node]) -> Res<()> {
     let (clock, clients) = (CpuClock::new()?, settings.clients);
-    let etcd =
-        (members.all.iter().map(|m| m.at).collect(), members.all.iter().map(|m| m.child.id()).collect());
+    let etcd = (members.client_addrs(), members.pids());
     let ring = (nodes.iter().map(Node::client_addr).collect(), nodes.iter().map(Node::pid).collect());
     let sides = [
         EtcdTarget::connect("etcd", etcd.0, etcd.1, clients).await?,
@@ -455,7 +398,7 @@ async fn compare(settings: Settings, members: &Members, nodes: &[Node]) -> Res<(
 
 fn start_and_compare() -> Res<()> {
     let settings = settings()?;
-    let (members, nodes) = (Members::start()?, start_ring(3)?);
+    let (members, nodes) = (EtcdCluster::start(Path::new("/dev/shm"))?, start_ring(3)?);
     let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
     runtime.block_on(compare(settings, &members, &nodes))
 }

@@ -1,0 +1,371 @@
+//! Compares a durable ring of three nodes with three etcd members that sync to the same disk.
+//!
+//!     cargo run --release -p kvnode-benches --bin durability [-- --seconds 2 --rounds 3 --keys 1000000 --mib 1024]
+//!
+//! It measures throughput and latency, the restart of all servers with a tenth of `--keys` and with all of them, and
+//! latency and disk use while a ring with `--mib` of data writes checkpoints. A value of 0 skips that part.
+
+use benches::closed_loop::{self, BenchWorkload, Keys, LoadResult, LoadShape, Servers, repeat};
+use benches::etcd_cluster::EtcdCluster;
+use benches::{VALUE_BYTES, key_text};
+use harness::Res;
+use harness::binary::scratch;
+use harness::process::{Node, loopback, start_ring};
+use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
+use proto::etcd::etcdserverpb::request_op::Request;
+use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use proto::v1::kv_client::KvClient;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+use tonic::transport::Channel;
+
+const CLIENTS: usize = 64;
+/// The keys of the throughput runs.
+const HOT_KEYS: u32 = 10_000;
+/// The values of the checkpoint run.
+const LARGE_VALUE_BYTES: u32 = 4096;
+const STARTS_WITHIN: Duration = Duration::from_secs(300);
+/// The last octets of the durable nodes' addresses.
+const NODES: [u8; 3] = [12, 13, 14];
+
+#[derive(Clone, Copy, Debug)]
+struct Settings {
+    seconds: u32,
+    rounds: u32,
+    keys: u32,
+    mib: u32,
+}
+
+fn settings() -> Res<Settings> {
+    let mut all = Settings { seconds: 2, rounds: 3, keys: 1_000_000, mib: 1024 };
+    let mut words = std::env::args().skip(1);
+    while let Some(flag) = words.next() {
+        let place = match flag.as_str() {
+            "--seconds" => &mut all.seconds,
+            "--rounds" => &mut all.rounds,
+            "--keys" => &mut all.keys,
+            "--mib" => &mut all.mib,
+            _ => return Err(format!("unknown flag {flag}")),
+        };
+        *place = words.next().and_then(|w| w.parse().ok()).ok_or_else(|| format!("{flag} needs a number"))?;
+    }
+    Ok(all)
+}
+
+/// A durable ring. Dropping it kills the nodes and removes their data.
+struct DurableRing {
+    nodes: Vec<Node>,
+    data: PathBuf,
+}
+
+impl DurableRing {
+    fn start(parent: &Path) -> Res<DurableRing> {
+        let data = parent.join(format!("kvnode-benches-ring-{}", std::process::id()));
+        std::fs::create_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
+        let mut ring = DurableRing { nodes: Vec::new(), data };
+        ring.restart()?;
+        for node in &mut ring.nodes {
+            node.wait_ready()?;
+        }
+        ring.nodes.iter().try_for_each(Node::wait_fully_replicated)?;
+        Ok(ring)
+    }
+
+    fn restart(&mut self) -> Res<()> {
+        let join = NODES.map(|last| loopback(last).to_string()).join(",");
+        for ip in NODES.map(loopback) {
+            let (listen, directory) = (ip.to_string(), self.data.join(ip.to_string()));
+            let args = ["--listen", &listen, "--join", &join, "--data-dir", &directory.to_string_lossy()];
+            self.nodes.push(Node::start_with(ip, &args, &[])?);
+        }
+        Ok(())
+    }
+
+    /// The size of the first node's files.
+    fn disk_bytes(&self) -> u64 {
+        let files = std::fs::read_dir(self.data.join(loopback(NODES[0]).to_string())).into_iter().flatten();
+        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+    }
+}
+
+impl Drop for DurableRing {
+    fn drop(&mut self) {
+        self.nodes.clear();
+        // A leftover directory only takes space.
+        let _ = std::fs::remove_dir_all(&self.data);
+    }
+}
+
+fn client_addrs(nodes: &[Node]) -> Vec<SocketAddr> {
+    nodes.iter().map(Node::client_addr).collect()
+}
+
+fn put(key: String) -> PutRequest {
+    PutRequest { key: key.into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() }
+}
+
+/// A linearizable read. Returns whether the key exists.
+async fn get(channel: Channel, key: String) -> Res<bool> {
+    let response =
+        EtcdClient::new(channel).range(RangeRequest { key: key.into(), ..Default::default() }).await;
+    Ok(!response.map_err(|e| e.to_string())?.into_inner().kvs.is_empty())
+}
+
+/// Retries a read until it succeeds. Returns whether the key exists.
+async fn first_read(addrs: &[SocketAddr], key: &str) -> Res<bool> {
+    let began = Instant::now();
+    for addr in addrs.iter().cycle() {
+        let read = async {
+            get(Servers::connect(vec![*addr], 1, None).await?.channels()[0].clone(), key.to_owned()).await
+        };
+        // etcd holds a read that arrives before it has a leader for seconds.
+        match tokio::time::timeout(Duration::from_millis(100), read).await {
+            Ok(Ok(exists)) => return Ok(exists),
+            _ if began.elapsed() > STARTS_WITHIN => break,
+            Ok(Err(_)) | Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+        }
+    }
+    Err(format!("{addrs:?} answered no read"))
+}
+
+async fn connect(addrs: Vec<SocketAddr>) -> Res<Servers> {
+    for addr in &addrs {
+        first_read(&[*addr], "probe").await?;
+    }
+    Servers::connect(addrs, CLIENTS, None).await
+}
+
+/// Writes these keys through etcd's API, a hundred per transaction.
+async fn preload(servers: &Servers, keys: Range<u32>) -> Res<()> {
+    let mut clients = JoinSet::new();
+    for (number, channel) in servers.channels().iter().take(8).enumerate() {
+        let (mut kv, keys) = (EtcdClient::new(channel.clone()), keys.clone());
+        clients.spawn(async move {
+            for first in keys.clone().step_by(100).skip(number).step_by(8) {
+                let op = |i| RequestOp { request: Some(Request::RequestPut(put(key_text(i)))) };
+                let success = (first..keys.end.min(first + 100)).map(op).collect();
+                kv.txn(TxnRequest { success, ..Default::default() })
+                    .await
+                    .map_err(|e| format!("preloading: {e}"))?;
+            }
+            Ok(())
+        });
+    }
+    clients.join_all().await.into_iter().collect()
+}
+
+/// Runs closed-loop clients that call `call` with a connection and a random key.
+async fn load<F>(
+    channels: &[Channel],
+    keys: u32,
+    time: Duration,
+    call: fn(Channel, String) -> F,
+) -> LoadResult
+where
+    F: Future<Output = Res<()>> + Send + 'static,
+{
+    let (began, mut clients) = (Instant::now(), JoinSet::new());
+    for (number, channel) in (1u64..).zip(channels) {
+        let (channel, mut keys) = (channel.clone(), Keys::new(number, keys));
+        clients.spawn(repeat(began + time, move || call(channel.clone(), keys.draw())));
+    }
+    let mut sum = LoadResult::default();
+    clients.join_all().await.into_iter().for_each(|one| sum.merge(one));
+    sum.elapsed = began.elapsed();
+    sum
+}
+
+async fn etcd_put(channel: Channel, key: String) -> Res<()> {
+    EtcdClient::new(channel).put(put(key)).await.map(|_| ()).map_err(|e| e.to_string())
+}
+
+async fn etcd_get(channel: Channel, key: String) -> Res<()> {
+    get(channel, key).await?.then_some(()).ok_or_else(|| "a key is missing".to_owned())
+}
+
+async fn large_put(channel: Channel, key: String) -> Res<()> {
+    let bytes = vec![b'v'; usize::try_from(LARGE_VALUE_BYTES).unwrap_or(0)];
+    let value = Some(proto::v1::Value { kind: Some(proto::v1::value::Kind::BytesValue(bytes.into())) });
+    let request = proto::v1::PutRequest { key, value, ..Default::default() };
+    KvClient::new(channel).put(request).await.map(|_| ()).map_err(|e| e.to_string())
+}
+
+/// One row of the throughput table. A lone client uses each server in turn, since it does not know the leader.
+async fn measure(
+    servers: &Servers,
+    work: BenchWorkload,
+    is_native: bool,
+    clients: usize,
+    time: Duration,
+) -> LoadResult {
+    if is_native {
+        let shape = LoadShape { clients, connections: clients, keys: HOT_KEYS };
+        return closed_loop::run(work, shape, servers, time).await;
+    }
+    let mut sum = LoadResult::default();
+    let turns = if clients == 1 { 3 } else { 1 };
+    for channels in servers.channels().chunks(clients).take(usize::try_from(turns).unwrap_or(1)) {
+        let one = if work == BenchWorkload::Write {
+            load(channels, HOT_KEYS, time / turns, etcd_put).await
+        } else {
+            load(channels, HOT_KEYS, time / turns, etcd_get).await
+        };
+        sum.elapsed += one.elapsed;
+        sum.merge(one);
+    }
+    sum
+}
+
+async fn throughput(settings: Settings, [etcd, durable, memory]: [Vec<SocketAddr>; 3]) -> Res<()> {
+    let sides = [connect(etcd).await?, connect(durable).await?, connect(memory).await?];
+    for (i, side) in sides.iter().enumerate() {
+        preload(side, 0..HOT_KEYS).await?;
+        if i > 0 {
+            closed_loop::preload(
+                HOT_KEYS,
+                LoadShape { clients: CLIENTS, connections: CLIENTS, keys: HOT_KEYS },
+                side,
+            )
+            .await?;
+        }
+    }
+    println!("| calls per second; p50; p99 | etcd | durable | memory-only |\n|---|---|---|---|");
+    let time = Duration::from_secs(settings.seconds.into());
+    for (api, is_native) in [("etcd API", false), ("plain keys", true)] {
+        for (work, clients) in [
+            (BenchWorkload::Write, CLIENTS),
+            (BenchWorkload::Write, 1),
+            (BenchWorkload::Read, CLIENTS),
+            (BenchWorkload::Read, 1),
+        ] {
+            let mut rounds: [Vec<LoadResult>; 3] = Default::default();
+            for _ in 0..settings.rounds {
+                for (side, results) in sides.iter().zip(&mut rounds).skip(usize::from(is_native)) {
+                    results.push(measure(side, work, is_native, clients, time).await);
+                }
+            }
+            println!("| {api}, {work:?}, {clients} clients | {} |", rounds.map(median_round).join(" | "));
+        }
+    }
+    Ok(())
+}
+
+fn median_round(mut rounds: Vec<LoadResult>) -> String {
+    rounds.sort_by(|a, b| a.per_second().total_cmp(&b.per_second()));
+    let failures = rounds.iter().find_map(|r| r.reason.as_ref()).map(|why| format!("; failed: {why}"));
+    let Some(r) = rounds.get(rounds.len() / 2) else { return String::new() };
+    format!(
+        "{:.0}; {:.2?}; {:.2?}{}",
+        r.per_second(),
+        r.latency(500),
+        r.latency(990),
+        failures.unwrap_or_default()
+    )
+}
+
+/// Kills each cluster in turn, and times its restart up to the first linearizable read of the last key.
+async fn restarts(keys: u32, etcd: &mut EtcdCluster, ring: &mut DurableRing) -> Res<()> {
+    println!("\n| restart to the first read | etcd | kvnode |\n|---|---|---|");
+    let addrs = [etcd.client_addrs(), client_addrs(&ring.nodes)];
+    for range in [0..keys / 10, keys / 10..keys] {
+        let mut times = Vec::new();
+        for (i, addrs) in addrs.iter().enumerate() {
+            preload(&connect(addrs.clone()).await?, range.clone()).await?;
+            if i == 0 {
+                etcd.kill()
+            } else {
+                ring.nodes.clear()
+            }
+            let began = Instant::now();
+            if i == 0 {
+                etcd.restart()?
+            } else {
+                ring.restart()?
+            }
+            if !first_read(addrs, &key_text(range.end - 1)).await? {
+                return Err("the last key is lost".to_owned());
+            }
+            times.push(format!("{:.2?}", began.elapsed()));
+            connect(addrs.clone()).await?;
+        }
+        println!("| {} keys | {} |", range.end, times.join(" | "));
+    }
+    Ok(())
+}
+
+/// Writes `mib` of data and overwrites it twice.
+fn checkpoints(runtime: &Runtime, mib: u32, ring: &DurableRing) -> Res<()> {
+    let keys = mib * ((1 << 20) / LARGE_VALUE_BYTES);
+    let servers = runtime.block_on(connect(client_addrs(&ring.nodes)))?;
+    let mut clients = JoinSet::new();
+    for (first, channel) in (0..).zip(servers.channels().to_vec()) {
+        let write_all = async move {
+            for i in (first..keys).step_by(CLIENTS) {
+                large_put(channel.clone(), key_text(i)).await?;
+            }
+            Ok(())
+        };
+        clients.spawn_on(write_all, runtime.handle());
+    }
+    runtime.block_on(clients.join_all()).into_iter().collect::<Res<()>>()?;
+    let live = u64::from(mib) << 20;
+    let (mut usual, mut during) = (LoadResult::default(), LoadResult::default());
+    let (mut peak, mut overwritten, mut has_shrunk) = (0, 0, false);
+    while overwritten < 2 * keys {
+        let before = ring.disk_bytes();
+        let second = runtime.block_on(load(servers.channels(), keys, Duration::from_secs(1), large_put));
+        if let Some(reason) = &second.reason {
+            return Err(format!("overwriting: {reason}"));
+        }
+        let after = ring.disk_bytes();
+        (peak, overwritten) = (peak.max(after), overwritten + second.done);
+        has_shrunk |= after < before;
+        // Checkpoints start at 1.5 times the data, and run at full speed until the first segment is deleted.
+        match before {
+            _ if has_shrunk => {}
+            _ if after < live * 3 / 2 => usual.merge(second),
+            bytes if bytes > live * 7 / 4 => during.merge(second),
+            _ => {}
+        }
+    }
+    println!("\n{mib} MiB of data, overwritten twice by {CLIENTS} clients:");
+    println!("p99 without checkpoints {:.2?} ({} writes)", usual.latency(990), usual.done);
+    println!("p99 during checkpoints {:.2?} ({} writes)", during.latency(990), during.done);
+    println!("largest data directory {} MiB", peak >> 20);
+    Ok(())
+}
+
+fn run() -> Res<()> {
+    let (settings, disk) = (settings()?, scratch("durability")?);
+    let runtime = Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
+    if settings.rounds > 0 && settings.seconds > 0 {
+        let (etcd, ring, memory) = (EtcdCluster::start(&disk)?, DurableRing::start(&disk)?, start_ring(3)?);
+        let addrs = [etcd.client_addrs(), client_addrs(&ring.nodes), client_addrs(&memory)];
+        runtime.block_on(throughput(settings, addrs))?;
+    }
+    if settings.keys >= 10 {
+        runtime.block_on(restarts(
+            settings.keys,
+            &mut EtcdCluster::start(&disk)?,
+            &mut DurableRing::start(&disk)?,
+        ))?;
+    }
+    if settings.mib > 0 {
+        checkpoints(&runtime, settings.mib, &DurableRing::start(&disk)?)?;
+    }
+    Ok(())
+}
+
+fn main() -> std::process::ExitCode {
+    match run() {
+        Ok(()) => std::process::ExitCode::SUCCESS,
+        Err(reason) => {
+            eprintln!("durability: {reason}");
+            std::process::ExitCode::FAILURE
+        }
+    }
+}
