@@ -66,7 +66,7 @@ pub(crate) struct Joining {
     /// Whether some join name does not resolve.
     pub(crate) has_unresolved_seeds: bool,
     /// The join addresses that the operator was last told that this node waits for.
-    awaited_seeds: Vec<SocketAddr>,
+    awaited_seeds: Option<Vec<SocketAddr>>,
     pub(crate) bootstrap: Bootstrap,
 }
 
@@ -340,8 +340,8 @@ impl Joining {
             return;
         }
         self.probation_until = ctx.now + period;
-        if ctx.uptime() >= period && self.awaited_seeds != awaited {
-            self.awaited_seeds.clone_from(&awaited);
+        if ctx.uptime() >= period && self.awaited_seeds.as_ref() != Some(&awaited) {
+            self.awaited_seeds = Some(awaited.clone());
             ctx.announce(Event::AwaitingSeeds(awaited));
         }
     }
