@@ -6,4 +6,5 @@ mod leaving;
 mod load;
 mod mutation;
 mod regressions;
+mod storage_rules;
 mod transactions;

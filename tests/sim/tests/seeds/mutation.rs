@@ -18,9 +18,16 @@ const QUICK: [&str; 10] = [
     "ranges-one-moment",
     "leases-last",
 ];
-/// Mutations that need rare interleavings. `tests/nodes/rules.rs` has a schedule for each.
-const RARE: [&str; 5] =
-    ["highest-ballot", "reads-confirmed", "attempt-once", "complete-votes", "unknown-stays"];
+/// Mutations that need rare interleavings. `tests/nodes/rules.rs` or `storage_rules.rs` has a schedule for each.
+const RARE: [&str; 7] = [
+    "highest-ballot",
+    "reads-confirmed",
+    "attempt-once",
+    "complete-votes",
+    "unknown-stays",
+    "segments-kept",
+    "tail-synced",
+];
 
 fn first_seen(rule: &'static Mutation) -> Option<(u64, String)> {
     (1..=SEEDS).find_map(|seed| {
@@ -50,7 +57,7 @@ fn quick_mutations_are_detected() {
 #[test]
 fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
     for (name, invariant) in [
-        ("batch-synced", "synced votes"),
+        ("batch-synced", "synced quorum"),
         ("prepare-synced", "synced votes"),
         ("promise-synced", "synced votes"),
         ("accepted-synced", "synced votes"),
@@ -59,9 +66,7 @@ fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
         ("promises-stored", "restart"),
         ("decided-stored", "restart"),
         ("tombstones-stored", "restart"),
-        ("boot-stored", "boot counters"),
-        ("segments-kept", "restart"),
-        ("tail-synced", "restart"),
+        ("boot-stored", "restart"),
     ] {
         let seen = first_seen(find(name).expect("the mutation exists"));
         println!("{name:20} {seen:?}");
