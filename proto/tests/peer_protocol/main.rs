@@ -1,7 +1,7 @@
-//! Pins version 2 of the peer protocol, which release 3b00043 speaks.
+//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that version 3 adds.
 //!
 //! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
-//! versions. `version-2.txt` holds the bytes that the release produces for each sample. It is never regenerated: a
+//! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
 //! failure here means that the change needs a new protocol version. Renaming Rust items does not affect the bytes.
 
 mod log;
@@ -20,11 +20,12 @@ const RING: Option<RingId> = Some(RingId(0x0102_0304_0506_0708));
 
 /// The golden byte strings whose label starts with `section/`, by the rest of the label.
 fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
-    let lines = include_str!("version-2.txt").lines().filter_map(|line| {
-        let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
-        Some((label, (0..hex.len()).step_by(2).map(byte).collect()))
-    });
+    let lines =
+        concat!(include_str!("version-2.txt"), include_str!("version-3.txt")).lines().filter_map(|line| {
+            let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
+            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
+            Some((label, (0..hex.len()).step_by(2).map(byte).collect()))
+        });
     lines.collect()
 }
 
@@ -38,7 +39,7 @@ fn assert_golden(section: &str, encoded: impl IntoIterator<Item = (String, Vec<u
             differences.push(format!("{section}/{label} {hex}"));
         }
     }
-    assert!(differences.is_empty(), "these differ from version-2.txt:\n{}", differences.join("\n"));
+    assert!(differences.is_empty(), "these differ from their golden bytes:\n{}", differences.join("\n"));
     assert!(golden.is_empty(), "these have lost their sample: {:?}", golden.keys());
 }
 
@@ -61,6 +62,13 @@ fn assert_frames(section: &str, samples: &[(String, Message)]) {
 #[test]
 fn every_message_keeps_its_bytes() {
     assert_frames("message", &samples::all());
+    assert!(samples::all().iter().all(|(_, message)| message.protocol_min() == 2));
+}
+
+#[test]
+fn the_messages_of_version_3_keep_their_bytes_and_need_it() {
+    assert_frames("message-3", &samples::version_3());
+    assert!(samples::version_3().iter().all(|(_, message)| message.protocol_min() == 3));
 }
 
 /// Old and new replicas apply the same log, so the effect of a command is part of the protocol.

@@ -5,9 +5,11 @@
 use messages::Message;
 use messages::api::{CollectionListing, ReplicaKeyState};
 use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
+use messages::greeting::Greeting;
 use messages::message::{
     AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaSummary, RingInfo,
 };
+use messages::storage::BootMark;
 use paxos::{Ballot, Entry, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo, MemberState};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Peer, RingId};
@@ -107,6 +109,44 @@ fn member(state: MemberState) -> MemberInfo {
 
 fn members() -> Vec<MemberInfo> {
     [MemberState::Alive, MemberState::Leaving, MemberState::Left, MemberState::Dead].map(member).to_vec()
+}
+
+/// The messages that version 3 adds, with their labels.
+pub(crate) fn version_3() -> Vec<(String, Message)> {
+    let info = RingInfo {
+        ring: RingId(2),
+        replaced: vec![RingId(3)],
+        replication_factor: 5,
+        partitions: 1024,
+        has_data: true,
+    };
+    let grant = JoinGrant { info, position: 1 << 100, members: members(), founders: vec![(6, node(7))] };
+    // Each flag is set in one sample, so that swapping two of them changes the bytes.
+    let greeting = |flag| {
+        Message::Greeting(Box::new(Greeting {
+            info: member(MemberState::Alive),
+            version: "1.2.3".to_owned(),
+            feature_level: 8,
+            feature_level_max: 9,
+            mark: BootMark { boot: 10, token: 11, batch: 12 },
+            avoids_leading: flag == 0,
+            retired: vec![NodeId(13), NodeId(14)],
+            revision: 15,
+            is_verified: flag == 1,
+            echo: 16,
+            acked_revision: 17,
+            remembered: (flag > 0).then_some(BootMark { boot: 18, token: 19, batch: 20 }),
+            wants_reply: flag == 2,
+        }))
+    };
+    let samples = [
+        ("join-accepted-at-level", Message::JoinAcceptedAtLevel(Box::new(grant), 1)),
+        ("upgrade-not-finished", Message::JoinDenied(JoinRefusal::UpgradeNotFinished)),
+        ("greeting-avoids-leading", greeting(0)),
+        ("greeting-verified", greeting(1)),
+        ("greeting-wants-reply", greeting(2)),
+    ];
+    samples.map(|(label, message)| (label.to_owned(), message)).to_vec()
 }
 
 fn membership_messages() -> Vec<Message> {
