@@ -3,6 +3,7 @@
 use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
+use futures_util::future::join_all;
 use messages::{Reply, Request};
 use parking_lot::Mutex;
 use ring::members::MemberState;
@@ -10,6 +11,7 @@ use runtime::handle::NodeHandle;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
+use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -82,8 +84,10 @@ impl fmt::Display for HostPort {
 /// Resolves `hosts`. Returns the addresses, and an error message for each host that failed.
 pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
     let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
-    for h in hosts {
-        match timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((h.host.as_str(), h.port))).await {
+    // Concurrently: the name of a node that is down may take the whole timeout.
+    let lookups = hosts.iter().map(|h| timeout(RESOLVE_TIMEOUT, lookup_host((h.host.clone(), h.port))));
+    for (h, result) in hosts.iter().zip(join_all(lookups.collect::<Vec<_>>()).await) {
+        match result {
             Ok(Ok(addrs)) => found.extend(addrs),
             Ok(Err(e)) => failed.push(format!("the host name `{}` does not resolve: {e}", h.host)),
             Err(_) => failed.push(format!(
