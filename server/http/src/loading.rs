@@ -58,7 +58,7 @@ async fn serve_connection(
 ) -> Option<()> {
     let stream = match tls {
         Some(tls) if tls::speaks_tls(&socket).await.ok()? => tls.accept_client(socket).await.ok()?.0,
-        // Probes work without TLS in every mode.
+        // This tells nothing but the progress, so it does not insist on TLS.
         Some(_) | None => MaybeTlsStream::Plain(socket),
     };
     let service = service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, *percent.borrow()))));

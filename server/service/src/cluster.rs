@@ -10,6 +10,7 @@ use messages::api::{Degradation, MemberView, NodeStatus, Phase};
 use messages::{Reply, Request as Ask};
 use proto::v1::member::State;
 use proto::v1::{self, HistoryResponse};
+use ring::NodeKind;
 use ring::members::MemberState;
 use ring::{NodeRef, Position, RingId};
 use runtime::peer::{PACKETS_FIX, PeerError};
@@ -49,18 +50,20 @@ fn internal_error(what: &str, reply: &Reply) -> Diagnostic {
 
 /// Whether a member can take over data.
 fn can_take_data(m: &MemberView) -> bool {
-    m.info.state == MemberState::Alive && !m.is_suspected
+    m.info.state == MemberState::Alive && !m.is_suspected && m.info.node.id.kind() != NodeKind::Gateway
 }
 
 fn last_member_error(own: &NodeStatus) -> Diagnostic {
+    let alternative = if own.node.id.is_durable() {
+        "to stop the node and keep the data in its directory, send it SIGTERM"
+    } else {
+        "to discard the data, stop the process with SIGTERM"
+    };
     Diagnostic::new(
         errors::LEAVE_REFUSED,
         "the node did not leave: its data would be lost",
         format!("the ring has no other live member to take over its {}", contents(own.keys, own.leases)),
-        format!(
-            "start another node with '--join {}' first; to discard the data, stop the process with SIGTERM",
-            own.node.addr
-        ),
+        format!("start another node with '--join {}' first; {alternative}", own.node.addr),
     )
 }
 
