@@ -6,7 +6,7 @@ use messages::message::PartitionOp;
 use proto::peer::{
     HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, put_ring, put_traced_message,
 };
-use ring::{NodeId, NodeRef, PartitionId};
+use ring::{NodeId, NodeKind, NodeRef, PartitionId};
 use runtime::peer::{PeerError, PeerInput, PeerInputHandler, PeerOptions, Peers, Transport, serve_peers};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -365,5 +365,60 @@ async fn an_idle_connection_is_closed_and_reopened_on_demand() {
         assert_eq!(b.nonces(1).await, [i]);
         sleep(Duration::from_millis(150)).await;
     }
-    assert!(a.inputs.try_recv().is_err(), "an idle end is not a loss");
+    while let Ok(input) = a.inputs.try_recv() {
+        assert!(matches!(input, PeerInput::Protocol(..)), "an idle end is not a loss: {input:?}");
+    }
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_durable_node_is_reached_when_it_returns_to_an_address() {
+    let (mut a, mut other) = (node(1).await, node(2).await);
+    let durable = NodeRef { id: NodeId::new(NodeKind::Durable, u64::MAX), addr: other.me.addr };
+    a.send(durable, probe(1));
+    assert_eq!(a.lost().await, durable);
+    a.send(other.me, probe(2));
+    assert_eq!(other.nonces(1).await, [2]);
+
+    // The old connection stays open, as it does when a host vanishes.
+    other.hearing.abort();
+    let _ = (&mut other.hearing).await;
+    let mut returned = node_at(durable.id.0, durable.addr, PeerOptions::default()).await;
+    let resend = async {
+        loop {
+            a.send(durable, probe(3));
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        nonces = returned.nonces(1) => assert_eq!(nonces[0], 3),
+        () = resend => {}
+    }
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_new_message_is_not_sent_over_an_old_protocol() {
+    let mut a = node(1).await;
+    let listener = TcpListener::bind(loopback()).await.unwrap();
+    let old = NodeRef { id: NodeId(5), addr: listener.local_addr().unwrap() };
+    let new = || Message::JoinDenied(messages::message::JoinRefusal::UpgradeNotFinished);
+    a.send(old, new());
+    let (mut s, _) = listener.accept().await.unwrap();
+    s.read_exact(&mut [0; 8]).await.unwrap();
+    let mut body = vec![0; usize::try_from(s.read_u32_le().await.unwrap()).unwrap()];
+    s.read_exact(&mut body).await.unwrap();
+    let mut packet = vec![0; usize::try_from(Hello::decode(body.into()).unwrap().packet_bytes).unwrap()];
+    let body = Welcome { protocol: (2, 2), ring: None, sender: old, result: Ok(2) }.encode();
+    let size = u32::try_from(body.len()).unwrap().to_le_bytes();
+    s.write_all(&[&Hello::MAGIC[..], &size, &body].concat()).await.unwrap();
+    s.read_exact(&mut packet).await.unwrap();
+    s.write_all(&packet).await.unwrap();
+    assert!(matches!(a.input().await, PeerInput::Protocol(peer, 2) if peer == old));
+
+    // The first one was queued, and this one meets an open connection.
+    a.send(old, new());
+    a.send(old, probe(1));
+    let mut frame = vec![0; usize::try_from(s.read_u32_le().await.unwrap()).unwrap()];
+    s.read_exact(&mut frame).await.unwrap();
+    assert_eq!(proto::peer::decode_frame(frame.into()).unwrap().messages, [probe(1)]);
+    assert!(a.peers.flushed(PATIENCE).await);
 }
