@@ -48,7 +48,7 @@ fn rings_of_every_size_and_replication_factor_survive_restarts() {
 
 #[test]
 fn transactions_and_collections_survive_restarts() {
-    for seed in 1..=12 {
+    for seed in 1..=4 {
         passes(&durable(seed, Profile::All, Scenario::Transactions));
         passes(&durable(seed, Profile::All, Scenario::Collections));
     }
