@@ -11,7 +11,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   test [ARGS]      run all tests, including the system tests; ARGS go to cargo test
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
-  mixed-versions   upgrade a ring of the last release and roll it back, then inject faults into a mixed ring
+  mixed-versions   upgrade a ring of the last release, roll it back and give it disks; inject faults into a mixed ring
 
 test, chaos and mixed-versions build a static release binary, unless WIRE_TEST_BINARY names one.";
 
@@ -98,7 +98,7 @@ fn test(args: &[&str]) -> Result {
 
 fn mixed_versions() -> Result {
     build_previous("release")?;
-    run_release("kvnode-chaos", &["--fault", "upgrade", "--rounds", "5"])?;
+    run_release("kvnode-chaos", &["--fault", "upgrade", "--storage", "durable", "--rounds", "5"])?;
     run_release("kvnode-chaos", &["--fault", "all", "--versions", "mixed"])
 }
 

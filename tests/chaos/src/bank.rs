@@ -2,13 +2,14 @@
 //!
 //! Invariants:
 //! 1. Every committed read-only transaction sees the exact total.
-//! 2. An acknowledged transfer is durable: the receipt written in the same transaction exists at the end.
+//! 2. An acknowledged transfer is durable: the client's next transfer, or the final check, finds the receipt that it wrote.
 //! 3. At the end, every account can be written without delay: no lock has leaked.
 
-use crate::campaign::Campaign;
+use crate::campaign::{Campaign, Counter};
 use crate::endpoint::NodeEndpoints;
 use client::{Answer, Client, Condition, Error, Operation, Outcome, Transaction, Value};
 use harness::Res;
+use harness::poll::ensure;
 use num_bigint::BigInt;
 use sim::rng::{RngStream, SimRng};
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use store::Data;
+use tokio::task::JoinHandle;
 
 const ACCOUNTS: u64 = 1000;
 const BALANCE: i64 = 100;
@@ -28,7 +30,6 @@ const LOCK_FREE_WITHIN: Duration = Duration::from_secs(1);
 /// What the bank's clients saw.
 #[derive(Debug, Default)]
 struct BankLedger {
-    transfers: u64,
     totals: u64,
     aborted: u64,
     unknown: u64,
@@ -72,6 +73,7 @@ struct BankClient {
     endpoints: NodeEndpoints,
     stop: Arc<AtomicBool>,
     books: Arc<Mutex<BankLedger>>,
+    transfers: Counter,
     draw: SimRng,
 }
 
@@ -126,10 +128,14 @@ impl BankClient {
                     transfer_with_receipt(tx, [account(from), account(to)], amount, slip.clone(), n)
                 })
                 .await;
-            if self.record_result(&result) {
+            if self.record_result(&result)
+                && let Ok(found) = result
+            {
+                let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
+                books.wrong.extend(check_receipt(self.who, found, done, &open).err());
                 done = n;
                 open.clear();
-                self.books.lock().unwrap_or_else(PoisonError::into_inner).transfers += 1;
+                self.transfers.increment();
             } else if result.is_err_and(|e| e.outcome() == Outcome::Unknown) {
                 open.insert(n);
             }
@@ -139,67 +145,97 @@ impl BankClient {
     }
 }
 
-/// Moves money and leaves a receipt.
+fn check_receipt(who: usize, found: i64, done: i64, open: &BTreeSet<i64>) -> Res<()> {
+    ensure(found == done || open.contains(&found), || {
+        format!("LOST: client {who} has receipt {found}; acknowledged was {done}, unknown {open:?}")
+    })
+}
+
+/// Moves money and leaves a receipt. Returns the receipt that it replaces.
 async fn transfer_with_receipt(
     tx: Transaction,
     pair: [String; 2],
     amount: i64,
     slip: String,
     n: i64,
-) -> Result<(), Error> {
+) -> Result<i64, Error> {
     let [from, to] = pair;
     let mut balances = Vec::new();
-    for answer in tx.run(&[Operation::get(&from), Operation::get(&to)]).await? {
-        balances.push(number(answer?.value.as_ref()).unwrap_or(0));
+    for answer in tx.run(&[Operation::get(&from), Operation::get(&to), Operation::get(&slip)]).await? {
+        balances.push(match answer {
+            // The client's first transfer finds no receipt.
+            Err(Error::NotFound(_)) => 0,
+            answer => number(answer?.value.as_ref()).unwrap_or(0),
+        });
     }
-    let [a, b] = balances[..] else { return Ok(()) };
+    let [a, b, replaced] = balances[..] else { unreachable!("each operation has an answer") };
     let put = |key: &str, v: i64| Operation::put(key, &Value::int(v), Condition::Always);
     let writes = [put(&from, a - amount), put(&to, b + amount), put(&slip, n)];
     for answer in tx.run(&writes).await? {
         answer?;
     }
-    Ok(())
+    Ok(replaced)
+}
+
+/// The running workload.
+#[derive(Debug)]
+pub(crate) struct Bank {
+    stop: Arc<AtomicBool>,
+    books: Arc<Mutex<BankLedger>>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Bank {
+    pub(crate) fn start(campaign: &mut Campaign) -> Res<Bank> {
+        let endpoints = campaign.fleet.node_endpoints.clone();
+        campaign.open_accounts(&endpoints)?;
+        let transfers = campaign.workload_counter("transfers committed");
+        let (stop, books) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BankLedger::default())));
+        let mut tasks = Vec::new();
+        for who in 0..CLIENTS {
+            let draw_seed =
+                campaign.options.seed.wrapping_mul(7919).wrapping_add(u64::try_from(who).unwrap_or(0));
+            let teller = BankClient {
+                who,
+                endpoints: endpoints.clone(),
+                stop: Arc::clone(&stop),
+                books: Arc::clone(&books),
+                transfers: transfers.clone(),
+                draw: SimRng::new(draw_seed, RngStream::Transactions),
+            };
+            tasks.push(if who < AUDITORS {
+                campaign.runtime.spawn(teller.audit())
+            } else {
+                campaign.runtime.spawn(teller.transfer())
+            });
+        }
+        Ok(Bank { stop, books, tasks })
+    }
+
+    /// Stops the clients, checks the invariants, and records a failure if one is broken.
+    pub(crate) fn finish(self, campaign: &mut Campaign) {
+        println!("checking the bank");
+        self.stop.store(true, Ordering::Relaxed);
+        let panics = self.tasks.into_iter().filter_map(|task| campaign.runtime.block_on(task).err());
+        let panics: Vec<String> = panics.map(|e| e.to_string()).collect();
+        let mut books = std::mem::take(&mut *self.books.lock().unwrap_or_else(PoisonError::into_inner));
+        books.wrong.extend(panics);
+        campaign.tally.count("totals read by transactions", books.totals);
+        campaign.tally.count("transactions not applied", books.aborted);
+        campaign.tally.count("transactions of unknown outcome", books.unknown);
+        if let Err(why) = campaign.check_bank(&campaign.fleet.node_endpoints.clone(), &books) {
+            campaign.fail(campaign.tally.rounds, &format!("bank: {why}"));
+        }
+    }
 }
 
 impl Campaign {
     /// Runs rounds of kills and network partitions under the bank workload.
     pub(crate) fn bank(&mut self) -> Res<()> {
         self.start()?;
-        let endpoints = self.fleet.node_endpoints.clone();
-        self.open_accounts(&endpoints)?;
-        let (stop, books) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BankLedger::default())));
-        let mut tasks = Vec::new();
-        for who in 0..CLIENTS {
-            let draw_seed =
-                self.options.seed.wrapping_mul(7919).wrapping_add(u64::try_from(who).unwrap_or(0));
-            let teller = BankClient {
-                who,
-                endpoints: endpoints.clone(),
-                stop: Arc::clone(&stop),
-                books: Arc::clone(&books),
-                draw: SimRng::new(draw_seed, RngStream::Transactions),
-            };
-            tasks.push(if who < AUDITORS {
-                self.runtime.spawn(teller.audit())
-            } else {
-                self.runtime.spawn(teller.transfer())
-            });
-        }
+        let bank = Bank::start(self)?;
         self.rounds()?;
-        stop.store(true, Ordering::Relaxed);
-        self.runtime.block_on(async {
-            for task in tasks {
-                let _ = task.await;
-            }
-        });
-        let books = std::mem::take(&mut *books.lock().unwrap_or_else(PoisonError::into_inner));
-        self.tally.count("transfers committed", books.transfers);
-        self.tally.count("totals read by transactions", books.totals);
-        self.tally.count("transactions not applied", books.aborted);
-        self.tally.count("transactions of unknown outcome", books.unknown);
-        if let Err(why) = self.check_bank(&endpoints, &books) {
-            self.fail(self.options.rounds, &why);
-        }
+        bank.finish(self);
         Ok(())
     }
 
@@ -222,16 +258,25 @@ impl Campaign {
     /// Checks the invariants after the workload and the faults have stopped.
     fn check_bank(&mut self, endpoints: &NodeEndpoints, books: &BankLedger) -> Res<()> {
         if let Some(wrong) = books.wrong.first() {
-            return Err(format!("{} wrong totals: {wrong}", books.wrong.len()));
+            return Err(format!("{wrong} ({} violations in all)", books.wrong.len()));
         }
         let node = endpoints.open().last().cloned().ok_or("no node serves")?;
         let kv = self.runtime.block_on(node.client_with(DEADLINE)).map_err(|e| e.to_string())?;
         let mut slowest = Duration::ZERO;
-        for n in 0..ACCOUNTS {
-            let began = Instant::now();
-            let added = self.runtime.block_on(kv.add_on_number(&account(n), Value::int(0)));
-            slowest = slowest.max(began.elapsed());
-            added.map_err(|e| format!("{} cannot be written: {e:?}", account(n)))?;
+        for first in (0..ACCOUNTS).step_by(CLIENTS) {
+            let write = |n| {
+                let (kv, began) = (kv.clone(), Instant::now());
+                self.runtime.spawn(async move {
+                    let added = kv.add_on_number(&account(n), Value::int(0)).await;
+                    added
+                        .map(|_| began.elapsed())
+                        .map_err(|e| format!("{} cannot be written: {e:?}", account(n)))
+                })
+            };
+            let writes: Vec<_> = (first..ACCOUNTS).take(CLIENTS).map(write).collect();
+            for write in writes {
+                slowest = slowest.max(self.runtime.block_on(write).map_err(|e| e.to_string())??);
+            }
         }
         self.tally.time("slowest write to an idle account", slowest);
         if slowest > LOCK_FREE_WITHIN {
@@ -245,11 +290,7 @@ impl Campaign {
         for (who, done, open) in &books.receipts {
             let entry = self.runtime.block_on(kv.get(&receipt(*who))).map_err(|e| e.to_string())?;
             let found = number(entry.as_ref().map(|e| &e.value)).unwrap_or(0);
-            if found != *done && !open.contains(&found) {
-                return Err(format!(
-                    "LOST: client {who} has receipt {found}; acknowledged was {done}, unknown {open:?}"
-                ));
-            }
+            check_receipt(*who, found, *done, open)?;
         }
         Ok(())
     }

@@ -4,21 +4,24 @@ use crate::cold_keys::ColdKeys;
 use crate::fleet::Fleet;
 use crate::options::{ChaosFault, Options};
 use crate::statistics::Distribution;
+use crate::volume::Volume;
 use crate::workload::Load;
 use harness::Res;
+use harness::poll::{ensure, until};
 use sim::history::{ClientOutcome, History};
 use sim::order;
 use sim::rng::{RngStream, SimRng};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 /// The target for recovery after a fault ends, or after a ring of more than R nodes loses one.
 pub(crate) const HEAL_LIMIT: Duration = Duration::from_secs(10);
 /// A round fails if the ring has not recovered after this time.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
 
 const RANDOM_FAULTS: [ChaosFault; 8] = [
     ChaosFault::Kill,
@@ -38,6 +41,20 @@ const BANK_FAULTS: [ChaosFault; 6] = [
     ChaosFault::OneWay,
     ChaosFault::Partial,
 ];
+
+/// Counts the successful operations of a workload that lasts for a whole run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counter(Arc<AtomicU64>);
+
+impl Counter {
+    pub(crate) fn increment(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// The results of a run.
 #[derive(Debug, Default)]
@@ -84,6 +101,8 @@ pub(crate) struct Campaign {
     pub(crate) tally: CampaignStats,
     /// The human-readable timeline of the current round.
     pub(crate) timeline: Vec<String>,
+    /// The progress of the workloads that last for the whole run.
+    counters: Vec<(&'static str, Counter)>,
     began: Instant,
 }
 
@@ -97,12 +116,13 @@ impl Campaign {
         let runtime = Arc::new(runtime);
         Ok(Campaign {
             options,
-            fleet: Fleet::new(options.nodes, Arc::clone(&runtime), directory)?,
+            fleet: Fleet::new(&options, Arc::clone(&runtime), directory)?,
             runtime,
             draw: SimRng::new(options.seed, RngStream::Nemesis),
             cold: ColdKeys::default(),
             tally: CampaignStats::default(),
             timeline: Vec::new(),
+            counters: Vec::new(),
             began: Instant::now(),
         })
     }
@@ -116,6 +136,23 @@ impl Campaign {
         std::thread::sleep(self.draw.millis(low_ms, high_ms));
     }
 
+    /// Registers a workload that lasts for the whole run.
+    pub(crate) fn workload_counter(&mut self, name: &'static str) -> Counter {
+        let counter = Counter::default();
+        self.counters.push((name, counter.clone()));
+        counter
+    }
+
+    /// Waits until each of those workloads has made progress.
+    pub(crate) fn wait_for_workloads(&self) -> Res<()> {
+        let before: Vec<u64> = self.counters.iter().map(|(_, counter)| counter.get()).collect();
+        until("the workloads make progress", RECOVERY_TIMEOUT, || {
+            self.counters.iter().zip(&before).try_for_each(|((name, counter), before)| {
+                ensure(counter.get() > *before, || format!("no more {name}"))
+            })
+        })
+    }
+
     /// Starts all nodes.
     pub(crate) fn start(&mut self) -> Res<()> {
         self.fleet.start_all()?;
@@ -126,13 +163,13 @@ impl Campaign {
     pub(crate) fn rounds(&mut self) -> Res<()> {
         for round in 1..=self.options.rounds {
             self.timeline.clear();
-            let result = self.round(round);
+            let result = self.round(round, self.options.fault);
             self.tally.rounds += 1;
             if let Err(why) = result {
                 self.fail(round, &why);
                 let is_enough = self.tally.failures.len() >= self.options.failures_max;
-                // The accounts would not survive recreating the ring.
-                if is_enough || self.options.fault == ChaosFault::Bank {
+                // The data of the lasting workloads would not survive recreating the ring.
+                if is_enough || !self.counters.is_empty() {
                     return Ok(());
                 }
                 self.cold.clear();
@@ -153,38 +190,38 @@ impl Campaign {
         Ok(())
     }
 
-    fn round(&mut self, round: u64) -> Res<()> {
+    pub(crate) fn round(&mut self, round: u64, fault: ChaosFault) -> Res<()> {
         let endpoints = self.fleet.node_endpoints.clone();
         self.cold.write(&self.runtime, &endpoints, round, &mut self.draw);
         let seed = self.options.seed.wrapping_mul(1_000_003).wrapping_add(round);
         let prefix = format!("{}-{round}", self.options.seed);
         let mut load = Load::start(&self.runtime, &endpoints, prefix, seed, self.options.clients);
-        self.sleep(300, 900);
-        let happened = self.inject(&load);
+        // Outages are short, so that a run has many of them.
+        let (low_ms, high_ms) = if fault.is_ring_wide() { (100, 300) } else { (300, 900) };
+        self.sleep(low_ms, high_ms);
+        let happened = self.inject(fault, &load);
         let recovered = match happened {
             Ok(()) => self.wait_for_recovery(),
             Err(e) => Err(e),
         };
         if recovered.is_ok() {
-            self.sleep(100, 300);
+            self.sleep(low_ms / 3, high_ms / 3);
         }
         load.finish(&self.runtime, &endpoints);
         let history = load.recorder.history();
         self.tally.count_history(&history);
-        let checked = order::check(&history).map_err(|v| v.to_string());
+        let checked = order::check(&history).map_err(|v| format!("history: {v}"));
         match &checked {
             Ok(undecided) => {
                 self.tally.count("keys with an inconclusive check", u64::try_from(*undecided).unwrap_or(0))
             }
             Err(_) => self.save("history", &history_text(&history)),
         }
-        let ended = self.fleet.unexpected_exits();
-        if !ended.is_empty() {
-            return Err(ended.join("; "));
-        }
-        checked?;
-        recovered?;
-        self.cold.verify(&self.runtime, &endpoints, &mut self.draw, false)
+        let mut problems = self.fleet.unexpected_exits();
+        let cold =
+            recovered.and_then(|()| self.cold.verify(&self.runtime, &endpoints, &mut self.draw, false));
+        problems.extend(cold.err().into_iter().chain(checked.err()));
+        ensure(problems.is_empty(), || problems.join("\n"))
     }
 
     /// Waits until the ring is fully replicated after the fault has ended.
@@ -202,8 +239,8 @@ impl Campaign {
         Ok(())
     }
 
-    fn inject(&mut self, load: &Load) -> Res<()> {
-        let drawn: &[ChaosFault] = match self.options.fault {
+    fn inject(&mut self, fault: ChaosFault, load: &Load) -> Res<()> {
+        let drawn: &[ChaosFault] = match fault {
             ChaosFault::All => &RANDOM_FAULTS,
             ChaosFault::Bank => &BANK_FAULTS,
             ChaosFault::Kill
@@ -218,9 +255,11 @@ impl Campaign {
             | ChaosFault::Stall
             | ChaosFault::Rolling
             | ChaosFault::Upgrade
+            | ChaosFault::Outage(_)
+            | ChaosFault::FullDisk
             | ChaosFault::Start => &[],
         };
-        let fault = self.draw.pick(drawn).unwrap_or(self.options.fault);
+        let fault = self.draw.pick(drawn).unwrap_or(fault);
         match fault {
             ChaosFault::Kill | ChaosFault::All => self.kill(load),
             ChaosFault::Pause => self.pause(load),
@@ -231,9 +270,12 @@ impl Campaign {
             ChaosFault::Packets => self.packets(load),
             ChaosFault::Home => self.restart_first_node(load),
             ChaosFault::Stall => self.stall(),
-            ChaosFault::Rolling | ChaosFault::Upgrade | ChaosFault::Bank | ChaosFault::Start => {
-                Err("this fault does not run in rounds".to_owned())
-            }
+            ChaosFault::Outage(outage) => self.outage(outage),
+            ChaosFault::Rolling
+            | ChaosFault::Upgrade
+            | ChaosFault::Bank
+            | ChaosFault::FullDisk
+            | ChaosFault::Start => Err("this fault does not run in rounds".to_owned()),
         }
     }
 
@@ -243,6 +285,9 @@ impl Campaign {
         let story = self.timeline.join("\n");
         let text = format!("round {round}, {:?}\n{story}\n{why}\n\n{state}", self.options);
         self.save(&format!("failed-{round}"), &text);
+        if let Err(e) = self.fleet.volumes.iter().try_for_each(Volume::save) {
+            println!("the data directories were not saved: {e}");
+        }
         let short: String = why.chars().take(6000).collect();
         println!("FAILED: round {round}\n{story}\n{short}");
         self.tally.failures.push(format!("round {round}: {}", why.lines().next().unwrap_or_default()));
@@ -264,6 +309,9 @@ impl Campaign {
         }
         for (name, n) in &self.tally.counts {
             println!("  {name}: {n}");
+        }
+        for (name, counter) in &self.counters {
+            println!("  {name}: {}", counter.get());
         }
         println!("  failures: {}", self.tally.failures.len());
         for f in &self.tally.failures {

@@ -1,6 +1,6 @@
 //! The faults that a round can inject.
 
-use crate::campaign::Campaign;
+use crate::campaign::{Campaign, RECOVERY_TIMEOUT};
 use crate::options::ChaosFault;
 use crate::workload::Load;
 use client::v1::Phase;
@@ -10,8 +10,6 @@ use harness::load::{Client as _, WriteOutcome};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// The survivors of a crash must be fully replicated again within this time.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
 /// A node's `--operation-deadline`, 5 s, plus slack for a busy machine.
 const ANSWER_LIMIT: Duration = Duration::from_secs(6);
 /// The duration range of a network partition that is long enough for a request to reach its deadline.
@@ -24,6 +22,14 @@ const ISOLATION_DETECTED_AFTER: Duration = Duration::from_millis(1400);
 impl Campaign {
     fn random_slot(&mut self) -> usize {
         self.draw.index(self.fleet.len())
+    }
+
+    pub(crate) fn shuffled_slots(&mut self) -> Vec<usize> {
+        let mut order: Vec<usize> = (0..self.fleet.len()).collect();
+        for i in (1..order.len()).rev() {
+            order.swap(i, self.draw.index(i + 1));
+        }
+        order
     }
 
     fn record_write_outage(&mut self, load: &Load, what: &str, from: Instant, to: Instant) {
@@ -47,6 +53,11 @@ impl Campaign {
                 self.record_write_outage(load, "kill -9 and instant restart", began, Instant::now());
                 self.tally.time("time from kill -9 and instant restart to full replication", began.elapsed());
             }
+            way if self.fleet.is_durable => {
+                self.kill_durable(victim, way == 1)?;
+                self.fleet.wait_fully_replicated(RECOVERY_TIMEOUT)?;
+                self.record_write_outage(load, "kill -9 and a later start", began, Instant::now());
+            }
             way => {
                 self.log_event(format!("kill -9 of {victim}"));
                 self.fleet.kill(victim)?;
@@ -64,6 +75,28 @@ impl Campaign {
                 self.record_write_outage(load, "a node joins", began, Instant::now());
                 self.tally.time("time from start to full replication with a new node", began.elapsed());
             }
+        }
+        Ok(())
+    }
+
+    /// Kills a durable node. It returns, before or after its replicas were replaced, or it is removed and a new node
+    /// takes its slot.
+    fn kill_durable(&mut self, victim: usize, is_disk_lost: bool) -> Res<()> {
+        let id = self.fleet.status(victim)?.node.unwrap_or_default().id;
+        let pause = self.draw.millis(400, 5000);
+        self.log_event(format!("kill -9 of {victim} for {pause:?}; its disk is lost: {is_disk_lost}"));
+        self.fleet.kill(victim)?;
+        std::thread::sleep(pause);
+        if self.draw.chance(500) {
+            self.fleet.assign_new_address(victim)?;
+        }
+        if is_disk_lost {
+            self.fleet.volumes[victim].wipe()?;
+        }
+        self.log_event(format!("a node starts at {}", self.fleet.address(victim)));
+        self.fleet.start_and_join(victim)?;
+        if is_disk_lost {
+            self.fleet.administer((victim + 1) % self.fleet.len(), &["remove", &id, "--yes"])?;
         }
         Ok(())
     }
@@ -91,11 +124,8 @@ impl Campaign {
         self.fleet.close(victim);
         self.fleet.signal(victim, "TERM")?;
         let began = Instant::now();
-        let status = self.fleet.wait_exit(victim, Duration::from_secs(15))?;
+        self.fleet.wait_clean_exit(victim)?;
         self.tally.time("time to leave", began.elapsed());
-        if status.code() != Some(0) {
-            return Err(format!("the node that was told to leave ended with {status}"));
-        }
         self.sleep(0, 500);
         self.fleet.start_and_join(victim)
     }
@@ -158,11 +188,7 @@ impl Campaign {
 
     /// Returns the links to cut (directed), the slots that clients should not rely on, and a description.
     fn shape(&mut self, shape: ChaosFault) -> (Vec<(usize, usize)>, Vec<usize>, String) {
-        let n = self.fleet.len();
-        let mut order: Vec<usize> = (0..n).collect();
-        for i in (1..n).rev() {
-            order.swap(i, self.draw.index(i + 1));
-        }
+        let (n, order) = (self.fleet.len(), self.shuffled_slots());
         let (a, b) = (order[0], order[1]);
         let others = || order[1..].iter().copied();
         match shape {
@@ -194,6 +220,8 @@ impl Campaign {
             | ChaosFault::Rolling
             | ChaosFault::Upgrade
             | ChaosFault::Bank
+            | ChaosFault::Outage(_)
+            | ChaosFault::FullDisk
             | ChaosFault::Start => (both_ways(&[a], &order[1..]), vec![a], format!("{a} is isolated")),
         }
     }
@@ -284,13 +312,12 @@ impl Campaign {
 
     /// Pauses all nodes, or takes all links down, for a long time.
     pub(crate) fn stall(&mut self) -> Res<()> {
-        let places: Vec<usize> = (0..self.fleet.len()).collect();
         let length = self.options.stall;
         if self.draw.chance(500) {
             self.log_event(format!("SIGSTOP of all for {length:?}"));
-            places.iter().try_for_each(|p| self.fleet.signal(*p, "STOP"))?;
+            self.fleet.signal_all("STOP")?;
             std::thread::sleep(length);
-            places.iter().try_for_each(|p| self.fleet.signal(*p, "CONT"))?;
+            self.fleet.signal_all("CONT")?;
         } else {
             self.log_event(format!("all links down for {length:?}"));
             self.fleet.set_links(false)?;

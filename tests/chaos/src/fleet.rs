@@ -1,20 +1,28 @@
 //! The nodes of a run: real processes, each in its own network namespace (its slot).
 
+use crate::disk_image::DiskImage;
 use crate::endpoint::{NodeEndpoint, NodeEndpoints};
 use crate::network::{Cut, Network, PacketSizeLimit, namespace};
+use crate::options::Options;
+use crate::volume::Volume;
 use client::v1::{Phase, StatusResponse};
+use harness::daemon::output;
+use harness::poll::{ensure, until};
 use harness::process::CLIENT_PORT;
 use harness::{Res, binary};
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_LARGE_RING: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Short enough that some faults end before a durable node is replaced, and others after.
+const REPLACE_AFTER: &str = "3s";
 
 /// Which program a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +45,10 @@ struct Member {
 pub(crate) struct Fleet {
     /// Where clients find the nodes.
     pub(crate) node_endpoints: NodeEndpoints,
+    /// Whether nodes get a data directory, from their next start on.
+    pub(crate) is_durable: bool,
+    /// The data directories, by slot.
+    pub(crate) volumes: Vec<Volume>,
     network: Network,
     members: Vec<Member>,
     runtime: Arc<Runtime>,
@@ -46,11 +58,14 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Creates slots for `n` nodes, without starting any.
-    pub(crate) fn new(n: usize, runtime: Arc<Runtime>, logs: PathBuf) -> Res<Fleet> {
+    /// Creates slots for the nodes, without starting any.
+    pub(crate) fn new(options: &Options, runtime: Arc<Runtime>, logs: PathBuf) -> Res<Fleet> {
+        let n = options.nodes;
         std::fs::create_dir_all(&logs).map_err(|e| format!("cannot make {}: {e}", logs.display()))?;
         let mut fleet = Fleet {
             node_endpoints: NodeEndpoints::default(),
+            is_durable: options.is_durable,
+            volumes: Vec::new(),
             network: Network::build(n)?,
             members: Vec::new(),
             runtime,
@@ -65,6 +80,7 @@ impl Fleet {
                 child: None,
             });
             fleet.assign_new_address(slot)?;
+            fleet.volumes.push(Volume::new(&fleet.logs, slot, options.fault.image_bytes())?);
         }
         Ok(fleet)
     }
@@ -80,6 +96,10 @@ impl Fleet {
 
     pub(crate) fn logs(&self) -> &Path {
         &self.logs
+    }
+
+    pub(crate) fn images(&self) -> impl Iterator<Item = &DiskImage> {
+        self.volumes.iter().filter_map(|volume| volume.image.as_ref())
     }
 
     pub(crate) fn address(&self, slot: usize) -> Ipv4Addr {
@@ -123,10 +143,17 @@ impl Fleet {
         let log = File::create(&path).map_err(|e| format!("cannot write {}: {e}", path.display()))?;
         let join: Vec<String> = join.iter().map(Ipv4Addr::to_string).collect();
         // `ip netns exec` execs the program, so signals reach the node itself.
-        let child = Command::new("ip")
-            .args(["netns", "exec", &namespace(slot)])
-            .arg(program)
-            .args(["--listen", &address.to_string(), "--join", &join.join(",")])
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &namespace(slot)]).arg(program).args([
+            "--listen",
+            &address.to_string(),
+            "--join",
+            &join.join(","),
+        ]);
+        if self.is_durable {
+            command.args(["--replace-after", REPLACE_AFTER, "--data-dir"]).arg(&self.volumes[slot].data_dir);
+        }
+        let child = command
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .stdin(Stdio::null())
@@ -140,24 +167,32 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts a node with all other nodes as seeds.
+    /// Starts a node with all other nodes as seeds. A durable node also names itself, as in a deployment.
     pub(crate) fn start_and_join(&mut self, slot: usize) -> Res<()> {
-        let others: Vec<Ipv4Addr> = (0..self.len()).filter(|p| *p != slot).map(|p| self.address(p)).collect();
-        self.start(slot, &others)
+        let seeds = (0..self.len()).filter(|p| *p != slot || self.is_durable);
+        let seeds: Vec<Ipv4Addr> = seeds.map(|p| self.address(p)).collect();
+        self.start(slot, &seeds)
     }
 
-    /// Starts all nodes. The first one bootstraps the ring.
+    /// Starts all nodes. Without data directories, the first one bootstraps the ring.
     pub(crate) fn start_all(&mut self) -> Res<()> {
         let first = self.address(0);
-        (0..self.len()).try_for_each(|p| self.start(p, &[first]))
+        (0..self.len())
+            .try_for_each(|p| if self.is_durable { self.start_and_join(p) } else { self.start(p, &[first]) })
+    }
+
+    /// Kills all nodes, and deletes their data.
+    pub(crate) fn discard_ring(&mut self) -> Res<()> {
+        self.kill_all()?;
+        self.volumes.iter().try_for_each(Volume::wipe)
     }
 
     /// Clears all faults and replaces the ring with a new one at new addresses.
     pub(crate) fn start_over(&mut self) -> Res<()> {
         self.network.set_links(true)?;
         self.network.cut(&[], None)?;
+        self.discard_ring()?;
         for slot in 0..self.len() {
-            self.kill(slot)?;
             self.assign_new_address(slot)?;
         }
         self.start_all()?;
@@ -172,34 +207,65 @@ impl Fleet {
         child.wait().map(|_| ()).map_err(|e| format!("cannot wait for node {slot}: {e}"))
     }
 
-    /// Sends a node a signal by name.
-    pub(crate) fn signal(&self, slot: usize, name: &str) -> Res<()> {
-        let Some(child) = self.members.get(slot).and_then(|m| m.child.as_ref()) else {
-            return Err(format!("node {slot} does not run"));
-        };
-        let sent = Command::new("kill").args(["-s", name, &child.id().to_string()]).status();
-        match sent {
-            Ok(s) if s.success() => Ok(()),
-            other => Err(format!("kill -s {name} of node {slot}: {other:?}")),
+    /// Kills all nodes with SIGKILL, before any of them or of the clients can react.
+    pub(crate) fn kill_all(&mut self) -> Res<()> {
+        for child in self.members.iter_mut().filter_map(|m| m.child.as_mut()) {
+            child.kill().map_err(|e| format!("cannot kill a node: {e}"))?;
         }
+        (0..self.len()).try_for_each(|slot| self.kill(slot))
     }
 
-    /// Waits for a signalled node to exit.
-    pub(crate) fn wait_exit(&mut self, slot: usize, limit: Duration) -> Res<ExitStatus> {
-        let began = Instant::now();
-        let Some(mut child) = self.members.get_mut(slot).and_then(|m| m.child.take()) else {
-            return Err(format!("node {slot} does not run"));
-        };
-        loop {
-            match child.try_wait() {
-                Ok(Some(status)) => return Ok(status),
-                Ok(None) if began.elapsed() < limit => std::thread::sleep(POLL_INTERVAL),
-                other => {
-                    let _ = child.kill();
-                    return Err(format!("node {slot} did not end within {limit:?}: {other:?}"));
+    fn pid(&self, slot: usize) -> Res<String> {
+        let child = self.members.get(slot).and_then(|m| m.child.as_ref());
+        child.map(|child| child.id().to_string()).ok_or_else(|| format!("node {slot} does not run"))
+    }
+
+    fn pids(&self) -> Res<Vec<String>> {
+        (0..self.len()).map(|slot| self.pid(slot)).collect()
+    }
+
+    /// Sends a node a signal by name.
+    pub(crate) fn signal(&self, slot: usize, name: &str) -> Res<()> {
+        output(Command::new("kill").args(["-s", name, &self.pid(slot)?])).map(drop)
+    }
+
+    /// Sends all nodes a signal at once.
+    pub(crate) fn signal_all(&self, name: &str) -> Res<()> {
+        output(Command::new("kill").args(["-s", name]).args(self.pids()?)).map(drop)
+    }
+
+    /// Pauses all nodes, and waits until each of their threads has finished its system call.
+    pub(crate) fn pause_all(&self) -> Res<()> {
+        self.signal_all("STOP")?;
+        self.pids()?.iter().try_for_each(|pid| {
+            until("a node pauses", EXIT_TIMEOUT, || {
+                for thread in std::fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| e.to_string())? {
+                    let stat = thread.and_then(|t| std::fs::read_to_string(t.path().join("stat")));
+                    let stat = stat.map_err(|e| e.to_string())?;
+                    ensure(stat.contains(") T "), || stat)?;
                 }
-            }
-        }
+                Ok(())
+            })
+        })
+    }
+
+    /// Waits for a signalled node to exit with 0.
+    pub(crate) fn wait_clean_exit(&mut self, slot: usize) -> Res<()> {
+        let child = self.members.get_mut(slot).and_then(|m| m.child.as_mut());
+        let child = child.ok_or_else(|| format!("node {slot} does not run"))?;
+        let status = until(&format!("node {slot} ends"), EXIT_TIMEOUT, || {
+            child.try_wait().map_err(|e| e.to_string())?.ok_or_else(|| "it still runs".to_owned())
+        })?;
+        self.members[slot].child = None;
+        ensure(status.success(), || format!("node {slot} was told to stop, and ended with {status}"))
+    }
+
+    /// Runs a `kvnode` command against a node, and repeats it until it succeeds.
+    pub(crate) fn administer(&self, slot: usize, args: &[&str]) -> Res<()> {
+        let endpoint = &self.node_endpoint(slot)?.endpoint;
+        until(&format!("kvnode {}", args.join(" ")), EXIT_TIMEOUT, || {
+            output(harness::process::bare_command()?.args(args).args(["--endpoint", endpoint])).map(drop)
+        })
     }
 
     /// Describes the nodes that exited unexpectedly.
@@ -293,10 +359,13 @@ impl Fleet {
             }
             let n = u32::try_from(running.len()).unwrap_or(u32::MAX);
             let tolerated = s.replication_factor.min(n).saturating_sub(1) / 2;
+            let is_on_disk =
+                s.durability.as_ref().is_some_and(|d| d.survives_restart && d.partitions_recovering == 0);
             let is_full = s.phase() == Phase::Member
                 && s.members_alive == n
                 && s.pieces > 0
-                && s.fully_replicated
+                && (s.fully_replicated || n < s.replication_factor && self.is_durable)
+                && (is_on_disk || !self.is_durable)
                 && s.tolerated_failures >= tolerated;
             if !is_full {
                 first.get_or_insert(format!(

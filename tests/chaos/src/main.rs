@@ -6,17 +6,22 @@
 mod bank;
 mod campaign;
 mod cold_keys;
+mod collections;
+mod disk_image;
 mod endpoint;
 mod faults;
 mod fleet;
+mod full_disk;
 mod network;
 mod options;
+mod outages;
 mod recorder;
 mod rolling;
 mod sandbox;
 mod starts;
 mod statistics;
 mod upgrade;
+mod volume;
 mod workload;
 
 use campaign::Campaign;
@@ -26,19 +31,20 @@ use options::{ChaosFault, Options, USAGE};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// A flag that only checks whether this machine supports a run.
+/// A flag that only checks whether this machine supports a run with the options that follow.
 const CAN_RUN: &str = "--can-run";
 
 fn directory(options: &Options) -> PathBuf {
     let base = std::env::var_os("KVNODE_CHAOS_DIR")
         .map_or_else(|| binary::target_dir().join("chaos"), PathBuf::from);
-    base.join(format!("{:?}-{}", options.fault, options.seed).to_lowercase())
+    base.join(format!("{}-{}", options.fault.name(), options.seed))
 }
 
 fn run_here(options: Options) -> Res<ExitCode> {
     sandbox::spawn_watchdogs(options.limit);
     let mut campaign = Campaign::new(options, directory(&options))?;
     if options.is_mixed {
+        // The first node creates the ring. A ring that this release has created admits no older node.
         campaign.fleet.use_release(|place| if place % 2 == 0 { Release::Previous } else { Release::Current });
     }
     if options.fault == ChaosFault::Bank {
@@ -49,11 +55,16 @@ fn run_here(options: Options) -> Res<ExitCode> {
         campaign.upgrade()?;
     } else if options.fault == ChaosFault::Start {
         campaign.starts()?;
+    } else if options.fault == ChaosFault::FullDisk {
+        campaign.full_disks()?;
+    } else if let ChaosFault::Outage(outage) = options.fault {
+        campaign.outages(outage)?;
     } else {
         campaign.start()?;
         campaign.rounds()?;
     }
     campaign.report();
+    campaign.fleet.discard_ring()?;
     Ok(ExitCode::from(u8::from(!campaign.tally.failures.is_empty())))
 }
 
@@ -65,16 +76,14 @@ fn run(args: &[String]) -> Res<ExitCode> {
     if args.first().is_some_and(|a| a == sandbox::INSIDE) {
         return run_here(Options::parse(args.get(1..).unwrap_or_default())?);
     }
-    if args.first().is_none_or(|a| a != CAN_RUN) {
-        Options::parse(args)?;
-    }
-    let can_run = sandbox::missing();
-    if args.first().is_some_and(|a| a == CAN_RUN) && can_run.is_none() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let Some(why) = can_run {
+    let is_check = args.first().is_some_and(|a| a == CAN_RUN);
+    let options = Options::parse(&args[usize::from(is_check)..])?;
+    if let Some(why) = sandbox::missing(options.fault.image_bytes().is_some()) {
         println!("skipped: {why}");
         return Ok(ExitCode::from(sandbox::SKIPPED));
+    }
+    if is_check {
+        return Ok(ExitCode::SUCCESS);
     }
     sandbox::run_inside(args)
 }

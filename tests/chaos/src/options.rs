@@ -16,12 +16,20 @@ pub(crate) const USAGE: &str =
                        home             kill -9 of the first node, restarted with itself as the only seed
                        stall            all nodes paused at once, or all links down, for --stall
                        rolling          every node in turn stopped and started; no call may fail
-                       upgrade          the same, from the last release to this one and back
+                       upgrade          the same, from the last release to this one and back; if durable, then on to disks and kill-ring
                        bank             1 000 accounts under transactions, kills and partitions
                        start            the time from the start of all processes to a committed write, and until all serve
+                     or, always with --storage durable, under transactions, leases and watches:
+                       kill-ring        kill -9 of all nodes at once; restarted in random order
+                       stop-ring        the same with SIGTERM
+                       power-cut        the same, and every disk loses what was not synced; needs loop devices
+                       lose-writes      a test of the checkers: all nodes restart from earlier copies; must fail
+                     or, also durable:
+                       full-disk        all disks fill up, and are freed again; needs loop devices
+  --storage NAME     memory, or durable: every node has a --data-dir (memory)
   --versions NAME    current, or mixed: every second node runs the last release (current)
   --rounds N         how many rounds (10)
-  --nodes N          how many nodes, 3 to 9 (5); up to 200 with --fault start
+  --nodes N          how many nodes, 3 to 9 (5); from 1 with the last five faults; up to 200 with --fault start
   --seed S           random seed (1)
   --clients W,M      single-key writers, and clients with a mixed workload (24,8)
   --stall SECONDS    how long a stall lasts (30)
@@ -30,7 +38,7 @@ pub(crate) const USAGE: &str =
 
 KVNODE_CHAOS_DIR names the directory for logs and diagnostics (target/chaos), and WIRE_TEST_BINARY a prebuilt
 kvnode. tests/build-previous builds the last release, or WIRE_TEST_PREVIOUS_BINARY names its binary.
-Exit code 77: this machine cannot create the namespaces that a run needs.";
+Exit code 77: this machine cannot create the namespaces or disk images that a run needs.";
 
 /// The fault or campaign to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,9 +58,38 @@ pub(crate) enum ChaosFault {
     Upgrade,
     Bank,
     Start,
+    Outage(Outage),
+    FullDisk,
 }
 
-pub(crate) const NAMES: [(&str, ChaosFault); 15] = [
+/// A way in which all nodes end at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    Kill,
+    Stop,
+    PowerCut,
+    LoseWrites,
+}
+
+impl ChaosFault {
+    pub(crate) fn name(self) -> &'static str {
+        NAMES.iter().find(|(_, fault)| *fault == self).map_or("", |(name, _)| name)
+    }
+
+    /// Whether it hits all nodes, which therefore need data directories.
+    pub(crate) fn is_ring_wide(self) -> bool {
+        matches!(self, ChaosFault::Outage(_) | ChaosFault::FullDisk)
+    }
+
+    /// The size of each node's disk image, if the fault needs images.
+    pub(crate) fn image_bytes(self) -> Option<u64> {
+        let is_power_cut = self == ChaosFault::Outage(Outage::PowerCut);
+        // A small volume has small segments, so that power cuts also hit segment changes and checkpoints.
+        is_power_cut.then_some(64 << 20).or((self == ChaosFault::FullDisk).then_some(24 << 20))
+    }
+}
+
+const NAMES: [(&str, ChaosFault); 20] = [
     ("kill", ChaosFault::Kill),
     ("pause", ChaosFault::Pause),
     ("restart", ChaosFault::Restart),
@@ -68,6 +105,11 @@ pub(crate) const NAMES: [(&str, ChaosFault); 15] = [
     ("upgrade", ChaosFault::Upgrade),
     ("bank", ChaosFault::Bank),
     ("start", ChaosFault::Start),
+    ("kill-ring", ChaosFault::Outage(Outage::Kill)),
+    ("stop-ring", ChaosFault::Outage(Outage::Stop)),
+    ("power-cut", ChaosFault::Outage(Outage::PowerCut)),
+    ("lose-writes", ChaosFault::Outage(Outage::LoseWrites)),
+    ("full-disk", ChaosFault::FullDisk),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +117,8 @@ pub(crate) struct Options {
     pub(crate) fault: ChaosFault,
     /// Whether every second node runs the last release.
     pub(crate) is_mixed: bool,
+    /// Whether the nodes have data directories. In an upgrade they get them last.
+    pub(crate) is_durable: bool,
     pub(crate) rounds: u64,
     pub(crate) nodes: usize,
     pub(crate) seed: u64,
@@ -90,6 +134,7 @@ impl Options {
         let mut o = Options {
             fault: ChaosFault::All,
             is_mixed: false,
+            is_durable: false,
             rounds: 10,
             nodes: 5,
             seed: 1,
@@ -107,6 +152,7 @@ impl Options {
             match flag.as_str() {
                 "--fault" => o.fault = NAMES.iter().find(|n| n.0 == value).ok_or_else(wrong)?.1,
                 "--versions" if value == "mixed" || value == "current" => o.is_mixed = value == "mixed",
+                "--storage" if value == "durable" || value == "memory" => o.is_durable = value == "durable",
                 "--rounds" => o.rounds = number(value)?,
                 "--nodes" => o.nodes = size(value)?,
                 "--seed" => o.seed = number(value)?,
@@ -120,8 +166,13 @@ impl Options {
                 _ => return Err(wrong()),
             }
         }
+        o.is_durable |= o.fault.is_ring_wide();
+        if o.is_durable && o.is_mixed {
+            return Err("the last release cannot share a ring with durable nodes".to_owned());
+        }
         // The ring must be large enough to tolerate one faulty node, and small enough for the fault to matter.
-        o.nodes = o.nodes.clamp(3, if o.fault == ChaosFault::Start { 200 } else { 9 });
+        let nodes_min = if o.fault.is_ring_wide() { 1 } else { 3 };
+        o.nodes = o.nodes.clamp(nodes_min, if o.fault == ChaosFault::Start { 200 } else { 9 });
         Ok(o)
     }
 }
@@ -140,6 +191,9 @@ mod tests {
         assert_eq!((o.fault, o.rounds, o.clients), (ChaosFault::Halves, 7, (3, 2)));
         assert_eq!(parse("--nodes 100 --fault start").unwrap().nodes, 100);
         assert_eq!(parse("--nodes 100").unwrap().nodes, 9);
+        let o = parse("--nodes 1 --fault kill-ring").unwrap();
+        assert_eq!((o.nodes, o.is_durable), (1, true));
+        assert!(parse("--storage durable --versions mixed").is_err());
         assert!(parse("--fault earthquake").is_err());
         assert!(parse("--rounds").is_err());
         assert!(parse("--round 5").is_err());

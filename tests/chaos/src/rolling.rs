@@ -63,7 +63,7 @@ impl Campaign {
         self.start()?;
         for pass in 1..=self.options.rounds {
             self.timeline.clear();
-            if let Err(why) = self.pass(pass) {
+            if let Err(why) = self.without_failed_calls(pass, Campaign::roll_all) {
                 self.fail(pass, &why);
                 if self.tally.failures.len() >= self.options.failures_max {
                     return Ok(());
@@ -75,8 +75,12 @@ impl Campaign {
         Ok(())
     }
 
-    /// Restarts every node once, under load.
-    pub(crate) fn pass(&mut self, pass: u64) -> Res<()> {
+    /// Makes a change to the ring under load.
+    pub(crate) fn without_failed_calls(
+        &mut self,
+        pass: u64,
+        change: impl FnOnce(&mut Campaign) -> Res<()>,
+    ) -> Res<()> {
         let endpoints = self.fleet.endpoints();
         let (recorder, stop) = (Arc::new(Recorder::new()), Arc::new(AtomicBool::new(false)));
         let failures = Arc::new(Mutex::new(Vec::new()));
@@ -99,7 +103,7 @@ impl Campaign {
             tasks.push(self.runtime.spawn(caller.call()));
         }
         self.sleep(500, 1000);
-        let result = (0..self.fleet.len()).try_for_each(|slot| self.roll(slot));
+        let result = change(self);
         self.sleep(500, 1000);
         stop.store(true, Ordering::Relaxed);
         self.runtime.block_on(async {
@@ -121,15 +125,17 @@ impl Campaign {
         }
     }
 
+    /// Restarts every node once.
+    pub(crate) fn roll_all(&mut self) -> Res<()> {
+        (0..self.fleet.len()).try_for_each(|slot| self.roll(slot))
+    }
+
     fn roll(&mut self, slot: usize) -> Res<()> {
         self.log_event(format!("SIGTERM of {slot}"));
         self.fleet.signal(slot, "TERM")?;
         let began = Instant::now();
-        let status = self.fleet.wait_exit(slot, Duration::from_secs(15))?;
+        self.fleet.wait_clean_exit(slot)?;
         self.tally.time("time to leave", began.elapsed());
-        if status.code() != Some(0) {
-            return Err(format!("node {slot}, told to leave, ended with {status}"));
-        }
         self.log_event(format!("{slot} has left; it is started again"));
         let began = Instant::now();
         self.fleet.start_and_join(slot)?;

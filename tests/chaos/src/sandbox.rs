@@ -1,11 +1,13 @@
 //! Isolates a run in its own network, PID and mount namespaces.
 //!
 //! The program re-executes itself inside them as PID 1. However it exits (normally, by panic or signal, or because
-//! the outer process died), the kernel kills every process of the run, which removes the network and its filters.
+//! the outer process died), the kernel kills every process of the run, which removes the network and the mounts.
 //! No cleanup is needed, and the host is not modified.
 //!
-//! Assumes: root, `unshare`, `ip` and `nft`.
+//! Assumes: root, `unshare`, `ip` and `nft`. Disk images also need loop devices and `mkfs.ext4`.
 
+use crate::disk_image;
+use harness::daemon::output;
 use harness::{Res, binary};
 use std::io::Read;
 use std::process::{Command, ExitCode, Stdio};
@@ -18,21 +20,20 @@ pub(crate) const SKIPPED: u8 = 77;
 
 const UNSHARE: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// A script that checks up front for every feature that a run needs.
-const PROBE: &str = "mount -t tmpfs none /run && mkdir /run/netns && ip netns add n0 && ip link add br0 type bridge && \
+const PROBE: &str = "mkdir /run/netns && ip netns add n0 && ip link add br0 type bridge && \
      ip link add v0 type veth peer name eth0 netns n0 && nft add table bridge chaos && \
      nft add chain bridge chaos forward '{ type filter hook forward priority 0; }'";
 
 /// Why runs are not possible here.
-pub(crate) fn missing() -> Option<String> {
-    let out = Command::new("unshare").args(UNSHARE).args(["sh", "-c", PROBE]).output();
-    match out {
-        Err(e) => Some(format!("cannot run unshare: {e}")),
-        Ok(out) if !out.status.success() => {
-            let said = String::from_utf8_lossy(&out.stderr);
-            Some(format!("no network namespaces (needs root, ip and nft): {}", said.trim()))
-        }
-        Ok(_) => None,
-    }
+pub(crate) fn missing(needs_images: bool) -> Option<String> {
+    let probe = |script: &str, lack: &str| {
+        let script = format!("mount -t tmpfs none /run && {script}");
+        let result = output(Command::new("unshare").args(UNSHARE).args(["sh", "-c", &script]));
+        result.err().map(|e| format!("{lack}: {e}"))
+    };
+    probe(PROBE, "no network namespaces (needs root, ip and nft)").or_else(|| {
+        needs_images.then(|| probe(disk_image::PROBE, "no disk images (needs loop devices and mkfs.ext4)"))?
+    })
 }
 
 /// Re-executes this program inside the namespaces, with the same arguments.

@@ -33,8 +33,8 @@ impl Campaign {
             self.tally.time("time from start to full replication", began.elapsed());
             self.check_every_node()?;
             self.tally.rounds += 1;
+            self.fleet.discard_ring()?;
             for place in 0..self.fleet.len() {
-                self.fleet.kill(place)?;
                 self.fleet.assign_new_address(place)?;
             }
         }

@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release, and the rollback, under load.
+//! A rolling upgrade from the last release, the rollback, and the way on to durable nodes, under load.
 //!
 //! Beside the load of a rolling restart, one client uses everything else that a ring stores. Checked after each pass:
 //! 1. No call failed, and the history of the plain keys is linearizable.
@@ -6,9 +6,13 @@
 //! 3. A watch delivered each acknowledged write to a collection once, in order.
 //! 4. A lease that was renewed throughout still holds its key.
 //! 5. A key that was given a TTL before the pass expires, and not early.
+//!
+//! With `--storage durable`, the collection workload runs from the last release until after the whole durable ring has been killed.
 
-use crate::campaign::Campaign;
+use crate::campaign::{Campaign, RECOVERY_TIMEOUT};
+use crate::collections::Collections;
 use crate::fleet::Release;
+use crate::options::{ChaosFault, Outage};
 use client::{Client, Condition, Edit, Operation, Span, Value};
 use harness::Res;
 use std::sync::Arc;
@@ -23,32 +27,59 @@ const PAUSE: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Campaign {
-    /// Each round upgrades every node and rolls every node back.
+    /// Each round upgrades every node and rolls every node back. With `--storage durable`, the upgrade is then made for good.
     pub(crate) fn upgrade(&mut self) -> Res<()> {
         self.fleet.use_release(|_| Release::Previous);
+        self.fleet.is_durable = false;
         self.start()?;
-        for round in 1..=self.options.rounds {
-            for (pass, release) in [(2 * round - 1, Release::Current), (2 * round, Release::Previous)] {
-                self.timeline.clear();
-                if let Err(why) = self.switch_to(release, pass) {
-                    self.fail(round, &format!("switching to {release:?}: {why}"));
-                    return Ok(());
-                }
-            }
-            self.tally.rounds += 1;
+        let collections = self.options.is_durable.then(|| Collections::start(self)).transpose()?;
+        if let Err(why) = self.upgrade_steps() {
+            self.fail(self.tally.rounds + 1, &why);
+        }
+        if let Some(collections) = collections {
+            collections.finish(self);
         }
         Ok(())
     }
 
+    fn upgrade_steps(&mut self) -> Res<()> {
+        let rounds = self.options.rounds;
+        for round in 1..=rounds {
+            self.switch_to(Release::Current, 2 * round - 1)?;
+            self.switch_to(Release::Previous, 2 * round)?;
+            self.tally.rounds += 1;
+        }
+        if !self.options.is_durable {
+            return Ok(());
+        }
+        self.switch_to(Release::Current, 2 * rounds + 1)?;
+        self.pass(2 * rounds + 2, Campaign::add_disks).map_err(|e| format!("adding disks: {e}"))?;
+        self.round(2 * rounds + 3, ChaosFault::Outage(Outage::Kill))?;
+        self.cold.verify(&self.runtime, &self.fleet.node_endpoints, &mut self.draw, true)
+    }
+
     fn switch_to(&mut self, release: Release, pass: u64) -> Res<()> {
+        self.fleet.use_release(|_| release);
+        self.pass(pass, Campaign::roll_all).map_err(|e| format!("switching to {release:?}: {e}"))
+    }
+
+    fn add_disks(&mut self) -> Res<()> {
+        self.fleet.administer(0, &["upgrade", "finish"])?;
+        self.log_event("the upgrade is finished".to_owned());
+        self.fleet.is_durable = true;
+        self.roll_all()?;
+        self.fleet.wait_fully_replicated(RECOVERY_TIMEOUT).map(drop)
+    }
+
+    fn pass(&mut self, pass: u64, change: fn(&mut Campaign) -> Res<()>) -> Res<()> {
+        self.timeline.clear();
         self.cold.write(&self.runtime, &self.fleet.node_endpoints, pass, &mut self.draw);
         let connecting = Client::builder(self.fleet.endpoints()).connect();
         let kv = self.runtime.block_on(connecting).map_err(|e| e.to_string())?;
         let stop = Arc::new(AtomicBool::new(false));
         let client = self.runtime.spawn(use_every_feature(kv, pass, Arc::clone(&stop)));
 
-        self.fleet.use_release(|_| release);
-        let restarted = self.pass(pass);
+        let restarted = self.without_failed_calls(pass, change);
         stop.store(true, Ordering::Relaxed);
         let checked = self.runtime.block_on(client).map_err(|e| e.to_string())?;
         restarted?;

@@ -159,10 +159,15 @@ impl Worker {
 
     async fn write_one_key(mut self, acks: Arc<Mutex<Vec<(usize, Instant)>>>) {
         let key = own_key(&self.prefix, self.who);
+        // After an interruption the writer reads first. Another write would hide the loss of the last one.
+        let mut was_interrupted = false;
         while self.is_running() {
             tokio::time::sleep(WRITER_PAUSE).await;
-            let Some(node) = self.draw.pick(&self.endpoints.open()) else { continue };
-            let action = if self.draw.chance(150) {
+            let Some(node) = self.draw.pick(&self.endpoints.open()) else {
+                was_interrupted = true;
+                continue;
+            };
+            let action = if was_interrupted || self.draw.chance(150) {
                 ClientAction::Get
             } else {
                 ClientAction::Change(Change::Put { value: self.value(), condition: Condition::Always })
@@ -173,6 +178,7 @@ impl Worker {
                 // Stop waiting for a node that is known to be gone.
                 () = node.closed() => ClientOutcome::Unknown,
             };
+            was_interrupted = !outcome.is_answered();
             if matches!(outcome, ClientOutcome::Changed { .. }) {
                 let mut acks = acks.lock().unwrap_or_else(PoisonError::into_inner);
                 acks.push((self.who, Instant::now()));
