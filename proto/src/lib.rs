@@ -6,6 +6,7 @@ pub mod client_api;
 pub mod codec;
 pub mod collections;
 pub mod fast_path;
+pub mod framing;
 pub mod peer;
 pub mod scan;
 pub mod transaction_log;

@@ -9,7 +9,7 @@ use super::Etcd;
 use super::maintenance::VERSION;
 use super::response_reader::ResponseReader;
 use crate::limits::{check_operations, request_check};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
@@ -20,6 +20,7 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
+use proto::framing::put_prefix;
 use proto::scan::Schema;
 use runtime::{offload, request_budget, task};
 use serde_json::{Value as Json, json};
@@ -269,8 +270,7 @@ pub fn encode(body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
         let message =
             DynamicMessage::deserialize_with_options(kind.clone(), with_native_numbers(json), &options);
         let message = message.map_err(|e| invalid(&e))?.encode_to_vec();
-        messages.put_u8(0);
-        messages.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
+        put_prefix(&mut messages, message.len());
         messages.extend_from_slice(&message);
         Ok::<_, Status>(())
     };

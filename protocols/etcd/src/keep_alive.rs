@@ -5,17 +5,18 @@ use super::endpoint::EtcdEndpoint;
 use super::errors::{TOO_LARGE, to_status};
 use super::responses::to_i64;
 use auth::Caller;
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
-use http_server::unary::{framed, wait_for_capacity};
+use http_server::unary::wait_for_capacity;
 use messages::Request as Ask;
 use messages::collections::Query;
 use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use proto::framing::{Prefix, framed, take_message};
 use runtime::event_loop::{AdmissionTicket, EventLoop};
 use runtime::handle::HandleError;
 use runtime::task;
@@ -27,24 +28,18 @@ use tonic::{Code, Status};
 
 /// The path of the `LeaseKeepAlive` method.
 pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-/// The gRPC frame prefix: a compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
 /// No valid keep-alive request is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 10;
 
 /// Decodes the next request, if the buffer holds a complete one.
 fn next_request(buffer: &mut BytesMut) -> Result<Option<LeaseKeepAliveRequest>, Status> {
-    let Some(&[flag, a, b, c, d]) = buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
-    let size = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-    if flag != 0 {
+    let Some(prefix) = Prefix::peek(buffer) else { return Ok(None) };
+    if prefix.is_compressed {
         return Err(Status::unimplemented("compressed messages are not supported"));
-    } else if size > REQUEST_BYTES_MAX {
+    } else if prefix.message_bytes > REQUEST_BYTES_MAX {
         return Err(Status::invalid_argument(TOO_LARGE));
-    } else if buffer.len() - PREFIX_BYTES < size {
-        return Ok(None);
     }
-    buffer.advance(PREFIX_BYTES);
-    LeaseKeepAliveRequest::decode(buffer.split_to(size)).map(Some).map_err(|e| codec::malformed(&e))
+    take_message(buffer).map(LeaseKeepAliveRequest::decode).transpose().map_err(|e| codec::malformed(&e))
 }
 
 impl EtcdEndpoint {

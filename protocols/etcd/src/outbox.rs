@@ -14,6 +14,7 @@ use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::etcd::etcdserverpb::WatchResponse;
+use proto::framing::put_prefix;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -70,8 +71,7 @@ impl OutboxState {
         {
             self.bytes -= message.size_bytes();
             let QueuedResponse { head, events } = message;
-            frame.put_u8(0);
-            frame.put_u32(u32::try_from(head.encoded_len() + events.len()).unwrap_or(u32::MAX));
+            put_prefix(&mut frame, head.encoded_len() + events.len());
             // `BytesMut` grows as needed.
             let _ = head.encode(&mut frame);
             if events.len() > COPIED_BYTES_MAX {

@@ -1,13 +1,11 @@
 //! Splits a gRPC response body into messages.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http::Response;
 use http_body_util::BodyExt;
+use proto::framing::take_message;
 use tonic::body::Body;
 use tonic::{Code, Status};
-
-/// The gRPC frame prefix: a compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
 
 /// Reads the messages of one response.
 pub(super) struct ResponseReader {
@@ -26,12 +24,8 @@ impl ResponseReader {
     /// The next message, or `None` after the last. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(&[_, a, b, c, d]) = self.buffer.first_chunk::<PREFIX_BYTES>() {
-                let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-                if self.buffer.len() - PREFIX_BYTES >= length {
-                    self.buffer.advance(PREFIX_BYTES);
-                    return Ok(Some(self.buffer.split_to(length).freeze()));
-                }
+            if let Some(message) = take_message(&mut self.buffer) {
+                return Ok(Some(message));
             }
             if let Some(status) = self.status.take() {
                 return if status.code() == Code::Ok { Ok(None) } else { Err(status) };

@@ -3,19 +3,17 @@
 //!
 //! Source: the Protocol Buffers encoding, and `proto/kvnode/v1/kv.proto` and `value.proto` for field numbers.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use http_server::unary::framed;
+use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use proto::client_api::{INLINE_DEPTH_MAX, value_to_wire, view_to_wire};
+use proto::framing::{PREFIX_BYTES, framed, put_prefix};
 use proto::v1::GetResponse;
 use store::Value;
 use store::value::{Elements, ObjectMembers, View};
 
 /// The length of the type tag at the start of a stored value.
 const TYPE_BYTES: usize = 1;
-/// A gRPC message is preceded by a flag and its length in four bytes.
-const PREFIX_BYTES: usize = 5;
 
 struct SharedValue(Value);
 
@@ -44,8 +42,7 @@ pub(super) fn encode_shared(value: &Value, version: u64) -> Option<[Bytes; 3]> {
     }
     let value_bytes = wrapped.len() + content.len();
     let size = 1 + encoded_len_varint(length(value_bytes)) + value_bytes + tail.len();
-    head.put_u8(0);
-    head.put_u32(u32::try_from(size).ok()?);
+    put_prefix(&mut head, size);
     encode_key(1, WireType::LengthDelimited, &mut head);
     encode_varint(length(value_bytes), &mut head);
     head.extend_from_slice(&wrapped);
@@ -68,8 +65,7 @@ pub(super) fn encode_nested<R, E>(
     let size = counted.0 + tail.encoded_len();
     let reserved = reserve(size)?;
     let mut message = Vec::with_capacity(PREFIX_BYTES + size);
-    message.put_u8(0);
-    message.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
+    put_prefix(&mut message, size);
     message.put_delimited(1, &value.view());
     message.put_message(&tail);
     Ok((message.into(), reserved))

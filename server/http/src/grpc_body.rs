@@ -6,14 +6,13 @@ use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use errors::Diagnostic;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use proto::framing::{PREFIX_BYTES, Prefix};
 use runtime::allocator::reclaim_freed_blocks;
 use runtime::offload::{LARGE_BYTES, add_cost, is_large, needs_offload};
 use service::error::ApiError;
 use service::limits::TRANSACTION_BYTES_MAX;
 use tonic::Status;
 
-/// The gRPC message prefix: a compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
 /// Copies of shorter messages are covered by what every call reserves when it begins.
 const UNCOUNTED_BYTES: usize = 4 << 10;
 
@@ -111,8 +110,7 @@ impl Framing {
     }
 
     fn length(&self) -> usize {
-        let [_, length @ ..] = self.prefix;
-        usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX)
+        Prefix::from(self.prefix).message_bytes
     }
 }
 

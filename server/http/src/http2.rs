@@ -24,6 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
 use http::Request;
+use proto::framing::{PREFIX_BYTES, Prefix};
 use runtime::event_loop::{AdmissionTicket, EventLoop};
 use runtime::memory_budget::Reservation;
 use runtime::task;
@@ -44,8 +45,6 @@ const PENDING_RESETS_MAX: usize = 4096;
 /// `h2` charges each buffered DATA frame up to 256 bytes, and closes the connection beyond this budget. Its default allows about 2,100
 /// frames. This allows a whole window of 12-byte frames, so that flow control slows a burst of lease renewals or watch requests first.
 const DATA_FRAME_BUDGET_BYTES: usize = (1 << 20) / 12 * 256;
-/// The gRPC message prefix: a compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
 /// Approximate memory used by a partly received call, whatever its content.
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
 /// Larger messages take the slow path.
@@ -285,14 +284,12 @@ impl MessageReader {
                 joined.extend_from_slice(&data);
                 self.bytes = joined.freeze();
             }
-            let Some((&[flag, a, b, c, d], rest)) = self.bytes.split_first_chunk::<PREFIX_BYTES>() else {
-                continue;
-            };
-            let size = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-            if flag != 0 || size > MESSAGE_BYTES_MAX || rest.len() > size {
+            let Some(Prefix { is_compressed, message_bytes }) = Prefix::peek(&self.bytes) else { continue };
+            let arrived_bytes = self.bytes.len() - PREFIX_BYTES;
+            if is_compressed || message_bytes > MESSAGE_BYTES_MAX || arrived_bytes > message_bytes {
                 return Poll::Ready(ReadOutcome::SlowPath(core::mem::take(&mut self.bytes)));
             }
-            if rest.len() == size {
+            if arrived_bytes == message_bytes {
                 return Poll::Ready(ReadOutcome::Message(self.bytes.split_off(PREFIX_BYTES)));
             }
         }

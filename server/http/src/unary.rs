@@ -2,7 +2,7 @@
 
 use crate::body::BoxError;
 use auth::Caller;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use core::future::poll_fn;
 use core::task::{Context, Waker};
 use core::time::Duration;
@@ -12,6 +12,7 @@ use h2::server::SendResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use prost::Message;
+use proto::framing::framed;
 use runtime::allocator::reclaim_freed_blocks;
 use runtime::event_loop::EventLoop;
 use runtime::memory_budget::{ConnectionQuota, Reservation};
@@ -23,8 +24,6 @@ use tonic::Status;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const OK: HeaderValue = HeaderValue::from_static("0");
-/// The gRPC frame prefix: a compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
 
 /// What a call's headers say about it.
 #[derive(Clone, Debug)]
@@ -35,17 +34,6 @@ pub struct RequestContext {
     pub parent: Option<TraceParent>,
     /// The client's timeout.
     pub timeout: Option<Duration>,
-}
-
-/// Encodes a message with its gRPC frame prefix.
-pub fn framed<T: Message>(message: &T) -> Bytes {
-    let size = message.encoded_len();
-    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + size);
-    bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
-    // The buffer was sized for the message.
-    let _ = message.encode(&mut bytes);
-    bytes.freeze()
 }
 
 /// A unary gRPC call on the fast path, whose message has arrived.
