@@ -31,7 +31,7 @@ use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use runtime::memory_budget::{ConnectionQuota, Reservation};
 use runtime::task;
-use service::collections::{CollectionError, WatchBatch, WatchHub, WatchListener, is_from_earlier_ring};
+use service::collections::{CollectionError, WatchBatch, WatchCursor, WatchListener};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::collection::{KeyEvent, KeyRange, RevisionEvents};
@@ -159,36 +159,9 @@ impl WatchListener for Watcher {
 /// A stream's state for one watcher. Dropping it unsubscribes the watcher.
 struct WatcherState {
     watcher: Arc<Watcher>,
-    hub: Arc<WatchHub>,
-    /// The ID of the hub subscription, while the watcher keeps up.
-    subscription: Option<u64>,
-    /// The revision in its `created` response.
-    created_at: u64,
-    /// Everything up to this revision was sent, not counting what the hub has delivered since.
-    sent_up_to: u64,
-    /// Changes up to this revision are skipped.
-    skips_to: u64,
+    cursor: WatchCursor,
     /// Counts the watcher towards the memory budget.
     _memory: Reservation,
-}
-
-impl WatcherState {
-    /// The last revision that it does not need.
-    fn after(&self) -> u64 {
-        self.sent_up_to.max(self.skips_to)
-    }
-
-    /// Unsubscribes from the hub. Returns the revision up to which everything was sent.
-    fn unsubscribe(&mut self) -> u64 {
-        let up_to = self.subscription.take().map_or(0, |live| self.hub.unsubscribe(live));
-        self.sent_up_to.max(up_to)
-    }
-}
-
-impl Drop for WatcherState {
-    fn drop(&mut self) {
-        self.unsubscribe();
-    }
 }
 
 /// A history read in progress. It yields the revision after which it read, and the result.
@@ -335,7 +308,7 @@ impl WatchStreamTask {
         });
         self.sends_progress |= r.progress_notify;
         self.send(WatchResponse { created: true, ..watcher.response(created_at) });
-        if is_from_earlier_ring(from, created_at) {
+        let Some(cursor) = WatchCursor::new(hub, created_at, (from > 0).then_some(from)) else {
             // Clients respond to a compaction by listing again.
             self.send(WatchResponse {
                 canceled: true,
@@ -343,28 +316,16 @@ impl WatchStreamTask {
                 ..watcher.response(0)
             });
             return Ok(());
-        }
-        let skips_to = if from > 0 { from - 1 } else { created_at };
-        let sent_up_to = skips_to.min(created_at);
-        self.watchers.insert(
-            id,
-            WatcherState {
-                watcher,
-                hub,
-                subscription: None,
-                created_at,
-                sent_up_to,
-                skips_to,
-                _memory: memory,
-            },
-        );
+        };
+        self.watchers.insert(id, WatcherState { watcher, cursor, _memory: memory });
         self.behind.insert(id);
         Ok(())
     }
 
     fn cancel(&mut self, id: i64) {
         let Some(mut watched) = self.watchers.remove(&id) else { return };
-        let sent_up_to = watched.unsubscribe().max(watched.created_at);
+        watched.cursor.unsubscribe();
+        let sent_up_to = watched.cursor.delivered_up_to().max(watched.cursor.created_at());
         self.behind.remove(&id);
         self.client.fallen_behind.lock().retain(|(fallen, _)| *fallen != id);
         self.send(WatchResponse { canceled: true, ..watched.watcher.response(sent_up_to) });
@@ -374,15 +335,13 @@ impl WatchStreamTask {
     fn resubscribe(&mut self) {
         for (id, up_to) in core::mem::take(&mut *self.client.fallen_behind.lock()) {
             if let Some(watched) = self.watchers.get_mut(&id) {
-                (watched.subscription, watched.sent_up_to) = (None, watched.sent_up_to.max(up_to));
+                watched.cursor.fall_behind(up_to);
                 self.behind.insert(id);
             }
         }
         self.behind.retain(|id| {
             let Some(watched) = self.watchers.get_mut(id) else { return false };
-            let watcher = watched.watcher.clone();
-            watched.subscription = watched.hub.subscribe(&watched.watcher.span, watched.after(), watcher);
-            watched.subscription.is_none()
+            !watched.cursor.try_subscribe(&watched.watcher.span, watched.watcher.clone())
         });
     }
 
@@ -393,7 +352,7 @@ impl WatchStreamTask {
 
     /// Starts a history read for the watcher that is furthest behind. A full outbox applies backpressure.
     fn read_history(&self) -> Option<HistoryRead> {
-        let after = self.lagging().map(WatcherState::after).min()?;
+        let after = self.lagging().map(|w| w.cursor.after()).min()?;
         if !self.client.outbox.has_space() {
             return None;
         }
@@ -411,7 +370,7 @@ impl WatchStreamTask {
         read_after: u64,
         read: Result<WatchBatch, CollectionError>,
     ) -> Result<(), Status> {
-        let lacks = |w: &WatcherState| w.after() >= read_after;
+        let lacks = |w: &WatcherState| w.cursor.after() >= read_after;
         match read {
             Ok(WatchBatch { revisions, up_to }) => {
                 for id in &self.behind {
@@ -419,15 +378,15 @@ impl WatchStreamTask {
                     if !self.client.outbox.has_space() {
                         break;
                     }
-                    let after = watched.after();
+                    let after = watched.cursor.after();
                     watched.watcher.send_revisions(revisions.iter().filter(|r| r.revision > after));
-                    watched.sent_up_to = watched.sent_up_to.max(up_to);
+                    watched.cursor.advance(up_to);
                 }
                 Ok(())
             }
             Err(CollectionError::Store(StoreError::Compacted(first))) => {
                 let lost: Vec<i64> =
-                    self.lagging().filter(|w| w.after() + 1 < first).map(|w| w.watcher.id).collect();
+                    self.lagging().filter(|w| w.cursor.after() + 1 < first).map(|w| w.watcher.id).collect();
                 for id in lost {
                     let Some(watched) = self.watchers.remove(&id) else { continue };
                     let compact_revision = to_i64(first);
@@ -448,12 +407,12 @@ impl WatchStreamTask {
     /// Does nothing while a watcher is behind or this node's view may be stale.
     fn when_synced(&self, notify: impl FnOnce(&mut dyn Iterator<Item = (&WatcherState, u64)>)) {
         let Some(any) = self.watchers.values().next().filter(|_| self.behind.is_empty()) else { return };
-        if self.client.etcd.leadership.is_missing() || any.hub.silence() > SILENCE_MAX {
+        if self.client.etcd.leadership.is_missing() || any.cursor.hub().silence() > SILENCE_MAX {
             return;
         }
-        any.hub.with_delivery_paused(|up_to| {
-            let mut sent_up_to = self.watchers.values().map(|w| (w, w.sent_up_to.max(up_to)));
-            let has_caught_up = |(w, sent_up_to): (&WatcherState, u64)| sent_up_to >= w.created_at;
+        any.cursor.hub().with_delivery_paused(|up_to| {
+            let mut sent_up_to = self.watchers.values().map(|w| (w, w.cursor.delivered_up_to().max(up_to)));
+            let has_caught_up = |(w, sent_up_to): (&WatcherState, u64)| sent_up_to >= w.cursor.created_at();
             if self.client.fallen_behind.lock().is_empty() && sent_up_to.clone().all(has_caught_up) {
                 notify(&mut sent_up_to);
             }
@@ -466,7 +425,7 @@ impl WatchStreamTask {
             // A client resumes after the reported revision, so that must not be before a watcher's start.
             let all: Vec<_> = all.collect();
             if let Some(&(watched, sent_up_to)) = all.iter().min_by_key(|(_, sent_up_to)| *sent_up_to)
-                && all.iter().all(|(w, _)| sent_up_to >= w.skips_to)
+                && all.iter().all(|(w, _)| sent_up_to >= w.cursor.skips_to())
             {
                 self.send(WatchResponse { watch_id: NO_WATCHER, ..watched.watcher.response(sent_up_to) });
             }
@@ -477,7 +436,7 @@ impl WatchStreamTask {
     fn send_periodic_progress(&self) {
         if self.client.outbox.is_empty() {
             self.when_synced(|all| {
-                all.filter(|(w, sent_up_to)| w.watcher.wants_progress && *sent_up_to >= w.skips_to)
+                all.filter(|(w, sent_up_to)| w.watcher.wants_progress && *sent_up_to >= w.cursor.skips_to())
                     .for_each(|(w, sent_up_to)| self.send(w.watcher.response(sent_up_to)));
             });
         }

@@ -5,14 +5,17 @@
 //! 2. "Not applied" and "outcome unknown" are kept apart: see [`CollectionError`].
 
 mod changes;
+mod cursor;
 mod hub;
 mod list;
 mod range;
 mod watch;
 
+pub use changes::WatchBatch;
+pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
-pub use watch::{Watch, WatchBatch};
+pub use watch::Watch;
 
 use auth::{Caller, Permission};
 use core::time::Duration;
@@ -34,18 +37,6 @@ pub const RANGE_BYTES_MAX: usize = 64 << 20;
 const LARGE_RANGES_MAX: usize = 2;
 /// Attempts to read a range whose revision is compacted during the read.
 const ATTEMPTS_MAX: usize = 3;
-/// A watch may start at most this many revisions in the future.
-const FUTURE_REVISIONS_MAX: u64 = 100;
-
-/// Whether a watch from revision `from` must be taken for one that resumes from an earlier ring.
-///
-/// Revisions start again when a ring is recreated, and such a watch would silently skip everything up to its old revision. A
-/// request does not name its ring, so only its distance from the current revision tells it apart from a watch that waits for a
-/// future revision on purpose.
-pub fn is_from_earlier_ring(from: u64, now: u64) -> bool {
-    let is_unwritten = now <= 1;
-    from > now + if is_unwritten { 1 } else { FUTURE_REVISIONS_MAX }
-}
 
 /// Why an operation on a collection failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -263,11 +254,8 @@ impl Collections {
         include_previous: bool,
     ) -> Result<Watch, CollectionError> {
         let (hub, now) = self.subscribe(collection).await?;
-        if from.is_some_and(|from| is_from_earlier_ring(from, now)) {
-            return Err(StoreError::FutureRevision(now).into());
-        }
-        let after = from.map_or(now, |from| from.saturating_sub(1));
-        Ok(Watch::begin(self.clone(), (collection.clone(), hub), span, (now, after), include_previous))
+        let cursor = WatchCursor::new(hub, now, from).ok_or(StoreError::FutureRevision(now))?;
+        Ok(Watch::new(self.clone(), collection.clone(), cursor, span, include_previous))
     }
 
     /// Returns this node's hub for a collection, and the current revision. The hub's listeners get every write

@@ -3,12 +3,21 @@
 //! One revision must fit into one peer message. Deleting a large prefix can exceed that because of the previous values, so the
 //! leader omits them, and they are fetched here with paged reads at the revision before.
 
-use super::{CollectionError, Collections, WatchBatch};
+use super::{CollectionError, Collections};
 use messages::Failure;
 use messages::collections::{Query, QueryData};
 use std::collections::BTreeMap;
 use store::collection::{CollectionItem, KeyEvent, KeyRange, RangeEnd, RangeQuery, RevisionEvents};
 use store::{Key, StoreError};
+
+/// A batch of changes that a watch delivers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatchBatch {
+    /// Revisions in order, each with its events in the watched range.
+    pub revisions: Vec<RevisionEvents>,
+    /// The range has no other changes up to this revision.
+    pub up_to: u64,
+}
 
 /// Whether the key existed before this event, but the event does not carry its previous value.
 fn lacks_previous(event: &KeyEvent) -> bool {

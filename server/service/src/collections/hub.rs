@@ -9,7 +9,8 @@
 //! 3. Single-key watchers are indexed by key, so a change costs nothing for those of other keys.
 //! 4. Listeners are woken only after all of them have the revision, so that it goes out in few writes.
 
-use super::{CollectionError, Collections, WatchBatch};
+use super::changes::WatchBatch;
+use super::{CollectionError, Collections};
 use core::fmt::Debug;
 use core::time::Duration;
 use http::Extensions;
@@ -141,7 +142,7 @@ impl HubState {
 pub struct WatchHub(Mutex<HubState>);
 
 impl WatchHub {
-    fn new(up_to: u64) -> WatchHub {
+    pub(super) fn new(up_to: u64) -> WatchHub {
         let (subscription, spans) = (BTreeMap::new(), SubscriptionIndex::default());
         WatchHub(Mutex::new(HubState {
             up_to,
@@ -159,7 +160,12 @@ impl WatchHub {
 
     /// Subscribes a listener that has everything up to `after`, and returns the subscription's ID. Returns
     /// `None` if the hub is already past `after`.
-    pub fn subscribe(&self, span: &KeyRange, after: u64, listener: Arc<dyn WatchListener>) -> Option<u64> {
+    pub(super) fn subscribe(
+        &self,
+        span: &KeyRange,
+        after: u64,
+        listener: Arc<dyn WatchListener>,
+    ) -> Option<u64> {
         let state = &mut *self.0.lock();
         if state.up_to > after {
             return None;
@@ -171,7 +177,7 @@ impl WatchHub {
     }
 
     /// Ends a subscription. Returns the revision up to which everything was delivered.
-    pub fn unsubscribe(&self, name: u64) -> u64 {
+    pub(super) fn unsubscribe(&self, name: u64) -> u64 {
         let state = &mut *self.0.lock();
         state.remove(name);
         state.up_to

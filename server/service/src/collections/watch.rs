@@ -3,7 +3,9 @@
 //! Invariant: every revision that changes the range is delivered completely, exactly once and in order,
 //! across leader changes and however slow the watcher is. Otherwise the watch ends with a compaction error.
 
-use super::hub::{WatchHub, WatchListener};
+use super::changes::WatchBatch;
+use super::cursor::WatchCursor;
+use super::hub::WatchListener;
 use super::{CollectionError, Collections};
 use core::time::Duration;
 use http::Extensions;
@@ -17,15 +19,6 @@ use tokio::sync::Notify;
 const BUFFERED_REVISIONS_MAX: usize = 1000;
 /// The approximate limit on their size. A single revision may exceed it.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
-
-/// A batch of changes that a watch delivers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchBatch {
-    /// Revisions in order, each with its events in the watched range.
-    pub revisions: Vec<RevisionEvents>,
-    /// The range has no other changes up to this revision.
-    pub up_to: u64,
-}
 
 /// The revisions buffered for a watch.
 #[derive(Debug, Default)]
@@ -73,44 +66,36 @@ impl WatchListener for Mailbox {
 #[derive(Debug)]
 pub struct Watch {
     collections: Collections,
-    hub: Arc<WatchHub>,
+    name: store::Key,
+    cursor: WatchCursor,
     span: KeyRange,
     include_previous: bool,
-    /// Changes up to this revision are skipped. It may be a future revision.
-    skips_to: u64,
-    after: u64,
-    /// The ID of the hub subscription, while the watch keeps up.
-    subscription: Option<u64>,
     mailbox: Arc<Mailbox>,
-    name: store::Key,
 }
 
 impl Watch {
-    pub(super) fn begin(
+    pub(super) fn new(
         collections: Collections,
-        (name, hub): (store::Key, Arc<WatchHub>),
+        name: store::Key,
+        cursor: WatchCursor,
         span: KeyRange,
-        (now, after): (u64, u64),
         include_previous: bool,
     ) -> Watch {
-        let (skips_to, after, mailbox) = (after, after.min(now), Arc::default());
-        Watch { collections, hub, span, include_previous, skips_to, after, subscription: None, mailbox, name }
+        Watch { collections, name, cursor, span, include_previous, mailbox: Arc::default() }
     }
 
     /// The revision up to which every change in the range has been delivered.
     pub fn delivered_up_to(&self) -> u64 {
-        let now = self.subscription.and_then(|_| {
-            self.hub.with_delivery_paused(|up_to| {
-                let buffer = self.mailbox.buffer.lock();
-                (buffer.revisions.is_empty() && buffer.behind.is_none()).then_some(up_to)
-            })
-        });
-        now.map_or(self.after, |up_to| up_to.max(self.after))
+        self.cursor.hub().with_delivery_paused(|up_to| {
+            let buffer = self.mailbox.buffer.lock();
+            let is_current = self.cursor.is_live() && buffer.revisions.is_empty() && buffer.behind.is_none();
+            self.cursor.delivered_up_to().max(if is_current { up_to } else { 0 })
+        })
     }
 
     /// The time since the collection's leader last responded to this node, with or without changes.
     pub fn silence(&self) -> Duration {
-        self.hub.silence()
+        self.cursor.hub().silence()
     }
 
     /// Waits for changes in the range. Cancel-safe: dropping the future loses no event.
@@ -122,14 +107,14 @@ impl Watch {
         loop {
             let batch = match self.drain_buffer() {
                 Some(WatchBatch { revisions, up_to }) if revisions.is_empty() => {
-                    self.after = self.after.max(up_to);
+                    self.cursor.advance(up_to);
                     self.mailbox.wake.notified().await;
                     continue;
                 }
                 Some(batch) => batch,
                 None => self.read_history().await?,
             };
-            self.after = self.after.max(batch.up_to);
+            self.cursor.advance(batch.up_to);
             if !batch.revisions.is_empty() {
                 self.collections.check_read_permission(&self.name)?;
                 return Ok(batch);
@@ -139,28 +124,20 @@ impl Watch {
 
     /// Drains the buffer, subscribing to the hub if necessary. Returns `None` if the watch is behind the hub.
     fn drain_buffer(&mut self) -> Option<WatchBatch> {
-        let (WatchBuffer { revisions, behind, .. }, up_to) = match self.subscription {
-            Some(_) => self
-                .hub
-                .with_delivery_paused(|up_to| (core::mem::take(&mut *self.mailbox.buffer.lock()), up_to)),
-            None => {
-                self.subscription = self.hub.subscribe(&self.span, self.after, self.mailbox.clone());
-                self.subscription?;
-                return Some(WatchBatch { revisions: Vec::new(), up_to: self.after });
-            }
-        };
-        if let Some(up_to) = behind {
-            (self.subscription, self.after) = (None, self.after.max(up_to));
-            return None;
+        while self.cursor.try_subscribe(&self.span, self.mailbox.clone()) {
+            let take = |up_to| (core::mem::take(&mut *self.mailbox.buffer.lock()), up_to);
+            let (WatchBuffer { revisions, behind, .. }, up_to) = self.cursor.hub().with_delivery_paused(take);
+            let Some(behind) = behind else {
+                let revisions = revisions.iter().filter_map(|r| self.filter_revision(r)).collect();
+                return Some(WatchBatch { revisions, up_to });
+            };
+            self.cursor.fall_behind(behind);
         }
-        Some(WatchBatch {
-            revisions: revisions.iter().filter_map(|r| self.filter_revision(r)).collect(),
-            up_to,
-        })
+        None
     }
 
     async fn read_history(&self) -> Result<WatchBatch, CollectionError> {
-        let read = self.collections.history(&self.name, self.after, self.include_previous).await?;
+        let read = self.collections.history(&self.name, self.cursor.after(), self.include_previous).await?;
         Ok(WatchBatch {
             revisions: read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect(),
             ..read
@@ -169,7 +146,7 @@ impl Watch {
 
     /// The part of a revision that this watch delivers.
     fn filter_revision(&self, revision: &RevisionEvents) -> Option<RevisionEvents> {
-        if revision.revision <= self.after.max(self.skips_to) {
+        if revision.revision <= self.cursor.after() {
             return None;
         }
         let event = |e: &KeyEvent| KeyEvent {
@@ -179,13 +156,5 @@ impl Watch {
         let events: Vec<KeyEvent> =
             revision.events.iter().filter(|e| self.span.contains(&e.current.key)).map(event).collect();
         (!events.is_empty()).then_some(RevisionEvents { revision: revision.revision, events })
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        if let Some(live) = self.subscription {
-            self.hub.unsubscribe(live);
-        }
     }
 }
