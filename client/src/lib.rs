@@ -26,7 +26,6 @@ mod collection;
 mod error;
 mod hedge;
 mod pool;
-mod probe;
 mod replication;
 mod route;
 mod tls_connector;

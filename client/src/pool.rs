@@ -1,12 +1,14 @@
 //! Endpoints and their connections.
 
+pub(crate) mod probe;
+
 use crate::Builder;
 use crate::channel::Channel;
 use crate::error::{Error, FailedAttempt, failed};
-use crate::probe::Probe;
 use crate::tls_connector::{ClientTlsOptions, Connector, LastTlsError, Scheme};
 use http::HeaderValue;
 use parking_lot::Mutex;
+use probe::Probe;
 use std::error::Error as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};

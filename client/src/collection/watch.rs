@@ -10,7 +10,7 @@ use super::{Collection, CollectionsClient};
 use crate::channel::Channel;
 use crate::error::{Detail, Error, failed};
 use crate::pool::Node;
-use crate::probe::Probe;
+use crate::pool::probe::Probe;
 use proto::etcd::etcdserverpb as etcd;
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;

@@ -2,7 +2,7 @@
 
 use kvnode::decoders::{self, ALL, GRPC_METHODS};
 use proto::peer::put_traced_message;
-use scalaris::Page;
+use scalaris::call::Page;
 use store::collection::{Op, Txn};
 
 /// Lengths of the repeated part: below and above the length from which requests are scanned, and a large one.

@@ -131,7 +131,7 @@ impl Talk {
 
 /// Plausible calls with often invalid parameters, and bodies that are not calls at all.
 fn any_request() -> impl Strategy<Value = (&'static str, String)> {
-    let paths: Vec<&'static str> = scalaris::Page::ALL.iter().map(|(path, _)| *path).collect();
+    let paths: Vec<&'static str> = scalaris::call::Page::ALL.iter().map(|(path, _)| *path).collect();
     let leaf = prop_oneof![
         Just(r#""k""#.to_owned()),
         Just(r#""""#.to_owned()),

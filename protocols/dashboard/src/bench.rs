@@ -4,7 +4,7 @@
 //! 1. A benchmark needs `--allow-bench`. A node runs one at a time, and all its parameters are bounded.
 //! 2. Its keys have a unique prefix and are deleted when it ends, even if it was stopped.
 
-use super::keys::{JsonResponse, bad_request, error_json};
+use super::response::{JsonResponse, bad_request, error_json};
 use client::Client;
 use errors::Diagnostic;
 use parking_lot::Mutex;

@@ -7,7 +7,7 @@
 //! 1. A response is bounded in size and time. It reports its progress and where to continue.
 //! 2. Ranges for which no owner responded are counted, never skipped silently.
 
-use super::keys::{JsonResponse, api_error_json, bad_request};
+use super::response::{JsonResponse, api_error_json, bad_request};
 use client::Client;
 use messages::api::MemberView;
 use messages::{Reply, Request};

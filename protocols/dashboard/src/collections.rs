@@ -4,7 +4,8 @@
 //!
 //! Revisions are sent as strings, because JavaScript would round them.
 
-use super::keys::{JsonResponse, api_error_json, bad_request, value_json};
+use super::keys::value_json;
+use super::response::{JsonResponse, api_error_json, bad_request};
 use core::time::Duration;
 use messages::collections::CollectionSummary;
 use messages::{Reply, Request};

@@ -9,6 +9,7 @@
 //! Source: Scalaris, `docroot/index.yaws` and `src/webhelpers.erl`.
 
 use super::keys;
+use super::response::JsonResponse;
 use errors::Diagnostic;
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
@@ -83,7 +84,7 @@ pub(super) fn malformed(cause: impl Into<String>) -> Diagnostic {
 }
 
 /// Executes a form.
-pub(super) async fn execute(api: &Api, form: &ScalarisForm) -> keys::JsonResponse {
+pub(super) async fn execute(api: &Api, form: &ScalarisForm) -> JsonResponse {
     match form {
         ScalarisForm::Add { key, value } => {
             keys::handle(api, "put", &json!({ "key": key, "value": { "type": "string", "text": value } }))
@@ -95,7 +96,7 @@ pub(super) async fn execute(api: &Api, form: &ScalarisForm) -> keys::JsonRespons
 }
 
 /// Formats a result as the Erlang term that Scalaris would print.
-pub(super) fn erlang_term(form: &ScalarisForm, (code, answer): &keys::JsonResponse, replicas: u64) -> String {
+pub(super) fn erlang_term(form: &ScalarisForm, (code, answer): &JsonResponse, replicas: u64) -> String {
     if *code == 200 {
         return match form {
             ScalarisForm::Add { .. } => "{ok}".to_owned(),

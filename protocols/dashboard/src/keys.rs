@@ -2,54 +2,20 @@
 //!
 //! A value is sent as a type name and a string, so that JavaScript never rounds a large integer.
 
-use super::transact;
+use super::response::{JsonResponse, api_error_json, bad_request, error_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use errors::Diagnostic;
 use messages::api::{InspectedReplica, ReplicaKeyState};
 use messages::{Reply, Request};
 use runtime::request_budget;
 use serde_json::{Value as Json, json};
-use service::error::{ApiError, closed, failure, refusal, unexpected};
+use service::error::{closed, failure, refusal, unexpected};
 use service::{Api, json as typed};
 use store::value::View;
 use store::{Change, Condition, Data, Key, Value};
 
 /// Longer values are truncated for display.
 const SHOWN_BYTES_MAX: usize = 256 << 10;
-
-/// An HTTP status code and a JSON body.
-pub(super) type JsonResponse = (u16, Json);
-
-pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
-    let json = json!({
-        "error": {
-            "code": r.code.code, "reason": r.code.reason, "message": r.message, "cause": r.cause, "fix": r.fix,
-            "outcome": r.code.outcome.as_str(),
-        }
-    });
-    (r.code.http, json)
-}
-
-pub(super) fn bad_request(cause: impl Into<String>) -> JsonResponse {
-    let fix = "send a JSON object as docs/operations.md describes";
-    error_json(&Diagnostic::new(errors::VALUE_MALFORMED, "malformed request", cause, fix))
-}
-
-pub(super) fn api_error_json(p: &ApiError) -> JsonResponse {
-    error_json(p.diagnostic())
-}
-
-/// Checks the counts in a request's JSON and reserves the memory for parsing it.
-pub(super) fn admit(verb: &str, body: &[u8]) -> Result<(), JsonResponse> {
-    let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
-        verb == "transact" && array.depth == 1 && array.name == b"operations"
-    });
-    transact::check_operations(operations)?;
-    request_budget::reserve_text(body.len())
-        .and_then(|()| request_budget::reserve(tree_bytes))
-        .map_err(|r| error_json(&r))
-}
 
 /// Encodes a value as its type name and a string, truncated if large.
 pub(super) fn value_json(value: &Value) -> Json {

@@ -15,6 +15,7 @@ mod forms;
 mod keys;
 mod live;
 mod port;
+mod response;
 mod transact;
 
 pub use port::protocol;
@@ -30,7 +31,8 @@ use http_server::BODY_TIME_MAX;
 use messages::api::{NodeStats, ReplicaCounts};
 use messages::{Reply, Request as Ask};
 use proto::v1;
-use runtime::offload;
+use response::{JsonResponse, api_error_json, error_json};
+use runtime::{offload, request_budget};
 use serde_json::{Value as Json, json};
 use service::readiness::Readiness;
 use service::{Api, status};
@@ -96,7 +98,7 @@ impl Dashboard {
     /// The error response for a path for which [`Dashboard::serves`] holds.
     fn error_response(path: &str, report: &Diagnostic) -> Response<Body> {
         if path.starts_with("/ui/api/") {
-            let (code, json) = keys::error_json(report);
+            let (code, json) = error_json(report);
             return respond(code, "application/json", json.to_string());
         }
         respond(report.code.http, "text/plain; charset=utf-8", format!("{report}\n"))
@@ -230,9 +232,9 @@ impl Dashboard {
         Some(status::ring(&self.api.ring().await.ok()?))
     }
 
-    async fn handle_get(&self, verb: &str, query: Option<&str>) -> keys::JsonResponse {
+    async fn handle_get(&self, verb: &str, query: Option<&str>) -> JsonResponse {
         if let Err(report) = self.api.handle().caller().authorize(Permission::Watch) {
-            return keys::error_json(&report);
+            return error_json(&report);
         }
         match verb {
             "user" => (
@@ -255,7 +257,7 @@ impl Dashboard {
             }
             "transactions" => {
                 let Ok(Reply::Status(s)) = self.api.handle().request(Ask::Status).await else {
-                    return keys::error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
+                    return error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
                 };
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
                 (200, self.api.info().recent.json(&me))
@@ -272,11 +274,11 @@ impl Dashboard {
                     .collect();
                 (200, json!({ "settings": all }))
             }
-            other => keys::error_json(&wrong_method(&Method::GET, &format!("/ui/api/{other}"))),
+            other => error_json(&wrong_method(&Method::GET, &format!("/ui/api/{other}"))),
         }
     }
 
-    async fn handle_post<B>(&self, verb: &str, request: Request<B>) -> keys::JsonResponse
+    async fn handle_post<B>(&self, verb: &str, request: Request<B>) -> JsonResponse
     where
         B: hyper::body::Body<Data = Bytes> + Send,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -285,27 +287,24 @@ impl Dashboard {
         let kind = kind.and_then(|t| t.split(';').next()).unwrap_or_default().trim();
         if !kind.eq_ignore_ascii_case("application/json") {
             let cause = format!("its content type is {kind:?}");
-            return keys::error_json(&malformed_request(
-                cause,
-                "send JSON, as application/json; or use gRPC",
-            ));
+            return error_json(&malformed_request(cause, "send JSON, as application/json; or use gRPC"));
         }
         let limit = 2 * self.api.info().message_bytes_max();
         let body = match read_body(request.into_body(), limit).await {
             Ok(body) => body,
-            Err(report) => return keys::error_json(&report),
+            Err(report) => return error_json(&report),
         };
         offload::charge(body.len()).await;
-        if let Err(refusal) = keys::admit(verb, &body) {
+        if let Err(refusal) = admit(verb, &body) {
             return refusal;
         }
         let body: Json = match serde_json::from_slice(&body) {
             Ok(json) => json,
-            Err(e) => return keys::error_json(&malformed_request(e.to_string(), "send a JSON object")),
+            Err(e) => return error_json(&malformed_request(e.to_string(), "send a JSON object")),
         };
         let may_bench = || self.api.handle().caller().authorize(Permission::Administer("benchmark"));
         match verb {
-            "bench/start" | "bench/stop" if let Err(report) = may_bench() => keys::error_json(&report),
+            "bench/start" | "bench/stop" if let Err(report) = may_bench() => error_json(&report),
             "locate" => self.locate(&body).await,
             "leave" => self.leave().await,
             "transact" => transact::handle(&self.api, &body).await,
@@ -349,7 +348,7 @@ impl Dashboard {
         respond(200, HTML, forms::page(began.elapsed(), &forms::erlang_term(&form, &answer, replicas)))
     }
 
-    async fn locate(&self, body: &Json) -> keys::JsonResponse {
+    async fn locate(&self, body: &Json) -> JsonResponse {
         let key = body.get("key").and_then(Json::as_str).unwrap_or_default().to_owned();
         match self.api.locate(&key).await {
             Ok(l) => (200, status::location(&key, &l)),
@@ -357,10 +356,10 @@ impl Dashboard {
         }
     }
 
-    async fn leave(&self) -> keys::JsonResponse {
+    async fn leave(&self) -> JsonResponse {
         match self.api.leave_ring().await {
             Ok(is_clean) => (200, json!({ "left": true, "clean": is_clean })),
-            Err(p) => keys::api_error_json(&p),
+            Err(p) => api_error_json(&p),
         }
     }
 }
@@ -391,9 +390,9 @@ fn malformed_request(cause: String, fix: &str) -> Diagnostic {
     Diagnostic::new(errors::VALUE_MALFORMED, "malformed request", cause, fix)
 }
 
-fn status_json(s: &tonic::Status) -> keys::JsonResponse {
+fn status_json(s: &tonic::Status) -> JsonResponse {
     let report = Diagnostic::new(errors::INTERNAL, "the request failed", s.message(), "check the node's log");
-    keys::error_json(&report)
+    error_json(&report)
 }
 
 fn wrong_method(method: &Method, path: &str) -> Diagnostic {
@@ -439,4 +438,15 @@ fn set_headers(response: &mut Response<Body>, kind: &'static str) {
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
+}
+
+/// Checks the counts in a request's JSON and reserves the memory for parsing it.
+fn admit(verb: &str, body: &[u8]) -> Result<(), JsonResponse> {
+    let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
+        verb == "transact" && array.depth == 1 && array.name == b"operations"
+    });
+    transact::check_operations(operations)?;
+    request_budget::reserve_text(body.len())
+        .and_then(|()| request_budget::reserve(tree_bytes))
+        .map_err(|r| error_json(&r))
 }

@@ -3,7 +3,8 @@
 //! The page first reads and receives the transaction log, then commits with that log. The commit succeeds only
 //! if nothing that it read has changed. The log is opaque to the page, as to every client.
 
-use super::keys::{JsonResponse, api_error_json, bad_request, reply_json, value_of};
+use super::keys::{reply_json, value_of};
+use super::response::{JsonResponse, api_error_json, bad_request};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use messages::api::{TxOutcome, TxRequest, TxResponse};

@@ -14,7 +14,6 @@ mod endpoint;
 mod errors;
 mod fast_path;
 mod gateway;
-mod health;
 mod keep_alive;
 mod kv;
 mod leadership;

@@ -1,12 +1,12 @@
 //! Connects [`Server`] to a running node: core requests, virtual nodes and permissions.
 
 use crate::body::ContentKind;
-use crate::call::{Operation, VmCall};
+use crate::call::{Call, Operation, Page, VmCall};
 use crate::envelope::Error;
 use crate::error::ApplicationError;
 use crate::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
-use crate::node::{Node, Process};
-use crate::{Call, Page, ScalarisSettings, Server};
+use crate::node::{Node, Process, ScalarisSettings};
+use crate::server::Server;
 use auth::{Caller, Permission};
 use bytes::Bytes;
 use core::time::Duration;

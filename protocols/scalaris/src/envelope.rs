@@ -9,7 +9,8 @@
 //! response is an error with its cause in the member `data`.
 
 use crate::body::{self, ContentKind};
-use crate::call::{Call, CallError, Page, call};
+use crate::call::{Call, Page, call};
+use crate::call_error::CallError;
 use crate::json::{Json, parse};
 use crate::log::Log;
 use crate::value::{Unrepresentable, write_typed};

@@ -307,7 +307,7 @@ mod tests {
 
     fn list(text: &str) -> Vec<Request> {
         let params = parse(&format!("[{text}]")).expect("JSON");
-        let crate::Json::Array(params) = params else { panic!("an array") };
+        let crate::json::Json::Array(params) = params else { panic!("an array") };
         match call(Page::Tx, "req_list", &params) {
             Ok(Call::ReqList(_, requests)) => requests,
             other => panic!("{other:?}"),

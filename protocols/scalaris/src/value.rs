@@ -11,7 +11,7 @@
 //!
 //! Differences from Scalaris: a list and a string are always distinct, and arrays inside objects are lists too.
 
-use crate::call::CallError;
+use crate::call_error::CallError;
 use crate::json::{Json, write_string};
 use base64::Engine as _;
 use base64::alphabet::STANDARD;

@@ -208,7 +208,7 @@ socket_tests! {
         ] {
             assert_eq!(t.result(path, method, params), expected, "{path} {method} {params}");
         }
-        for (path, _) in scalaris::Page::ALL {
+        for (path, _) in scalaris::call::Page::ALL {
             assert_eq!(t.result(path, "nop", "[0]"), "\"ok\"", "{path}");
         }
         let node = t.result("/api/monitor.yaws", "get_node_info", "[]");
@@ -222,7 +222,7 @@ socket_tests! {
     }
 
     fn each_page_has_its_calls_and_no_others(t) {
-        use scalaris::Page::{Autoscale, DhtRaw, Legacy, Monitor, Rbr, Rdht, Rt, Tx, Vm};
+        use scalaris::call::Page::{Autoscale, DhtRaw, Legacy, Monitor, Rbr, Rdht, Rt, Tx, Vm};
         for (pages, method, params) in [
             (&[Legacy, Tx, Rbr][..], "read", r#"["k"]"#),
             (&[Legacy, Tx, Rbr], "write", r#"["k",{"type":"as_is","value":1}]"#),
@@ -265,7 +265,7 @@ socket_tests! {
             (&[Legacy], "get_ring_size", "[2000]"),
             (&[Legacy], "wait_for_ring_size", "[1,2000]"),
         ] {
-            for (path, page) in scalaris::Page::ALL {
+            for (path, page) in scalaris::call::Page::ALL {
                 let is_there = !t.on(path, method, params).contains("unknownreq");
                 assert_eq!(is_there, pages.contains(&page), "{path} {method} {params}");
                 let more = format!("[0,0,0,{}", &params[1..]).replace(",]", "]");

@@ -5,8 +5,8 @@
 //!
 //! Source: RFC 9112, sections 6.3 and 9.3.
 
-use crate::Page;
 use crate::body::ContentKind;
+use crate::call::Page;
 use auth::is_browser_header;
 use core::time::Duration;
 use ring::Time;

@@ -1,6 +1,6 @@
 //! Detects that a node with open watches is paused or has lost its quorum. The streams themselves just stay silent then.
 
-use crate::pool::Node;
+use super::Node;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;

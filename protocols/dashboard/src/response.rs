@@ -1,0 +1,27 @@
+//! The responses of the dashboard's JSON API.
+
+use errors::Diagnostic;
+use serde_json::{Value as Json, json};
+use service::error::ApiError;
+
+/// An HTTP status code and a JSON body.
+pub(super) type JsonResponse = (u16, Json);
+
+pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
+    let json = json!({
+        "error": {
+            "code": r.code.code, "reason": r.code.reason, "message": r.message, "cause": r.cause, "fix": r.fix,
+            "outcome": r.code.outcome.as_str(),
+        }
+    });
+    (r.code.http, json)
+}
+
+pub(super) fn bad_request(cause: impl Into<String>) -> JsonResponse {
+    let fix = "send a JSON object as docs/operations.md describes";
+    error_json(&Diagnostic::new(errors::VALUE_MALFORMED, "malformed request", cause, fix))
+}
+
+pub(super) fn api_error_json(p: &ApiError) -> JsonResponse {
+    error_json(p.diagnostic())
+}
