@@ -18,7 +18,7 @@ pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
 }
 
 pub(super) fn bad_request(cause: impl Into<String>) -> JsonResponse {
-    let fix = "send a JSON object as docs/operations.md describes";
+    let fix = "correct the field that the cause names; this API serves the dashboard's pages, so programs should use gRPC or JSON-RPC";
     error_json(&Diagnostic::new(errors::VALUE_MALFORMED, "malformed request", cause, fix))
 }
 
