@@ -115,7 +115,14 @@ impl<M: Machine> Run<M> {
             let serving = self.cluster.serving();
             match self.workload.draw().pick(&serving) {
                 Some(node) => self.issue_txn(open, request, node.id)?,
-                None => self.clients.give_up(open),
+                None => {
+                    let client = open.client();
+                    self.clients.give_up(open);
+                    // A durable ring is often down as a whole, which would otherwise end every client.
+                    if self.operator.is_some() && client < self.settings.clients && self.is_loading {
+                        self.schedule_client(client);
+                    }
+                }
             }
         }
         Ok(())
