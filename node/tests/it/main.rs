@@ -13,6 +13,7 @@ mod connections;
 mod csrf;
 mod data_commands;
 mod draining;
+mod durability;
 mod encryption;
 mod encryption_with_users;
 mod etcd;

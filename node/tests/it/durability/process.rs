@@ -1,0 +1,116 @@
+//! A node process with a data directory, which a test can stop and start again.
+
+use crate::encryption::{ExitAndOutput, Folder, address, curl, run, wait};
+use std::fs::{self, File};
+use std::process::{Child, Command, Stdio};
+
+pub(super) struct Process<'a> {
+    folder: &'a Folder,
+    child: Child,
+    /// The data directory within the folder.
+    dir: String,
+    pub(super) ip: String,
+}
+
+impl<'a> Process<'a> {
+    /// Starts a node at the address `last`, with the addresses `join` and further flags.
+    pub(super) fn spawn(folder: &'a Folder, dir: &str, last: u8, join: &[u8], flags: &[&str]) -> Process<'a> {
+        let (ip, mut command) = (address(last), folder.kvnode());
+        command.args(["--listen", &ip, "--data-dir", dir, "--max-memory", "1GiB"]).args(flags);
+        if !join.is_empty() {
+            command.args(["--join", &join.iter().copied().map(address).collect::<Vec<_>>().join(",")]);
+        }
+        let log = File::create(folder.path(&format!("{last}.log"))).unwrap();
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        Process { folder, child, dir: dir.to_owned(), ip }
+    }
+
+    /// Starts the directories `a`, `b` and `c` at these addresses, and waits until the ring can lose a node.
+    pub(super) fn ring(folder: &'a Folder, at: [u8; 3]) -> [Process<'a>; 3] {
+        let ring = [0, 1, 2].map(|i| Process::spawn(folder, ["a", "b", "c"][i], at[i], &at, &[]));
+        ring.iter().for_each(Process::wait_whole);
+        ring
+    }
+
+    pub(super) fn log(&self) -> String {
+        let last = self.ip.rsplit('.').next().unwrap();
+        fs::read_to_string(self.folder.path(&format!("{last}.log"))).unwrap()
+    }
+
+    pub(super) fn wait_log(&self, part: &str) {
+        wait(part, || if self.log().contains(part) { Ok(()) } else { Err(self.log()) });
+    }
+
+    pub(super) fn page(&self, path: &str, args: &[&str]) -> String {
+        curl(self.folder, &[args, &[&format!("http://{}:8000{path}", self.ip)]].concat()).1
+    }
+
+    pub(super) fn wait_ready(&self) {
+        wait("it is ready", || match self.page("/readyz", &[]) {
+            page if page == "ready\n" => Ok(()),
+            page => Err(format!("{page}\n{}", self.log())),
+        });
+    }
+
+    /// Waits until this node is ready in a ring of three durable nodes, none of which is absent.
+    pub(super) fn wait_whole(&self) {
+        self.wait_status("the ring is whole", |s| {
+            let durability = &s["durability"];
+            s["tolerated_failures"] == 1
+                && durability["members_durable"] == 3
+                && durability["absent"].as_array().is_some_and(Vec::is_empty)
+        });
+        self.wait_ready();
+    }
+
+    pub(super) fn wait_status(
+        &self,
+        what: &str,
+        is_so: impl Fn(&serde_json::Value) -> bool,
+    ) -> serde_json::Value {
+        wait(what, || {
+            let (_, text) = self.cli(&["status", "-o", "json"]);
+            serde_json::from_str(&text).ok().filter(&is_so).ok_or_else(|| format!("{text}\n{}", self.log()))
+        })
+    }
+
+    pub(super) fn id(&self) -> String {
+        self.wait_status("it has an id", |s| s["node"].is_string())["node"].as_str().unwrap().to_owned()
+    }
+
+    pub(super) fn cli(&self, args: &[&str]) -> ExitAndOutput {
+        run(self.folder.kvnode().args(["--endpoint", &self.ip, "--timeout", "20s"]).args(args))
+    }
+
+    /// Runs a command until it succeeds, and returns its output.
+    pub(super) fn ok(&self, args: &[&str]) -> String {
+        wait("the command succeeds", || match self.cli(args) {
+            (Some(0), text) => Ok(text),
+            (_, text) => Err(format!("{args:?}: {text}\n{}", self.log())),
+        })
+    }
+
+    pub(super) fn terminate(&self) {
+        let pid = self.child.id().to_string();
+        assert!(Command::new("kill").args(["-s", "TERM", &pid]).status().unwrap().success());
+    }
+
+    /// Waits until the process exits with this code, and returns its log.
+    pub(super) fn exits_with(mut self, code: i32) -> String {
+        let status = wait("it exits", || self.child.try_wait().unwrap().ok_or_else(|| self.log()));
+        assert_eq!(status.code(), Some(code), "{}", self.log());
+        self.log()
+    }
+
+    pub(super) fn has_set_aside(&self) -> bool {
+        self.folder.path(&self.dir).join("set-aside-1/identity").exists()
+    }
+}
+
+/// Dropping it is `kill -9`.
+impl Drop for Process<'_> {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
