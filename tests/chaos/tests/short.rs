@@ -1,5 +1,5 @@
 //! Short chaos runs. They are system tests, which run when `WIRE_TEST_BINARY` names a release build. Otherwise, or where
-//! namespaces are unavailable, all of them are ignored and the reason is printed.
+//! namespaces or loop devices are unavailable, they are ignored and the reason is printed.
 
 use harness::binary;
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -13,13 +13,27 @@ const RUNS: &[(&str, &str)] = &[
     ("chaos::the_first_node_comes_home", "--fault home --rounds 1 --nodes 3 --limit 60"),
     ("chaos::a_rolling_restart_is_not_noticed", "--fault rolling --rounds 1 --nodes 3 --limit 60"),
     ("chaos::money_stays_the_same", "--fault bank --rounds 1 --limit 60"),
+    ("chaos::a_killed_ring_returns_with_all_data", "--fault kill-ring --rounds 3 --nodes 5 --limit 90"),
+    ("chaos::a_power_cut_loses_nothing", "--fault power-cut --rounds 3 --nodes 3 --limit 90"),
+    ("chaos::a_full_disk_refuses_writes_and_recovers", "--fault full-disk --rounds 1 --nodes 3 --limit 120"),
+    (
+        "chaos::a_rolling_restart_of_durable_nodes_is_not_noticed",
+        "--fault rolling --storage durable --rounds 1 --nodes 3 --limit 60",
+    ),
 ];
+
+/// A run that loses acknowledged writes on purpose.
+const LOSSY_RUN: (&str, &str) =
+    ("chaos::every_checker_notices_lost_writes", "--fault lose-writes --rounds 1 --nodes 1 --limit 90");
+/// What each checker must report in it.
+const LOSS_REPORTS: [&str; 6] =
+    ["LOST: cold-", "history: ", "bank: LOST", "leases: ", "a watch: ", "the replayed history: "];
 
 /// Runs that also need the program of the last release.
 const MIXED_RUNS: &[(&str, &str)] = &[
     (
-        "chaos::an_upgrade_and_its_rollback_fail_no_call",
-        "--fault upgrade --rounds 1 --nodes 3 --clients 8,0 --limit 120",
+        "chaos::an_upgrade_its_rollback_and_adding_disks_fail_no_call",
+        "--fault upgrade --storage durable --rounds 1 --nodes 3 --clients 8,0 --limit 180",
     ),
     (
         "chaos::a_mixed_ring_survives_a_crash",
@@ -29,28 +43,34 @@ const MIXED_RUNS: &[(&str, &str)] = &[
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvnode-chaos");
 
-fn run(args: &str) -> Result<(), Failed> {
+/// Expects the run to pass, or else to fail with all of `reports`.
+fn run(args: &str, reports: &[&str]) -> Result<(), Failed> {
     let node = binary::kvnode()?;
     let out = Command::new(PROGRAM)
         .args(args.split(' '))
         .env("WIRE_TEST_BINARY", node)
         .output()
         .map_err(|e| format!("cannot run {PROGRAM}: {e}"))?;
-    if out.status.success() {
+    let (said, complained) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    if let Some(report) = reports.iter().find(|report| !said.contains(**report)) {
+        return Err(format!("{PROGRAM} {args} did not report {report:?}:\n{said}{complained}").into());
+    }
+    if out.status.code() == Some(i32::from(!reports.is_empty())) {
         return Ok(());
     }
-    let (said, complained) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
     Err(format!("{PROGRAM} {args} ended with {}:\n{said}{complained}", out.status).into())
 }
 
-/// Why nothing can be run here.
-fn missing() -> Option<String> {
+/// Why a run with these arguments is not possible here.
+fn missing(args: &str) -> Option<String> {
     if binary::given().is_none() {
         return Some(binary::SYSTEM_TESTS_HINT.to_owned());
     }
-    match Command::new(PROGRAM).arg("--can-run").output() {
+    match Command::new(PROGRAM).arg("--can-run").args(args.split(' ')).output() {
         Ok(out) if out.status.success() => None,
-        Ok(out) => Some(String::from_utf8_lossy(&out.stdout).trim().to_owned()),
+        Ok(out) => {
+            Some(String::from_utf8_lossy(&out.stdout).trim().trim_start_matches("skipped: ").to_owned())
+        }
         Err(e) => Some(format!("cannot run {PROGRAM}: {e}")),
     }
 }
@@ -59,21 +79,16 @@ fn main() {
     let mut arguments = Arguments::from_args();
     // The runs are timing-sensitive, and share few cores with the nodes that they start.
     arguments.test_threads = Some(1);
-    let reason = if arguments.list { None } else { missing() };
-    let mixed_reason = reason.clone().or_else(|| binary::previous_release().err());
-    let runs: Vec<_> = RUNS
-        .iter()
-        .map(|run| (run, &reason))
-        .chain(MIXED_RUNS.iter().map(|run| (run, &mixed_reason)))
-        .collect();
-    let trials = runs.iter().map(|&((name, args), reason)| {
-        Trial::test(*name, move || run(args)).with_ignored_flag(reason.is_some())
-    });
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
-    for ((name, _), reason) in runs {
-        if let Some(reason) = reason {
-            println!("skipped: {name}: {reason}");
-        }
+    let runs =
+        RUNS.iter().chain(MIXED_RUNS).map(|run| (*run, &[][..])).chain([(LOSSY_RUN, &LOSS_REPORTS[..])]);
+    let (mut trials, mut skipped) = (Vec::new(), Vec::new());
+    for ((name, args), reports) in runs {
+        let previous_missing = || MIXED_RUNS.contains(&(name, args)).then(binary::previous_release)?.err();
+        let reason = if arguments.list { None } else { missing(args).or_else(previous_missing) };
+        trials.push(Trial::test(name, move || run(args, reports)).with_ignored_flag(reason.is_some()));
+        skipped.extend(reason.map(|reason| format!("skipped: {name}: {reason}")));
     }
+    let conclusion = libtest_mimic::run(&arguments, trials);
+    skipped.iter().for_each(|line| println!("{line}"));
     conclusion.exit();
 }

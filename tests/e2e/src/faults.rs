@@ -1,4 +1,4 @@
-//! A ring of three nodes on which a test injects faults: kill, pause, partition and rolling restart.
+//! A ring of three nodes on which a test injects faults: kill, pause, partition, rolling restart and whole-ring kill.
 //!
 //! It runs inside the private network of `tests/machines` (`Need::Network`). Each node has its own network
 //! namespace on that network's bridge. The test, and the clients that it starts, use the bridge's address, [`HOST`].
@@ -13,7 +13,7 @@ use crate::poll::{ensure, until};
 use crate::process::{CLIENT_PORT, Node};
 use crate::{Res, cli};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// One kind of fault that a single node suffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL. The node is restarted empty at the same address.
+    /// SIGKILL. The node is restarted at the same address, empty unless it is durable.
     Kill,
     /// SIGSTOP. Its connections stay open and nothing is answered.
     Pause,
@@ -65,6 +65,10 @@ pub struct Ring {
     flags: Vec<String>,
     /// Set if the ring has TLS and users.
     admin_token: Option<String>,
+    /// The program that nodes run from their next start on.
+    program: PathBuf,
+    /// Whether nodes get a data directory from their next start on.
+    is_durable: bool,
 }
 
 impl Ring {
@@ -87,7 +91,19 @@ impl Ring {
             ip(&format!("-n {name} link set lo up"))?;
         }
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
-        Ok(Ring { nodes: Default::default(), flags, admin_token: None })
+        let program = kvnode()?.to_owned();
+        Ok(Ring { nodes: Default::default(), flags, admin_token: None, program, is_durable: false })
+    }
+
+    /// Makes each node run this program from its next start on. Only a ring that the last release has created admits
+    /// nodes of that release.
+    pub fn use_program(&mut self, program: &Path) {
+        program.clone_into(&mut self.program);
+    }
+
+    /// Gives each node a data directory from its next start on.
+    pub fn use_data_dirs(&mut self) {
+        self.is_durable = true;
     }
 
     /// Makes the nodes require TLS and a user. Call it before the first node starts.
@@ -174,6 +190,20 @@ impl Ring {
         (0..NODES).try_for_each(|index| self.stop(index).and_then(|()| self.start_node(index)))
     }
 
+    /// Runs `kvnode upgrade finish`.
+    pub fn finish_upgrade(&self) -> Res<()> {
+        let endpoint = self.endpoint(0);
+        command(&[&["upgrade", "finish"], self.target(&endpoint).as_slice()].concat()).map(drop)
+    }
+
+    /// Kills all nodes at once with SIGKILL. [`Ring::start_missing`] restarts them.
+    pub fn kill_all(&mut self) -> Res<()> {
+        let pids = self.nodes.iter().flatten().map(|node| node.pid().to_string());
+        output(Command::new("kill").args(["-s", "KILL"]).args(pids))?;
+        self.nodes = Default::default();
+        Ok(())
+    }
+
     /// Starts a fault on a node. It lasts until [`Ring::recover`].
     pub fn inject(&mut self, fault: Fault, index: usize) -> Res<()> {
         match fault {
@@ -231,13 +261,17 @@ impl Ring {
     fn spawn(&mut self, index: usize) -> Res<()> {
         ensure(self.nodes[index].is_none(), || format!("node {index} runs already"))?;
         let (name, address) = (namespace(index), self.ip(index).to_string());
-        let peers: Vec<String> = self.nodes.iter().flatten().map(|node| node.ip().to_string()).collect();
-        let join = if peers.is_empty() { address.clone() } else { peers.join(",") };
-        let program = kvnode()?.to_string_lossy();
+        let seeds = (0..NODES).filter(|other| self.is_durable || self.nodes[*other].is_some());
+        let seeds: Vec<String> = seeds.map(|other| self.ip(other).to_string()).collect();
+        let join = if seeds.is_empty() { address.clone() } else { seeds.join(",") };
+        let (program, data_dir) = (self.program.to_string_lossy(), format!("{DIR}/{name}"));
         let flags: Vec<String> = self.flags.iter().map(|flag| flag.replace("{ip}", &address)).collect();
         // `ip netns exec` replaces itself with the program, so signals reach the node.
         let mut args = vec!["netns", "exec", &name, &program, "--listen", &address, "--join", &join];
         args.extend(flags.iter().map(String::as_str));
+        if self.is_durable {
+            args.extend(["--data-dir", &data_dir]);
+        }
         self.nodes[index] = Some(Node::start_program(Path::new("ip"), self.ip(index), &args, &[])?);
         Ok(())
     }

@@ -8,10 +8,10 @@
 mod server;
 mod workload;
 
-use harness::Res;
 use harness::daemon::output;
 use harness::faults::{self, Fault, Ring};
 use harness::poll::{ensure, until};
+use harness::{Res, binary};
 use serde_json::{Value, json};
 use server::{ApiServer, Read, START_TIMEOUT, TIMEOUT, call, list};
 use std::collections::BTreeSet;
@@ -94,22 +94,61 @@ pub(crate) fn graceful() -> Res<()> {
     let mut ring = secured_ring()?;
     ring.start_missing()?;
     let server = ApiServer::start(&ring)?;
-    unnoticed(&server, "rolling-restart", |_| ring.rolling_restart())?;
+    let history = &mut History::default();
+    unnoticed(&server, history, "rolling-restart", |_| ring.rolling_restart())?;
     // As in Kubernetes, whose `preStop` hook makes the node leave before it gets SIGTERM.
-    unnoticed(&server, "scale-in", |workload| {
+    unnoticed(&server, history, "scale-in", |workload| {
         ring.leave(2)?;
         workload.wait_for_writes()?;
         ring.stop(2)
     })
 }
 
-fn unnoticed(server: &ApiServer, name: &str, change: impl FnOnce(&Workload) -> Res<()>) -> Res<()> {
+/// A ring of the last release is upgraded and gets disks without a failed call. Then all its nodes are killed at once:
+/// every object is kept, and an API watch goes on without a gap.
+pub(crate) fn upgrade_and_outage() -> Res<()> {
+    let mut ring = secured_ring()?;
+    ring.use_program(&binary::previous_release()?);
+    ring.start_missing()?;
+    let server = ApiServer::start(&ring)?;
+    let history = &mut History::default();
+    ring.use_program(binary::kvnode()?);
+    unnoticed(&server, history, "upgrade", |_| ring.rolling_restart())?;
+    unnoticed(&server, history, "disks", |_| {
+        ring.finish_upgrade()?;
+        ring.use_data_dirs();
+        ring.rolling_restart()
+    })?;
+
+    let mut outage = || {
+        let workload = Workload::start("outage", FAULT_CALL_TIMEOUT)?;
+        ring.kill_all()?;
+        ring.start_missing()?;
+        workload.wait_for_writes()?;
+        let report = workload.finish(history)?;
+        println!("outage: {report}");
+        ensure(!report.watch_ended, || "the API watch ended".to_owned())
+    };
+    outage().map_err(|e| server.explain(&format!("outage: {e}")))?;
+
+    // A new process has no cache, so it shows what the ring holds.
+    drop(server);
+    let server = ApiServer::start(&ring)?;
+    history.verify().map_err(|e| server.explain(&e))
+}
+
+fn unnoticed(
+    server: &ApiServer,
+    history: &mut History,
+    name: &str,
+    change: impl FnOnce(&Workload) -> Res<()>,
+) -> Res<()> {
     let run = || {
-        let (mut history, log_offset) = (History::default(), server.log().len());
+        let log_offset = server.log().len();
         let workload = Workload::start(name, TIMEOUT)?;
         change(&workload)?;
         workload.wait_for_writes()?;
-        let report = workload.finish(&mut history)?;
+        let report = workload.finish(history)?;
         println!("{name}: {report}");
         ensure(report.failures.is_empty(), || format!("calls failed: {:?}", report.failures))?;
         ensure(!report.watch_ended, || "the API watch ended".to_owned())?;

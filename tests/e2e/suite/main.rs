@@ -83,6 +83,8 @@ enum Need {
     EtcdClients,
     /// A network with faults, kube-apiserver and curl.
     KubeApiserver,
+    /// The same, and the program of the last release.
+    KubeApiserverAndPrevious,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
     /// A program of the version before.
@@ -218,6 +220,11 @@ const CASES: &[Case] = &[
     case("kube_apiserver::it_stays_correct_through_faults", kube_apiserver::faults, Need::KubeApiserver),
     case("kube_apiserver::restarts_of_nodes_cause_no_error", kube_apiserver::graceful, Need::KubeApiserver),
     case("kube_apiserver::it_restarts_with_a_large_resource", kube_apiserver::large, Need::KubeApiserver),
+    case(
+        "kube_apiserver::it_survives_an_upgrade_and_a_whole_ring_kill",
+        kube_apiserver::upgrade_and_outage,
+        Need::KubeApiserverAndPrevious,
+    ),
     concurrent("patroni::it_fails_over_only_when_the_primary_dies", patroni::faults, Need::Patroni),
     case("containers::three_serve_within_two_seconds", containers::three, Need::Engine),
     case("containers::writes_continue_when_any_node_is_killed", containers::kill_one, Need::Engine),
@@ -261,6 +268,9 @@ fn unmet(need: Need) -> Option<String> {
             etcd::missing("etcdctl", "version").or_else(|| interpreter(etcd_suites::CLIENTS).err())
         }
         Need::KubeApiserver => kube_apiserver::missing(),
+        Need::KubeApiserverAndPrevious => {
+            kube_apiserver::missing().or_else(|| binary::previous_release().err())
+        }
         Need::Patroni => patroni::missing(),
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => binary::previous_release().err(),
