@@ -9,6 +9,10 @@
 # The compiler's image; name another one where this one cannot be had.
 ARG RUST=rust:1.95-bookworm
 
+# An empty directory. Without a shell, only COPY can give it an owner.
+FROM scratch AS empty
+WORKDIR /data
+
 # What both images have in common. No shell, no libc, no user database: the user is a number.
 FROM scratch AS base
 LABEL org.opencontainers.image.title="kvnode" \
@@ -20,10 +24,13 @@ LABEL org.opencontainers.image.title="kvnode" \
 # Flags, the usual variables and a file go before these two.
 ENV KVNODE_DEFAULT_LISTEN=auto \
     KVNODE_DEFAULT_HTTP_LISTEN=[::]:8000
+# A new named volume inherits the owner of its mount point. The node uses it only with KVNODE_DATA_DIR=/data.
+COPY --from=empty --chown=65532:65532 /data /data
 USER 65532:65532
 EXPOSE 8000 14195
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["/kvnode", "healthcheck", "--or-awaiting-names"]
+# Swarm kills unhealthy containers, and loading or receiving gigabytes takes minutes. The first success ends the start period.
+HEALTHCHECK --interval=5s --timeout=3s --start-period=1h --retries=3 CMD ["/kvnode", "healthcheck", "--or-awaiting-names"]
 ENTRYPOINT ["/kvnode"]
 
 FROM base AS prebuilt

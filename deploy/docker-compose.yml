@@ -2,8 +2,13 @@
 #
 #   docker compose -f deploy/docker-compose.yml up -d
 #
-# The first node is told its own address as the one to join, which makes it create the ring. `docker stop`
-# lets a node hand over what it has; it needs a few seconds and is given ten.
+# Each node stores its data in a named volume, which `down` keeps and `down --volumes` deletes. With DATA_DIR set to the empty
+# string, the nodes are memory-only.
+x-settings: &settings
+  # Every node is named, so that one with an empty volume asks the others before it creates a ring.
+  JOIN_IP: 10.2.1.3,10.2.1.4,10.2.1.5
+  KVNODE_DATA_DIR: ${DATA_DIR-/data}
+
 x-node: &node
   image: ${KVNODE_IMAGE:-kvnode}
   build:
@@ -18,19 +23,27 @@ x-node: &node
 services:
   node1:
     <<: *node
-    environment: { LISTEN_ADDRESS: 10.2.1.3, JOIN_IP: 10.2.1.3 }
+    environment: { <<: *settings, LISTEN_ADDRESS: 10.2.1.3 }
     networks: { ring: { ipv4_address: 10.2.1.3 } }
     ports: ["8000:8000"]
+    volumes: ["data1:/data"]
   node2:
     <<: *node
-    environment: { LISTEN_ADDRESS: 10.2.1.4, JOIN_IP: 10.2.1.3 }
+    environment: { <<: *settings, LISTEN_ADDRESS: 10.2.1.4 }
     networks: { ring: { ipv4_address: 10.2.1.4 } }
     ports: ["8001:8000"]
+    volumes: ["data2:/data"]
   node3:
     <<: *node
-    environment: { LISTEN_ADDRESS: 10.2.1.5, JOIN_IP: 10.2.1.3 }
+    environment: { <<: *settings, LISTEN_ADDRESS: 10.2.1.5 }
     networks: { ring: { ipv4_address: 10.2.1.5 } }
     ports: ["8002:8000"]
+    volumes: ["data3:/data"]
+
+volumes:
+  data1:
+  data2:
+  data3:
 
 networks:
   ring:

@@ -1,7 +1,7 @@
 # A ring of three nodes; README.md beside this file goes through it.
 #
-# Data lives in the pods' memory. A pod that is told to end hands over what it has; the budget sees to it that they are
-# told so one after the other, and the spread that one machine's failure takes one of them.
+# Each pod stores its data in a volume of its own, and stays a member of the ring while it is down. The disruption budget
+# keeps a quorum running, and the spread constraint limits a machine's failure to one pod.
 apiVersion: v1
 kind: Service
 metadata:
@@ -43,8 +43,8 @@ metadata:
 spec:
   serviceName: kvnode-ring
   replicas: 3
-  # The first founds the ring, and the others join it one by one.
-  podManagementPolicy: OrderedReady
+  # A restarted pod is ready only with a quorum, so under OrderedReady the second pod would never be created.
+  podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
     matchLabels: { app.kubernetes.io/name: kvnode }
@@ -54,8 +54,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Most pods need a few seconds. This is for one that has gigabytes to hand over.
-      terminationGracePeriodSeconds: 660
+      terminationGracePeriodSeconds: 30
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -67,6 +66,9 @@ spec:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
+        fsGroup: 65532
+        # Otherwise every start would make the node's files accessible to the group.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: kvnode
@@ -74,30 +76,45 @@ spec:
           env:
             - name: LISTEN_ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            - { name: JOIN_IP, value: kvnode-ring }
+            # `kvnode-ring` has the pods that exist. The names make a pod with an empty volume wait for those that do not.
+            - name: JOIN_IP
+              value: kvnode-ring,kvnode-0.kvnode-ring,kvnode-1.kvnode-ring,kvnode-2.kvnode-ring
+            # Waiting for other pods is no failure, and must not cause a restart back-off.
+            - { name: KVNODE_JOIN_TIMEOUT, value: "0" }
+            # A subdirectory, which the node creates with mode 0700.
+            - { name: KVNODE_DATA_DIR, value: /data/kvnode }
+          volumeMounts:
+            - { name: data, mountPath: /data }
           ports:
             - { name: clients, containerPort: 8000 }
             - { name: nodes, containerPort: 14195 }
-          # A pod is ready when it has its part of the data, so that the next one may go. With TLS, use the probes of secure.yaml.
+          # A pod is ready when it has caught up, so that the next one may go. With TLS, use the probes of secure.yaml.
           readinessProbe:
             httpGet: { path: /readyz, port: clients }
             periodSeconds: 2
             timeoutSeconds: 2
+          # This also passes while the node loads its data or waits for other pods.
           livenessProbe:
             httpGet: { path: /livez, port: clients }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           lifecycle:
-            # When clients have been sent elsewhere, everything is handed over, however long that takes: after SIGTERM a node
-            # has only ten seconds for it. The last node of a ring refuses, and simply ends.
+            # Serves until the Service has stopped sending clients here. No `kvnode leave`: the pod returns with its volume.
             preStop:
-              exec: { command: [/kvnode, leave, --local, --after, 3s, --timeout, 10m] }
+              sleep: { seconds: 3 }
           resources:
-            # The node sizes its data by the limit. A smaller request would get a full pod evicted, with its replicas.
+            # The node sizes its data by the limit. A smaller request would get a full pod evicted.
             requests: { cpu: 250m, memory: 1Gi }
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        # About four times the memory limit.
+        resources: { requests: { storage: 4Gi } }

@@ -6,8 +6,6 @@ metadata:
 spec:
   template:
     spec:
-      securityContext:
-        fsGroup: 65532
       volumes:
         - name: secrets
           # 288 is 0440.
@@ -21,7 +19,7 @@ spec:
             - { name: KVNODE_USERS, value: /secrets/users.toml }
             # `mutual` also requires client certificates.
             - { name: KVNODE_TLS, value: required }
-            # For the preStop hook: making a node leave needs the permission --administer.
+            # For `kubectl exec`: `leave`, `remove` and `upgrade finish` need the permission --administer.
             - { name: KVNODE_TOKEN_FILE, value: /secrets/token }
           # The whole secret, without subPath, so that the node sees updates.
           volumeMounts:

@@ -12,6 +12,9 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
   mixed-versions   upgrade a ring of the last release, roll it back and give it disks; inject faults into a mixed ring
+=======
+  mixed-versions   upgrade a ring of the last release and roll it back, inject faults into a mixed ring,
+                   and follow the upgrade steps of Compose and Debian
 
 test, chaos and mixed-versions build a static release binary, unless WIRE_TEST_BINARY names one.";
 
@@ -82,11 +85,12 @@ fn packages() -> Result {
     run(script("deploy/debian/build").args([&binary, &folder]))
 }
 
+fn binary_under_test() -> Result<PathBuf> {
+    std::env::var_os("WIRE_TEST_BINARY").map_or_else(|| build_static("release"), |given| Ok(given.into()))
+}
+
 fn test(args: &[&str]) -> Result {
-    let binary = match std::env::var_os("WIRE_TEST_BINARY") {
-        Some(given) => PathBuf::from(given),
-        None => build_static("release")?,
-    };
+    let binary = binary_under_test()?;
     if build_previous("dev").is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
@@ -99,7 +103,11 @@ fn test(args: &[&str]) -> Result {
 fn mixed_versions() -> Result {
     build_previous("release")?;
     run_release("kvnode-chaos", &["--fault", "upgrade", "--storage", "durable", "--rounds", "5"])?;
-    run_release("kvnode-chaos", &["--fault", "all", "--versions", "mixed"])
+    run_release("kvnode-chaos", &["--fault", "all", "--versions", "mixed"])?;
+    run(cargo()
+        .args(["test", "--workspace", "--locked", "--test", "e2e", "--", "upgrade_paths::"])
+        .env("WIRE_TEST_BINARY", binary_under_test()?)
+        .env("WIRE_TEST_UPGRADE_PATHS", "1"))
 }
 
 fn build_previous(profile: &str) -> Result {

@@ -50,9 +50,14 @@ fn remove(args: &[&str]) {
 /// The `docker` arguments that build the image `name`. The build context holds only the binary, so that
 /// nothing else is sent to the engine.
 pub fn arguments_to_build(name: &str) -> Res<Vec<String>> {
+    arguments_to_build_from(workspace(), kvnode()?, name)
+}
+
+/// Like [`arguments_to_build`], with the Dockerfile of this source tree and this program.
+pub fn arguments_to_build_from(tree: &Path, program: &Path, name: &str) -> Res<Vec<String>> {
     let context = scratch("image")?;
-    std::fs::copy(kvnode()?, context.join("kvnode")).map_err(|e| format!("cannot copy the program: {e}"))?;
-    let (file, context) = (workspace().join("Dockerfile"), context.to_string_lossy().into_owned());
+    std::fs::copy(program, context.join("kvnode")).map_err(|e| format!("cannot copy the program: {e}"))?;
+    let (file, context) = (tree.join("Dockerfile"), context.to_string_lossy().into_owned());
     let file = file.to_string_lossy();
     let words = ["build", "--quiet", "--target", "prebuilt", "--tag", name, "--file", &file, &context];
     Ok(words.map(str::to_owned).to_vec())
@@ -67,8 +72,13 @@ pub struct Image {
 impl Image {
     /// Builds it.
     pub fn build() -> Res<Image> {
+        Image::build_from(workspace(), kvnode()?)
+    }
+
+    /// Builds the image of another source tree and program.
+    pub fn build_from(tree: &Path, program: &Path) -> Res<Image> {
         let image = Image { name: unique("image") };
-        let arguments = arguments_to_build(&image.name)?;
+        let arguments = arguments_to_build_from(tree, program, &image.name)?;
         docker(&arguments.iter().map(String::as_str).collect::<Vec<_>>())?;
         Ok(image)
     }
@@ -102,26 +112,49 @@ pub fn compose_missing() -> Option<String> {
     missing().or_else(|| compose_command().is_none().then(|| "there is no docker compose".to_owned()))
 }
 
-/// A running Compose project. Dropping it takes the project down.
+/// A running Compose project. Dropping it takes the project down, and deletes its volumes.
 #[derive(Debug)]
 pub struct Composed {
     folder: PathBuf,
     files: Vec<String>,
     image: String,
+    /// Unique, so that the volumes of a developer's own project are never used or deleted.
+    project: String,
 }
 
 impl Composed {
     /// Starts the project from this image. `folder` holds the Compose files and the files they refer to.
     pub fn start(image: &Image, folder: &Path, files: &[&str]) -> Res<Composed> {
         let files = files.iter().flat_map(|f| ["--file".to_owned(), (*f).to_owned()]).collect();
-        let composed = Composed { folder: folder.to_owned(), files, image: image.name.clone() };
+        let composed = Composed {
+            folder: folder.to_owned(),
+            files,
+            image: image.name.clone(),
+            project: unique("compose"),
+        };
         composed.run(&["up", "--detach", "--no-build"])?;
         Ok(composed)
     }
 
-    fn run(&self, args: &[&str]) -> Res<()> {
+    /// Deletes one of the project's volumes.
+    pub fn remove_volume(&self, name: &str) -> Res<()> {
+        docker(&["volume", "rm", &format!("{}_{name}", self.project)]).map(drop)
+    }
+
+    /// Runs a Compose command on the project.
+    pub fn run(&self, args: &[&str]) -> Res<()> {
+        self.run_with(args, &[])
+    }
+
+    /// Like [`Composed::run`], with these variables.
+    pub fn run_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Res<()> {
         let mut command = compose_command().ok_or("there is no docker compose")?;
-        command.current_dir(&self.folder).env("KVNODE_IMAGE", &self.image).args(&self.files).args(args);
+        command.current_dir(&self.folder).env("KVNODE_IMAGE", &self.image).env_remove("DATA_DIR");
+        command
+            .envs(variables.iter().copied())
+            .args(["--project-name", &self.project])
+            .args(&self.files)
+            .args(args);
         let out = command.output().map_err(|e| format!("cannot run docker compose: {e}"))?;
         if out.status.success() {
             return Ok(());
@@ -132,7 +165,7 @@ impl Composed {
 
 impl Drop for Composed {
     fn drop(&mut self) {
-        if let Err(e) = self.run(&["down", "--timeout", "10"]) {
+        if let Err(e) = self.run(&["down", "--volumes", "--timeout", "10"]) {
             eprintln!("left behind: {e}");
         }
     }

@@ -1,5 +1,6 @@
 //! Containers of the image on 10.2.1.0/24, started as the article on Scalaris over Weave does.
 
+use crate::deployment::Target;
 use harness::binary::{scratch, workspace};
 use harness::docker::{Composed, Container, Image, Network};
 use harness::grpc::{self, by_grpc};
@@ -9,6 +10,9 @@ use harness::{Res, cli};
 use std::net::Ipv4Addr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+/// The client addresses of the nodes in `deploy/docker-compose.yml`.
+pub(crate) const COMPOSED: [&str; 3] = ["10.2.1.3:8000", "10.2.1.4:8000", "10.2.1.5:8000"];
 
 const FIRST: u8 = 3;
 const WRITERS: usize = 4;
@@ -175,6 +179,10 @@ pub(crate) fn lone() -> Res<()> {
     until("a write", SETTLES_WITHIN, || cli::put(&node.endpoint(), "greeting", "hello"))?;
     let read = cli::get(&node.endpoint(), "greeting")?;
     ensure(read == "hello", || format!("it gives {read:?}"))?;
+    let status = Target::at(&node.endpoint()).status()?;
+    ensure(status["durability"]["kind"] == "memory", || {
+        format!("the image alone made it durable: {status}")
+    })?;
     node.wait_healthy(SETTLES_WITHIN)?;
     let code = node.stop()?;
     ensure(code == 0, || format!("it ended with {code}; its output:\n{}", node.log()))
@@ -192,7 +200,8 @@ pub(crate) fn without_ipv6() -> Res<()> {
     node.wait_healthy(SETTLES_WITHIN)
 }
 
-/// The files of `deploy/` for a ring with TLS and users, by the commands of the page beside them.
+/// The files of `deploy/` for a ring with TLS and users, by the commands of the page beside them. The data
+/// outlasts `down`, and the loss of the first node's volume.
 pub(crate) fn composed_with_tls() -> Res<()> {
     const FILES: [&str; 3] = ["docker-compose.yml", "docker-compose.tls.yml", "docker-compose.users.yml"];
     const USER: u32 = 65532;
@@ -215,29 +224,28 @@ pub(crate) fn composed_with_tls() -> Res<()> {
     std::os::unix::fs::chown(&users, Some(USER), Some(USER)).map_err(fail)?;
 
     let image = Image::build()?;
-    let _ring = Composed::start(&image, &folder, &FILES)?;
-    let ca = certs.join("ca.pem");
-    let ask = |endpoint: &str, args: &[&str]| {
-        cli::run(
-            &[&["--endpoint", endpoint, "--ca-file", &ca.to_string_lossy(), "--token", &token], args]
-                .concat(),
-        )
-    };
-    until("the ring is whole", SETTLES_WITHIN, || {
-        let out = ask("10.2.1.5:8000", &["status", "-o", "json"])?;
-        let is_whole =
-            out.stdout.contains("\"tolerated_failures\":1") && out.stdout.contains("\"members_alive\":3");
-        ensure(is_whole, || format!("{}{}", out.stdout, out.stderr))
-    })?;
-    let out = ask("10.2.1.3:8000", &["put", "greeting", "hello"])?;
-    ensure(out.code == Some(0), || out.stderr)?;
-    let out = ask("10.2.1.4:8000", &["get", "greeting"])?;
-    ensure(out.stdout == "hello", || format!("{out:?}"))?;
+    let ring = Composed::start(&image, &folder, &FILES)?;
+    let ca = format!("{dir}/ca.pem");
+    let nodes = COMPOSED.map(|endpoint| Target::with(endpoint, &["--ca-file", &ca, "--token", &token]));
+    nodes[2].wait_whole()?;
+    nodes[0].succeeds(&["put", "greeting", "hello"])?;
+    nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
+
+    let (lost, kept) = (nodes[0].id()?, nodes[1].id()?);
+    ring.run(&["down"])?;
+    ring.remove_volume("data1")?;
+    ring.run(&["up", "--detach", "--no-build", "node1"])?;
+    nodes[0].creates_no_ring()?;
+    ring.run(&["up", "--detach", "--no-build"])?;
+    nodes[1].remove(&lost)?;
+    nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
+    ensure(nodes[1].id()? == kept, || "the second node has another id".to_owned())?;
+
     let out = cli::run(&["--endpoint", "http://10.2.1.3:8000", "get", "greeting"])?;
     ensure(out.code == Some(7) && out.stderr.contains("KV-TLS-007"), || format!("plain text: {out:?}"))?;
     crate::users_file::user(&users, &["remove", "root"])?;
     until("the containers see the changed users file", SETTLES_WITHIN, || {
-        let out = ask("10.2.1.4:8000", &["get", "greeting"])?;
+        let out = nodes[1].run(&["get", "greeting"])?;
         ensure(out.code == Some(7), || format!("{out:?}"))
     })
 }

@@ -1,5 +1,6 @@
 //! The Debian package on machines with systemd, following `deploy/debian/README.md`.
 
+use crate::deployment::{Target, extract_previous};
 use harness::grpc::{self, by_grpc};
 use harness::load::Load;
 use harness::machines::Machine;
@@ -14,12 +15,23 @@ const WRITERS: usize = 4;
 const KEYS: u64 = 50;
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 
+/// Gives the service's next process a data directory.
+pub(crate) const DURABLE: &str = "echo KVNODE_DATA_DIR=/var/lib/kvnode >/etc/default/kvnode;";
+/// Makes a new installation memory-only.
+const MEMORY_ONLY: &str = "rm /etc/default/kvnode; systemctl restart kvnode";
+
 /// Builds the package in this version, and gives its path as a machine sees it.
-fn build(folder: &Path, version: &str) -> Res<String> {
+pub(crate) fn build(folder: &Path, version: &str) -> Res<String> {
     build_from(binary::workspace(), binary::kvnode()?, folder, version)
 }
 
-/// The same with the packaging of this source tree, and this program.
+/// Builds the last release's package, as version 0.0.1.
+pub(crate) fn build_previous(folder: &Path) -> Res<String> {
+    extract_previous(folder)?;
+    build_from(folder, &binary::previous_release()?, folder, "0.0.1")
+}
+
+/// Builds a package with the packaging of this source tree, and this program.
 fn build_from(tree: &Path, program: &Path, folder: &Path, version: &str) -> Res<String> {
     let out = Command::new(tree.join("deploy/debian/build"))
         .args([program, folder, Path::new(version)])
@@ -32,12 +44,12 @@ fn build_from(tree: &Path, program: &Path, folder: &Path, version: &str) -> Res<
     name.map(|n| format!("/srv/{}", n.to_string_lossy())).ok_or_else(|| format!("no package: {said}"))
 }
 
-fn install(machine: &Machine, package: &str) -> Res<()> {
+pub(crate) fn install(machine: &Machine, package: &str) -> Res<()> {
     machine.run(&["dpkg", "--install", package]).map(|_| ())
 }
 
 /// Writes the listen address and the seeds to the config file and restarts the service.
-fn configure(machine: &Machine) -> Res<()> {
+pub(crate) fn configure(machine: &Machine) -> Res<()> {
     let join: Vec<String> = ADDRESSES.iter().map(|last| format!("\"10.77.0.{last}\"")).collect();
     let text = format!("listen = \"{}\"\njoin = [{}]\n", machine.address(), join.join(", "));
     machine
@@ -55,24 +67,30 @@ fn holds(machine: &Machine, endpoint: &str) -> Res<()> {
     ensure(read == "hello", || format!("{} gives {read:?}", machine.address()))
 }
 
-/// A single node is upgraded, changes its address, and refuses removal while it has data. Members of a ring
-/// are upgraded and removed without a failed call at the others.
+/// A single node keeps its data when it is upgraded, removed, and given another address. A ring keeps it when all nodes
+/// stop and the first is reinstalled. Members are upgraded and purged without a failed call at the others.
 pub(crate) fn package() -> Res<()> {
     in_folder(on_machines)
 }
 
-fn in_folder(test: fn(&Path) -> Res<()>) -> Res<()> {
+pub(crate) fn in_folder(test: fn(&Path) -> Res<()>) -> Res<()> {
     let folder = binary::scratch(&format!("debian-{}", std::process::id()))?;
     let tested = test(&folder);
     std::fs::remove_dir_all(&folder).map_err(|e| format!("left behind: {}: {e}", folder.display()))?;
     tested
 }
 
-fn on_machines(folder: &Path) -> Res<()> {
-    let (old, new) = (build(folder, "0.0.1")?, build(folder, "0.0.2")?);
+/// Starts three machines.
+pub(crate) fn boot(folder: &Path) -> Res<Vec<Machine>> {
     let machines: Vec<Machine> =
         ADDRESSES.into_iter().map(|last| Machine::with_systemd(last, folder)).collect::<Res<_>>()?;
     machines.iter().try_for_each(Machine::wait_booted)?;
+    Ok(machines)
+}
+
+fn on_machines(folder: &Path) -> Res<()> {
+    let (old, new) = (build(folder, "0.0.1")?, build(folder, "0.0.2")?);
+    let machines = boot(folder)?;
     let [first, second, third] = machines.as_slice() else { return Err("there are not three".to_owned()) };
 
     install(first, &old)?;
@@ -83,7 +101,8 @@ fn on_machines(folder: &Path) -> Res<()> {
     install(first, &new)?;
     holds(first, "127.0.0.1")?;
     ensure(process(first)? != before, || "the old program still runs".to_owned())?;
-    ensure(first.run(&["dpkg", "--remove", "kvnode"]).is_err(), || "it was removed with data".to_owned())?;
+    shell(first, "test $(stat -L -c %a /var/lib/kvnode) = 700")?;
+    shell(first, &format!("dpkg --remove kvnode; dpkg --install {new}; systemctl start kvnode"))?;
     holds(first, "127.0.0.1")?;
 
     configure(first)?;
@@ -101,6 +120,17 @@ fn on_machines(folder: &Path) -> Res<()> {
         holds(machine, endpoint)?;
     }
 
+    let nodes: Vec<Target> = all.iter().map(|endpoint| Target::at(endpoint)).collect();
+    let lost = nodes[0].id()?;
+    machines.iter().try_for_each(|machine| shell(machine, "systemctl stop kvnode").map(drop))?;
+    first.run(&["dpkg", "--purge", "kvnode"])?;
+    install(first, &new)?;
+    configure(first)?;
+    nodes[0].creates_no_ring()?;
+    [second, third].into_iter().try_for_each(|machine| shell(machine, "systemctl start kvnode").map(drop))?;
+    nodes[1].remove(&lost)?;
+    nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
+
     let connect = by_grpc();
     let load = Load::start("upgrade", &connect, &[all[0].clone()], WRITERS, KEYS);
     install(second, &new)?;
@@ -114,10 +144,11 @@ fn on_machines(folder: &Path) -> Res<()> {
     report.verify(&connect, &all[..2])?;
     let status = cli::json(&["status", "--endpoint", &all[0]])?;
     ensure(status["members_lost"] == 0, || format!("a node is missed: {status}"))?;
-    third.run(&["sh", "-c", "! ls -d /etc/kvnode /etc/systemd/system/*/kvnode.service"]).map(|_| ())
+    let left = third.run(&["find", "/etc", "/var/lib", "-name", "kvnode*"])?;
+    ensure(left.is_empty(), || format!("the purge has left {left}"))
 }
 
-fn shell(machine: &Machine, script: &str) -> Res<String> {
+pub(crate) fn shell(machine: &Machine, script: &str) -> Res<String> {
     machine.run(&["sh", "-ec", &format!("cd /etc/kvnode; exec 2>&1; {script}")])
 }
 
@@ -151,14 +182,10 @@ const READ_SECURED: &str = "kvnode get config --collection etcd --token-file /ro
     --ca-file ca.pem --cert-file node.pem --key-file node-key.pem";
 
 /// The last release says `keys 0` for a node with only etcd data. Its package is upgraded as it is, and secured.
+/// The node becomes durable only on request, and only after `upgrade finish`.
 pub(crate) fn from_last_release() -> Res<()> {
     in_folder(|folder| {
-        let extract =
-            format!("git archive {} deploy/debian LICENSE | tar -x -C \"$0\"", binary::PREVIOUS_RELEASE);
-        let status =
-            Command::new("sh").args(["-c", &extract]).arg(folder).current_dir(binary::workspace()).status();
-        ensure(status.is_ok_and(|s| s.success()), || format!("{extract} failed"))?;
-        let old = build_from(folder, &binary::previous_release()?, folder, "0.0.1")?;
+        let old = build_previous(folder)?;
         let upgrade = format!("dpkg --install {}", build(folder, "0.0.2")?);
         let (plain, secured) = (Machine::with_systemd(21, folder)?, Machine::with_systemd(22, folder)?);
         for machine in [&plain, &secured] {
@@ -170,6 +197,10 @@ pub(crate) fn from_last_release() -> Res<()> {
             "kvnode put config hello --collection etcd; kvnode status -o table | grep '^keys  *0$'",
         )?;
         restarts_with_data(&plain, &upgrade, READ)?;
+        shell(&plain, "kvnode status -o json | grep '\"kind\":\"memory\"'")?;
+        is_refused(&plain, &format!("{DURABLE} kvnode-restart"), "kvnode upgrade finish")?;
+        restarts_with_data(&plain, "kvnode upgrade finish; kvnode-restart", READ)?;
+        restarts_with_data(&plain, "systemctl restart kvnode", READ)?;
 
         // That release's service reads only files that everybody can read.
         shell(&secured, &format!("{SECURE} chmod 644 node-key.pem users.toml; systemctl restart kvnode"))?;
@@ -178,13 +209,14 @@ pub(crate) fn from_last_release() -> Res<()> {
     })
 }
 
-/// A lone node is switched to mutual TLS and users, and keeps its data through every script.
+/// A lone memory-only node is switched to mutual TLS and users, and keeps its data through every script.
 pub(crate) fn secured() -> Res<()> {
     in_folder(|folder| {
         let package = build(folder, "0.0.1")?;
         let machine = &Machine::with_systemd(21, folder)?;
         machine.wait_booted()?;
         install(machine, &package)?;
+        shell(machine, MEMORY_ONLY)?;
         shell(machine, "kvnode put config hello --collection etcd")?;
         is_refused(machine, "dpkg --remove kvnode", "only node of its ring")?;
         restarts_with_data(machine, &format!("{SECURE} kvnode-restart"), READ_SECURED)?;
@@ -212,12 +244,17 @@ pub(crate) fn secured() -> Res<()> {
         let second = &Machine::with_systemd(22, folder)?;
         second.wait_booted()?;
         install(second, &package)?;
+        shell(second, MEMORY_ONLY)?;
         shell(second, "cp /srv/*.pem /srv/*.toml .; echo 'join = [\"10.77.0.21\"]' >>kvnode.toml")?;
         shell(second, &format!("{} kvnode-restart", listen(second)))?;
         shell(second, &format!("echo {} >/root/app", shell(machine, "cat /root/app")?))?;
         shell(machine, "dpkg --remove kvnode; ! systemctl is-active kvnode")?;
         let value = shell(second, READ_SECURED)?;
-        ensure(value == "hello", || format!("the second node has {value}"))
+        ensure(value == "hello", || format!("the second node has {value}"))?;
+
+        // A durable node restarts without a token too.
+        restarts_with_data(second, &format!("{DURABLE} kvnode-restart"), READ_SECURED)?;
+        restarts_with_data(second, "kvnode-restart", READ_SECURED)
     })
 }
 

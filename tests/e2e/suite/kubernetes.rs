@@ -1,21 +1,24 @@
 //! The Kubernetes manifest matches the schemas, and its commands and probes work against a node.
 
+use crate::deployment::Target;
 use crate::users_file::user;
 use harness::poll::{ensure, until};
-use harness::process::{CLIENT_PORT, Node, READY_WITHIN, loopback, start_ring};
+use harness::process::{CLIENT_PORT, Node, READY_WITHIN, loopback};
 use harness::python::{MANIFESTS, interpreter, run};
 use harness::{Res, binary, cli, grpc, http};
 use serde_json::Value;
 use std::net::SocketAddr;
 
 /// The oldest supported Kubernetes version.
-const OLDEST: &str = "1.25";
+const OLDEST: &str = "1.30";
+/// The README's command that precedes scaling down.
+const LEAVE: [&str; 5] = ["/kvnode", "leave", "--local", "--timeout", "10m"];
 
 fn texts(value: &Value) -> Vec<&str> {
     value.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// Validates the manifest and returns the pod's variables, probes and hooks.
+/// Validates the manifest and returns the pod's variables and probes.
 fn pod() -> Res<Value> {
     let (script, file) = ("tests/e2e/suite/manifest.py", "deploy/kubernetes/kvnode.yaml");
     let file = binary::workspace().join(file).to_string_lossy().into_owned();
@@ -23,24 +26,48 @@ fn pod() -> Res<Value> {
     serde_json::from_str(&told).map_err(|e| format!("{script}: {e}: {told}"))
 }
 
-/// Runs the pod's probes and preStop hook against a real node.
+/// The path of an empty data directory.
+fn new_volume(last: u8) -> Res<String> {
+    let volume = binary::scratch(&format!("volume-{last}"))?;
+    std::fs::remove_dir_all(&volume).map_err(|e| format!("{}: {e}", volume.display()))?;
+    Ok(volume.to_string_lossy().into_owned())
+}
+
+/// Runs processes with the pods' variables, and with addresses in place of their names. A pod that waits for the
+/// others is live but not ready. A pod that has left comes back with its old volume, as after scaling down and up.
 pub(crate) fn manifest() -> Res<()> {
     let told = pod()?;
-    let help = cli::run(&["--help"])?.stdout;
-    for variable in texts(&told["variables"]) {
-        ensure(help.contains(variable), || format!("{variable} is no setting"))?;
-    }
-    let nodes = start_ring(2)?;
-    let (stays, goes) = (&nodes[0], &nodes[1]);
-    for path in texts(&told["probes"]) {
-        let (status, body) = http::get(SocketAddr::from((goes.ip(), CLIENT_PORT)), path)?;
-        ensure(status == 200, || format!("{path} gives {status}: {body}"))?;
-    }
-    let words = texts(&told["before_stop"]);
-    ensure(words.first() == Some(&"/kvnode"), || format!("the image has no {words:?}"))?;
-    let left = cli::run(&[&words[1..], &["--endpoint", &goes.endpoint()]].concat())?;
-    ensure(left.code == Some(0), || format!("{words:?} gave {left:?}"))?;
-    until("the other one is alone", READY_WITHIN, || grpc::sees_members(&stays.endpoint(), 1))
+    let variables = told["variables"].as_object().ok_or("the pod has no variables")?;
+    let join = [2, 3, 4].map(|last| loopback(last).to_string()).join(",");
+    let start = |last: u8, volume: &str| {
+        let own = loopback(last).to_string();
+        let mut env: Vec<(&str, &str)> =
+            variables.iter().map(|(name, value)| (name.as_str(), value.as_str().unwrap_or(&own))).collect();
+        env.extend([("JOIN_IP", join.as_str()), ("KVNODE_DATA_DIR", volume)]);
+        Node::start_with(loopback(last), &[], &env)
+    };
+    let probe = |node: &Node, expected: [u16; 2]| {
+        texts(&told["probes"]).into_iter().zip(expected).try_for_each(|(path, expected)| {
+            let (status, body) = http::get(SocketAddr::from((node.ip(), CLIENT_PORT)), path)?;
+            ensure(status == expected, || format!("{path} gives {status}: {body}"))
+        })
+    };
+    let first = start(2, &new_volume(2)?)?;
+    Target::at(&first.endpoint()).creates_no_ring()?;
+    probe(&first, [503, 200])?;
+    let volume = new_volume(4)?;
+    let (_second, third) = (start(3, &new_volume(3)?)?, start(4, &volume)?);
+    let last = Target::at(&third.endpoint());
+    last.wait_whole()?;
+    probe(&third, [200, 200])?;
+    last.succeeds(&["put", "greeting", "hello"])?;
+
+    last.succeeds(&["leave", "--timeout", "1m"])?;
+    until("a pod that has left is live but not ready", READY_WITHIN, || probe(&third, [503, 200]))?;
+    third.leave()?;
+    until("two are left", READY_WITHIN, || grpc::sees_members(&first.endpoint(), 2))?;
+    let _third = start(4, &volume)?;
+    last.wait_durable_with_greeting()
 }
 
 /// Makes the files of the secret as the README does. The certificate names the service, and no pod's address.
@@ -56,7 +83,7 @@ fn make_secret() -> Res<String> {
     Ok(dir)
 }
 
-/// The probes and the preStop hook run with nothing but the pod's environment, against mutual TLS and users.
+/// The probes and `leave` run with nothing but the pod's environment, against mutual TLS and users.
 pub(crate) fn secured() -> Res<()> {
     let (told, secret) = (pod()?, make_secret()?);
     let variables = told["secure_variables"].as_object().ok_or("the patch has no variables")?;
@@ -69,15 +96,15 @@ pub(crate) fn secured() -> Res<()> {
         env.extend([("KVNODE_TLS", "mutual"), ("LISTEN_ADDRESS", own), ("JOIN_IP", &addresses[0])]);
         env
     });
-    let _first = Node::start_with(loopback(2), &[], &stays)?;
-    let second = Node::start_with(loopback(3), &[], &goes)?;
+    let _first = Node::start_with(loopback(2), &["--data-dir", &new_volume(2)?], &stays)?;
+    let second = Node::start_with(loopback(3), &["--data-dir", &new_volume(3)?], &goes)?;
     let succeeds = |words: &[&str], env: &[(&str, &str)]| {
         let out = cli::run_with(&words[1..], env)?;
         ensure(out.code == Some(0), || format!("{words:?} gave {out:?}")).map(|()| out.stdout)
     };
     let (readiness, liveness) = (texts(&told["secure_probes"][0]), texts(&told["secure_probes"][1]));
     until("the pod is ready", READY_WITHIN, || succeeds(&readiness, &goes))?;
-    succeeds(&texts(&told["before_stop"]), &goes)?;
+    succeeds(&LEAVE, &goes)?;
     until("the other one is alone", READY_WITHIN, || {
         let status = succeeds(&["/kvnode", "status", "--local"], &stays)?;
         ensure(status.starts_with("1 node,"), || status)
@@ -86,7 +113,7 @@ pub(crate) fn secured() -> Res<()> {
         ensure(succeeds(&readiness, &goes).is_err(), || "it is ready".to_owned())
     })?;
     succeeds(&liveness, &goes)?;
-    // The probe no longer trusts the node. A restart would lose data, and would not help.
+    // The probe no longer trusts the node. A restart would not help.
     cli::json(&["certs", "authority", "--dir", &secret, "--force"])?;
     succeeds(&liveness, &goes)?;
     cli::json(&["certs", "node", "kvnode", "--dir", &secret, "--force"])?;

@@ -11,6 +11,7 @@ mod connections;
 mod containers;
 mod copy_command;
 mod debian;
+mod deployment;
 mod discovery;
 mod dns;
 mod etcd;
@@ -33,6 +34,7 @@ mod runner;
 mod scalaris;
 mod scalaris_clients;
 mod status_counts;
+mod upgrade_paths;
 mod usage_errors;
 mod users_file;
 mod watches;
@@ -91,11 +93,16 @@ enum Need {
     Older,
     /// The program of the last release.
     Previous,
+    /// That program, a request for the long upgrade cases, and something else.
+    UpgradePath(&'static Need),
 }
 
 impl Need {
     /// Whether the case runs inside the private network of `tests/machines`.
     fn has_private_network(self) -> bool {
+        if let Need::UpgradePath(need) = self {
+            return need.has_private_network();
+        }
         matches!(
             self,
             Need::Network
@@ -232,7 +239,7 @@ const CASES: &[Case] = &[
     case("containers::the_first_node_rejoins_after_a_crash", containers::first_rejoins, Need::Engine),
     concurrent("containers::one_without_settings_is_usable", containers::lone, Need::Engine),
     case("containers::one_without_ipv6_serves_ipv4", containers::without_ipv6, Need::Engine),
-    case("containers::the_compose_files_make_a_ring_with_tls", containers::composed_with_tls, Need::Compose),
+    case("containers::compose_makes_a_durable_ring_with_tls", containers::composed_with_tls, Need::Compose),
     case("multi_host::a_ring_survives_the_loss_of_any_host", multi_host::by_run, Need::Engines),
     case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),
     case("multi_host::both_ways_work_with_tls_and_users", multi_host::secured, Need::Engines),
@@ -240,7 +247,9 @@ const CASES: &[Case] = &[
     case("debian::the_last_release_keeps_its_etcd_data", debian::from_last_release, Need::SystemdAndPrevious),
     concurrent("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),
     concurrent("kubernetes::the_manifest_fits_its_schemas_and_a_node", kubernetes::manifest, Need::Manifests),
-    concurrent("kubernetes::hook_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
+    concurrent("kubernetes::leave_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
+    case("upgrade_paths::compose", upgrade_paths::compose, Need::UpgradePath(&Need::Compose)),
+    case("upgrade_paths::debian", upgrade_paths::package, Need::UpgradePath(&Need::Systemd)),
     concurrent("archive::it_is_reproducible_and_runs", archive::archive, Need::Nothing),
 ];
 
@@ -274,6 +283,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Patroni => patroni::missing(),
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => binary::previous_release().err(),
+        Need::UpgradePath(need) => upgrade_paths::missing().or_else(|| unmet(*need)),
     }
 }
 

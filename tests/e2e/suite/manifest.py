@@ -35,7 +35,16 @@ for name, service in by_kind["Service"].items():
     assert {port["targetPort"] for port in service["ports"]} <= ports, name
 ring = by_kind["Service"][nodes["serviceName"]]
 assert ring["clusterIP"] == "None" and ring["publishNotReadyAddresses"]
-assert variables["JOIN_IP"] == nodes["serviceName"]
+(name,) = by_kind["StatefulSet"]
+pods = [f"{name}-{n}.{nodes['serviceName']}" for n in range(nodes["replicas"])]
+assert variables["JOIN_IP"].split(",") == [nodes["serviceName"], *pods]
+assert nodes["podManagementPolicy"] == "Parallel"
+assert list(container["lifecycle"]["preStop"]) == ["sleep"]
+(claim,) = nodes["volumeClaimTemplates"]
+(mount,) = container["volumeMounts"]
+assert mount["name"] == claim["metadata"]["name"]
+assert os.path.dirname(variables["KVNODE_DATA_DIR"]) == mount["mountPath"]
+assert pod["spec"]["securityContext"]["fsGroup"] == pod["spec"]["securityContext"]["runAsGroup"]
 assert container["resources"]["requests"]["memory"] == container["resources"]["limits"]["memory"]
 
 with open(os.path.join(os.path.dirname(path), "secure.yaml"), encoding="utf-8") as file:
@@ -43,9 +52,8 @@ with open(os.path.join(os.path.dirname(path), "secure.yaml"), encoding="utf-8") 
 assert secured["name"] == container["name"]
 
 print(json.dumps({
-    "variables": sorted(variables),
+    "variables": variables,
     "probes": [container[probe]["httpGet"]["path"] for probe in ("readinessProbe", "livenessProbe")],
-    "before_stop": container["lifecycle"]["preStop"]["exec"]["command"],
     "secure_variables": {variable["name"]: variable["value"] for variable in secured["env"]},
     "secure_probes": [secured[probe]["exec"]["command"] for probe in ("readinessProbe", "livenessProbe")],
 }))

@@ -1,0 +1,105 @@
+//! From the deployments of the last release to a durable ring, by the steps of its README under `deploy/`.
+//!
+//! These cases take minutes, so they run only under `cargo xtask mixed-versions`.
+
+use crate::deployment::{Target, extract_previous};
+use crate::{containers, debian};
+use harness::docker::{Composed, Image};
+use harness::grpc::by_grpc;
+use harness::load::{Load, by_command_line};
+use harness::machines::Machine;
+use harness::poll::ensure;
+use harness::{Res, binary};
+
+const VARIABLE: &str = "WIRE_TEST_UPGRADE_PATHS";
+
+/// Why these cases do not run, if so.
+pub(crate) fn missing() -> Option<String> {
+    if std::env::var_os(VARIABLE).is_none() {
+        return Some("it runs under `cargo xtask mixed-versions`".to_owned());
+    }
+    binary::previous_release().err()
+}
+
+/// The steps of one deployment. Each of the first two returns when all three nodes have been restarted.
+struct Steps<'a> {
+    upgrade: &'a dyn Fn() -> Res<()>,
+    add_disks: &'a dyn Fn() -> Res<()>,
+    restart_all_at_once: &'a dyn Fn() -> Res<()>,
+}
+
+/// Takes a running ring of the last release through the steps, beside a client that must see no error.
+fn follow(endpoints: &[String], steps: &Steps) -> Res<()> {
+    let nodes: Vec<Target> = endpoints.iter().map(|endpoint| Target::at(endpoint)).collect();
+    nodes.iter().try_for_each(|node| node.wait_whole().map(drop))?;
+    nodes[0].succeeds(&["put", "greeting", "hello"])?;
+    let load = Load::start("upgrade", &by_command_line(), &[endpoints.join(",")], 1, 50);
+    (steps.upgrade)()?;
+    for node in &nodes {
+        let status = node.wait_whole()?;
+        let durability = &status["durability"];
+        ensure(durability["kind"] == "memory" && durability["feature_level"] == 0, || {
+            format!("the new release alone must change neither: {status}")
+        })?;
+    }
+    nodes[0].succeeds(&["upgrade", "finish"])?;
+    (steps.add_disks)()?;
+    nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
+    let mut report = load.finish()?;
+    println!("{} writes during the upgrade", report.writes());
+    ensure(report.failures.is_empty(), || {
+        format!("{} calls failed, the first: {:?}", report.failures.len(), report.failures.first())
+    })?;
+    (steps.restart_all_at_once)()?;
+    nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
+    report.verify(&by_grpc(), endpoints)
+}
+
+pub(crate) fn compose() -> Res<()> {
+    const FILE: &str = "docker-compose.yml";
+    let tree = binary::scratch("previous")?;
+    extract_previous(&tree)?;
+    let (old, new) = (Image::build_from(&tree, &binary::previous_release()?)?, Image::build()?);
+    let folder = tree.join("deploy");
+    let ring = Composed::start(&old, &folder, &[FILE])?;
+    std::fs::copy(binary::workspace().join("deploy").join(FILE), folder.join(FILE))
+        .map_err(|e| format!("cannot copy {FILE}: {e}"))?;
+    let endpoints = containers::COMPOSED.map(str::to_owned);
+    let image = [("KVNODE_IMAGE", new.name())];
+    let recreate_each = |variables: &[(&str, &str)]| {
+        for (service, endpoint) in ["node1", "node2", "node3"].into_iter().zip(&endpoints) {
+            ring.run_with(&["up", "--detach", "--no-build", service], variables)?;
+            Target::at(endpoint).wait_whole()?;
+        }
+        Ok(())
+    };
+    let steps = Steps {
+        upgrade: &|| recreate_each(&[image[0], ("DATA_DIR", "")]),
+        add_disks: &|| recreate_each(&image),
+        restart_all_at_once: &|| {
+            ring.run(&["down"])?;
+            ring.run_with(&["up", "--detach", "--no-build"], &image)
+        },
+    };
+    follow(&endpoints, &steps)
+}
+
+pub(crate) fn package() -> Res<()> {
+    debian::in_folder(|folder| {
+        let (old, new) = (debian::build_previous(folder)?, debian::build(folder, "0.0.2")?);
+        let machines = debian::boot(folder)?;
+        let on_all = |script: &str| machines.iter().try_for_each(|m| debian::shell(m, script).map(drop));
+        for machine in &machines {
+            debian::install(machine, &old)?;
+            debian::configure(machine)?;
+        }
+        let steps = Steps {
+            upgrade: &|| on_all(&format!("dpkg --install {new}")),
+            add_disks: &|| on_all(&format!("{} kvnode-restart", debian::DURABLE)),
+            restart_all_at_once: &|| {
+                on_all("systemctl stop kvnode").and_then(|()| on_all("systemctl start kvnode"))
+            },
+        };
+        follow(&machines.iter().map(Machine::endpoint).collect::<Vec<_>>(), &steps)
+    })
+}
