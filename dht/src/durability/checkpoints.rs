@@ -2,8 +2,8 @@
 //!
 //! A checkpoint is the stream that a new replica gets, so it needs no frozen copy and pauses nothing. Rewriting
 //! starts when the WAL is half as long again as the live data, plus `wal_slack_bytes`. Each byte of log thereby
-//! causes at most two bytes of checkpoints, and the WAL stays below three times the live data even if all of that
-//! is in one partition.
+//! causes at most two bytes of checkpoints, and the WAL stays below three times the live data plus the slack even if
+//! nothing can be freed before all replicas are rewritten.
 
 use crate::context::Context;
 use crate::context::journal::{Stream, StreamKind, snapshot_id};

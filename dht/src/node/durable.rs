@@ -114,12 +114,11 @@ impl DhtNode {
         self.ctx.is_disk_full = is_full;
     }
 
-    /// How long the WAL can get with the current data: the length at which checkpoints start, plus the largest
-    /// checkpoint and the log that is written meanwhile.
+    /// How long the WAL can get with the current data: the length at which checkpoints start, plus a checkpoint of
+    /// every replica and the log that is written meanwhile. Replicas that were created together all pin the same
+    /// batch, so nothing may be freed before the last of them is rewritten.
     pub fn wal_peak_bytes(&self) -> u64 {
-        let largest = self.replicas.iter().map(|p| p.records.bytes()).max().unwrap_or(0);
-        let bytes = self.replicas.bytes() + largest;
-        u64::try_from(bytes + bytes / 2 + self.ctx.config.wal_slack_bytes).unwrap_or(u64::MAX)
+        u64::try_from(3 * self.replicas.bytes() + self.ctx.config.wal_slack_bytes).unwrap_or(u64::MAX)
     }
 
     fn node_record(&self) -> NodeRecord {

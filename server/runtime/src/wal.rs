@@ -65,7 +65,7 @@ impl BatchSender {
         let _ = self.batches.send(batch);
     }
 
-    /// Updates how large the WAL may get. `estimate` visits every replica, so it is called only if the data has changed.
+    /// Updates how large the WAL may get. Small changes of the data are ignored.
     pub(crate) fn update_peak(&mut self, data_bytes: usize, estimate: impl FnOnce() -> u64) {
         if self.estimated_at.is_none_or(|at| at.abs_diff(data_bytes) >= ESTIMATE_STEP_BYTES) {
             self.estimated_at = Some(data_bytes);
