@@ -2,7 +2,7 @@
 
 use harness::binary::{scratch, workspace};
 use harness::poll::until;
-use harness::process::{Node, loopback, start_ring_with};
+use harness::process::{Node, loopback};
 use harness::{Res, cli, http};
 use serde_json::Value as Json;
 use std::net::SocketAddr;
@@ -104,7 +104,7 @@ pub(crate) fn panels() -> Res<()> {
     let dashboard: Json = serde_json::from_str(&text).map_err(|e| format!("the dashboard: {e}"))?;
     // No collector listens there, so spans are dropped. That must show in the metrics and harm nothing.
     let collector = format!("http://{}:4317", loopback(8));
-    let nodes = start_ring_with(3, &[("KVNODE_OTLP_ENDPOINT", collector.as_str())])?;
+    let nodes = durable_ring(&[("KVNODE_OTLP_ENDPOINT", collector.as_str())])?;
     let prometheus = Prometheus::start(&nodes, &scratch("prometheus")?)?;
     let work = || -> Res<()> {
         for node in &nodes {
@@ -143,4 +143,19 @@ pub(crate) fn panels() -> Res<()> {
     })?;
     println!("{count} expressions of {} panels have data", panels.len());
     Ok(())
+}
+
+/// Three nodes with data directories, so that the panels about disks have data too.
+fn durable_ring(env: &[(&str, &str)]) -> Res<Vec<Node>> {
+    let ips = [2, 3, 4].map(loopback);
+    let join = ips.map(|ip| ip.to_string()).join(",");
+    let mut nodes = Vec::new();
+    for ip in ips {
+        let (listen, directory) = (ip.to_string(), scratch(&format!("data-{ip}"))?);
+        let args = ["--listen", &listen, "--join", &join, "--data-dir", &directory.to_string_lossy()];
+        nodes.push(Node::start_with(ip, &args, env)?);
+    }
+    nodes.iter_mut().try_for_each(Node::wait_ready)?;
+    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
+    Ok(nodes)
 }
