@@ -137,6 +137,7 @@ impl Status {
         }
         let json = status::status(&s);
         let mut table: Vec<Vec<String>> = facts.into_iter().map(|(n, v)| vec![n.to_owned(), v]).collect();
+        table.extend(status::durability_summary(&s).map(|summary| vec!["durability".to_owned(), summary]));
         table.extend(s.durability.iter().flat_map(durability_facts).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
         table.extend(notes.into_iter().map(|n| vec!["note".to_owned(), n]));

@@ -4,7 +4,7 @@
 //! busy node is negligible. Counts decay exponentially, so keys that are no longer hot disappear.
 //!
 //! Invariants:
-//! 1. At most [`KEYS_MAX`] keys are tracked, however many are used.
+//! 1. At most `KEYS_MAX` keys are tracked, however many are used.
 //!
 //! Source: Metwally, Agrawal, El Abbadi: "Efficient Computation of Frequent and Top-k Elements in Data Streams"
 //! (2005), the algorithm Space-Saving.
