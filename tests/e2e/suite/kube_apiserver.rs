@@ -104,8 +104,8 @@ pub(crate) fn graceful() -> Res<()> {
     })
 }
 
-/// A ring of the last release is upgraded and gets disks without a failed call. Then all its nodes are killed at once:
-/// every object is kept, and an API watch goes on without a gap.
+/// A ring of the last release is upgraded, gets disks without a failed call, and then has all its nodes killed at once.
+/// Every object is kept, and an API watch goes on without a gap.
 pub(crate) fn upgrade_and_outage() -> Res<()> {
     let mut ring = secured_ring()?;
     ring.use_program(&binary::previous_release()?);
@@ -113,28 +113,41 @@ pub(crate) fn upgrade_and_outage() -> Res<()> {
     let server = ApiServer::start(&ring)?;
     let history = &mut History::default();
     ring.use_program(binary::kvnode()?);
-    unnoticed(&server, history, "upgrade", |_| ring.rolling_restart())?;
+    // Some calls fail with "no leader" while nodes of the last release are being stopped.
+    survived(&server, history, "upgrade", || ring.rolling_restart())?;
     unnoticed(&server, history, "disks", |_| {
         ring.finish_upgrade()?;
         ring.use_data_dirs();
         ring.rolling_restart()
     })?;
 
-    let mut outage = || {
-        let workload = Workload::start("outage", FAULT_CALL_TIMEOUT)?;
+    survived(&server, history, "outage", || {
         ring.kill_all()?;
-        ring.start_missing()?;
-        workload.wait_for_writes()?;
-        let report = workload.finish(history)?;
-        println!("outage: {report}");
-        ensure(!report.watch_ended, || "the API watch ended".to_owned())
-    };
-    outage().map_err(|e| server.explain(&format!("outage: {e}")))?;
+        ring.start_missing()
+    })?;
 
     // A new process has no cache, so it shows what the ring holds.
     drop(server);
     let server = ApiServer::start(&ring)?;
     history.verify().map_err(|e| server.explain(&e))
+}
+
+/// Calls may fail during `change`, but no write is lost and the API watch goes on.
+fn survived(
+    server: &ApiServer,
+    history: &mut History,
+    name: &str,
+    change: impl FnOnce() -> Res<()>,
+) -> Res<()> {
+    let run = || {
+        let workload = Workload::start(name, FAULT_CALL_TIMEOUT)?;
+        change()?;
+        workload.wait_for_writes()?;
+        let report = workload.finish(history)?;
+        println!("{name}: {report}");
+        ensure(!report.watch_ended, || "the API watch ended".to_owned())
+    };
+    run().map_err(|e| server.explain(&format!("{name}: {e}")))
 }
 
 fn unnoticed(

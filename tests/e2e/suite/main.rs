@@ -111,6 +111,7 @@ impl Need {
                 | Need::Systemd
                 | Need::SystemdAndPrevious
                 | Need::KubeApiserver
+                | Need::KubeApiserverAndPrevious
                 | Need::Patroni
         )
     }
