@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. A node id is never reused. A memory-only node draws one at every start, so a restarted process is a new
 //!    node. A durable node keeps its id in its data directory.
-//! 2. An id tells its node's [`NodeKind`]. Whoever finds an id in a log or a message therefore knows whether
-//!    that node can return from a restart, without ever having been in contact with it.
+//! 2. An id encodes its node's [`NodeKind`]. An id in a log or a message therefore shows whether
+//!    that node can return from a restart, without any contact with it.
 //!
 //! Source: `docs/protocol.md`.
 

@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 /// The most members that are greeted at once. In larger memory-only rings, members greet each other only when
 /// there is a change to report.
 const ROUND_MAX: usize = 64;
-/// How many peers are told this node's progress in the WAL per second.
+/// The number of peers per second to which this node reports its WAL position.
 const MARK_RECEIVERS: usize = 3;
 
 /// Schedules the greetings of one node.

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-/// Clients wait in the listen backlog for a load that takes less than this. After it, they are told the progress.
+/// Clients wait in the listen backlog for a load that takes less than this. After it, they get the progress.
 const QUIET_TIME: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -47,7 +47,7 @@ where
     });
     let Some(response) = response.await else { return };
     drop(answer);
-    // Nobody is left to receive a send error.
+    // The receiver may have been dropped.
     let _ = send(response, is_head, respond).await;
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A batch is first written and later synced, so that a process can die between the two.
-//! 2. A volume that nobody has tampered with is never refused as damaged or outdated.
+//! 2. A volume without an injected fault is never refused as damaged or outdated.
 
 use crate::mutation::Lazy;
 use core::time::Duration;

@@ -6,7 +6,7 @@ use ring::Time;
 use telemetry::metrics::OperationKind;
 use telemetry::traces::OpenSpan;
 
-/// The key that the readiness probe reads; nobody writes it.
+/// The key that the readiness probe reads. It is never written.
 pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 
 /// The request's deadline passed before the core replied.
