@@ -33,6 +33,8 @@ pub(crate) struct WalWriter {
     /// The inputs to that state which change without a notice: the placement version and `has_data`.
     node_inputs: (u64, bool),
     retain_from: u64,
+    /// The start of the oldest snapshot that was being received when the last batch was issued.
+    incoming: Option<WalPin>,
     /// The last batch with more than checkpoints of unchanged replicas.
     last_change: u64,
     /// The last batch that changed a replica.
@@ -73,7 +75,9 @@ impl WalWriter {
         let written_bytes = journal.records.iter().map(record_bytes).sum();
         checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
         let journal = ctx.journal.as_mut()?;
-        if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() {
+        // Only a batch can release what an aborted transfer has pinned, so an idle node writes an empty one.
+        let is_pin_moved = core::mem::replace(&mut self.incoming, incoming) != incoming;
+        if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() && !is_pin_moved {
             return None;
         }
         // A checkpoint is of the current state, which the rest of the node has to match.
