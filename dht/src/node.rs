@@ -78,8 +78,8 @@ pub struct DhtNode {
     gone: usize,
     /// Whether memory was full at the last periodic check.
     was_full: bool,
-    /// Whether the sessions of gateways that were never heard of since the start have been closed.
-    has_swept_sessions: bool,
+    /// The last periodic search for abandoned client sessions, or the start.
+    sessions_swept_at: Time,
     needs_flush: bool,
 }
 
@@ -148,7 +148,7 @@ impl DhtNode {
             next_load_report: now,
             gone: 0,
             was_full: false,
-            has_swept_sessions: false,
+            sessions_swept_at: now,
             needs_flush: false,
         }
     }

@@ -347,8 +347,11 @@ impl DhtNode {
         self.next_load_report = ctx.now + LOAD_REPORT_INTERVAL;
         self.death_proofs.probe_replaced(ctx);
         let gone = ctx.members.iter().filter(|m| ctx.is_gone(m.info.node.id)).count();
-        let is_sweep_due = ctx.has_durable && ctx.uptime() >= GONE_AFTER && !self.has_swept_sessions;
-        self.has_swept_sessions |= is_sweep_due;
+        // A session may be opened after its gateway has restarted, by an entry that was still undecided.
+        let is_sweep_due = ctx.has_durable && ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
+        if is_sweep_due {
+            self.sessions_swept_at = ctx.now;
+        }
         if core::mem::replace(&mut self.gone, gone) < gone || is_sweep_due {
             self.replicas.close_all_dead_sessions(ctx);
         }

@@ -1,6 +1,6 @@
 //! Regression tests: seeds that once exposed a bug.
 
-use sim::{Profile, Scenario, Settings, run_nodes};
+use sim::{Profile, Scenario, Settings, Storage, run_nodes};
 
 /// Seeds of swarms, with the number of nodes.
 const SEEDS: [(u64, u8); 10] = [
@@ -34,6 +34,20 @@ fn regression_seeds_pass() {
 #[test]
 fn a_watch_reports_no_stale_revision() {
     let s = Settings::draw(70_002, Profile::Swarm, Scenario::Collections, 3, 400);
+    let violation = run_nodes(&s, false).violation;
+    assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+}
+
+#[test]
+fn an_idle_node_frees_the_wal_that_an_aborted_snapshot_transfer_pinned() {
+    let s = Settings::draw(34, Profile::All, Scenario::Collections, 3, 400).with_storage(Storage::Durable);
+    let violation = run_nodes(&s, false).violation;
+    assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+}
+
+#[test]
+fn a_session_that_is_opened_after_its_gateway_restarted_is_closed() {
+    let s = Settings::draw(127, Profile::Swarm, Scenario::Load, 7, 400).with_storage(Storage::Durable);
     let violation = run_nodes(&s, false).violation;
     assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
 }
