@@ -37,7 +37,8 @@ const CAN_RUN: &str = "--can-run";
 fn directory(options: &Options) -> PathBuf {
     let base = std::env::var_os("KVNODE_CHAOS_DIR")
         .map_or_else(|| binary::target_dir().join("chaos"), PathBuf::from);
-    base.join(format!("{}-{}", options.fault.name(), options.seed))
+    let storage = if options.is_durable { "durable" } else { "memory" };
+    base.join(format!("{}-{storage}-{}-nodes-seed-{}", options.fault.name(), options.nodes, options.seed))
 }
 
 fn run_here(options: Options) -> Res<ExitCode> {
