@@ -113,8 +113,11 @@ pub(crate) fn upgrade_and_outage() -> Res<()> {
     let server = ApiServer::start(&ring)?;
     let history = &mut History::default();
     ring.use_program(binary::kvnode()?);
-    // Some calls fail with "no leader" while nodes of the last release are being stopped.
-    survived(&server, history, "upgrade", || ring.rolling_restart())?;
+    // Between leaving and exiting, a node of the last release refuses calls with "no leader", and clientv3 does not
+    // retry a write on that error. No other call may fail.
+    let failures = survived(&server, history, "upgrade", || ring.rolling_restart())?;
+    let is_refused = |failure: &String| failure.contains("etcdserver: no leader");
+    ensure(failures.iter().all(is_refused), || format!("calls failed in the upgrade: {failures:?}"))?;
     unnoticed(&server, history, "disks", |_| {
         ring.finish_upgrade()?;
         ring.use_data_dirs();
@@ -132,20 +135,20 @@ pub(crate) fn upgrade_and_outage() -> Res<()> {
     history.verify().map_err(|e| server.explain(&e))
 }
 
-/// Calls may fail during `change`, but no write is lost and the API watch goes on.
+/// Calls may fail during `change`, but no write is lost and the API watch goes on. Returns the failures.
 fn survived(
     server: &ApiServer,
     history: &mut History,
     name: &str,
     change: impl FnOnce() -> Res<()>,
-) -> Res<()> {
+) -> Res<Vec<String>> {
     let run = || {
         let workload = Workload::start(name, FAULT_CALL_TIMEOUT)?;
         change()?;
         workload.wait_for_writes()?;
         let report = workload.finish(history)?;
         println!("{name}: {report}");
-        ensure(!report.watch_ended, || "the API watch ended".to_owned())
+        ensure(!report.watch_ended, || "the API watch ended".to_owned()).map(|()| report.failures)
     };
     run().map_err(|e| server.explain(&format!("{name}: {e}")))
 }
