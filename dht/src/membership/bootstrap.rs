@@ -52,7 +52,7 @@ struct Applicant {
 pub(crate) struct Bootstrap {
     /// The founders of this node's ring and their initial positions. The bootstrapping node is the first.
     founders: Vec<(Position, NodeRef)>,
-    /// Empty rings that this node's ring has replaced.
+    /// Empty rings that this node's ring, or one that it was in before, has replaced.
     replaced: Vec<RingId>,
     /// Rings for which this process has created initial replicas.
     bootstrapped: BTreeSet<RingId>,
@@ -116,8 +116,8 @@ impl Bootstrap {
         others: Vec<MemberInfo>,
     ) {
         replicas.clear(ctx);
-        self.replaced.extend(ctx.ring.replace(RingId(ctx.rng.next_u64().max(1))));
-        self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
+        let before = ctx.ring.replace(RingId(ctx.rng.next_u64().max(1)));
+        self.add_replaced(before.as_slice());
         let former: Vec<NodeId> = ctx.members.iter().map(|m| m.info.node.id).collect();
         former.into_iter().for_each(|id| ctx.members.remove(id));
         let mut hash_ring = HashRing::new();
@@ -162,6 +162,18 @@ impl Bootstrap {
         }
         self.founders = founders;
         self.lost_since = None;
+    }
+
+    /// Remembers that these rings were replaced.
+    pub(crate) fn add_replaced(&mut self, rings: &[RingId]) {
+        self.replaced.retain(|ring| !rings.contains(ring));
+        self.replaced.extend(rings);
+        self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
+    }
+
+    /// Whether this ring is empty and was replaced. Its members will abandon it, so no node should join it.
+    pub(crate) fn is_obsolete(&self, info: &RingInfo) -> bool {
+        !info.has_data && self.replaced.contains(&info.ring)
     }
 
     pub(crate) fn founders(&self) -> &[(Position, NodeRef)] {

@@ -234,8 +234,11 @@ impl Joining {
         feature_level: u32,
     ) -> bool {
         let JoinGrant { info, position, members, founders } = grant;
-        if self.bootstrap.was_founder_of(info.ring) {
-            if ctx.ring != Some(info.ring) && self.join_pending_until > ctx.now {
+        if self.bootstrap.is_obsolete(&info) {
+            return false;
+        } else if self.bootstrap.was_founder_of(info.ring) {
+            let has_asked = ctx.phase == Phase::Joining || self.join_pending_until > ctx.now;
+            if ctx.ring != Some(info.ring) && has_asked {
                 // This node must not vote there under its old id, so the process restarts it with a new one.
                 ctx.halt(Event::RestartRequired { at: by });
             }
@@ -276,6 +279,7 @@ impl Joining {
         ctx.members.set_has_data(info.has_data);
         ctx.members.merge(now, members);
         self.learned_seeds.clear();
+        self.bootstrap.add_replaced(&info.replaced);
         self.become_member(ctx, false);
         self.bootstrap.enter_ring(ctx, replicas, founders);
         true

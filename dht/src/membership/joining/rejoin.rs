@@ -49,6 +49,7 @@ impl Joining {
                     return self.on_probe_from_own_ring(ctx, from);
                 };
                 if Bootstrap::is_replaced(ctx, replicas, info) {
+                    self.bootstrap.add_replaced(&info.replaced);
                     self.abandon_ring(ctx, replicas);
                     return self.send_join(ctx, from.addr);
                 }
