@@ -28,6 +28,9 @@ use store::{CommandResult, Key, SessionSeq};
 /// A node that has been dead for this long is no longer expected to return.
 pub(crate) const GONE_AFTER: Duration = Duration::from_secs(30);
 
+/// Once this many effects wait for a stalled disk, further messages that would have to wait are dropped.
+const HELD_EFFECTS_MAX: usize = 4096;
+
 /// The state that all components of one node share.
 #[derive(Debug)]
 pub(crate) struct Context {
@@ -157,6 +160,16 @@ impl Context {
         issued_at.is_some_and(|at| self.now.since(at) >= self.config.disk_stall_after)
     }
 
+    /// Whether the disk has stalled, and no more messages may wait for it.
+    pub(crate) fn is_disk_backlogged(&self) -> bool {
+        self.journal.as_ref().is_some_and(|j| j.held_count() >= HELD_EFFECTS_MAX) && self.is_disk_stalled()
+    }
+
+    /// How long recent syncs took; zero on a memory-only node.
+    pub(crate) fn sync_latency(&self) -> Duration {
+        self.journal.as_ref().map_or(Duration::ZERO, |j| j.sync_latency)
+    }
+
     pub(crate) fn send(&mut self, to: NodeRef, message: Message) {
         self.send_traced(self.trace, to, message);
     }
@@ -173,7 +186,7 @@ impl Context {
 
     /// Sends a message to another node once the batch with this number is synced.
     pub(crate) fn send_after_sync(&mut self, batch: u64, to: NodeRef, message: Message) {
-        let Some(to) = self.route(to, &message) else { return };
+        let Some(to) = self.route(to, &message).filter(|_| !self.is_disk_backlogged()) else { return };
         let effect = Effect::Send { to, message, trace: None };
         // Behind a barrier, the message has to keep its place among the other effects.
         match self.journal.as_mut().filter(|j| !j.next.has_barrier).and_then(|j| j.held_for(batch)) {

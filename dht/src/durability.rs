@@ -127,7 +127,9 @@ impl WalWriter {
     /// Releases what waited for the batch in flight.
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, replicas: &mut Replicas, end_position: u64) {
         let Some(journal) = &mut ctx.journal else { return };
-        let Some((completion, _)) = journal.in_flight.take() else { return };
+        let Some((completion, issued_at)) = journal.in_flight.take() else { return };
+        let latency = ctx.now.since(issued_at).min(ctx.config.disk_stall_after);
+        journal.sync_latency = latency.max((journal.sync_latency * 7 + latency) / 8);
         journal.head.position = end_position;
         journal.released.extend(completion.held);
         if let Some(mark) = ctx.boots.marks.last_mut() {
@@ -161,14 +163,16 @@ impl WalWriter {
 
 /// Returns the next effect of a durable node that no longer waits for the disk.
 pub(crate) fn poll_effect(ctx: &mut Context) -> Option<Effect> {
+    let is_backlogged = ctx.is_disk_backlogged();
     let journal = ctx.journal.as_mut()?;
     if ctx.phase == Phase::Left {
         ctx.effects.retain(|e| !is_vote(e));
     }
+    let is_kept = |e: &Effect| !is_backlogged || !matches!(e, Effect::Send { .. });
     if journal.next.has_barrier {
-        journal.next.held.extend(ctx.effects.drain(..));
+        journal.next.held.extend(ctx.effects.drain(..).filter(is_kept));
     } else if let Some((completion, _)) = journal.in_flight.as_mut().filter(|(c, _)| c.has_barrier) {
-        completion.held.extend(ctx.effects.drain(..));
+        completion.held.extend(ctx.effects.drain(..).filter(is_kept));
     }
     journal.released.pop_front().or_else(|| ctx.effects.pop_front())
 }

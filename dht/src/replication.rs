@@ -160,8 +160,9 @@ impl Replicas {
         records: Records,
         stream: Option<Stream>,
     ) -> bool {
-        let index_min = self.damaged.get(&id).map(Replica::chosen).or(self.removed_at.get(&id).copied());
-        if index_min.is_some_and(|min| snapshot.index < min) {
+        if self.damaged.get(&id).is_some_and(|log| snapshot.index < log.chosen()) {
+            return self.repair_from_older(ctx, id, &snapshot, records);
+        } else if self.removed_at.get(&id).is_some_and(|min| snapshot.index < *min) {
             return false;
         }
         let mut out = core::mem::take(&mut self.out);

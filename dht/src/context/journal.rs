@@ -7,6 +7,7 @@
 //!    may depend: the boot count, the ring, the feature level, proofs of death and forced recovery.
 //! 3. Each replica *pins* the WAL from the first chunk of its latest checkpoint.
 
+use core::time::Duration;
 use messages::Effect;
 use messages::storage::WalRecord;
 use paxos::{Replica, SyncPoint};
@@ -69,6 +70,8 @@ pub(crate) struct Journal {
     /// The batch that is being synced, and when it was issued.
     pub(crate) in_flight: Option<(Completion, Time)>,
     pub(crate) released: VecDeque<Effect>,
+    /// How long recent syncs took. It follows a slower sync at once, and faster ones gradually.
+    pub(crate) sync_latency: Duration,
     /// Replicas with unwritten state.
     pub(crate) dirty: Vec<PartitionId>,
     /// Whether some of that state cannot wait for a batch that is written anyway.
@@ -95,6 +98,11 @@ impl Journal {
             Some((completion, _)) if number + 1 == self.head.batch => Some(&mut completion.held),
             Some(_) | None => None,
         }
+    }
+
+    /// The number of effects that wait for the disk.
+    pub(crate) fn held_count(&self) -> usize {
+        self.next.held.len() + self.in_flight.as_ref().map_or(0, |(completion, _)| completion.held.len())
     }
 
     /// The number of the batch that has, or will have, the last record so far.

@@ -11,7 +11,7 @@ use messages::api::Phase;
 use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord, RingRecord, WriteBatch};
 use rand_core::RngCore;
 use ring::members::{Member, MemberInfo, MemberState};
-use ring::{NodeRef, Partitions, Space, Time};
+use ring::{NodeId, NodeRef, Partitions, Space, Time};
 use std::net::SocketAddr;
 
 impl DhtNode {
@@ -131,12 +131,19 @@ impl DhtNode {
                 ..m.info.clone()
             }
         };
+        // A partition may need a memory-only member's proof of death for its quorum. The others can be forgotten.
+        let voters = self.replicas.memory_only_members();
+        let is_stored = |m: &&Member| {
+            let id = m.info.node.id;
+            m.is_in_ring() || m.is_absent() || voters.contains(&id) && !ctx.process.is_dead(id)
+        };
+        let is_proof_needed = |id: &NodeId| voters.contains(id) || ctx.members.get(*id).is_some();
         let is_member = matches!(ctx.phase, Phase::Member | Phase::Leaving);
         let ring = self.joining.bootstrap.ring_info(ctx).filter(|_| is_member).map(|info| RingRecord {
             info,
             position: ctx.members.me().position,
             founders: self.joining.bootstrap.founders().to_vec(),
-            members: ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(entry).collect(),
+            members: ctx.members.iter().filter(is_stored).map(entry).collect(),
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),
         });
@@ -148,7 +155,11 @@ impl DhtNode {
             feature_level: ctx.peers.feature_level,
             ring,
             bootstrapped: self.joining.bootstrap.history().collect(),
-            dead: ctx.process.dead().filter(|id| !ctx.peers.retired.contains(id)).collect(),
+            dead: ctx
+                .process
+                .dead()
+                .filter(|id| is_proof_needed(id) && !ctx.peers.retired.contains(id))
+                .collect(),
             retired: ctx.peers.retired.iter().copied().collect(),
         }
     }

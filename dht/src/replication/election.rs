@@ -12,6 +12,9 @@ use store::Command;
 
 /// The most doublings of the election delay while no candidate wins.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+/// The election delay includes this many syncs. A `Prepare` and a `Promise` each wait for up to two, the one in
+/// flight and their own, and the shortest delay is a third of the bound.
+const SYNCS_PER_ELECTION_WAIT: u32 = 6;
 
 impl Replicas {
     /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
@@ -31,8 +34,8 @@ impl Replicas {
         self.next_election = Some(self.next_election.map_or(at, |n| n.min(at)));
     }
 
-    /// The upper bound of the random election delay. It grows with round-trip time and failed attempts, so
-    /// that one candidate can win before the next starts, however slow the nodes and the network are.
+    /// The upper bound of the random election delay. It grows with round-trip time, sync latency and failed
+    /// attempts, so that one candidate can win before the next starts, however slow nodes, disks and network are.
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
         let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
         let trip = members.filter_map(|n| ctx.members.get(n.id)?.round_trip).max().unwrap_or_default();
@@ -41,6 +44,7 @@ impl Replicas {
         let trip = trip.min(ctx.config.suspect_after);
         let tries = self.election_attempts.get(&id).copied().unwrap_or(0).min(BACKOFF_DOUBLINGS_MAX);
         ctx.config.election_wait_max.max(trip * 3) * (1 << tries)
+            + ctx.sync_latency() * SYNCS_PER_ELECTION_WAIT
     }
 
     /// Whether a durable node can win an election: its disk works, and it has greeted a quorum. After a restart
@@ -50,16 +54,16 @@ impl Replicas {
         else {
             return true;
         };
-        let waits = match (self.recovering.contains(&id), is_first(ctx, p)) {
-            (false, _) => 0,
-            (true, true) => 1,
-            (true, false) => 3,
+        let wait = match (self.recovering.contains(&id), is_first(ctx, p)) {
+            (false, _) => Duration::ZERO,
+            (true, true) => ctx.config.election_wait_max,
+            (true, false) => (ctx.config.election_wait_max + ctx.sync_latency()) * 3,
         };
         let is_greeted = |n: &&NodeRef| {
             let verified_at = ctx.peers.verified_at(n.id);
             n.id == ctx.me.id
                 || ctx.process.is_dead(n.id)
-                || verified_at.is_some_and(|at| ctx.now.since(at) >= ctx.config.election_wait_max * waits)
+                || verified_at.is_some_and(|at| ctx.now.since(at) >= wait)
         };
         let members = p.log.members();
         !ctx.is_disk_stalled() && members.nodes.iter().filter(is_greeted).count() >= members.quorum()

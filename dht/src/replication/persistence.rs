@@ -2,16 +2,18 @@
 //!
 //! Invariants:
 //! 1. A restarted replica is a follower. It campaigns only after a leader has had time to contact it.
-//! 2. A damaged replica keeps its votes and sends nothing, until it has a snapshot that is as new as its log.
+//! 2. A damaged replica keeps its votes and sends nothing, until it has a snapshot that its log continues.
 
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;
 use crate::context::journal::{Journal, StreamKind};
 use crate::partition::Partition;
 use messages::storage::WalRecord;
-use paxos::{ElectionDelay, Index, SyncPoint};
+use paxos::{ElectionDelay, Index, LogSnapshot, SyncPoint};
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId};
+use std::collections::BTreeSet;
+use store::Records;
 
 /// Notes that a replica may have changed.
 pub(super) fn track(journal: &mut Journal, p: &mut Partition) {
@@ -22,7 +24,7 @@ pub(super) fn track(journal: &mut Journal, p: &mut Partition) {
     }
 }
 
-/// Writes a replica that did not come from a snapshot transfer, if this node is durable.
+/// Writes a replica whose data is not that of a snapshot transfer, if this node is durable.
 pub(super) fn write_new_replica(ctx: &mut Context, p: &mut Partition) {
     if ctx.journal.is_none() {
         return;
@@ -51,6 +53,32 @@ impl Replicas {
         self.usage.recount(&mut p);
         self.all.insert(id, p);
         self.schedule_election(ctx, id, ElectionDelay::None);
+    }
+
+    /// Repairs a damaged replica from a snapshot that is older than its log, by applying the later entries again.
+    /// No other member may know that they are decided. Returns false if the log no longer has them.
+    pub(super) fn repair_from_older(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        snapshot: &LogSnapshot,
+        records: Records,
+    ) -> bool {
+        if !self.damaged.get_mut(&id).is_some_and(|log| log.redeliver_after(snapshot)) {
+            return false;
+        }
+        let Some(log) = self.damaged.remove(&id) else { return false };
+        let mut p = Partition::new(id, log, records);
+        p.replay_decided();
+        write_new_replica(ctx, &mut p);
+        self.restore(ctx, p, false);
+        true
+    }
+
+    /// The memory-only nodes that are members of a local replica.
+    pub(crate) fn memory_only_members(&self) -> BTreeSet<NodeId> {
+        let logs = self.iter().map(|p| &p.log).chain(self.damaged.values());
+        logs.flat_map(|log| &log.members().nodes).map(|n| n.id).filter(|id| !id.is_durable()).collect()
     }
 
     /// The index at which each former replica was removed.

@@ -113,6 +113,16 @@ impl<C> Replica<C> {
         self.update_chosen_by_all(process);
     }
 
+    /// Makes [`Replica::next_decided`] deliver the entries after an older snapshot again, for a state machine that
+    /// has lost its data. Returns false, and changes nothing, if they are not all retained.
+    pub fn redeliver_after(&mut self, snapshot: &LogSnapshot) -> bool {
+        let is_retained = (self.log.truncated()..=self.chosen).contains(&snapshot.index);
+        if is_retained {
+            (self.delivered, self.delivered_led_by) = (snapshot.index, snapshot.led_by);
+        }
+        is_retained
+    }
+
     /// Applies an update that was read from disk, to a replica made by [`Replica::from_snapshot`]. The caller
     /// then drains [`Replica::next_decided`]. Returns false, and leaves the replica unusable, if the update does
     /// not continue this log.
