@@ -4,15 +4,17 @@
 //! 1. An invariant violation fails the test, and so does a wait that times out.
 
 mod durable;
+mod links;
+mod replicas;
 
-pub use durable::durable_config;
+pub use durable::{durable_config, replay};
 
 use crate::cluster::{Cluster, SimTimer, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::mutation::{MutantNode, Mutation};
-use crate::network::FaultId;
 use crate::settings::{Profile, Scenario, Settings};
+use crate::volume::DiskSettings;
 use core::time::Duration;
 use dht::{Config, DhtNode};
 use messages::{Failure, Reply, Request, RequestId};
@@ -42,7 +44,12 @@ impl Hosts {
 
     /// Like `new`, with a custom node configuration.
     pub fn with(seed: u64, config: Config) -> Hosts {
-        Hosts::of(seed, config, None)
+        Hosts::of(seed, config, DiskSettings::default(), None)
+    }
+
+    /// Like `with`, on disks whose syncs take this long on average.
+    pub fn with_sync_latency(seed: u64, config: Config, sync_latency: Duration) -> Hosts {
+        Hosts::of(seed, config, DiskSettings { sync_latency, ..DiskSettings::default() }, None)
     }
 
     /// Creates a fully replicated ring of hosts 1 to `count`, all joined through host 1.
@@ -54,14 +61,14 @@ impl Hosts {
 impl Hosts<MutantNode> {
     /// Creates an empty cluster whose nodes run with this mutation.
     pub fn with_mutation(seed: u64, config: Config, rule: &'static Mutation) -> Hosts<MutantNode> {
-        Hosts::of(seed, config, Some(rule))
+        Hosts::of(seed, config, DiskSettings::default(), Some(rule))
     }
 }
 
 impl<M: Machine> Hosts<M> {
-    fn of(seed: u64, config: Config, broken: Option<&'static Mutation>) -> Hosts<M> {
+    fn of(seed: u64, config: Config, disk: DiskSettings, broken: Option<&'static Mutation>) -> Hosts<M> {
         let drawn = Settings::draw(seed, Profile::Steady, Scenario::Load, 5, 0);
-        let settings = Settings { config, mutation: broken, ..drawn };
+        let settings = Settings { config, disk, mutation: broken, ..drawn };
         let mut cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
         cluster.keep_announcements();
         Hosts { cluster, done: BTreeMap::new() }
@@ -91,12 +98,6 @@ impl<M: Machine> Hosts<M> {
     /// Kills the process of a host.
     pub fn crash(&mut self, host: u16) {
         self.cluster.crash(self.at(host));
-    }
-
-    /// Drops all messages from the hosts in `from` to those in `to`.
-    pub fn cut(&mut self, from: &[u16], to: &[u16]) -> FaultId {
-        let links = from.iter().flat_map(|f| to.iter().map(|t| (address(*f), address(*t)))).collect();
-        self.cluster.network().cut(links)
     }
 
     /// Runs the next event, and panics on a violation.

@@ -7,12 +7,14 @@ use super::{Hosts, PARTITIONS};
 use crate::cluster::address;
 use crate::machine::Machine;
 use crate::process::ProcessKind;
-use crate::volume::{Exit, Volume, VolumeId};
-use dht::Config;
+use crate::volume::{DATA_DIR, Exit, Volume, VolumeId};
+use dht::{Config, Replay};
 use messages::api::{NodeStatus, RemoveOutcome, UpgradeReport};
 use messages::{Event, Reply, Request};
 use ring::NodeId;
-use storage::{Loss, MemoryDisk};
+use std::path::Path;
+use std::sync::Arc;
+use storage::{DataDir, Loss, MemoryDisk};
 
 /// Production timeouts, with sizes so small that checkpoints and segment deletion happen all the time.
 pub fn durable_config() -> Config {
@@ -22,6 +24,14 @@ pub fn durable_config() -> Config {
         snapshot_chunk_bytes_max: 300,
         ..Config::default()
     }
+}
+
+/// Reads the data directory on a disk that no process uses.
+pub fn replay(disk: MemoryDisk) -> Result<Replay, storage::Error> {
+    let mut replay = Replay::default();
+    let dir = DataDir::open_read_only(Arc::new(disk), Path::new(DATA_DIR))?;
+    dir.replay(|batch, end_position, _| replay.apply(batch, end_position))?;
+    Ok(replay)
 }
 
 impl Hosts {
@@ -46,6 +56,13 @@ impl<M: Machine> Hosts<M> {
     /// Starts or restarts a durable process from the volume with its host's number. It must start.
     pub fn start_durable(&mut self, host: u16, seeds: &[u16]) -> NodeId {
         self.start_from(host, host, seeds).unwrap_or_else(|exit| panic!("host {host} exits: {exit:?}"))
+    }
+
+    /// Restarts durable members from their volumes, without join addresses.
+    pub fn restart(&mut self, hosts: &[u16]) {
+        for host in hosts {
+            self.start_durable(*host, &[]);
+        }
     }
 
     /// Starts a durable process from any volume, killing what runs at the host or on the volume.
@@ -113,6 +130,11 @@ impl<M: Machine> Hosts<M> {
     /// Copies a volume, for [`Volume::restore`].
     pub fn copy(&mut self, volume: VolumeId) -> MemoryDisk {
         self.volume(volume).disk().fork()
+    }
+
+    /// What a start from a volume would read now, including writes that are not synced.
+    pub fn stored(&mut self, volume: VolumeId) -> Replay {
+        replay(self.copy(volume)).expect("the directory is readable")
     }
 
     /// Runs single events until the condition holds, for a fault that must hit between two of them.

@@ -1,0 +1,48 @@
+//! Script verbs for the links between hosts.
+
+use super::Hosts;
+use crate::cluster::address;
+use crate::machine::Machine;
+use crate::network::FaultId;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+/// [`Hosts::isolate`] also cuts off the hosts up to this number that start later.
+const ISOLATED_FROM_MAX: u16 = 16;
+
+fn links(from: &[u16], to: &[u16]) -> BTreeSet<(SocketAddr, SocketAddr)> {
+    from.iter().flat_map(|f| to.iter().map(|t| (address(*f), address(*t)))).collect()
+}
+
+impl<M: Machine> Hosts<M> {
+    /// Drops all messages from the hosts in `from` to those in `to`.
+    pub fn cut(&mut self, from: &[u16], to: &[u16]) -> FaultId {
+        self.cluster.network().cut(links(from, to))
+    }
+
+    /// Drops all messages between two groups of hosts, in both directions.
+    pub fn separate(&mut self, one: &[u16], other: &[u16]) -> FaultId {
+        self.cluster.network().cut(&links(one, other) | &links(other, one))
+    }
+
+    /// Drops all messages between a host and the others.
+    pub fn isolate(&mut self, host: u16) -> FaultId {
+        let others: Vec<u16> = (1..=ISOLATED_FROM_MAX).filter(|other| *other != host).collect();
+        self.separate(&[host], &others)
+    }
+
+    /// Drops one kind of message, such as `Accept`, from the hosts in `from` to those in `to`.
+    pub fn mute(&mut self, from: &[u16], to: &[u16], kind: &str) -> FaultId {
+        self.cluster.network().mute_kind(links(from, to), &format!("message {kind}"))
+    }
+
+    /// Ends one network fault.
+    pub fn reconnect(&mut self, fault: FaultId) {
+        self.cluster.network().end(fault);
+    }
+
+    /// Ends all network faults.
+    pub fn heal(&mut self) {
+        self.cluster.network().heal();
+    }
+}

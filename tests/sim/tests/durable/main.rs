@@ -1,0 +1,18 @@
+//! Scripted schedules for durable nodes: crashes, power cuts and disk faults at the step where each rule matters.
+//!
+//! `docs/simulation.md` maps failure scenarios to these tests. In a ring of three, `a` is the first leader.
+
+#![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
+
+mod bootstrap;
+mod checkpoints;
+mod damage;
+mod leaving;
+mod mixed_rings;
+mod power_cuts;
+mod removal;
+mod restarts;
+mod slow_disks;
+mod support;
+mod upgrades;
+mod votes;
