@@ -301,13 +301,10 @@ impl Collection {
         pending.keys.push(key.clone());
         let size = version.size_bytes();
         self.bytes += size;
-        let history = match self.histories.get_mut(key) {
-            Some(h) => h,
-            None => {
-                self.bytes += KEY_BYTES + key.as_bytes().len();
-                self.histories.entry(key.clone()).or_default()
-            }
-        };
+        let history = self.histories.entry(key.clone()).or_insert_with(|| {
+            self.bytes += KEY_BYTES + key.as_bytes().len();
+            Default::default()
+        });
         if let Some(before) = history.live() {
             self.live -= 1;
             self.live_bytes = self.live_bytes.saturating_sub(key.as_bytes().len() + before.size_bytes());

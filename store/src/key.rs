@@ -71,7 +71,8 @@ impl Ord for Key {
     fn cmp(&self, other: &Key) -> Ordering {
         if let (KeyRepr::Inline { bytes: a, .. }, KeyRepr::Inline { bytes: b, .. }) = (&self.0, &other.0) {
             // Inline keys are zero-padded, so a difference in the first 16 bytes decides without `memcmp`.
-            let [a, b] = [a, b].map(|bytes| bytes.first_chunk().copied().map(u128::from_be_bytes));
+            let prefix = |bytes: &[u8; INLINE_MAX]| bytes.first_chunk().copied().map(u128::from_be_bytes);
+            let (a, b) = (prefix(a), prefix(b));
             if a != b {
                 return a.cmp(&b);
             }
