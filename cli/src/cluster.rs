@@ -41,6 +41,9 @@ pub(super) struct Leave {
     /// Wait this long first, so that load balancers can drain the node
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = config::duration)]
     after: Duration,
+    /// Let a durable node leave even if data would then be only in memory
+    #[arg(long)]
+    force: bool,
 }
 
 /// What the ring survives, and the state of the node's disk.
@@ -224,10 +227,11 @@ impl Leave {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         tokio::time::sleep(self.after).await;
         let (client, until) = (target.connect().await?, Instant::now() + target.timeout());
-        let mut is_clean = client.leave().await.map_err(diagnose)?;
+        let leave = async || if self.force { client.force_leave().await } else { client.leave().await };
+        let mut is_clean = leave().await.map_err(diagnose)?;
         // The call returns after a while even if the handover is still in progress.
         while !is_clean && Instant::now() < until {
-            is_clean = client.leave().await.map_err(diagnose)?;
+            is_clean = leave().await.map_err(diagnose)?;
         }
         if !is_clean {
             return Err(Diagnostic::new(

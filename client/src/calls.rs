@@ -201,7 +201,15 @@ impl Client {
     /// Makes the node at the first endpoint hand over its replicas and leave the ring. Returns whether all of
     /// them found a new owner. Never fails over.
     pub async fn leave(&self) -> Result<bool, Error> {
-        let request = v1::LeaveRequest {};
+        self.request_leave(v1::LeaveRequest { force: false }).await
+    }
+
+    /// Like [`Client::leave`], but a durable node leaves even if its data would then be only in memory.
+    pub async fn force_leave(&self) -> Result<bool, Error> {
+        self.request_leave(v1::LeaveRequest { force: true }).await
+    }
+
+    async fn request_leave(&self, request: v1::LeaveRequest) -> Result<bool, Error> {
         let left = self
             .call_first_endpoint(async move |mut node: ClusterClient<_>| node.leave(request).await)
             .await?;

@@ -8,7 +8,7 @@
 mod bad_directories;
 mod process;
 
-use crate::encryption::{Folder, address, run, wait};
+use crate::encryption::{Folder, Node, address, run, wait};
 use client::{Client, Edit, Span, Value};
 use process::Process;
 use std::time::Duration;
@@ -126,6 +126,22 @@ fn sigterm_keeps_a_member_and_leave_ends_it() {
     for _ in 0..2 {
         assert!(Process::spawn(&folder, "c", at[2], &at, &[]).exits_with(12).contains("KV-DATA-009"));
     }
+}
+
+#[test]
+fn the_last_durable_node_leaves_its_data_to_a_memory_only_node_only_if_forced() {
+    let folder = Folder::new("last-durable");
+    let durable = Process::spawn(&folder, "a", 253, &[], &[]);
+    durable.ok(&["put", "k", "v"]);
+    let memory = Node::start(&folder, 254, 253, None);
+    durable.wait_status("the memory-only node has joined", |s| s["members_alive"] == 2);
+
+    let (code, said) = durable.cli(&["leave"]);
+    assert!(code == Some(4) && said.contains("KV-NODE-008") && said.contains("--force"), "{said}");
+    durable.wait_ready();
+    durable.ok(&["leave", "--force"]);
+    let read = run(folder.kvnode().args(["--endpoint", &memory.endpoint(), "get", "k"]));
+    assert_eq!(read, (Some(0), "v\n".to_owned()));
 }
 
 #[test]

@@ -438,7 +438,12 @@ pub struct DissolveResponse {
 }
 /// Asks the node to leave.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LeaveRequest {}
+pub struct LeaveRequest {
+    /// Leave even if this node is durable and memory-only nodes would then hold
+    /// data that a restart of all nodes can lose.
+    #[prost(bool, tag = "1")]
+    pub force: bool,
+}
 /// The node has left.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveResponse {
@@ -938,7 +943,7 @@ pub mod cluster_client {
         }
         /// Moves this node's replicas to other nodes and leaves the ring. Returns once
         /// the node has left. UNAVAILABLE if it cannot leave; FAILED_PRECONDITION if it
-        /// is the last node, because its data would be lost.
+        /// is the last node, because its data would be lost, or if it needs `force`.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
@@ -1140,7 +1145,7 @@ pub mod cluster_server {
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status>;
         /// Moves this node's replicas to other nodes and leaves the ring. Returns once
         /// the node has left. UNAVAILABLE if it cannot leave; FAILED_PRECONDITION if it
-        /// is the last node, because its data would be lost.
+        /// is the last node, because its data would be lost, or if it needs `force`.
         async fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,

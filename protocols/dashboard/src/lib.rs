@@ -357,7 +357,7 @@ impl Dashboard {
     }
 
     async fn leave(&self) -> JsonResponse {
-        match self.api.leave_ring().await {
+        match self.api.leave_ring(false).await {
             Ok(is_clean) => (200, json!({ "left": true, "clean": is_clean })),
             Err(p) => api_error_json(&p),
         }

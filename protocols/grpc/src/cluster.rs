@@ -53,7 +53,7 @@ impl Cluster for GrpcApi {
         Ok(Response::new(self.0.finish_upgrade(!r.get_ref().execute).await?))
     }
 
-    async fn leave(&self, _: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
-        Ok(Response::new(v1::LeaveResponse { clean: self.0.leave_ring().await? }))
+    async fn leave(&self, r: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
+        Ok(Response::new(v1::LeaveResponse { clean: self.0.leave_ring(r.get_ref().force).await? }))
     }
 }

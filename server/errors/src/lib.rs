@@ -184,7 +184,7 @@ catalogue! {
     DISSOLVE_REFUSED = "KV-NODE-006", FailedPrecondition, 409, Conflict, NotDone;
     /// Dashboard benchmarks are disabled on this node.
     BENCH_OFF = "KV-NODE-007", PermissionDenied, 403, Auth, NotDone;
-    /// The last node of a ring cannot leave, because its data would be lost.
+    /// The node cannot leave, because its data would be lost, or would no longer be on disk.
     LEAVE_REFUSED = "KV-NODE-008", FailedPrecondition, 409, Condition, NotDone;
     /// The member cannot be removed: it is still in contact, or the address matches several members.
     REMOVE_REFUSED = "KV-NODE-009", FailedPrecondition, 409, Condition, NotDone;

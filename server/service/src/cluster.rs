@@ -202,14 +202,17 @@ impl Api {
 
     /// Hands over all data and leaves the ring. Returns whether the handover was complete. The last node of a
     /// ring refuses, since its process would keep running without the data. A signal ends the process, and is
-    /// not refused.
-    pub async fn leave_ring(&self) -> Result<bool, ApiError> {
+    /// not refused. Unless `is_forced`, a durable node also refuses to leave its data to memory-only nodes.
+    pub async fn leave_ring(&self, is_forced: bool) -> Result<bool, ApiError> {
         let own = self.node_status().await?;
         if own.phase == Phase::Member {
             let reply = self.call_core(Ask::Members).await?;
             let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
             if !members.iter().any(|m| m.info.node != own.node && can_take_data(m)) {
                 return Err(last_member_error(&own).into());
+            }
+            if let Some(refusal) = durability::leave_refusal(&own, &members).filter(|_| !is_forced) {
+                return Err(refusal.into());
             }
         }
         let reply = self.info.drain.leave(&self.handle).await.map_err(closed)?;

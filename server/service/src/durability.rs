@@ -1,9 +1,11 @@
 //! What `status` reports about disks, and about what the ring survives.
 
 use crate::cluster::{node, to_u32};
-use messages::api::NodeStatus;
+use errors::Diagnostic;
+use messages::api::{MemberView, NodeStatus};
 use messages::storage::FEATURE_LEVEL_MAX;
 use proto::v1;
+use ring::members::MemberState;
 use ring::{NodeId, NodeKind};
 use telemetry::disk::DiskStats;
 
@@ -43,6 +45,32 @@ pub(crate) fn to_proto(s: &NodeStatus, disk: Option<&DiskStats>) -> v1::Durabili
     }
 }
 
+/// Whether memory-only nodes can be a partition's quorum in a ring with these numbers of nodes.
+fn can_be_volatile(durable: usize, memory: usize, replicas: usize) -> bool {
+    let members = replicas.min(durable + memory);
+    durable < replicas && memory > members / 2
+}
+
+/// Why this durable node should not leave, if a restart of all nodes could then lose writes.
+pub(crate) fn leave_refusal(own: &NodeStatus, members: &[MemberView]) -> Option<Diagnostic> {
+    // An absent durable member keeps its replicas.
+    let stays = |m: &&MemberView| {
+        m.info.state == MemberState::Alive || m.info.state == MemberState::Dead && m.info.node.id.is_durable()
+    };
+    let others = members.iter().filter(stays).map(|m| m.info.node.id).filter(|id| *id != own.node.id);
+    let count = |kind| others.clone().filter(|id| id.kind() == kind).count();
+    let (durable, memory) = (count(NodeKind::Durable), count(NodeKind::Memory));
+    if !own.node.id.is_durable() || !can_be_volatile(durable, memory, usize::from(own.replication_factor)) {
+        return None;
+    }
+    Some(Diagnostic::new(
+        errors::LEAVE_REFUSED,
+        "the node did not leave: the data would not survive a restart of all nodes",
+        format!("{durable} durable and {memory} memory-only nodes would remain to hold the replicas"),
+        "start another node with --data-dir first; to give up durability, run 'kvnode leave --force'",
+    ))
+}
+
 /// Problems with durable members and this node's disk, one sentence each.
 pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
     let d = &s.durability;
@@ -77,4 +105,19 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
         );
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::can_be_volatile;
+
+    #[test]
+    fn a_ring_is_volatile_if_memory_only_nodes_hold_replicas_and_can_be_a_quorum() {
+        for (durable, memory) in [(0, 1), (0, 5), (1, 2), (2, 2)] {
+            assert!(can_be_volatile(durable, memory, 3), "{durable} and {memory}");
+        }
+        for (durable, memory) in [(1, 0), (1, 1), (2, 1), (3, 5)] {
+            assert!(!can_be_volatile(durable, memory, 3), "{durable} and {memory}");
+        }
+    }
 }
