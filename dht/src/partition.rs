@@ -13,17 +13,16 @@ mod query;
 mod reads;
 
 use crate::context::Context;
-use blocked::{BlockedOp, BlockedRequest};
 use core::time::Duration;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use paxos::{Index, Outbox, Replica};
 use query::ParkedWatch;
 use reads::{PendingRead, ReadTarget};
-use ring::{NodeId, NodeRef, PartitionId};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
 use store::expiry::{Expiring, ExpiryTimers};
-use store::{Action, Command, CommandResult, Key, Records, TxId};
+use store::{Action, Command, CommandResult, Key, Records, SessionSeq, TxId};
 
 /// The sender of an attempt, to whom the reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +43,21 @@ impl Caller {
         let (operation, attempt) = (self.operation, self.attempt);
         ctx.send(self.node, Message::AttemptReply { operation, attempt, result: outcome });
     }
+}
+
+/// A request that waits for a transaction's lock.
+#[derive(Debug)]
+struct BlockedRequest {
+    caller: Caller,
+    tx: TxId,
+    since: Time,
+    op: BlockedOp,
+}
+
+#[derive(Debug)]
+enum BlockedOp {
+    Read(Key),
+    Execute(SessionSeq, Action),
 }
 
 /// The recovery epoch is stored in the upper bits of a log index, see `admin::forced_recovery`.

@@ -4,12 +4,11 @@ mod status;
 
 pub use ring::members::Degradation;
 pub use status::{
-    CollectionListing, DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView,
-    NodeStats, NodeStatus, PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ReplicaKeyState,
-    ScannedKey, UpgradeReport,
+    DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats, NodeStatus,
+    PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport,
 };
 
-use crate::collections::{Query, QueryResult};
+use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::message::{JoinRefusal, Message};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};

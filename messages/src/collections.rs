@@ -77,6 +77,15 @@ pub struct CollectionSummary {
     pub bytes: u64,
 }
 
+/// The collections of a ring, as reported by their leaders.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectionListing {
+    /// The collections, ordered by name.
+    pub collections: Vec<CollectionSummary>,
+    /// Whether the list is complete: every member was asked and reported all collections that it leads.
+    pub is_complete: bool,
+}
+
 /// A lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseView {

@@ -1,9 +1,19 @@
 //! What two members tell each other about themselves, beyond their entries in the member table.
 
-use crate::storage::BootMark;
 use ring::NodeId;
 use ring::members::MemberInfo;
 use serde::{Deserialize, Serialize};
+
+/// A point in the history of a data directory. Peers remember it, to recognise an older copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootMark {
+    /// The boot count: how often the node had been started before.
+    pub boot: u64,
+    /// A random number drawn at that start.
+    pub token: u64,
+    /// The last batch that was synced in that boot.
+    pub batch: u64,
+}
 
 /// The sender's state, and what it knows about the receiver. Part of peer protocol 3.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

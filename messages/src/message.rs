@@ -4,7 +4,7 @@
 //! |---|---|
 //! | joining a ring | `Join`, `JoinAccepted`, `JoinAcceptedAtLevel`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
-//! | consensus | `Log` (wraps a [`paxos::PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
+//! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply` |
@@ -12,10 +12,9 @@
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
-use crate::api::{CollectionListing, ReplicaKeyState};
-use crate::collections::{Query, QueryResult};
+use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::greeting::Greeting;
-use paxos::{Ballot, Index, Membership};
+use paxos::{Ballot, Index, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeRef, PartitionId, Position, RingId};
 use serde::{Deserialize, Serialize};
@@ -137,6 +136,24 @@ pub struct ReplicaSummary {
     pub recency: (Ballot, Index),
     /// The number of keys in the replica.
     pub keys: u64,
+}
+
+/// The state of a key in one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaKeyState {
+    /// The replica was not asked, or did not respond in time.
+    NoResponse,
+    /// The node has no voting replica of the key's partition.
+    NotMember,
+    /// The replica has no record for the key.
+    Absent,
+    /// The replica has a record for the key.
+    Record {
+        /// The version.
+        version: u64,
+        /// The last entry of the partition that this replica has applied.
+        applied: u64,
+    },
 }
 
 /// A message between two nodes.
@@ -341,6 +358,15 @@ impl Message {
                 | Message::JoinDenied(JoinRefusal::UpgradeNotFinished)
         );
         if is_new { 3 } else { 2 }
+    }
+
+    /// Whether the message is a request on behalf of an operation, and so carries its trace context. Replies
+    /// need none, because the requester has it already.
+    pub fn is_traced(&self) -> bool {
+        if let Message::Log { message, .. } = self {
+            return matches!(&message.body, PaxosBody::Accept { entries, .. } if !entries.is_empty());
+        }
+        matches!(self, Message::Attempt { .. })
     }
 
     /// Whether the message is valid between nodes that are not in the same ring.

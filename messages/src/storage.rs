@@ -9,11 +9,11 @@
 //!
 //! Source: `docs/protocol.md`, "Durability".
 
+use crate::greeting::BootMark;
 use crate::message::RingInfo;
 use paxos::{Index, LogSnapshot, LogUpdate};
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
-use serde::{Deserialize, Serialize};
 use store::{Command, SnapshotChunk};
 
 /// The newest feature level that this release supports. Level 0 is that of peer protocol 2, and level 1 adds
@@ -71,17 +71,6 @@ pub enum WalRecord {
     },
     /// Drops all replicas, because the node has abandoned a ring without data.
     Clear,
-}
-
-/// A point in the history of a data directory. Peers remember it, to recognise an older copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BootMark {
-    /// The boot count: how often the node had been started before.
-    pub boot: u64,
-    /// A random number drawn at that start.
-    pub token: u64,
-    /// The last batch that was synced in that boot.
-    pub batch: u64,
 }
 
 /// The state of a durable node apart from its replicas.

@@ -7,7 +7,6 @@
 //!
 //! Source: W3C Trace Context; OpenTelemetry.
 
-use crate::message::Message;
 use core::num::NonZeroU64;
 
 /// A trace, and the span that is the parent of the work to which this is attached.
@@ -17,16 +16,4 @@ pub struct Trace {
     pub id: [u64; 2],
     /// The id of the parent span.
     pub span: NonZeroU64,
-}
-
-impl Message {
-    /// Whether the message is a request on behalf of an operation, and so carries its trace context. Replies
-    /// need none, because the requester has it already.
-    pub fn is_traced(&self) -> bool {
-        use paxos::PaxosBody;
-        if let Message::Log { message, .. } = self {
-            return matches!(&message.body, PaxosBody::Accept { entries, .. } if !entries.is_empty());
-        }
-        matches!(self, Message::Attempt { .. })
-    }
 }

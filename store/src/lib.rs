@@ -13,6 +13,7 @@ pub mod record;
 pub mod records;
 pub mod sessions;
 pub mod snapshot;
+mod snapshot_progress;
 pub mod transaction;
 pub mod value;
 mod varint;

@@ -16,7 +16,7 @@ use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::sessions::{ClientSessions, SeqStatus};
-use crate::snapshot::{OutgoingSnapshot, SnapshotCursor};
+use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};

@@ -13,39 +13,11 @@ use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::records::Records;
 use crate::sessions::{ClientSession, ClientSessions};
+use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, KeyLock};
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// A snapshot that this replica is sending.
-#[derive(Debug)]
-pub(crate) struct OutgoingSnapshot {
-    id: u64,
-    /// Everything up to this position has been sent.
-    sent_up_to: Option<SnapshotCursor>,
-    /// Keys that changed after they were sent, each with the index of its first such change.
-    changed: BTreeMap<SnapshotCursor, Index>,
-    next: u32,
-}
-
-/// A position in a snapshot. Plain keys are sent before the keys of collections.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SnapshotCursor {
-    /// A plain key.
-    Key(Key),
-    /// A collection's name and one of its keys.
-    CollectionKey(Key, Key),
-}
-
-impl OutgoingSnapshot {
-    /// Records that the entry at `index` changed a key, which must be sent again if it was sent already.
-    pub(crate) fn mark_changed(&mut self, cursor: SnapshotCursor, index: Index) {
-        if self.sent_up_to.as_ref().is_some_and(|g| cursor <= *g) {
-            self.changed.entry(cursor).or_insert(index);
-        }
-    }
-}
 
 /// Approximate bytes that still fit into a chunk.
 struct ChunkBudget(usize);

@@ -7,8 +7,8 @@
 use crate::context::Context;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::api::{InspectedReplica, ReplicaKeyState, Reply, RequestId};
-use messages::message::Message;
+use messages::api::{InspectedReplica, Reply, RequestId};
+use messages::message::{Message, ReplicaKeyState};
 use ring::{NodeRef, Slot, Time};
 use std::collections::BTreeMap;
 use store::Key;

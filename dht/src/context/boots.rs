@@ -1,6 +1,6 @@
 //! The boot history of a durable node, by which it recognises that its directory is an old copy.
 
-use messages::storage::BootMark;
+use messages::greeting::BootMark;
 
 /// The most boots that are remembered.
 const BOOTS_MAX: usize = 256;

@@ -1,7 +1,7 @@
 //! What this node knows about other members from their greetings, and what it has to tell them.
 //! `membership::greetings` has the protocol.
 
-use messages::storage::BootMark;
+use messages::greeting::BootMark;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,8 @@
 use crate::context::journal::{Journal, Stream, StreamKind, WalPin};
 use crate::partition::Partition;
 use core::fmt;
-use messages::storage::{BootMark, NodeRecord, WalRecord, WriteBatch};
+use messages::greeting::BootMark;
+use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use paxos::{LogSnapshot, LogUpdate, Replica};
 use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;

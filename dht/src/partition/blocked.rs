@@ -3,28 +3,13 @@
 //! Invariant: a request that meets a lock waits for the transaction's decision. A read returns the old value
 //! only if the transaction aborted, or was still undecided after the read arrived.
 
-use super::reads::{ReadTarget, read_result};
-use super::{Caller, Partition};
+use super::reads::ReadTarget;
+use super::{BlockedOp, BlockedRequest, Partition};
 use crate::context::Context;
 use messages::message::{AttemptResult, Rejection};
 use ring::Time;
 use std::collections::BTreeMap;
-use store::{Action, Command, Key, SessionSeq, TxId, TxnStatus};
-
-/// A request that waits for a transaction's lock.
-#[derive(Debug)]
-pub(super) struct BlockedRequest {
-    pub(super) caller: Caller,
-    pub(super) tx: TxId,
-    pub(super) since: Time,
-    pub(super) op: BlockedOp,
-}
-
-#[derive(Debug)]
-pub(super) enum BlockedOp {
-    Read(Key),
-    Execute(SessionSeq, Action),
-}
+use store::{Action, Command, Key, TxId, TxnStatus};
 
 impl Partition {
     /// The transaction whose lock blocks this action, if any.
@@ -40,23 +25,6 @@ impl Partition {
             Action::Edit { .. } | Action::Decide { .. } | Action::Abort { .. } | Action::Resolve { .. } => {
                 None
             }
-        }
-    }
-
-    /// The result of reading a locked key, given the status of the transaction that holds the lock.
-    pub(super) fn read_locked(&self, key: &Key, status: TxnStatus) -> AttemptResult {
-        let state = self.records.lookup(key);
-        match (state.lock, status) {
-            (Some(lock), TxnStatus::Committed) => match &lock.intent {
-                store::Intent::Put(v) => {
-                    AttemptResult::Read { version: lock.version, value: Some(v.clone()) }
-                }
-                store::Intent::Delete => {
-                    AttemptResult::Read { version: state.removed.max(lock.version), value: None }
-                }
-                store::Intent::Keep => read_result(state.record, state.removed),
-            },
-            _ => read_result(state.record, state.removed),
         }
     }
 

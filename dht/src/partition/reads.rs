@@ -3,14 +3,13 @@
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
 //! once the records include every entry that another member may have known as decided at that time.
 
-use super::blocked::{BlockedOp, BlockedRequest};
-use super::{AttemptEffect, Caller, Partition};
+use super::{AttemptEffect, BlockedOp, BlockedRequest, Caller, Partition};
 use crate::context::Context;
 use messages::collections::Query;
 use messages::message::AttemptResult;
 use paxos::Index;
 use smallvec::SmallVec;
-use store::{Key, TxId};
+use store::{Key, TxId, TxnStatus};
 
 /// A read that waits for a leadership check, or for entries to be applied.
 #[derive(Debug)]
@@ -139,9 +138,26 @@ impl Partition {
         }
         caller.respond(ctx, read_result(state.record, state.removed));
     }
+
+    /// The result of reading a locked key, given the status of the transaction that holds the lock.
+    pub(super) fn read_locked(&self, key: &Key, status: TxnStatus) -> AttemptResult {
+        let state = self.records.lookup(key);
+        match (state.lock, status) {
+            (Some(lock), TxnStatus::Committed) => match &lock.intent {
+                store::Intent::Put(v) => {
+                    AttemptResult::Read { version: lock.version, value: Some(v.clone()) }
+                }
+                store::Intent::Delete => {
+                    AttemptResult::Read { version: state.removed.max(lock.version), value: None }
+                }
+                store::Intent::Keep => read_result(state.record, state.removed),
+            },
+            _ => read_result(state.record, state.removed),
+        }
+    }
 }
 
-pub(super) fn read_result(record: Option<&store::Record>, removed: Index) -> AttemptResult {
+fn read_result(record: Option<&store::Record>, removed: Index) -> AttemptResult {
     match record {
         Some(r) => AttemptResult::Read { version: r.version, value: r.value.clone() },
         None => AttemptResult::Read { version: removed, value: None },

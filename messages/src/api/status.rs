@@ -1,12 +1,11 @@
 //! Status reports about a node and its ring.
 
 use super::Phase;
-use crate::collections::CollectionSummary;
 use crate::counters::{Rounds, Totals};
+use crate::message::ReplicaKeyState;
 use core::time::Duration;
 use ring::members::{Degradation, MemberInfo};
 use ring::{Extent, NodeRef, PartitionId, Position, RingId, Slot};
-use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use store::{Key, Value};
 
@@ -192,33 +191,6 @@ pub struct NodeStats {
     pub snapshots_incoming: usize,
     /// Partitions led by this node that have not reached their target placement.
     pub partitions_misplaced: usize,
-}
-
-/// The state of a key in one replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplicaKeyState {
-    /// The replica was not asked, or did not respond in time.
-    NoResponse,
-    /// The node has no voting replica of the key's partition.
-    NotMember,
-    /// The replica has no record for the key.
-    Absent,
-    /// The replica has a record for the key.
-    Record {
-        /// The version.
-        version: u64,
-        /// The last entry of the partition that this replica has applied.
-        applied: u64,
-    },
-}
-
-/// The collections of a ring, as reported by their leaders.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CollectionListing {
-    /// The collections, ordered by name.
-    pub collections: Vec<CollectionSummary>,
-    /// Whether the list is complete: every member was asked and reported all collections that it leads.
-    pub is_complete: bool,
 }
 
 /// A replica of a key.

@@ -3,13 +3,12 @@
 //! Fields of the same type have different values, so that swapping two of them changes the bytes.
 
 use messages::Message;
-use messages::api::{CollectionListing, ReplicaKeyState};
+use messages::collections::CollectionListing;
 use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
-use messages::greeting::Greeting;
+use messages::greeting::{BootMark, Greeting};
 use messages::message::{
-    AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaSummary, RingInfo,
+    AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaKeyState, ReplicaSummary, RingInfo,
 };
-use messages::storage::BootMark;
 use paxos::{Ballot, Entry, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo, MemberState};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Peer, RingId};

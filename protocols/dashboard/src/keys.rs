@@ -5,7 +5,8 @@
 use super::response::{JsonResponse, api_error_json, bad_request, error_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use messages::api::{InspectedReplica, ReplicaKeyState};
+use messages::api::InspectedReplica;
+use messages::message::ReplicaKeyState;
 use messages::{Reply, Request};
 use runtime::request_budget;
 use serde_json::{Value as Json, json};

@@ -2,6 +2,7 @@
 
 use super::Api;
 use super::error::{ApiError, closed, failure, phase_text, unexpected};
+use crate::convert::{kind, node, to_u32};
 use crate::durability;
 use crate::slot_ranges::{self, SlotRange};
 use crate::status::{contents, node_list};
@@ -18,14 +19,6 @@ use store::Key;
 
 const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
 const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
-
-pub(crate) fn to_u32(n: usize) -> u32 {
-    u32::try_from(n).unwrap_or(u32::MAX)
-}
-
-pub(crate) fn node(n: NodeRef) -> v1::Node {
-    v1::Node { id: n.id.to_string(), overlay_address: n.addr.to_string() }
-}
 
 fn phase(p: Phase) -> v1::Phase {
     match p {
@@ -169,7 +162,7 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         round_trip_microseconds: m.round_trip.map(|d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX)),
         end: format!("{:032x}", m.info.position),
         is_self: m.info.node == me,
-        kind: i32::from(durability::kind(m.info.node.id)),
+        kind: i32::from(kind(m.info.node.id)),
         version: m.version.clone().unwrap_or_default(),
         is_old: m.is_old,
         is_absent: m.info.state == MemberState::Dead && m.info.node.id.is_durable(),

@@ -1,21 +1,13 @@
 //! What `status` reports about disks, and about what the ring survives.
 
-use crate::cluster::{node, to_u32};
+use crate::convert::{kind, node, to_u32};
 use errors::Diagnostic;
 use messages::api::{MemberView, NodeStatus};
 use messages::storage::FEATURE_LEVEL_MAX;
 use proto::v1;
 use ring::members::MemberState;
-use ring::{NodeId, NodeKind};
+use ring::NodeKind;
 use telemetry::disk::DiskStats;
-
-pub(crate) fn kind(id: NodeId) -> v1::NodeKind {
-    match id.kind() {
-        NodeKind::Memory => v1::NodeKind::Memory,
-        NodeKind::Durable => v1::NodeKind::Durable,
-        NodeKind::Gateway => v1::NodeKind::Gateway,
-    }
-}
 
 fn has_durable_members(s: &NodeStatus) -> bool {
     s.durability.members_durable > 0 || !s.durability.absent.is_empty()

@@ -7,6 +7,7 @@
 
 pub mod cluster;
 pub mod collections;
+mod convert;
 pub mod discovery;
 pub mod drain;
 mod durability;

@@ -1,7 +1,7 @@
 //! Removes a member that is down for good.
 
 use crate::Api;
-use crate::cluster::node;
+use crate::convert::node;
 use crate::error::{ApiError, failure, unexpected};
 use crate::status::node_list;
 use errors::{Diagnostic, abbreviate};

@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// [`DataDir::install`].
 #[derive(Clone, Debug)]
 pub struct DataDir {
-    pub(crate) folder: Folder,
+    folder: Folder,
     is_writable: bool,
     lock: Arc<DiskLock>,
 }
@@ -75,7 +75,7 @@ impl DataDir {
 
     /// The space that is left on the file system.
     pub fn free_bytes(&self) -> Result<u64, Error> {
-        self.folder.disk.free_bytes(self.path()).context("read the free space of", self.path())
+        self.folder.free_bytes()
     }
 
     /// The node that owns the directory, or `None` if it has no log. Reads only the identity file.
@@ -98,7 +98,7 @@ impl DataDir {
         }
         let segment_bytes = usable_segment_bytes(segment_bytes);
         relocate::create_log(&self.folder, node, segment_bytes)?;
-        Wal::new(self.clone(), node, LogState::empty(segment_bytes), segment_bytes)
+        Wal::new(self.folder.clone(), self.lock.clone(), node, LogState::empty(segment_bytes), segment_bytes)
     }
 
     /// Passes every batch to `apply` in order, with its end position. Stops at the first damage, and modifies
@@ -205,6 +205,6 @@ impl Replayed {
     pub fn into_wal(self, segment_bytes: u64) -> Result<Wal, Error> {
         self.dir.check_writable()?;
         crate::wal::repair_tail(&self.dir.folder, &self.state)?;
-        Wal::new(self.dir, self.node, self.state, usable_segment_bytes(segment_bytes))
+        Wal::new(self.dir.folder, self.dir.lock, self.node, self.state, usable_segment_bytes(segment_bytes))
     }
 }

@@ -76,6 +76,10 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
+    pub(crate) fn free_bytes(&self) -> Result<u64, Error> {
+        self.disk.free_bytes(&self.path).context("read the free space of", &self.path)
+    }
+
     pub(crate) fn child(&self, name: &str) -> Folder {
         Folder { disk: self.disk.clone(), path: self.path.join(name) }
     }

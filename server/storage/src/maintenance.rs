@@ -4,9 +4,9 @@
 //! 1. Segments are deleted oldest first, each durably before the next, so a crash leaves no gap.
 //! 2. No IO happens under the mutex that the writer takes.
 
-use crate::directory::DataDir;
+use crate::disk::DiskLock;
 use crate::error::Error;
-use crate::layout::{SPARE_SEGMENT, segment_name};
+use crate::layout::{Folder, SPARE_SEGMENT, segment_name};
 use crate::scan::Segment;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -20,7 +20,9 @@ pub struct Maintenance(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    dir: DataDir,
+    folder: Folder,
+    /// Keeps the directory locked for as long as the log or its maintenance exists.
+    _lock: Arc<DiskLock>,
     segment_bytes: u64,
     state: Mutex<State>,
     /// Serialises calls of [`Maintenance::run`].
@@ -48,9 +50,14 @@ impl State {
 }
 
 impl Maintenance {
-    pub(crate) fn new(dir: DataDir, sealed: Vec<Segment>, segment_bytes: u64) -> Maintenance {
+    pub(crate) fn new(
+        folder: Folder,
+        lock: Arc<DiskLock>,
+        sealed: Vec<Segment>,
+        segment_bytes: u64,
+    ) -> Maintenance {
         let state = Mutex::new(State { sealed: sealed.into(), ..State::default() });
-        Maintenance(Arc::new(Shared { dir, segment_bytes, state, running: Mutex::new(()) }))
+        Maintenance(Arc::new(Shared { folder, _lock: lock, segment_bytes, state, running: Mutex::new(()) }))
     }
 
     /// Whether [`Maintenance::run`] has work to do. It does no IO.
@@ -67,7 +74,7 @@ impl Maintenance {
     }
 
     fn delete_obsolete(&self) -> Result<(), Error> {
-        let folder = &self.0.dir.folder;
+        let folder = &self.0.folder;
         loop {
             let Some(segment) = self.0.state.lock().oldest_obsolete() else { return Ok(()) };
             folder.remove(&segment_name(segment.number))?;
@@ -80,7 +87,7 @@ impl Maintenance {
         if !self.0.state.lock().needs_spare() {
             return Ok(());
         }
-        self.0.dir.folder.create_zeroed(SPARE_SEGMENT, self.0.segment_bytes)?.sync()?;
+        self.0.folder.create_zeroed(SPARE_SEGMENT, self.0.segment_bytes)?.sync()?;
         self.0.state.lock().has_spare = true;
         Ok(())
     }

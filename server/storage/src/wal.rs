@@ -6,8 +6,7 @@
 //! 3. A segment gets its name only when its header and size are durable.
 
 use crate::codec;
-use crate::directory::DataDir;
-use crate::disk::Access;
+use crate::disk::{Access, DiskLock};
 use crate::error::Error;
 use crate::file::{OpenFile, SECTOR};
 use crate::frame::{self, BatchHeader};
@@ -18,6 +17,7 @@ use crate::scan::{LogState, Segment};
 use crate::to_u64;
 use messages::storage::WriteBatch;
 use ring::NodeId;
+use std::sync::Arc;
 
 /// The size of a segment outside tests.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 16 << 20;
@@ -56,7 +56,7 @@ pub(crate) fn repair_tail(folder: &Folder, state: &LogState) -> Result<(), Error
 /// Every error except [`Error::Full`] poisons it: all later writes fail, and the process must exit.
 #[derive(Debug)]
 pub struct Wal {
-    dir: DataDir,
+    folder: Folder,
     node: NodeId,
     maintenance: Maintenance,
     active: Segment,
@@ -68,11 +68,17 @@ pub struct Wal {
 }
 
 impl Wal {
-    pub(crate) fn new(dir: DataDir, node: NodeId, state: LogState, segment_bytes: u64) -> Result<Wal, Error> {
+    pub(crate) fn new(
+        folder: Folder,
+        lock: Arc<DiskLock>,
+        node: NodeId,
+        state: LogState,
+        segment_bytes: u64,
+    ) -> Result<Wal, Error> {
         let wal = Wal {
-            file: dir.folder.open(&segment_name(state.active.number), Access::Write)?,
-            maintenance: Maintenance::new(dir.clone(), state.sealed, segment_bytes),
-            dir,
+            file: folder.open(&segment_name(state.active.number), Access::Write)?,
+            maintenance: Maintenance::new(folder.clone(), lock, state.sealed, segment_bytes),
+            folder,
             node,
             active: state.active,
             offset: state.offset,
@@ -130,7 +136,7 @@ impl Wal {
 
     /// The space that is left on the file system.
     pub fn free_bytes(&self) -> Result<u64, Error> {
-        self.dir.free_bytes()
+        self.folder.free_bytes()
     }
 
     fn update_maintenance(&self) {
@@ -163,7 +169,7 @@ impl Wal {
 
     /// Seals the active segment, and continues in a new one of at least `bytes_min`.
     fn start_segment(&mut self, bytes_min: u64) -> Result<(), Error> {
-        let folder = &self.dir.folder;
+        let folder = &self.folder;
         let bytes = bytes_min.max(self.maintenance.segment_bytes());
         let number = self.active.number.saturating_add(1);
         let has_spare = self.maintenance.has_spare();

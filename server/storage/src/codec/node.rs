@@ -2,8 +2,9 @@
 
 use super::{DecodeError, schema};
 use bytes::Buf;
+use messages::greeting::BootMark;
 use messages::message::RingInfo;
-use messages::storage::{BootMark, NodeRecord, RingRecord};
+use messages::storage::{NodeRecord, RingRecord};
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;

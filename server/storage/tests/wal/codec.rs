@@ -1,7 +1,8 @@
 //! Records are decoded as they were encoded, and no bytes make the decoder panic or allocate without bound.
 
 use crate::samples::{chunk_record, every_record, node_record, put};
-use messages::storage::{BootMark, WalRecord};
+use messages::greeting::BootMark;
+use messages::storage::WalRecord;
 use paxos::{Ballot, Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
 use proptest::collection::vec;
 use proptest::prelude::*;

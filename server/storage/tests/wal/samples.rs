@@ -1,7 +1,8 @@
 //! Batches to store.
 
+use messages::greeting::BootMark;
 use messages::message::RingInfo;
-use messages::storage::{BootMark, NodeRecord, RingRecord, WalRecord, WriteBatch};
+use messages::storage::{NodeRecord, RingRecord, WalRecord, WriteBatch};
 use paxos::{Ballot, Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, PartitionId, RingId};
