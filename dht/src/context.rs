@@ -247,8 +247,8 @@ impl Context {
 
     /// Whether a live member has confirmed its join. A node that was just admitted may not know it yet.
     pub(crate) fn has_joined(&self, id: NodeId) -> bool {
-        let has_spoken = || self.members.get(id).is_some_and(|m| m.info.incarnation > 1);
-        id == self.me.id || self.members.is_live(id) && has_spoken()
+        let has_confirmed = || self.members.get(id).is_some_and(|m| m.info.incarnation > 1);
+        id == self.me.id || self.members.is_live(id) && has_confirmed()
     }
 
     /// Whether this is the local node, or a live member that has responded recently.

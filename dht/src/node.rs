@@ -204,7 +204,7 @@ impl DhtNode {
         self.begin_input(now);
         // A cross-ring message does not show that its sender is still in this ring.
         if self.ctx.ring.is_some() && !message.is_cross_ring() {
-            if self.screen(from, &message) {
+            if self.should_drop(from, &message) {
                 return self.drain_queues();
             }
             self.ctx.members.record_contact(self.ctx.now, from.id);
@@ -215,7 +215,7 @@ impl DhtNode {
     }
 
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
-    fn screen(&mut self, from: NodeRef, message: &Message) -> bool {
+    fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
         let ctx = &mut self.ctx;
         if ctx.peers.feature_level > 0 && ctx.peers.old.contains(&from.id) {
             return true;

@@ -97,9 +97,9 @@ impl Rebalancer {
             return;
         }
         self.next_check = None;
-        let settled = ctx.placement_changed_at + ctx.config.rebalance_delay;
-        if settled > ctx.now && self.checked_version > 0 {
-            return self.schedule(settled);
+        let stable_at = ctx.placement_changed_at + ctx.config.rebalance_delay;
+        if stable_at > ctx.now && self.checked_version > 0 {
+            return self.schedule(stable_at);
         }
         if self.checked_version != ctx.placement_version {
             self.checked_version = ctx.placement_version;

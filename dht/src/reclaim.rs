@@ -1,6 +1,6 @@
 //! Frees retained log and the history of collections when memory is short.
 //!
-//! Each node looks after its own limit, as leader or follower. It trims its logs by itself. History is
+//! Each node enforces its own limit, as leader or follower. It trims its logs by itself. History is
 //! replicated state, so the node asks the collection's leader for a compaction, as a client would.
 //!
 //! Invariants:

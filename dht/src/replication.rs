@@ -248,8 +248,8 @@ impl Replicas {
     pub(crate) fn close_dead_sessions(&mut self, ctx: &Context, id: PartitionId) {
         let Some(p) = self.all.get(id).filter(|p| p.log.is_leader()) else { return };
         let gone = p.records.sessions().iter().filter(|(_, t)| ctx.is_session_abandoned(t.gateway, t.nonce));
-        for table in gone.map(|(index, _)| index).collect::<Vec<_>>() {
-            self.propose(id, Command::CloseSession { session: table });
+        for session in gone.map(|(index, _)| index).collect::<Vec<_>>() {
+            self.propose(id, Command::CloseSession { session });
         }
     }
 

@@ -110,11 +110,11 @@ impl Transactions {
         ctx: &mut Context,
         gateway: &mut Gateway,
         job: u64,
-        part: usize,
+        op_index: usize,
         result: OperationResult,
     ) {
         let Some(j) = self.jobs.get_mut(&job) else { return };
-        let outputs = j.coordinator.on_result(part, result);
+        let outputs = j.coordinator.on_result(op_index, result);
         self.process_outputs(ctx, gateway, job, outputs);
     }
 
@@ -134,8 +134,8 @@ impl Transactions {
             }
             match output {
                 CoordinatorOutput::Submit(operations) => {
-                    for (part, partition, operation) in operations {
-                        gateway.begin(ctx, Waiter::Coordinator(job, part), partition, operation);
+                    for (op_index, partition, operation) in operations {
+                        gateway.begin(ctx, Waiter::Coordinator(job, op_index), partition, operation);
                     }
                 }
                 CoordinatorOutput::AllocateId(partition) => {

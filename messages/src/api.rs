@@ -111,7 +111,7 @@ pub enum Request {
     /// Resolves a split brain by discarding this node's ring in favour of another ring with data
     /// (`kvnode dissolve`). The process must restart the node on [`Event::RingDissolved`].
     Dissolve {
-        /// The ring to discard. Nothing is done unless it is this node's ring; `None` makes a dry run.
+        /// The ring to discard. The request has no effect unless it is this node's ring. `None` is a dry run.
         ring: Option<RingId>,
     },
     /// Hands over all replicas and leaves the ring. The reply comes when the node has left or timed out.

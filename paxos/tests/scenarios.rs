@@ -233,12 +233,12 @@ fn survivors_make_progress_while_fewer_than_a_quorum_are_proved_dead() {
             s.call(size - 1, |r, _, out| r.suspect_leader(out));
             s.write(size - 1, "y");
             s.tick(size - 1);
-            let goes_on = dead < size / 2 + 1;
-            assert_eq!(s.applied[size - 1] == "xy", goes_on, "{dead} of {size} dead");
-            if goes_on && dead > 0 {
-                let wanted: Vec<_> = (dead..size).map(node).collect();
-                let next = s.call(size - 1, |r, p, _| r.reconfigure_towards(p, &wanted, |_| true));
-                assert_eq!(next, Some(wanted), "dead members are removed immediately");
+            let makes_progress = dead < size / 2 + 1;
+            assert_eq!(s.applied[size - 1] == "xy", makes_progress, "{dead} of {size} dead");
+            if makes_progress && dead > 0 {
+                let target_nodes: Vec<_> = (dead..size).map(node).collect();
+                let next = s.call(size - 1, |r, p, _| r.reconfigure_towards(p, &target_nodes, |_| true));
+                assert_eq!(next, Some(target_nodes), "dead members are removed immediately");
             }
         }
     }
@@ -318,12 +318,12 @@ fn a_removed_member_that_returns_as_a_learner_gets_no_removal_notice() {
     s.propose_members(A, &[A, B]).expect("both are caught up");
     s.tick(A);
     s.elect(A);
-    let is_told = |s: &ScriptedGroup| s.events.iter().any(|e| matches!(e, (C, ReplicaEvent::Removed(_))));
-    assert!(is_told(&s));
+    let is_notified = |s: &ScriptedGroup| s.events.iter().any(|e| matches!(e, (C, ReplicaEvent::Removed(_))));
+    assert!(is_notified(&s));
     s.send_snapshot(A, C);
     s.events.clear();
     (0..32).for_each(|_| s.tick(A));
-    assert!(!is_told(&s));
+    assert!(!is_notified(&s));
 }
 
 #[test]

@@ -17,7 +17,8 @@ fn random_schedules_preserve_safety_and_liveness() {
 /// Covers the breaches that nearly every schedule exposes.
 #[test]
 fn the_oracle_detects_falsified_votes() {
-    for breach in [Breach::VoteBelowPromise, Breach::VotesUntold, Breach::GapsAccepted, Breach::OldVotesCount]
+    for breach in
+        [Breach::VoteBelowPromise, Breach::PromiseOmitsEntries, Breach::GapsAccepted, Breach::OldVotesCount]
     {
         assert_detected(breach, "votes", 100);
     }

@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_what_a_tree_does(steps in prop::collection::vec((0u32..40, any::<Option<u8>>()), 0..100)) {
+        fn it_behaves_like_a_btree_map(steps in prop::collection::vec((0u32..40, any::<Option<u8>>()), 0..100)) {
             let (mut map, mut tree) = (PartitionMap::default(), BTreeMap::new());
             for (id, value) in steps {
                 let id = PartitionId(id);

@@ -195,11 +195,11 @@ mod tests {
     fn imbalance(hash_ring: &HashRing, partitions: &Partitions) -> (u64, u64) {
         let mut held: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
         for partition in partitions.all() {
-            let wanted = compute_placement(partitions, partition, hash_ring);
-            for node in &wanted {
+            let targets = compute_placement(partitions, partition, hash_ring);
+            for node in &targets {
                 held.entry(node.id).or_default().0 += 1;
             }
-            held.entry(pick_preferred_leader(partition, &wanted).expect("a leader").id).or_default().1 += 1;
+            held.entry(pick_preferred_leader(partition, &targets).expect("a leader").id).or_default().1 += 1;
         }
         let n = u64::try_from(hash_ring.len()).expect("small");
         let ratio = |of: fn(&(u64, u64)) -> u64| {
@@ -279,27 +279,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_partition_is_wanted_at_as_many_nodes_as_there_can_be(
+        fn a_partition_is_placed_on_as_many_distinct_nodes_as_possible(
             r in 0usize..5, ends in proptest::collection::vec(any::<u128>(), 0..12), number: u32,
         ) {
             let p = partitions([1, 3, 4, 5, 7][r]);
-            let circle: HashRing = ends.iter().zip(1..).map(|(p, id)| (*p, node(id))).collect();
-            let got = compute_placement(&p, PartitionId(number % p.count()), &circle);
+            let hash_ring: HashRing = ends.iter().zip(1..).map(|(p, id)| (*p, node(id))).collect();
+            let got = compute_placement(&p, PartitionId(number % p.count()), &hash_ring);
             let distinct: BTreeSet<NodeRef> = got.iter().copied().collect();
             prop_assert_eq!(got.len(), distinct.len());
-            prop_assert_eq!(got.len(), circle.len().min(usize::from(p.space().replicas())));
+            prop_assert_eq!(got.len(), hash_ring.len().min(usize::from(p.space().replicas())));
         }
 
         #[test]
-        fn a_node_finds_the_partitions_that_are_wanted_at_it(
+        fn a_node_finds_the_partitions_that_are_placed_on_it(
             r in 0usize..5, ends in proptest::collection::vec(any::<u128>(), 0..40), is_even: bool,
         ) {
             let p = Partitions::new(Space::new([1, 3, 4, 5, 7][r]).expect("a valid factor"), 64).expect("a valid count");
             let at = |nth: u64, end: u128| if is_even { u128::from(nth) << 122 | end >> 8 } else { end };
-            let circle: HashRing = ends.iter().zip(1..).map(|(end, id)| (at(id, *end), node(id))).collect();
-            for (_, n) in circle.iter() {
-                let is_wanted = |id: &PartitionId| compute_placement(&p, *id, &circle).contains(&n);
-                prop_assert_eq!(partitions_placed_on(&p, n.id, &circle), p.all().filter(is_wanted).collect::<Vec<_>>());
+            let hash_ring: HashRing = ends.iter().zip(1..).map(|(end, id)| (at(id, *end), node(id))).collect();
+            for (_, n) in hash_ring.iter() {
+                let is_target = |id: &PartitionId| compute_placement(&p, *id, &hash_ring).contains(&n);
+                prop_assert_eq!(partitions_placed_on(&p, n.id, &hash_ring), p.all().filter(is_target).collect::<Vec<_>>());
             }
         }
     }

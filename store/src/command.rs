@@ -215,7 +215,7 @@ impl Action {
             Action::Change { key, change, .. } => key.as_bytes().len() + change.size_bytes(),
             Action::Edit { collection, edit } => collection.as_bytes().len() + edit.size_bytes(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => of_keys(keys),
-            Action::Decide { participants: parts, .. } => 8 * parts.len(),
+            Action::Decide { participants, .. } => 8 * participants.len(),
             Action::Abort { .. } | Action::Resolve { .. } => 0,
         }
     }

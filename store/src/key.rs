@@ -29,8 +29,8 @@ impl Key {
     pub fn new(bytes: &[u8]) -> Key {
         let mut inline = [0; INLINE_MAX];
         match (u8::try_from(bytes.len()), inline.get_mut(..bytes.len())) {
-            (Ok(len), Some(room)) => {
-                room.copy_from_slice(bytes);
+            (Ok(len), Some(prefix)) => {
+                prefix.copy_from_slice(bytes);
                 Key(KeyRepr::Inline { len, bytes: inline })
             }
             _ => Key(KeyRepr::Shared(bytes.into())),

@@ -156,14 +156,14 @@ impl Records {
         chunk: &mut SnapshotChunk,
         budget: &mut ChunkBudget,
     ) -> bool {
-        let begun = if let Some(SnapshotCursor::CollectionKey(name, key)) = &out.sent_up_to {
+        let resume_at = if let Some(SnapshotCursor::CollectionKey(name, key)) = &out.sent_up_to {
             Some((name.clone(), key.clone()))
         } else {
             None
         };
-        let from = begun.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Included(name.clone()));
+        let from = resume_at.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Included(name.clone()));
         for (name, collection) in self.collections.all.range((from, Bound::Unbounded)) {
-            let after = begun.as_ref().filter(|b| b.0 == *name).map(|b| &b.1);
+            let after = resume_at.as_ref().filter(|b| b.0 == *name).map(|b| &b.1);
             for history in collection.history_chunks(name, after) {
                 if !budget.has_space() {
                     return false;

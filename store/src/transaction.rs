@@ -1,6 +1,6 @@
 //! The state that two-phase commit keeps in a partition: locks and decisions.
 //!
-//! A lock carries the write intent and names the partition that records the decision, so whoever runs into
+//! A lock carries the write intent and names the partition that records the decision, so any node that meets
 //! it can finish the transaction without its coordinator. The version that it installs is the index of the
 //! entry that took the lock, which is safe because the key has no other writer until the lock is released.
 //!

@@ -184,9 +184,9 @@ fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
 
 /// Whether a quorum of these members has reported a replica in this membership.
 fn has_quorum(members: &Membership, held: &[(NodeRef, ReplicaSummary)]) -> bool {
-    let is_there =
+    let has_reported =
         |n: &&NodeRef| held.iter().any(|(of, h)| of.id == n.id && h.members.index == members.index);
-    members.nodes.iter().filter(is_there).count() >= members.quorum()
+    members.nodes.iter().filter(has_reported).count() >= members.quorum()
 }
 
 /// Restarts a partition with this node as its only member, unless the command is stale.

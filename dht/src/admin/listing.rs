@@ -43,7 +43,7 @@ pub(crate) struct Listings {
 pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas) -> CollectionListing {
     let mut listed = CollectionListing { collections: Vec::new(), is_complete: true };
     let mut name_bytes = 0;
-    // During an election nobody leads, and a listing that claimed to be complete would miss the partition's
+    // During an election there is no leader, and a listing that claimed to be complete would miss the partition's
     // collections.
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.is_live(leader.id));
     let here =

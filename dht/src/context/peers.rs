@@ -58,7 +58,7 @@ impl Peers {
         self.states.get(&id)?.verified_at
     }
 
-    /// Whether a member has this node's latest revision, or cannot be told.
+    /// Whether a member has this node's latest revision, or cannot receive it.
     pub(crate) fn is_up_to_date(&self, id: NodeId) -> bool {
         self.old.contains(&id) || self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
     }

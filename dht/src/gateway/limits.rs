@@ -8,10 +8,10 @@ use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
 /// The reason to reject a request on this collection, if there is one.
 pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>) -> Option<Failure> {
     let txn = if let Some(Edit::Txn(txn)) = edit { Some(txn) } else { None };
-    let is_sound = txn.is_none_or(Txn::has_disjoint_writes);
+    let is_valid = txn.is_none_or(Txn::has_disjoint_writes);
     check(config, collection, None)
         .or_else(|| txn.and_then(|t| check_ops(config, t)))
-        .or((!is_sound).then_some(Failure::KeyTwice))
+        .or((!is_valid).then_some(Failure::KeyTwice))
 }
 
 fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {

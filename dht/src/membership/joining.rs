@@ -378,7 +378,7 @@ impl Joining {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        let next_knock = self.next_probe.filter(|_| !self.is_probing_idle);
-        next_knock.into_iter().chain(self.bootstrap.next_timeout()).min()
+        let probe_at = self.next_probe.filter(|_| !self.is_probing_idle);
+        probe_at.into_iter().chain(self.bootstrap.next_timeout()).min()
     }
 }

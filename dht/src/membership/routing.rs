@@ -72,15 +72,15 @@ impl Routing {
         let me = Peer { node: ctx.me, position };
         let mut chord = Chord::new(config, me, ctx.rng.next_u64(), ctx.now);
         // A node that was just admitted may not know it yet.
-        let is_there = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
-        let there = ctx.members.iter().filter(is_there).take(HOSTS_MAX);
+        let is_confirmed = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
+        let confirmed = ctx.members.iter().filter(is_confirmed).take(HOSTS_MAX);
         if joins {
-            let hosts: Vec<NodeRef> = there.map(|m| m.info.node).collect();
+            let hosts: Vec<NodeRef> = confirmed.map(|m| m.info.node).collect();
             if !hosts.is_empty() {
                 chord.join(ctx.now, &hosts);
             }
         } else {
-            there.for_each(|m| chord.introduce(ctx.now, peer(&m.info)));
+            confirmed.for_each(|m| chord.introduce(ctx.now, peer(&m.info)));
         }
         (self.began, self.next_refresh) = (ctx.now, ctx.now);
         self.process_outputs(ctx, &mut chord);

@@ -199,16 +199,16 @@ impl DhtNode {
                 }
                 ctx.reply(id, client_reply(result));
             }
-            Waiter::Coordinator(job, part) => self.tx.on_result(ctx, &mut self.gateway, job, part, result),
+            Waiter::Coordinator(job, at) => self.tx.on_result(ctx, &mut self.gateway, job, at, result),
             Waiter::TxnRecovery(partition, tx) => {
                 self.tx_recovery.on_txn_status(ctx, &mut self.replicas, (partition, tx), &result);
             }
-            Waiter::Orphan(tx, part) => {
+            Waiter::Orphan(tx, participant) => {
                 self.tx_recovery.on_orphan_finished(
                     ctx,
                     &mut self.replicas,
                     &mut self.gateway,
-                    (tx, part),
+                    (tx, participant),
                     &result,
                 );
             }

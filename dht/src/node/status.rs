@@ -59,16 +59,16 @@ impl DhtNode {
     /// The number of partitions whose target placement includes this node, but of which it is not a member.
     fn awaited_partitions(&self) -> usize {
         let ctx = &self.ctx;
-        let is_here = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
-        if ctx.partitions.all().all(is_here) {
+        let is_local = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
+        if ctx.partitions.all().all(is_local) {
             return 0;
         }
         if ctx.uses_member_table() {
             let targets = ring::partitions_placed_on(&ctx.partitions, ctx.me.id, &ctx.hash_ring);
-            return targets.into_iter().filter(|id| !is_here(*id)).count();
+            return targets.into_iter().filter(|id| !is_local(*id)).count();
         }
-        let is_wanted = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
-        ctx.partitions.all().filter(|id| !is_here(*id) && is_wanted(*id)).count()
+        let is_target = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
+        ctx.partitions.all().filter(|id| !is_local(*id) && is_target(*id)).count()
     }
 
     pub(crate) fn status(&self) -> NodeStatus {
@@ -198,11 +198,11 @@ impl DhtNode {
             Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
             None => targets.clone(),
         };
-        let is_there = |n: &NodeRef| members.contains(n);
+        let is_member = |n: &NodeRef| members.contains(n);
         let mut others = members.iter().filter(|n| !targets.contains(n));
         let mut slots: Vec<NodeRef> = targets
             .iter()
-            .filter_map(|n| Some(*n).filter(is_there).or_else(|| others.next().copied()))
+            .filter_map(|n| Some(*n).filter(is_member).or_else(|| others.next().copied()))
             .collect();
         slots.extend(others);
         let count = usize::from(self.ctx.partitions.space().replicas());
@@ -241,8 +241,8 @@ impl DhtNode {
         let held_here: Vec<(&Partition, Vec<NodeRef>)> =
             self.replicas.iter().map(|p| (p, self.members_by_slot(p.id))).collect();
         for slot in space.slots() {
-            let is_here = |slots: &Vec<NodeRef>| slots.get(usize::from(slot)) == Some(&self.ctx.me);
-            for (p, _) in held_here.iter().filter(|(_, slots)| is_here(slots)) {
+            let is_local = |slots: &Vec<NodeRef>| slots.get(usize::from(slot)) == Some(&self.ctx.me);
+            for (p, _) in held_here.iter().filter(|(_, slots)| is_local(slots)) {
                 let extent = self.ctx.partitions.extent(p.id);
                 let (lo, hi) = (space.position(slot, extent.lo), space.position(slot, extent.hi));
                 let is_past =
@@ -285,7 +285,7 @@ impl DhtNode {
         let _ = writeln!(out, "    {}", self.replicas.describe());
         for p in self.replicas.iter().take(DESCRIBED_MAX) {
             let members: Vec<String> = p.log.members().nodes.iter().map(|n| n.addr.to_string()).collect();
-            let leader = p.log.leader().map_or_else(|| "nobody".to_owned(), |l| l.addr.to_string());
+            let leader = p.log.leader().map_or_else(|| "none".to_owned(), |l| l.addr.to_string());
             let (chosen, last, promised) = (p.log.chosen(), p.log.last(), p.log.promised());
             let _ = writeln!(
                 out,

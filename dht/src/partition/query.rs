@@ -251,7 +251,7 @@ impl Partition {
 }
 
 /// Whether a watcher that has seen revision `after` may have seen writes that a forced recovery has since
-/// lost. It cannot be told which, so the history counts as compacted for it.
+/// lost. The lost writes are unknown, so the history counts as compacted for it.
 fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
     let has_seen_writes = after > 1;
     has_seen_writes

@@ -162,21 +162,26 @@ impl TxnRecovery {
         id: PartitionId,
     ) {
         let Some(p) = replicas.get(id) else { return };
-        let committed = |(table, number, d): (Index, u64, &Decision)| match d {
-            Decision::Committed(parts) => {
-                Some((TxId { partition: id, session: table, seq: number }, parts.clone()))
+        let committed = |(session, seq, d): (Index, u64, &Decision)| match d {
+            Decision::Committed(participants) => {
+                Some((TxId { partition: id, session, seq }, participants.clone()))
             }
             Decision::Aborted => None,
         };
         let found: Vec<(TxId, Vec<PartitionId>)> =
             p.records.orphaned_decisions().filter_map(committed).collect();
-        for (tx, parts) in found {
+        for (tx, participants) in found {
             if self.orphans.contains_key(&tx) {
                 continue;
             }
-            self.orphans.insert(tx, parts.iter().copied().collect());
-            for part in parts {
-                gateway.begin(ctx, Waiter::Orphan(tx, part), part, GatewayOp::FinishTxn(tx, true));
+            self.orphans.insert(tx, participants.iter().copied().collect());
+            for participant in participants {
+                gateway.begin(
+                    ctx,
+                    Waiter::Orphan(tx, participant),
+                    participant,
+                    GatewayOp::FinishTxn(tx, true),
+                );
             }
         }
     }
@@ -216,15 +221,20 @@ impl TxnRecovery {
         ctx: &mut Context,
         replicas: &mut Replicas,
         gateway: &mut Gateway,
-        (tx, part): (TxId, PartitionId),
+        (tx, participant): (TxId, PartitionId),
         result: &OperationResult,
     ) {
-        let Some(parts) = self.orphans.get_mut(&tx) else { return };
+        let Some(participants) = self.orphans.get_mut(&tx) else { return };
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
-            return gateway.begin(ctx, Waiter::Orphan(tx, part), part, GatewayOp::FinishTxn(tx, true));
+            return gateway.begin(
+                ctx,
+                Waiter::Orphan(tx, participant),
+                participant,
+                GatewayOp::FinishTxn(tx, true),
+            );
         }
-        parts.remove(&part);
-        if parts.is_empty() {
+        participants.remove(&participant);
+        if participants.is_empty() {
             self.orphans.remove(&tx);
             replicas.propose(tx.partition, Command::ForgetDecision { tx });
         }

@@ -12,7 +12,7 @@ use store::{Key, Value};
 /// What a forced recovery did, or would do in a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Nothing was done, because the node is not in a ring or is already running a forced recovery.
+    /// Not applied, because the node is not in a ring or is already running a forced recovery.
     pub is_refused: bool,
     /// Nodes in the member table that did not respond, including dead ones. Their replicas count as lost.
     pub unresponsive: usize,
@@ -31,7 +31,7 @@ pub struct RecoveryReport {
     /// The highest recovery epoch of any partition, which counts the ring's forced recoveries.
     pub recovery_epoch: u64,
     /// Durable members of partitions without a quorum that did not respond. They could return and form a quorum, so
-    /// nothing was done unless this is empty.
+    /// nothing was recovered unless this is empty.
     pub absent: Vec<NodeRef>,
 }
 
@@ -40,7 +40,7 @@ pub struct RecoveryReport {
 pub enum RemoveOutcome {
     /// The node is retired for good.
     Removed(NodeRef),
-    /// Nothing was done: it has left or was removed before.
+    /// Not applied: it has left or was removed before.
     AlreadyGone,
     /// Refused: it is still in contact, or was until just now.
     IsLive(NodeRef),

@@ -275,8 +275,8 @@ impl<C> Replica<C> {
     /// Advances the index that all live members know to be decided and all learners have, then truncates.
     pub(super) fn update_chosen_by_all(&mut self, process: &ProcessState) {
         let Role::Leader(l) = &self.role else { return };
-        let living = l.followers.iter().filter(|f| !process.is_dead(f.node.id));
-        let known = living
+        let live = l.followers.iter().filter(|f| !process.is_dead(f.node.id));
+        let known = live
             .map(|f| f.chosen)
             .min()
             .unwrap_or(self.chosen)

@@ -110,9 +110,9 @@ impl<C> Replica<C> {
             return None;
         }
         let current = self.members.nodes.clone();
-        let living: Vec<_> = current.iter().filter(|n| !process.is_dead(n.id)).copied().collect();
-        if living.len() < current.len() {
-            return self.propose_members(process, living.clone(), is_responsive).is_ok().then_some(living);
+        let live: Vec<_> = current.iter().filter(|n| !process.is_dead(n.id)).copied().collect();
+        if live.len() < current.len() {
+            return self.propose_members(process, live.clone(), is_responsive).is_ok().then_some(live);
         }
         let is_target = |n: &NodeRef| target.iter().any(|w| w.id == n.id);
         let learner = self.ready_learners().find(|n| is_target(n) && is_responsive(n.id));
@@ -160,10 +160,10 @@ impl<C> Replica<C> {
         let stay = next.iter().filter(|n| self.members.contains(n.id) && is_healthy(n.id)).count();
         let is_first_added = current.len() == 1 && next.len() == 2 && stay == 1;
         let are_all_reachable = next.iter().all(|n| is_reachable(n.id));
-        let drops_living = current.iter().any(|p| is_reachable(p.id) && next.iter().all(|n| n.id != p.id));
+        let drops_live = current.iter().any(|p| is_reachable(p.id) && next.iter().all(|n| n.id != p.id));
         let has_quorum = self.has_quorum(process, is_healthy);
         let keeps_quorum = stay > next.len() / 2 || is_first_added;
-        if !has_quorum || !keeps_quorum || drops_living && !are_all_reachable {
+        if !has_quorum || !keeps_quorum || drops_live && !are_all_reachable {
             return Err(ReconfigError::TooFewHealthy);
         }
         let index = self.append(EntryPayload::Reconfigure(next)).ok_or(ReconfigError::NotLeading)?;

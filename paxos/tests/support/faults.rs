@@ -28,7 +28,7 @@ impl World {
             if cx.rng.permille(400) {
                 self.start(addr);
             }
-        } else if cx.rng.permille(cx.plan.crash) && (cx.plan.is_harsh || self.may_die(process)) {
+        } else if cx.rng.permille(cx.plan.crash) && (cx.plan.exceeds_tolerance || self.may_die(process)) {
             self.crash(process);
         }
     }
@@ -37,8 +37,8 @@ impl World {
         let cx = &mut self.cx;
         let addr = cx.processes[process].addr;
         if cx.breach == Breach::MemoryLost {
-            for part in &mut self.nodes[process].parts {
-                part.replica = part.replica.take().map(|r| Replica::from_snapshot(r.snapshot()));
+            for hosted in &mut self.nodes[process].partitions {
+                hosted.replica = hosted.replica.take().map(|r| Replica::from_snapshot(r.snapshot()));
             }
         } else if cx.rng.permille(cx.plan.replace) {
             cx.processes[process].is_replaced = true;
@@ -58,7 +58,7 @@ impl World {
     fn may_die(&self, process: usize) -> bool {
         let cx = &self.cx;
         let is_gone = |n: usize| n == process || !cx.processes[n].is_alive || cx.processes[n].is_replaced;
-        let is_one_replaced = cx.breach != Breach::OwnAddressUnasked
+        let is_one_replaced = cx.breach != Breach::OwnAddressUnchecked
             && cx.processes.iter().any(|l| l.is_alive && l.is_replaced);
         !is_one_replaced
             && cx.now > cx.last_death + 150
@@ -92,10 +92,10 @@ impl World {
     pub fn probe_for_death(&mut self, process: usize) {
         let cx = &mut self.cx;
         let chance = if cx.is_healed { 800 } else { cx.plan.proof };
-        let is_lost = cx.processes[process].is_replaced && cx.breach != Breach::OwnAddressUnasked;
-        let parts = &self.nodes[process].parts;
+        let is_lost = cx.processes[process].is_replaced && cx.breach != Breach::OwnAddressUnchecked;
+        let partitions = &self.nodes[process].partitions;
         let known: Vec<_> =
-            parts.iter().filter_map(|p| p.replica.as_ref()).flat_map(|r| &r.members().nodes).collect();
+            partitions.iter().filter_map(|p| p.replica.as_ref()).flat_map(|r| &r.members().nodes).collect();
         if known.is_empty() || !cx.rng.permille(chance) {
             return;
         }

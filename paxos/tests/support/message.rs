@@ -34,8 +34,8 @@ pub enum TestOpResult {
 pub enum TestMessage {
     Log(usize, PaxosMessage<u32>),
     /// A leadership check for all partitions.
-    Confirm(u64),
-    Confirmed(u64, u64),
+    LeadershipCheck(u64),
+    LeadershipCheckReply(u64, u64),
     /// Invites a node of the target placement to become a learner. It needs the state up to this index.
     Invite(usize, Index),
     SnapshotRequest(usize),
@@ -63,8 +63,8 @@ impl TestMessage {
                 PaxosBody::Removed { .. } => 8,
                 PaxosBody::TransferLeadership => 9,
             },
-            TestMessage::Confirm(_) => 10,
-            TestMessage::Confirmed(..) => 11,
+            TestMessage::LeadershipCheck(_) => 10,
+            TestMessage::LeadershipCheckReply(..) => 11,
             TestMessage::Invite(..) => 12,
             TestMessage::SnapshotRequest(_) => 13,
             TestMessage::Snapshot(..) => 14,

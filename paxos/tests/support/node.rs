@@ -35,15 +35,20 @@ pub struct HostedReplica {
 
 pub struct Node {
     pub process: ProcessState,
-    pub parts: Vec<HostedReplica>,
-    heard: BTreeMap<NodeId, u64>,
+    pub partitions: Vec<HostedReplica>,
+    last_contact: BTreeMap<NodeId, u64>,
     out: Outbox<u32>,
 }
 
 impl Node {
     pub fn new(me: NodeRef) -> Node {
-        let parts = (0..PARTITIONS).map(|_| HostedReplica::default()).collect();
-        Node { process: ProcessState::new(me), parts, heard: BTreeMap::new(), out: Outbox::default() }
+        let partitions = (0..PARTITIONS).map(|_| HostedReplica::default()).collect();
+        Node {
+            process: ProcessState::new(me),
+            partitions,
+            last_contact: BTreeMap::new(),
+            out: Outbox::default(),
+        }
     }
 
     fn me(&self) -> usize {
@@ -59,38 +64,38 @@ impl Node {
     pub fn on_message(&mut self, from: NodeRef, payload: TestMessage, cx: &mut Context) {
         match payload {
             TestMessage::Log(p, message) => self.on_log(p, from, message, cx),
-            TestMessage::Confirm(check_id) => {
+            TestMessage::LeadershipCheck(check_id) => {
                 let number = self.process.promise_count(from.id);
-                self.send(from, TestMessage::Confirmed(check_id, number), cx);
+                self.send(from, TestMessage::LeadershipCheckReply(check_id, number), cx);
             }
-            TestMessage::Confirmed(check_id, number) => {
+            TestMessage::LeadershipCheckReply(check_id, number) => {
                 self.process.on_check_reply(from.id, check_id, number);
                 for p in 0..PARTITIONS {
                     self.drain_outputs(p, cx);
                 }
             }
-            TestMessage::Invite(p, cut) => match &self.parts[p].replica {
+            TestMessage::Invite(p, cut) => match &self.partitions[p].replica {
                 Some(r) if r.chosen() >= cut => self.send(from, TestMessage::SnapshotAck(p, r.chosen()), cx),
                 Some(_) | None => self.request_snapshot(p, from, cx),
             },
             TestMessage::SnapshotRequest(p) => {
-                let part = &mut self.parts[p];
-                if let Some(r) = &mut part.replica {
+                let hosted = &mut self.partitions[p];
+                if let Some(r) = &mut hosted.replica {
                     r.add_learner(from);
-                    part.outgoing_snapshots.push((from.id, cx.now));
-                    let filling = TestMessage::Snapshot(p, r.snapshot(), part.records);
-                    self.send(from, filling, cx);
+                    hosted.outgoing_snapshots.push((from.id, cx.now));
+                    let reply = TestMessage::Snapshot(p, r.snapshot(), hosted.records);
+                    self.send(from, reply, cx);
                 }
             }
             TestMessage::Snapshot(p, snapshot, records) => self.on_snapshot(p, from, snapshot, records, cx),
             TestMessage::SnapshotAck(p, index) => {
-                if let Some(r) = &mut self.parts[p].replica {
+                if let Some(r) = &mut self.partitions[p].replica {
                     r.mark_learner_ready(from, index);
                 }
             }
             TestMessage::Request(p, call, work) => self.on_request(p, call, work, cx),
             TestMessage::NoReplica(p) => {
-                if let Some(r) = self.parts[p].replica.as_mut().filter(|r| r.leader() == Some(from)) {
+                if let Some(r) = self.partitions[p].replica.as_mut().filter(|r| r.leader() == Some(from)) {
                     r.suspect_leader(&mut self.out);
                     self.drain_outputs(p, cx);
                 }
@@ -99,10 +104,10 @@ impl Node {
     }
 
     fn on_log(&mut self, p: usize, from: NodeRef, message: PaxosMessage<u32>, cx: &mut Context) {
-        if let Some(r) = &mut self.parts[p].replica {
+        if let Some(r) = &mut self.partitions[p].replica {
             r.handle(&mut self.process, from, message, &mut self.out);
             self.drain_outputs(p, cx);
-        } else if message.requires_replica(self.parts[p].removed_at) {
+        } else if message.requires_replica(self.partitions[p].removed_at) {
             self.request_snapshot(p, from, cx);
         } else if matches!(message.body, PaxosBody::CatchUpRequest { .. }) {
             self.send(from, TestMessage::NoReplica(p), cx);
@@ -112,7 +117,7 @@ impl Node {
     /// Called when broken connections are restored. Catches up, since the leader may have moved on.
     pub fn reconnect(&mut self, cx: &mut Context) {
         for p in 0..PARTITIONS {
-            if let Some(r) = &self.parts[p].replica
+            if let Some(r) = &self.partitions[p].replica
                 && let Some(leader) = r.leader()
             {
                 r.request_catch_up(leader, &mut self.out);
@@ -122,26 +127,26 @@ impl Node {
     }
 
     fn on_request(&mut self, p: usize, call: TestCallId, work: TestOp, cx: &mut Context) {
-        let part = &mut self.parts[p];
-        let leader = part.replica.as_ref().and_then(|r| r.leader()).map(|l| process_index(l.id));
-        let serves = part.replica.as_ref().is_some_and(|r| r.is_serving());
-        let (Some(r), true) = (&mut part.replica, serves) else {
+        let hosted = &mut self.partitions[p];
+        let leader = hosted.replica.as_ref().and_then(|r| r.leader()).map(|l| process_index(l.id));
+        let serves = hosted.replica.as_ref().is_some_and(|r| r.is_serving());
+        let (Some(r), true) = (&mut hosted.replica, serves) else {
             return cx.answers.push((call, TestOpResult::Refused(leader)));
         };
         match work {
             TestOp::Write(write) => match r.propose(write) {
                 Some(index) => {
-                    part.writes.push((index, write, call));
+                    hosted.writes.push((index, write, call));
                     cx.write_calls.insert((p, write), call);
                 }
                 None => cx.answers.push((call, TestOpResult::Refused(None))),
             },
             TestOp::Read => {
                 let check_id = self.process.start_leadership_check();
-                part.reads.push((check_id, r.highest_sent(), call));
+                hosted.reads.push((check_id, r.highest_sent(), call));
                 if cx.plan.confirms_by_process {
                     for to in r.members().nodes.clone() {
-                        self.send(to, TestMessage::Confirm(check_id), cx);
+                        self.send(to, TestMessage::LeadershipCheck(check_id), cx);
                     }
                 } else {
                     r.send_empty_accepts(&self.process, &mut self.out);
@@ -150,7 +155,7 @@ impl Node {
         }
         // Sometimes delay replication, so that proposals are batched.
         if cx.rng.permille(500)
-            && let Some(r) = &mut self.parts[p].replica
+            && let Some(r) = &mut self.partitions[p].replica
         {
             r.replicate(&self.process, &mut self.out);
         }
@@ -158,8 +163,8 @@ impl Node {
     }
 
     fn request_snapshot(&mut self, p: usize, from: NodeRef, cx: &mut Context) {
-        if self.parts[p].incoming_snapshot.is_none() {
-            self.parts[p].incoming_snapshot = Some((from, cx.now));
+        if self.partitions[p].incoming_snapshot.is_none() {
+            self.partitions[p].incoming_snapshot = Some((from, cx.now));
             self.send(from, TestMessage::SnapshotRequest(p), cx);
         }
     }
@@ -172,27 +177,27 @@ impl Node {
         records: Records,
         cx: &mut Context,
     ) {
-        let part = &mut self.parts[p];
-        if part.incoming_snapshot.take_if(|f| f.0 == from).is_none() {
+        let hosted = &mut self.partitions[p];
+        if hosted.incoming_snapshot.take_if(|f| f.0 == from).is_none() {
             return;
         }
         let index = snapshot.index;
-        if index < part.removed_at && cx.breach != Breach::FilledWithLess {
+        if index < hosted.removed_at && cx.breach != Breach::StaleSnapshotInstalled {
             return;
         }
-        match &mut part.replica {
-            Some(r) if cx.breach != Breach::FillingDropsVotes => {
+        match &mut hosted.replica {
+            Some(r) if cx.breach != Breach::SnapshotDropsVotes => {
                 if !r.install_snapshot(snapshot, &mut self.out) {
                     return;
                 }
             }
             Some(r) if r.chosen() >= index => return,
             Some(_) | None => {
-                part.replica = Some(Replica::from_snapshot(snapshot));
-                part.elects_at = Some(cx.now + 5 + cx.rng.below(cx.plan.election_wait_max));
+                hosted.replica = Some(Replica::from_snapshot(snapshot));
+                hosted.elects_at = Some(cx.now + 5 + cx.rng.below(cx.plan.election_wait_max));
             }
         }
-        part.records = records;
+        hosted.records = records;
         cx.snapshots += 1;
         let me = self.me();
         cx.log(|| format!("{me}/{p} installs a snapshot at {index} from {}", process_index(from.id)));
@@ -218,24 +223,24 @@ impl Node {
     }
 
     fn apply(&mut self, p: usize, cx: &mut Context) {
-        let part = &mut self.parts[p];
-        let Some(r) = &mut part.replica else { return };
+        let hosted = &mut self.partitions[p];
+        let Some(r) = &mut hosted.replica else { return };
         let mut is_new = false;
         while let Some((index, entry)) = r.next_decided() {
             is_new = true;
-            if index != part.records.at + 1 {
-                cx.oracle.fail(format!("partition {p}: {index} is delivered after {}", part.records.at));
+            if index != hosted.records.at + 1 {
+                cx.oracle.fail(format!("partition {p}: {index} is delivered after {}", hosted.records.at));
             }
-            part.records.at = index;
+            hosted.records.at = index;
             cx.oracle.decided(p, index, &entry);
             let EntryPayload::Apply(write) = entry.command else { continue };
-            part.records.sum = part.records.sum.wrapping_mul(31).wrapping_add(u64::from(write));
+            hosted.records.sum = hosted.records.sum.wrapping_mul(31).wrapping_add(u64::from(write));
             if !r.is_leader()
                 && let Some(call) = cx.write_calls.get(&(p, write))
             {
                 cx.answers.push((*call, TestOpResult::Written));
             }
-            part.writes.retain(|(at, expected, call)| {
+            hosted.writes.retain(|(at, expected, call)| {
                 if *at == index && *expected == write {
                     cx.answers.push((*call, TestOpResult::Written));
                 }
@@ -248,55 +253,58 @@ impl Node {
     }
 
     fn answer_reads(&mut self, p: usize, cx: &mut Context) {
-        let part = &mut self.parts[p];
-        let Some(r) = &mut part.replica else { return part.reads.clear() };
+        let hosted = &mut self.partitions[p];
+        let Some(r) = &mut hosted.replica else { return hosted.reads.clear() };
         if !r.is_leader() {
-            for (_, _, call) in part.reads.drain(..) {
+            for (_, _, call) in hosted.reads.drain(..) {
                 cx.answers.push((call, TestOpResult::Refused(None)));
             }
         }
-        part.reads.retain(|(check_id, after, call)| {
-            let needed =
-                if cx.breach == Breach::ConfirmedBefore { check_id.saturating_sub(4) } else { *check_id };
+        hosted.reads.retain(|(check_id, after, call)| {
+            let needed = if cx.breach == Breach::StaleLeadershipCheck {
+                check_id.saturating_sub(4)
+            } else {
+                *check_id
+            };
             let is_confirmed = r.is_confirmed(&self.process, needed) || cx.breach == Breach::ReadUnconfirmed;
-            let is_shown = *after <= r.chosen() || cx.breach == Breach::ReadTooSoon;
-            if is_confirmed && is_shown {
-                cx.answers.push((*call, TestOpResult::Read(part.records.at)));
+            let is_applied = *after <= r.chosen() || cx.breach == Breach::ReadTooSoon;
+            if is_confirmed && is_applied {
+                cx.answers.push((*call, TestOpResult::Read(hosted.records.at)));
             }
-            !(is_confirmed && is_shown)
+            !(is_confirmed && is_applied)
         });
     }
 
     fn on_event(&mut self, p: usize, event: ReplicaEvent, cx: &mut Context) {
         let me = self.me();
         cx.log(|| format!("{me}/{p} {event:?}"));
-        if self.parts[p].replica.is_none() {
+        if self.partitions[p].replica.is_none() {
             return;
         }
         match event {
             ReplicaEvent::Leaderless(wait) => {
                 let is_first = || {
-                    let nodes = &self.parts[p].replica.as_ref().unwrap().members().nodes;
-                    let mut living = nodes
+                    let nodes = &self.partitions[p].replica.as_ref().unwrap().members().nodes;
+                    let mut live = nodes
                         .iter()
                         .map(|n| process_index(n.id))
                         .filter(|n| *n == me || !cx.is_silent(me, *n));
-                    living.next() == Some(me)
+                    live.next() == Some(me)
                 };
                 let is_due =
                     wait == ElectionDelay::None || wait == ElectionDelay::RandomUnlessFirst && is_first();
-                if is_due && cx.breach != Breach::OnlyTheDeadAreFollowed {
+                if is_due && cx.breach != Breach::ElectionOnlyAfterDeath {
                     self.elect(p, cx);
                 } else if wait == ElectionDelay::RandomUnlessFirst
-                    || cx.breach != Breach::OnlyTheDeadAreFollowed
+                    || cx.breach != Breach::ElectionOnlyAfterDeath
                 {
-                    self.parts[p].elects_at = Some(cx.now + 5 + cx.rng.below(cx.plan.election_wait_max));
+                    self.partitions[p].elects_at = Some(cx.now + 5 + cx.rng.below(cx.plan.election_wait_max));
                 }
             }
-            ReplicaEvent::Follows(_) | ReplicaEvent::Elected => self.parts[p].elects_at = None,
+            ReplicaEvent::Follows(_) | ReplicaEvent::Elected => self.partitions[p].elects_at = None,
             ReplicaEvent::MembershipChanged => {
-                let r = self.parts[p].replica.as_ref().unwrap();
-                if !r.is_member(&self.process) && cx.breach == Breach::ForgetAtOnce {
+                let r = self.partitions[p].replica.as_ref().unwrap();
+                if !r.is_member(&self.process) && cx.breach == Breach::ReplicaDroppedEarly {
                     self.forget(p, r.chosen());
                 }
             }
@@ -306,14 +314,16 @@ impl Node {
     }
 
     fn forget(&mut self, p: usize, index: Index) {
-        let forgotten = self.parts[p].replica.as_ref().map_or(0, |r| r.chosen()).max(index);
-        self.parts[p] =
-            HostedReplica { removed_at: self.parts[p].removed_at.max(forgotten), ..HostedReplica::default() };
+        let forgotten = self.partitions[p].replica.as_ref().map_or(0, |r| r.chosen()).max(index);
+        self.partitions[p] = HostedReplica {
+            removed_at: self.partitions[p].removed_at.max(forgotten),
+            ..HostedReplica::default()
+        };
     }
 
     pub fn elect(&mut self, p: usize, cx: &mut Context) {
-        self.parts[p].elects_at = None;
-        if let Some(r) = &mut self.parts[p].replica {
+        self.partitions[p].elects_at = None;
+        if let Some(r) = &mut self.partitions[p].replica {
             cx.elections += 1;
             r.campaign(&mut self.process, &mut self.out);
         }
@@ -324,21 +334,21 @@ impl Node {
         let me = self.me();
         for other in cx.process_at.clone() {
             if !cx.is_silent(me, other) {
-                self.heard.insert(cx.node(other).id, cx.now);
+                self.last_contact.insert(cx.node(other).id, cx.now);
             }
         }
         for p in 0..PARTITIONS {
-            self.tick_part(p, cx);
+            self.tick_partition(p, cx);
             self.drain_outputs(p, cx);
         }
     }
 
-    fn tick_part(&mut self, p: usize, cx: &mut Context) {
+    fn tick_partition(&mut self, p: usize, cx: &mut Context) {
         let me = self.me();
-        let part = &mut self.parts[p];
+        let hosted = &mut self.partitions[p];
         let has_failed =
-            part.incoming_snapshot.take_if(|f| cx.now > f.1 + 150 + 2 * cx.plan.snapshot_delay).is_some();
-        let Some(r) = &mut part.replica else { return };
+            hosted.incoming_snapshot.take_if(|f| cx.now > f.1 + 150 + 2 * cx.plan.snapshot_delay).is_some();
+        let Some(r) = &mut hosted.replica else { return };
         if has_failed && let Some(leader) = r.leader() {
             // Another node may have offered a snapshot in the meantime.
             r.request_catch_up(leader, &mut self.out);
@@ -351,7 +361,7 @@ impl Node {
             r.suspect_leader(&mut self.out);
         }
         // Give up on learners that never acknowledged their snapshot.
-        part.outgoing_snapshots.retain(|(node, at)| {
+        hosted.outgoing_snapshots.retain(|(node, at)| {
             let is_late = cx.now > at + 200 + 2 * cx.plan.snapshot_delay;
             if is_late && r.ready_learners().all(|n| n.id != *node) {
                 r.remove_learner(*node);
@@ -362,28 +372,28 @@ impl Node {
             r.truncate_log(cx.plan.retained_entries);
         }
         let is_lost = r.leader().is_none() || !r.is_member(&self.process);
-        part.leaderless_ticks = if is_lost { part.leaderless_ticks + 1 } else { 0 };
-        if part.leaderless_ticks > 5 {
+        hosted.leaderless_ticks = if is_lost { hosted.leaderless_ticks + 1 } else { 0 };
+        if hosted.leaderless_ticks > 5 {
             // The known members may all have dropped the partition, so also ask a random node.
             r.check_if_removed(&self.process, &mut self.out);
-            let anybody = cx.rng.choose(&cx.process_at);
-            r.request_catch_up(cx.node(anybody), &mut self.out);
+            let random_process = cx.rng.choose(&cx.process_at);
+            r.request_catch_up(cx.node(random_process), &mut self.out);
         }
         if cx.breach == Breach::DeadVote {
             super::breach::vote_for_dead(r, &mut self.process, &mut self.out);
         }
         r.tick(&self.process, &mut self.out);
         if r.is_leader() {
-            if !part.reads.is_empty() && r.needs_fresh_votes(&self.process) {
+            if !hosted.reads.is_empty() && r.needs_fresh_votes(&self.process) {
                 r.send_empty_accepts(&self.process, &mut self.out);
             }
-            if let Some((check_id, _, _)) = part.reads.last().copied() {
-                for to in part.replica.as_ref().unwrap().members().nodes.clone() {
-                    self.send(to, TestMessage::Confirm(check_id), cx);
+            if let Some((check_id, _, _)) = hosted.reads.last().copied() {
+                for to in hosted.replica.as_ref().unwrap().members().nodes.clone() {
+                    self.send(to, TestMessage::LeadershipCheck(check_id), cx);
                 }
             }
             self.lead(p, cx);
-        } else if part.elects_at.is_some_and(|at| at <= cx.now) && r.leader().is_none()
+        } else if hosted.elects_at.is_some_and(|at| at <= cx.now) && r.leader().is_none()
             || !cx.is_healed && cx.rng.permille(cx.plan.spurious_election)
         {
             self.elect(p, cx);
@@ -393,8 +403,8 @@ impl Node {
     /// The leader's periodic work: reconfigures towards the target placement, and transfers leadership.
     fn lead(&mut self, p: usize, cx: &mut Context) {
         let now = cx.now;
-        let (heard, is_careless) = (&self.heard, cx.breach == Breach::ManyAtOnce);
-        let r = self.parts[p].replica.as_mut().unwrap();
+        let (last_contact, skips_checks) = (&self.last_contact, cx.breach == Breach::UnsafeReconfiguration);
+        let r = self.partitions[p].replica.as_mut().unwrap();
         if !cx.is_healed && cx.rng.permille(cx.plan.leadership_transfer) {
             let to = r.members().nodes[cx.rng.index(r.members().nodes.len())];
             r.transfer_leadership(to.id, &mut self.out);
@@ -402,9 +412,10 @@ impl Node {
         // A large membership tolerates adding a node that has just died. A small one would lose its quorum.
         let is_small = r.members().nodes.len() < 3 || cx.target_members[p].len() < 3;
         let lives = &cx.processes;
-        let is_there =
+        let is_present =
             |id| !is_small || lives[process_index(id)].is_alive && !lives[process_index(id)].is_replaced;
-        let answers = |id| is_careless || is_there(id) && heard.get(&id).is_some_and(|at| now < at + 60);
+        let answers =
+            |id| skips_checks || is_present(id) && last_contact.get(&id).is_some_and(|at| now < at + 60);
         let target = cx.target_members(p);
         if let Some(next) = r.reconfigure_towards(&self.process, &target, answers) {
             let next: Vec<_> = next.iter().map(|n| n.id).collect();

@@ -18,7 +18,7 @@ pub struct SchedulePlan {
     pub lossy_kind: usize,
     pub crash: u64,
     /// Whether more processes may crash than a membership tolerates. If so, only safety is checked.
-    pub is_harsh: bool,
+    pub exceeds_tolerance: bool,
     /// The probability that a crash is only a stall, during which a new process takes over the address.
     pub replace: u64,
     pub stall: u64,
@@ -52,7 +52,7 @@ impl SchedulePlan {
             latency_max: rng.choose(&[4, 15, 60]),
             lossy_kind: rng.index(24),
             crash: rng.choose(&[0, 100, 300, 500]),
-            is_harsh: rng.permille(250),
+            exceeds_tolerance: rng.permille(250),
             replace: rng.choose(&[0, 0, 300]),
             stall: rng.choose(&[0, 0, 150]),
             cut: rng.choose(&[0, 100, 300]),

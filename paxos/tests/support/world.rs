@@ -125,8 +125,8 @@ impl World {
         self.cx.oracle.members(p, 0, &members);
         for n in &first {
             let snapshot = LogSnapshot { index: 0, members: members.clone(), led_by: Default::default() };
-            let part = &mut self.nodes[*n].parts[p];
-            (part.replica, part.elects_at) = (Some(Replica::from_snapshot(snapshot)), Some(0));
+            let hosted = &mut self.nodes[*n].partitions[p];
+            (hosted.replica, hosted.elects_at) = (Some(Replica::from_snapshot(snapshot)), Some(0));
         }
         self.cx.target_members[p] = first;
     }
@@ -262,9 +262,9 @@ impl World {
     fn has_converged(&self) -> bool {
         self.clients.iter().all(|c| c.done > 3)
             && (0..PARTITIONS).all(|p| {
-                let wanted = self.cx.target_members(p);
+                let target_nodes = self.cx.target_members(p);
                 let newest = self.cx.oracle.newest(p).unwrap();
-                newest.nodes.len() == wanted.len() && wanted.iter().all(|n| newest.contains(n.id))
+                newest.nodes.len() == target_nodes.len() && target_nodes.iter().all(|n| newest.contains(n.id))
             })
     }
 
@@ -304,7 +304,7 @@ impl World {
         while let Some(Reverse((at, n))) = self.queue.pop() {
             self.cx.now = at;
             if !self.cx.is_healed && at > self.cx.plan.heal_at {
-                if self.cx.plan.is_harsh {
+                if self.cx.plan.exceeds_tolerance {
                     break;
                 }
                 self.heal();
@@ -350,7 +350,7 @@ impl World {
             for p in 0..PARTITIONS {
                 let newest = self.cx.oracle.newest(p).unwrap();
                 let is_member = newest.contains(node.process.me.id);
-                match &node.parts[p].replica {
+                match &node.partitions[p].replica {
                     Some(r)
                         if is_member && r.chosen() == self.cx.oracle.last(p) && r.retained_entries() == 0 => {
                     }
@@ -368,14 +368,15 @@ impl World {
         let mut text = String::from(why);
         for p in 0..PARTITIONS {
             let numbers = |nodes: &[NodeRef]| nodes.iter().map(|n| process_index(n.id)).collect::<Vec<_>>();
-            let (wanted, newest) = (numbers(&self.cx.target_members(p)), self.cx.oracle.newest(p).unwrap());
+            let (target_nodes, newest) =
+                (numbers(&self.cx.target_members(p)), self.cx.oracle.newest(p).unwrap());
             text += &format!(
-                "\n  partition {p}: target {wanted:?}, since {} {:?}",
+                "\n  partition {p}: target {target_nodes:?}, since {} {:?}",
                 newest.index,
                 numbers(&newest.nodes)
             );
             for (n, node) in self.nodes.iter().enumerate().filter(|n| self.cx.processes[n.0].is_alive) {
-                if let Some(r) = &node.parts[p].replica {
+                if let Some(r) = &node.partitions[p].replica {
                     let role = (r.leader().map(|l| process_index(l.id)), r.is_candidate());
                     let (members, chosen, last) = (r.members().index, r.chosen(), r.last());
                     text += &format!(

@@ -39,7 +39,7 @@ impl Chord {
         }
         let silence = self.config.interval_max + self.config.interval_min;
         if let Some(predecessor) = self.predecessor()
-            && now.since(self.predecessor_heard) > silence
+            && now.since(self.predecessor_contact) > silence
         {
             self.query_neighbours(now, predecessor);
         }
@@ -133,9 +133,9 @@ impl Chord {
             self.on_change(now);
         }
         match self.predecessor() {
-            Some(predecessor) if predecessor == peer => self.predecessor_heard = now,
+            Some(predecessor) if predecessor == peer => self.predecessor_contact = now,
             // The sender takes this node for its successor, so the nodes between them may be dead.
-            Some(predecessor) if now.since(self.predecessor_heard) > self.config.interval_min * 2 => {
+            Some(predecessor) if now.since(self.predecessor_contact) > self.config.interval_min * 2 => {
                 self.query_neighbours(now, predecessor);
             }
             _ => {}
@@ -171,7 +171,7 @@ impl Chord {
             None => {}
         }
         if self.predecessor() == Some(peer) {
-            self.predecessor_heard = now;
+            self.predecessor_contact = now;
         }
         if let Some(before) = before {
             self.consider_neighbour(now, before);

@@ -106,7 +106,7 @@ pub struct Chord {
     hosts: VecDeque<NodeRef>,
     neighbours: Neighbours,
     /// When the last message from the predecessor arrived.
-    predecessor_heard: Time,
+    predecessor_contact: Time,
     fingers: FingerTable,
     queries: NeighbourQueries,
     lookups: Lookups,
@@ -129,7 +129,7 @@ impl Chord {
             phase: ChordPhase::Member,
             hosts: VecDeque::new(),
             neighbours: Neighbours::new(me, config.successors),
-            predecessor_heard: now,
+            predecessor_contact: now,
             fingers: FingerTable::new(me.position),
             queries: NeighbourQueries::new(config.reply_timeout, config.tries_max),
             lookups: Lookups::new(config.reply_timeout, config.lookup_queries_max),

@@ -105,10 +105,10 @@ pub(super) struct ProbeState {
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
 
 impl ProbeState {
-    /// Starts probing, at the first ping after the last contact at `heard`.
-    pub(super) fn new(config: &DetectorConfig, now: Time, heard: Time, first_probe: u64) -> ProbeState {
+    /// Starts probing, at the first ping after the last contact at `contact_at`.
+    pub(super) fn new(config: &DetectorConfig, now: Time, contact_at: Time, first_probe: u64) -> ProbeState {
         let earliest = Time(now.0.saturating_sub(micros(3 * config.step())));
-        let silent_since = heard.max(earliest);
+        let silent_since = contact_at.max(earliest);
         ProbeState {
             silent_since,
             began: now,

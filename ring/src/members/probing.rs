@@ -104,9 +104,9 @@ impl Members {
     pub fn connection_lost(&mut self, now: Time, peer: NodeId) {
         let first_probe = self.probe + 1;
         let Some(m) = self.table.others.get_mut(&peer).filter(|m| m.is_in_ring()) else { return };
-        let heard = m.last_contact;
+        let contact_at = m.last_contact;
         let probe_state =
-            m.probe_state.get_or_insert_with(|| ProbeState::new(&self.config, now, heard, first_probe));
+            m.probe_state.get_or_insert_with(|| ProbeState::new(&self.config, now, contact_at, first_probe));
         if probe_state.on_disconnect(now) {
             self.probing.insert(peer);
             self.refresh();
@@ -276,9 +276,9 @@ impl Members {
     fn ping(&mut self, now: Time, id: NodeId) {
         let probe = self.probe + 1;
         let Some(m) = self.table.others.get_mut(&id).filter(|m| m.is_in_ring()) else { return };
-        let heard = m.last_contact;
+        let contact_at = m.last_contact;
         let probe_state =
-            m.probe_state.get_or_insert_with(|| ProbeState::new(&self.config, now, heard, probe));
+            m.probe_state.get_or_insert_with(|| ProbeState::new(&self.config, now, contact_at, probe));
         probe_state.pings = probe_state.pings.saturating_add(1);
         self.probing.insert(id);
         self.send_ping(now, id);

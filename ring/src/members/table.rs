@@ -39,7 +39,7 @@ pub struct Member {
     pub(super) last_relay: Option<NodeId>,
     /// Whether it was already gone when this node first learned of it. Such entries are not gossiped, or they
     /// would circulate forever.
-    is_hearsay: bool,
+    is_second_hand: bool,
     in_flight: VecDeque<(u64, Time)>,
 }
 
@@ -57,7 +57,7 @@ impl Member {
             digest_sent_at: None,
             timeout_doublings: 0,
             last_relay: None,
-            is_hearsay: false,
+            is_second_hand: false,
             in_flight: VecDeque::new(),
         }
     }
@@ -75,7 +75,7 @@ impl Member {
     /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew of it,
     /// it probably has been replaced.
     pub fn is_expected(&self, now: Time, replace_after: Duration) -> bool {
-        self.is_absent() && !self.is_hearsay && now.since(self.since) < replace_after
+        self.is_absent() && !self.is_second_hand && now.since(self.since) < replace_after
     }
 
     /// Notes that a ping was sent.
@@ -95,8 +95,8 @@ impl Member {
     /// Whether the last ping is younger than the member's usual round-trip time. That time is long when many
     /// nodes share a CPU, and retrying earlier would make it longer.
     pub(super) fn is_ack_expected(&self, config: &DetectorConfig, now: Time) -> bool {
-        let usual = self.round_trip.unwrap_or_default().min(config.suspect_after / 3);
-        self.in_flight.back().is_some_and(|(_, sent)| now.since(*sent) < usual)
+        let typical = self.round_trip.unwrap_or_default().min(config.suspect_after / 3);
+        self.in_flight.back().is_some_and(|(_, sent)| now.since(*sent) < typical)
     }
 
     /// Updates the smoothed round-trip time from an ack.
@@ -167,8 +167,8 @@ impl MemberTable {
             return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }
         let was_in = m.is_in_ring();
-        let is_heard = m.is_contact_direct && now.since(m.last_contact) < config.suspect_after;
-        if was_in && info.state == MemberState::Dead && is_heard {
+        let has_recent_contact = m.is_contact_direct && now.since(m.last_contact) < config.suspect_after;
+        if was_in && info.state == MemberState::Dead && has_recent_contact {
             return MergeOutcome::Disputed;
         }
         let is_load =
@@ -177,7 +177,7 @@ impl MemberTable {
         if state_before != m.info.state {
             m.since = now;
         }
-        m.is_hearsay &= !m.is_in_ring();
+        m.is_second_hand &= !m.is_in_ring();
         if !is_load {
             self.has_changed = true;
         }
@@ -210,7 +210,7 @@ impl MemberTable {
             return MergeOutcome::Ignored;
         }
         self.has_changed = true;
-        let member = Member { is_hearsay: !is_in, ..Member::new(info, now) };
+        let member = Member { is_second_hand: !is_in, ..Member::new(info, now) };
         self.others.insert(member.info.node.id, member);
         if is_in { MergeOutcome::Added } else { MergeOutcome::AddedGone }
     }
@@ -231,9 +231,9 @@ impl MemberTable {
         }
     }
 
-    /// The entries to gossip. Gone nodes are left out if they expire soon or are known only by hearsay.
+    /// The entries to gossip. Gone nodes are left out if they expire soon or are known only from gossip.
     pub(super) fn gossiped(&self, config: &DetectorConfig, now: Time) -> impl Iterator<Item = &Member> {
         let half = config.forget_after / 2;
-        self.others.values().filter(move |m| m.is_in_ring() || !m.is_hearsay && now.since(m.since) < half)
+        self.others.values().filter(move |m| m.is_in_ring() || !m.is_second_hand && now.since(m.since) < half)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. At most one frame is unsynced.
-//! 2. The active segment is durably zero after its last frame, and has room for a seal.
+//! 2. The active segment is durably zero after its last frame, and has space for a seal.
 //! 3. A segment gets its name only when its header and size are durable.
 
 use crate::codec;
@@ -25,7 +25,7 @@ pub const SEGMENT_BYTES_DEFAULT: u64 = 16 << 20;
 /// A segment's header and its seal.
 const SEGMENT_OVERHEAD_BYTES: u64 = 2 * SECTOR;
 
-/// Rounds a requested size up to whole sectors, with room for one batch.
+/// Rounds a requested size up to whole sectors, with space for one batch.
 pub(crate) fn usable_segment_bytes(bytes: u64) -> u64 {
     bytes.next_multiple_of(SECTOR).max(SEGMENT_OVERHEAD_BYTES + SECTOR)
 }

@@ -119,11 +119,11 @@ impl RangeQuery {
         if self.projection == Projection::Keys {
             items.iter_mut().for_each(|i| i.value = None);
         }
-        let shown = u64::try_from(items.len()).unwrap_or(u64::MAX);
+        let returned = u64::try_from(items.len()).unwrap_or(u64::MAX);
         RangeResult {
             items,
             count,
-            has_more: self.projection != Projection::Count && matches > shown,
+            has_more: self.projection != Projection::Count && matches > returned,
             revision,
         }
     }

@@ -96,8 +96,9 @@ fn versions_that_are_compacted_during_a_snapshot_transfer_do_not_stay_at_the_rec
     records.begin_snapshot(1);
     assert!(receiver.receive(records.next_chunk(1, 1).expect("the first key")).is_none());
     records.apply(6, &Command::Compact { collection: key("c"), first: 5 });
-    let arrived = receiver.receive(records.next_chunk(1, usize::MAX).expect("the rest")).expect("complete");
-    assert_eq!(arrived.collections(), records.collections());
+    let receiver_state =
+        receiver.receive(records.next_chunk(1, usize::MAX).expect("the rest")).expect("complete");
+    assert_eq!(receiver_state.collections(), records.collections());
 }
 
 #[test]
@@ -190,7 +191,7 @@ fn pages_concatenate_to_the_full_range() {
         order: RangeOrder { by: OrderBy::CreateRevision, is_descending: false },
         ..RangeQuery::of(KeyRange::all())
     };
-    let whole = range.clone();
+    let complete = range.clone();
     let mut all = RangePage::default();
     loop {
         let page = c.page(&range, PageBudget { keys_max: 7, bytes_max: 1 << 20 }).expect("known");
@@ -200,7 +201,7 @@ fn pages_concatenate_to_the_full_range() {
         range.span.from = next;
         range.revision = all.revision;
     }
-    let ranged = whole.sort_and_limit(all);
+    let ranged = complete.sort_and_limit(all);
     assert_eq!((ranged.count, ranged.items.len(), ranged.has_more), (100, 30, true));
     assert_eq!(ranged.items.first().map(|i| i.key.as_bytes()), Some(&b"99"[..]));
 }
@@ -230,16 +231,16 @@ proptest! {
     #[test]
     fn a_snapshot_includes_changes_made_during_the_transfer(steps in vec(step(), 1..60), size in 1..300usize) {
         let mut records = Records::default();
-        let mut filling = IncomingSnapshot::default();
-        let mut arrived = None;
+        let mut incoming = IncomingSnapshot::default();
+        let mut receiver_state = None;
         let names = [key("one"), key("two")];
         records.begin_snapshot(1);
-        let mut give = |records: &mut Records, arrived: &mut Option<Records>| {
-            if arrived.is_none() && let Some(part) = records.next_chunk(1, size) {
-                *arrived = filling.receive(part);
-                if let Some(whole) = arrived {
+        let mut send_chunk = |records: &mut Records, receiver_state: &mut Option<Records>| {
+            if receiver_state.is_none() && let Some(chunk) = records.next_chunk(1, size) {
+                *receiver_state = incoming.receive(chunk);
+                if let Some(complete) = receiver_state {
                     // From here on, both replicas apply the same entries.
-                    assert_eq!(whole.collections().iter().count(), records.collections().iter().count());
+                    assert_eq!(complete.collections().iter().count(), records.collections().iter().count());
                 }
             }
         };
@@ -259,25 +260,25 @@ proptest! {
                 Step::Revoke(l) => Edit::Revoke { lease: LeaseId(l) },
                 Step::Compact(r) => Edit::Compact { revision: r },
                 Step::SendChunk => {
-                    give(&mut records, &mut arrived);
+                    send_chunk(&mut records, &mut receiver_state);
                     continue;
                 }
             };
             let command = Command::Execute { seq: SessionSeq::default(), action: Action::Edit { collection: name, edit } };
             let open = Command::OpenSession { gateway: ring::NodeId(1), nonce: index };
-            for records in core::iter::once(&mut records).chain(&mut arrived) {
-                let CommandResult::Done { version: table, .. } = records.apply(index, &open) else { panic!("a session opens") };
+            for records in core::iter::once(&mut records).chain(&mut receiver_state) {
+                let CommandResult::Done { version: session, .. } = records.apply(index, &open) else { panic!("a session opens") };
                 let Command::Execute { action, .. } = &command else { panic!("as made above") };
-                let ticket = SessionSeq { session: table, seq: 1, acked_up_to: 0 };
-                records.apply(index, &Command::Execute { seq: ticket, action: action.clone() });
+                let seq = SessionSeq { session, seq: 1, acked_up_to: 0 };
+                records.apply(index, &Command::Execute { seq, action: action.clone() });
             }
         }
-        while arrived.is_none() {
-            give(&mut records, &mut arrived);
+        while receiver_state.is_none() {
+            send_chunk(&mut records, &mut receiver_state);
         }
-        let there = arrived.expect("the transfer is complete");
+        let received = receiver_state.expect("the transfer is complete");
         for name in &names {
-            let (from, to) = (records.collections().get(name), there.collections().get(name));
+            let (from, to) = (records.collections().get(name), received.collections().get(name));
             prop_assert_eq!(from.revision(), to.revision());
             prop_assert_eq!(from.compacted(), to.compacted());
             prop_assert_eq!(from.leases().collect::<Vec<_>>(), to.leases().collect::<Vec<_>>());

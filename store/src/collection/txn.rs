@@ -298,8 +298,8 @@ impl Collection {
                     Self::spend(&page, r.projection != Projection::Count, keys, bytes)?;
                 }
                 Op::Put(p) => {
-                    let is_there = self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
-                    if !is_there && (p.value.is_none() || p.lease.is_none()) {
+                    let exists = self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
+                    if !exists && (p.value.is_none() || p.lease.is_none()) {
                         return Err(StoreError::KeyNotFound);
                     }
                     if p.lease.is_some_and(|l| l != LeaseId::NONE && !self.leases.contains_key(&l)) {

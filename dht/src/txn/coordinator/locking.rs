@@ -91,10 +91,14 @@ impl Coordinator {
     }
 
     fn lock_request(&mut self, at: usize, waits: bool) -> Option<(usize, PartitionId, GatewayOp)> {
-        let (tx, part) = (self.tx?, self.participants.get_mut(at)?);
-        part.may_hold_lock = true;
-        let action = Action::Lock { tx, keys: part.keys.clone() };
-        Some((at, part.id, if waits { GatewayOp::Execute(action) } else { GatewayOp::TryExecute(action) }))
+        let (tx, participant) = (self.tx?, self.participants.get_mut(at)?);
+        participant.may_hold_lock = true;
+        let action = Action::Lock { tx, keys: participant.keys.clone() };
+        Some((
+            at,
+            participant.id,
+            if waits { GatewayOp::Execute(action) } else { GatewayOp::TryExecute(action) },
+        ))
     }
 
     /// Executes the steps once all keys are locked and read, and adds the write intents to the locks.
@@ -117,9 +121,9 @@ impl Coordinator {
         }
         let mut requests = Vec::new();
         for at in 0..self.participants.len() {
-            let Some(part) = self.participants.get_mut(at) else { continue };
+            let Some(participant) = self.participants.get_mut(at) else { continue };
             let mut is_written = false;
-            for (key, _, intent) in &mut part.keys {
+            for (key, _, intent) in &mut participant.keys {
                 if let Some(new) = intents.remove(key) {
                     (*intent, is_written) = (new, true);
                 }
@@ -134,27 +138,27 @@ impl Coordinator {
     }
 
     pub(super) fn on_lock_result(&mut self, at: usize, result: OperationResult) {
-        let Some(part) = self.participants.get_mut(at) else { return };
+        let Some(participant) = self.participants.get_mut(at) else { return };
         match result {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
-                part.version = version
+                participant.version = version
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Conflict(keys))) => {
-                part.may_hold_lock = false;
+                participant.may_hold_lock = false;
                 self.is_in_conflict = true;
                 self.conflict_keys.extend(keys);
             }
             OperationResult::Rejected(Rejection::Locked) => {
-                part.may_hold_lock = false;
+                participant.may_hold_lock = false;
                 self.is_in_conflict = true;
-                self.conflict_keys.extend(part.keys.first().map(|(k, _, _)| k.clone()));
+                self.conflict_keys.extend(participant.keys.first().map(|(k, _, _)| k.clone()));
             }
             other @ (OperationResult::Answered(_)
             | OperationResult::Unavailable(_)
             | OperationResult::Rejected(_)
             | OperationResult::Unknown(_)) => {
                 self.is_outcome_unknown |= matches!(other, OperationResult::Unknown(_));
-                part.may_hold_lock = self.is_outcome_unknown;
+                participant.may_hold_lock = self.is_outcome_unknown;
                 // No decision was proposed, so the transaction is not applied whatever happened to the lock.
                 let failure = failure(&other);
                 let waited = if let Failure::Unknown { waited } = failure { Some(waited) } else { None };
@@ -208,18 +212,18 @@ impl Coordinator {
     }
 
     pub(super) fn on_unlock_result(&mut self, at: usize, result: &OperationResult) -> Vec<CoordinatorOutput> {
-        let Some(part) = self.participants.get_mut(at) else { return Vec::new() };
+        let Some(participant) = self.participants.get_mut(at) else { return Vec::new() };
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
             // The partition has no leader at present. Retry, since the lock remains until it has one.
             self.waiting += 1;
-            let (Some(tx), id) = (self.tx, part.id) else { return Vec::new() };
+            let (Some(tx), id) = (self.tx, participant.id) else { return Vec::new() };
             return vec![CoordinatorOutput::Submit(vec![(
                 at,
                 id,
                 GatewayOp::FinishTxn(tx, self.is_committed),
             )])];
         }
-        part.may_hold_lock = false;
+        participant.may_hold_lock = false;
         if self.waiting > 0 { Vec::new() } else { self.on_unlocked() }
     }
 }

@@ -77,8 +77,8 @@ fn lookups_route_around_failed_nodes() {
     net.run(SECOND * 5);
     assert_eq!((net.found.len(), net.failed), (500, 0));
     let is_right = |(_, position, successors, _): &&(u64, u128, Vec<Peer>, u32)| {
-        let living = order.iter().min_by_key(|p| p.rank_from(*position)).expect("a live node");
-        successors.iter().find(|p| order.contains(p)) == Some(living)
+        let live = order.iter().min_by_key(|p| p.rank_from(*position)).expect("a live node");
+        successors.iter().find(|p| order.contains(p)) == Some(live)
     };
     let right = net.found.iter().filter(is_right).count();
     assert!(right >= 490, "{right} of 500 lookups return the first live successor");

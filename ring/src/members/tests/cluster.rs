@@ -112,8 +112,8 @@ fn high_latency_causes_no_probe_storm() {
         net.run(Duration::from_secs(10));
         (net.sent - before) / 600
     };
-    let (usual, late) = (per_node_second(Duration::ZERO), per_node_second(Duration::from_millis(80)));
-    assert!(late <= 3 * usual, "{usual} messages per node and second, but {late} with high latency");
+    let (typical, late) = (per_node_second(Duration::ZERO), per_node_second(Duration::from_millis(80)));
+    assert!(late <= 3 * typical, "{typical} messages per node and second, but {late} with high latency");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_one_way_cut_between_two_gives_one_death_and_no_flapping() {
 }
 
 #[test]
-fn a_node_that_only_one_other_hears_does_not_flap_for_ever() {
+fn a_node_that_reaches_only_one_peer_stops_flapping() {
     let mut net = Net::new(10, 3);
     net.run(Duration::from_secs(2));
     net.is_cut = Box::new(|_, a, b| (a.0 == 1 && b.0 != 2) || (b.0 == 1 && a.0 != 2));
@@ -173,8 +173,8 @@ fn a_graceful_leave_is_not_reported_as_a_death() {
     let mut net = Net::new(5, 3);
     net.run(Duration::from_secs(2));
     let now = net.now;
-    let leaver = net.nodes.get_mut(&NodeId(2)).expect("known");
-    leaver.update_me(now, |me| me.state = MemberState::Leaving);
+    let leaving = net.nodes.get_mut(&NodeId(2)).expect("known");
+    leaving.update_me(now, |me| me.state = MemberState::Leaving);
     net.flush(NodeId(2));
     net.run(Duration::from_secs(1));
     assert!(net.agree_on(&[1, 2, 3, 4, 5]));

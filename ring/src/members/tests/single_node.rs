@@ -152,13 +152,13 @@ fn a_leaving_node_announces_it_and_stops_probing() {
     while m.poll_output().is_some() {}
     m.update_me(Time::from_millis(1001), |me| me.state = MemberState::Left);
     let me = m.me().clone();
-    let told: Vec<u64> = core::iter::from_fn(|| m.poll_output())
+    let reported: Vec<u64> = core::iter::from_fn(|| m.poll_output())
         .map(|output| match output {
             MembersOutput::Send(to, Gossip::Ping { updates, .. }) if updates == [me.clone()] => to.id.0,
             other @ (MembersOutput::Send(..) | MembersOutput::Event(_)) => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(told, [2, 3, 4, 5]);
+    assert_eq!(reported, [2, 3, 4, 5]);
     assert_eq!(m.next_timeout(), None);
 }
 
@@ -194,12 +194,12 @@ fn a_stale_indirect_ack_is_ignored() {
             }
         }
     }
-    let heard = Time::from_millis(1450);
-    m.record_contact(heard, NodeId(2));
+    let contact_at = Time::from_millis(1450);
+    m.record_contact(contact_at, NodeId(2));
     run_alone(&mut m, Time::from_millis(1800), |_, _| ());
     let probe = old.expect("asked");
     m.handle_gossip(Time::from_millis(1800), node(3), Gossip::IndirectAck { probe, target: NodeId(2) });
-    assert_eq!(m.get(NodeId(2)).expect("known").last_contact, heard);
+    assert_eq!(m.get(NodeId(2)).expect("known").last_contact, contact_at);
 }
 
 fn table(entries: &[(u64, u64, u8)]) -> Vec<MemberInfo> {
@@ -242,10 +242,10 @@ fn dead_entries_expire_from_all_tables() {
         for i in 0..tables.len() {
             tables[i].forget(&c, min(m));
             let others = tables.iter().enumerate().filter(|(j, _)| *j != i);
-            let told: Vec<MemberInfo> = others
+            let reported: Vec<MemberInfo> = others
                 .flat_map(|(_, t)| t.gossiped(&c, min(m)).map(|e| e.info.clone()).collect::<Vec<_>>())
                 .collect();
-            for entry in told {
+            for entry in reported {
                 tables[i].apply(&c, min(m), entry);
             }
         }
@@ -265,8 +265,8 @@ fn the_death_of_a_returned_member_is_gossiped() {
 #[test]
 fn the_hash_ring_is_rebuilt_for_membership_changes_but_not_for_load() {
     let mut m = lone(DetectorConfig::default(), 1, 2..=3);
-    let mut after = |news: MemberInfo| {
-        m.merge(Time::from_millis(2000), vec![news]);
+    let mut after = |update: MemberInfo| {
+        m.merge(Time::from_millis(2000), vec![update]);
         m.poll_hash_ring(Time(0), 3, core::time::Duration::ZERO)
             .map(|ring| ring.iter().map(|(_, n)| n.id).collect::<BTreeSet<_>>())
     };
