@@ -24,9 +24,9 @@ use clap::Args;
 use client::Client;
 use collections::CollectionCopier;
 use errors::{Diagnostic, Exit};
+use indicatif::ProgressBar;
 use keys::{KeyCopier, KeyOutcome, KeyTask};
 use listing::{Expiry, KeyScanner, Listing};
-use progress::ProgressBar;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -259,7 +259,6 @@ impl Copy {
         let mut collections = CollectionCopier::new(from.clone(), to.clone(), self.overwrite);
         let copier =
             KeyCopier { from, to, overwrites: self.overwrite, expiring_at_destination: expiring_there };
-        let mut progress = ProgressBar::new(shows_progress);
         let mut passes = 0;
         let (is_settled, listing) = loop {
             let listing = source.list().await?;
@@ -267,7 +266,12 @@ impl Copy {
             passes += 1;
             let has_keys_settled = work.is_empty();
             let pass = async {
-                copy_all(&copier, work, &mut ledger, &mut progress, passes == 1).await?;
+                let bar = if shows_progress {
+                    progress::bar(work.len(), passes == 1)
+                } else {
+                    ProgressBar::hidden()
+                };
+                copy_all(&copier, work, &mut ledger, &bar, passes == 1).await?;
                 collections.sync().await
             };
             let is_settled = match pass.await {
@@ -278,7 +282,6 @@ impl Copy {
                 break (is_settled, listing);
             }
         };
-        progress.end();
         let unknown = listing.keys.values().filter(|held| held.expiry == Expiry::Unknown).count();
         if unknown > 0 && collections.are_supported {
             warnings.push(format!(
@@ -370,10 +373,10 @@ async fn copy_all(
     copier: &KeyCopier,
     work: Vec<KeyTask>,
     ledger: &mut KeyLedger,
-    progress: &mut ProgressBar,
+    progress: &ProgressBar,
     is_first: bool,
 ) -> Result<(), Diagnostic> {
-    progress.begin(work.len(), is_first);
+    progress.tick();
     let mut running = JoinSet::new();
     let mut waiting = batches(work).into_iter();
     loop {
@@ -388,7 +391,7 @@ async fn copy_all(
             Diagnostic::new(errors::INTERNAL, "a copy task failed", e.to_string(), "run the command again")
         };
         let done = done.map_err(ended)??;
-        progress.add(done.len());
+        progress.inc(u64::try_from(done.len()).unwrap_or(u64::MAX));
         for (work, outcome) in done {
             ledger.record(work, is_first, outcome);
         }
