@@ -124,6 +124,7 @@ async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, 
     Ok((code, json))
 }
 
+#[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
 pub(super) fn reply_json(key: &str, reply: Reply) -> JsonResponse {
     match reply {
         Reply::Value { value, version } => {
@@ -145,23 +146,7 @@ pub(super) fn reply_json(key: &str, reply: Reply) -> JsonResponse {
             (code, json)
         }
         Reply::Failed(f) => api_error_json(&failure(&f, key)),
-        other @ (Reply::Ok
-        | Reply::Edited(_)
-        | Reply::Queried(_)
-        | Reply::Collections(_)
-        | Reply::Status(_)
-        | Reply::Stats(_)
-        | Reply::Members(_)
-        | Reply::Ring(_)
-        | Reply::Located(_)
-        | Reply::Transacted(_)
-        | Reply::Scanned { .. }
-        | Reply::Recovered(_)
-        | Reply::Dissolved(_)
-        | Reply::Left { .. }
-        | Reply::Stopped { .. }
-        | Reply::Removed(_)
-        | Reply::Upgrade(_)) => api_error_json(&unexpected(&other)),
+        other => api_error_json(&unexpected(&other)),
     }
 }
 

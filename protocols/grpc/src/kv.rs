@@ -352,6 +352,7 @@ impl ChangeError {
     }
 }
 
+#[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
 fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), ChangeError> {
     match reply {
         Reply::Changed { version, value } => Ok((version, value)),
@@ -362,25 +363,7 @@ fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), Change
             Err(ChangeError::Other(refusal(&r, key, version, value.as_ref())))
         }
         Reply::Failed(f) => Err(ChangeError::Other(failure(&f, key))),
-        other @ (Reply::Ok
-        | Reply::Value { .. }
-        | Reply::Edited(_)
-        | Reply::Queried(_)
-        | Reply::Status(_)
-        | Reply::Stats(_)
-        | Reply::Inspected(_)
-        | Reply::Collections(_)
-        | Reply::Members(_)
-        | Reply::Ring(_)
-        | Reply::Located(_)
-        | Reply::Scanned { .. }
-        | Reply::Recovered(_)
-        | Reply::Dissolved(_)
-        | Reply::Transacted(_)
-        | Reply::Left { .. }
-        | Reply::Stopped { .. }
-        | Reply::Removed(_)
-        | Reply::Upgrade(_)) => Err(ChangeError::Other(unexpected(&other))),
+        other => Err(ChangeError::Other(unexpected(&other))),
     }
 }
 
@@ -392,6 +375,7 @@ fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, ApiError> {
     }
 }
 
+#[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
 fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
     match reply {
         Reply::Value { value: Some(v), version } => {
@@ -401,25 +385,7 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
         Reply::Failed(f) => Err(failure(&f, key)),
         // A transaction held the key's lock for too long.
         Reply::Refused { refusal: r, version, value } => Err(refusal(&r, key, version, value.as_ref())),
-        other @ (Reply::Ok
-        | Reply::Changed { .. }
-        | Reply::Edited(_)
-        | Reply::Queried(_)
-        | Reply::Status(_)
-        | Reply::Stats(_)
-        | Reply::Inspected(_)
-        | Reply::Collections(_)
-        | Reply::Members(_)
-        | Reply::Ring(_)
-        | Reply::Located(_)
-        | Reply::Scanned { .. }
-        | Reply::Recovered(_)
-        | Reply::Dissolved(_)
-        | Reply::Transacted(_)
-        | Reply::Left { .. }
-        | Reply::Stopped { .. }
-        | Reply::Removed(_)
-        | Reply::Upgrade(_)) => Err(unexpected(&other)),
+        other => Err(unexpected(&other)),
     }
 }
 

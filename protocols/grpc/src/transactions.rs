@@ -127,6 +127,7 @@ fn decode_log(r: &ExecuteRequest) -> Result<TxLog, ApiError> {
 }
 
 impl GrpcApi {
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
     async fn transact(
         &self,
         parent: Option<TraceParent>,
@@ -190,26 +191,7 @@ impl GrpcApi {
                 };
                 return Err(failure(&f, key.as_deref().unwrap_or_default()));
             }
-            other @ (Reply::Ok
-            | Reply::Value { .. }
-            | Reply::Changed { .. }
-            | Reply::Refused { .. }
-            | Reply::Edited(_)
-            | Reply::Queried(_)
-            | Reply::Status(_)
-            | Reply::Stats(_)
-            | Reply::Inspected(_)
-            | Reply::Collections(_)
-            | Reply::Members(_)
-            | Reply::Ring(_)
-            | Reply::Located(_)
-            | Reply::Scanned { .. }
-            | Reply::Recovered(_)
-            | Reply::Dissolved(_)
-            | Reply::Left { .. }
-            | Reply::Stopped { .. }
-            | Reply::Removed(_)
-            | Reply::Upgrade(_)) => return Err(unexpected(&other)),
+            other => return Err(unexpected(&other)),
         };
         let (committed, failed_key) = match &done.outcome {
             TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),
