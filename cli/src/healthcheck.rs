@@ -2,20 +2,20 @@
 
 use super::flags::ServerFlags;
 use super::output::{Output, rows};
-use super::{ClientOptions, local_node};
+use super::{ClientOptions, http_client, local_node};
 use clap::Args;
 use config::{Host, Settings};
 use errors::{Diagnostic, Exit};
+use http::StatusCode;
 use serde_json::json;
 use std::io;
 use std::time::Duration;
 use tls::{Files, MaybeTlsStream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 
 /// Larger responses are truncated.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Exit 0 if the node on this machine is ready, otherwise 1.
 #[derive(Debug, Args)]
@@ -159,16 +159,7 @@ pub(super) fn explain_tls_error(e: io::Error) -> io::Error {
 
 /// Returns whether `path` responds with 200, and the response body.
 async fn probe(endpoint: &str, path: &str, files: Option<Files>) -> io::Result<(bool, String)> {
-    let mut stream = connect(endpoint, files).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    let is_ready = head.starts_with("HTTP/1.1 200 ");
-    if !head.starts_with("HTTP/1.1 ") {
-        return Err(io::Error::other("the response is not HTTP"));
-    }
-    Ok((is_ready, body.to_owned()))
+    let response = http_client::get(connect(endpoint, files).await?, endpoint, path).await?;
+    let is_ok = response.status == StatusCode::OK;
+    Ok((is_ok, String::from_utf8_lossy(&response.body(BODY_BYTES_MAX).await?).into_owned()))
 }

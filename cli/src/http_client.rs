@@ -63,13 +63,16 @@ impl Response {
     }
 }
 
-/// Unwraps the transport's error, which hyper's message omits, and explains a TLS failure.
+/// Unwraps the transport's error, which hyper's message omits, in a form that [`tls::explain`] still recognises.
 fn io_error(e: hyper::Error) -> io::Error {
+    if e.is_parse() {
+        return io::Error::other(format!("the response is not HTTP: {e}"));
+    }
     let Some(cause) = e.source().and_then(|s| s.downcast_ref::<io::Error>()) else {
         return io::Error::other(e.to_string());
     };
     match tls::explain(cause, || None, "its certificate") {
-        Some(problem) => io::Error::other(format!("{problem}; {}", problem.fix())),
+        Some(tls_error) => io::Error::other(tls_error),
         None => io::Error::new(cause.kind(), cause.to_string()),
     }
 }

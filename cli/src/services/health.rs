@@ -60,13 +60,11 @@ impl HealthCheck {
     /// Runs the check once, and says why the service is unhealthy.
     pub(super) async fn run(&self, files: &Files, timeout: Duration) -> Result<(), String> {
         let deadline = Instant::now() + timeout;
-        let request = async {
-            let stream = self.connect(files).await.map_err(explain_tls_error)?;
-            http_client::get(stream, &self.authority, &self.path).await
-        };
+        let request =
+            async { http_client::get(self.connect(files).await?, &self.authority, &self.path).await };
         let response =
             timeout_at(deadline, request).await.map_err(|_| format!("no answer within {timeout:?}"))?;
-        let response = response.map_err(|e| e.to_string())?;
+        let response = response.map_err(|e| explain_tls_error(e).to_string())?;
         let status = response.status;
         // The status alone decides. The body is read only so that the server can finish writing it.
         let _ = timeout_at(deadline, response.body(0)).await;

@@ -1,9 +1,5 @@
 //! Clients and certificates made by other tools: what is accepted, and the cause that is named for what is not.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::encryption::{ExitAndOutput, Folder, Node, address, curl, run, wait};
 use std::fs;

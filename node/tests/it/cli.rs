@@ -297,12 +297,11 @@ async fn every_node_but_the_last_can_leave() {
         "{}",
         r.err
     );
-    let head =
-        "POST /ui/api/leave HTTP/1.1\r\nHost: x\r\nConnection: close\r\ncontent-type: application/json";
-    let drain = format!("{head}\r\ncontent-length: 2\r\n\r\n{{}}");
-    let answer = crate::common::http_exchange(ring.clients[2].parse().unwrap(), drain).await;
-    assert!(answer.starts_with("HTTP/1.1 409") && answer.contains("KV-NODE-008"), "{answer}");
-    assert_eq!(at(2, &["get", "ready"]).await.out, "1\n", "it serves on");
+    let json = [("content-type", "application/json")];
+    let response =
+        crate::common::http1::post(ring.clients[2].parse().unwrap(), "/ui/api/leave", &json, "{}").await;
+    assert!(response.status == 409 && response.body.contains("KV-NODE-008"), "{response:?}");
+    assert_eq!(at(2, &["get", "ready"]).await.out, "1\n", "it still serves");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::common::{fake_node, fake_node_profiled, http_exchange, http_get, thread_cpu_time};
+use crate::common::{fake_node, fake_node_profiled, http_exchange, http1, thread_cpu_time};
 use bytes::Bytes;
 use client::{Client, Data, Value};
 use messages::api::Phase;
@@ -230,7 +230,7 @@ async fn expensive_requests_do_not_block_small_writes() {
                 http_exchange(node.addr, format!("{}{}\r\n\r\n{read}", post("tx"), read.len())).await;
             assert!(answer.len() > 200_000, "{}", answer.len());
             for page in ["/", "/metrics", "/readyz?verbose"] {
-                assert!(!http_get(node.addr, page).await.is_empty());
+                assert!(!http1::get(node.addr, page).await.body.is_empty());
             }
         }
     };

@@ -1,9 +1,5 @@
 //! Oversized ranges are rejected and slow watchers are backpressured, without blocking other clients.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::processes::{Node, wait};
 use client::{Client, Range, Span, Value};
@@ -22,7 +18,7 @@ const VALUE_BYTES: usize = 1_000_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn huge_ranges_and_unread_watches_use_bounded_memory() {
     let node = Node::start(110, 110, "");
-    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.is_ready());
     let kv = Client::connect([format!("{}:8000", node.ip)]).await.unwrap();
     let many = kv.collection("many");
     let mut unread = many.watch(Span::all(), None).await.unwrap();
@@ -90,7 +86,7 @@ async fn watch(channel: &Channel, watchers: usize) -> Streaming<WatchResponse> {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_etcd_watchers_get_every_event_once_and_block_nobody() {
     let node = Node::start(111, 111, "");
-    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.is_ready());
     let at = Endpoint::from_shared(format!("http://{}:8000", node.ip)).unwrap();
     let (mut kv, watches) = (KvClient::new(at.connect().await.unwrap()), at.connect().await.unwrap());
     let (mut unread, mut read) = (watch(&watches, WATCHERS).await, watch(&watches, 1).await);

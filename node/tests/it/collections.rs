@@ -1,10 +1,6 @@
 //! Collections end to end: the Rust client and the command line against real processes, some of which
 //! are killed.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::processes::{Node, kvnode, wait};
 use client::{Client, Compare, Edit, Error, Range, Span, Value};

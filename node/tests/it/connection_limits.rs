@@ -1,10 +1,6 @@
 //! Clients that hold shared resources: idle connections under a low file descriptor limit, and unread
 //! responses.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::processes::{Node, address, wait};
 use bytes::Bytes;
@@ -30,7 +26,7 @@ fn idle_clients_cannot_exhaust_the_file_descriptors_of_a_node() {
 fn clients_that_all_connect_before_sending_are_served_within_the_limit() {
     let node = Node::start(74, 74, "ulimit -n 256;");
     let crowd: Vec<TcpStream> = (0..80).map(|_| TcpStream::connect((node.ip, 8000)).unwrap()).collect();
-    assert!(node.http_get("/livez").starts_with("HTTP/1.1 200"));
+    assert_eq!(node.http_get("/livez").unwrap().status, 200);
     assert!(crowd.into_iter().all(is_served));
 }
 
@@ -43,7 +39,7 @@ fn is_served(mut client: TcpStream) -> bool {
 async fn unread_responses_are_bounded_and_other_clients_are_served() {
     let node =
         Node::spawn(73, address(73).to_string(), "", &["--max-memory", "64MiB", "--value-bytes-max", "1MiB"]);
-    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.is_ready());
     let value = std::env::temp_dir().join(format!("kvnode-value-{}", std::process::id()));
     std::fs::File::create(&value).unwrap().write_all(&vec![b'v'; 1_000_000]).unwrap();
     assert_eq!(node.run_cli(&["put", "big", "--file", value.to_str().unwrap()]).0, Some(0));

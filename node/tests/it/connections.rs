@@ -1,9 +1,5 @@
 //! What real clients do to a connection: bursts, cancellations, odd authorities and half-closes.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::http2::{self, END_STREAM, RST_STREAM, literal};
 use crate::processes::{Node, wait};

@@ -40,7 +40,7 @@ pub(crate) fn error_code(args: &[&str]) -> String {
 
 fn start(last: u8, dir: &Scratch) -> Node {
     let node = Node::spawn(last, address(last).to_string(), "", &["--data-dir", dir.path()]);
-    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.is_ready());
     node
 }
 

@@ -1,9 +1,5 @@
 //! A node that leaves tells its clients to reconnect before it refuses anything.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::http2::{self, DATA, END_STREAM, GOAWAY, HEADERS, PING, SETTINGS, WINDOW_UPDATE};
 use crate::processes::{Node, wait};
@@ -106,8 +102,8 @@ async fn leave_sends_goaway_and_ends_watches_while_the_port_stays_open() {
     for (socket, request) in keep_alive.iter_mut().zip(&requests) {
         assert!(exchange(socket, request).contains("Connection: close"), "{request}");
     }
-    assert!(node.http_get("/livez").starts_with("HTTP/1.1 200"));
-    assert!(node.http_get("/readyz").starts_with("HTTP/1.1 503"));
+    assert_eq!(node.http_get("/livez").unwrap().status, 200);
+    assert_eq!(node.http_get("/readyz").unwrap().status, 503);
     assert!(node.run_cli(&["status"]).1.contains("left"));
     assert_eq!(node.run_cli(&["leave"]).0, Some(0), "scripts repeat the command");
 }
@@ -148,12 +144,12 @@ fn an_exiting_node_answers_probes_but_is_not_picked_by_grpc_balancers() {
     // The handover cannot finish while its receiver is paused.
     staying.signal("STOP");
     node.signal("TERM");
-    wait("it is leaving", || node.http_get("/readyz").contains("leaving"));
+    wait("it is leaving", || node.http_get("/readyz").is_some_and(|r| r.body.contains("leaving")));
     let mut balancer = http2::send(node.ip, &http2::preface());
     while let Some(frame) = http2::read_frame(&mut balancer) {
         assert_ne!(frame.kind, SETTINGS, "a balancer would send calls here");
     }
-    assert!(node.http_get("/livez").starts_with("HTTP/1.1 200"));
+    assert_eq!(node.http_get("/livez").unwrap().status, 200);
     assert!(node.run_cli(&["status"]).1.contains("leaving"));
     staying.signal("CONT");
     node.wait_exit();

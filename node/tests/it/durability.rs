@@ -1,9 +1,5 @@
 //! Real processes with `--data-dir`: restarts, new addresses, stopping and leaving.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod bad_directories;
 mod process;

@@ -1,9 +1,5 @@
 //! Every kind of client over TLS with authentication, against one shared ring.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::encryption::{ExitAndOutput, Folder, Node, address, curl, run, wait};
 use client::{Client, Edit, Span, Value};

@@ -1,9 +1,5 @@
 //! The etcd API over gRPC, against rings of real processes.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod large;
 mod leader;
@@ -32,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn ring(first: u8, count: u8, args: &[&str]) -> Vec<Node> {
     let start = |last| {
         let node = Node::spawn(last, address(first).to_string(), "", args);
-        wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+        wait("the node is ready", || node.is_ready());
         node
     };
     (first..first + count).map(start).collect()

@@ -4,7 +4,7 @@
 
 use crate::common::{
     DEAD_KEY, FLAKY_KEY, LOST_KEY, SILENT_KEY, fake_node, fake_node_that_has_stopped,
-    fake_node_with_connection_limit,
+    fake_node_with_connection_limit, http1,
 };
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
 use messages::api::Phase;
@@ -32,13 +32,8 @@ fn fact(status: &Status, name: &str) -> String {
 
 /// A plain HTTP/1.1 request: the status and the body.
 async fn http(addr: SocketAddr, method: &str, path: &str) -> (u16, String) {
-    let mut s = TcpStream::connect(addr).await.unwrap();
-    let request = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    s.write_all(request.as_bytes()).await.unwrap();
-    let mut text = String::new();
-    s.read_to_string(&mut text).await.unwrap();
-    let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    (head[9..12].parse().unwrap(), body.to_owned())
+    let response = http1::request(addr, method, path, &[], "").await.unwrap();
+    (response.status, response.body)
 }
 
 #[tokio::test]
@@ -311,17 +306,14 @@ async fn a_shutdown_lets_open_calls_end() {
 #[tokio::test]
 async fn an_expired_deadline_reports_an_unknown_outcome() {
     let node = fake_node().await;
-    // A raw request, because tonic's client would enforce the deadline itself.
-    let mut message = vec![0, 0, 0, 0, 8, 10, 6];
-    message.extend_from_slice(SILENT_KEY.as_bytes());
-    let head = "POST /kvnode.v1.Kv/Get HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTE: trailers\r\n\
-                Content-Type: application/grpc\r\nGrpc-Timeout: 80m\r\nContent-Length: 13\r\n\r\n";
-    let mut s = TcpStream::connect(node.addr).await.unwrap();
-    s.write_all(&[head.as_bytes(), &message].concat()).await.unwrap();
-    let mut answer = String::new();
-    let read = tokio::time::timeout(Duration::from_secs(5), s.read_to_string(&mut answer)).await;
-    assert!(read.is_ok(), "the key is never answered, the call is");
-    assert!(answer.to_lowercase().contains("grpc-status: 4\r\n") && answer.contains("KV-OP-002"), "{answer}");
+    // Without tonic, whose client would enforce the deadline itself.
+    let message = format!("\0\0\0\0\x08\n\x06{SILENT_KEY}");
+    let headers = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", "80m")];
+    let call = http1::post(node.addr, "/kvnode.v1.Kv/Get", &headers, &message);
+    let response =
+        tokio::time::timeout(Duration::from_secs(5), call).await.expect("the deadline ends the call");
+    assert_eq!(response.header("grpc-status"), "4");
+    assert!(response.header("grpc-message").contains("KV-OP-002"), "{response:?}");
 }
 
 #[tokio::test]

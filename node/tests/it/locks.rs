@@ -1,9 +1,5 @@
 //! `kvnode lock` excludes: no process of one holder runs beside the next holder.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::{Background, ring, signal};
 use crate::processes::{Node, wait};

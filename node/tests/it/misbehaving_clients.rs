@@ -1,10 +1,6 @@
 //! Misbehaving clients: they send one byte at a time, open thousands of calls without finishing them, or
 //! cancel every call. Other clients must still be served.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::processes::{Node, address, wait};
 use bytes::Bytes;
@@ -25,7 +21,7 @@ const SLOW_PREFIXES: [&[u8]; 2] = [
 #[test]
 fn slowloris_clients_are_evicted_for_others() {
     let node = Node::spawn(120, address(120).to_string(), "", &["--connections-max", "6"]);
-    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.is_ready());
     let (ip, is_over) = (node.ip, Arc::new(AtomicBool::new(false)));
     let slow: Vec<_> = (0..12)
         .map(|i| {

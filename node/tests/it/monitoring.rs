@@ -1,5 +1,6 @@
 //! The Grafana dashboard and the alert rules match the metrics that a node exports.
 
+use crate::common::http1;
 use std::collections::BTreeSet;
 use telemetry::metrics::{METRICS, MetricKind, find};
 
@@ -42,7 +43,7 @@ fn every_alert_is_tested_both_ways() {
 #[tokio::test]
 async fn every_metric_of_the_registry_is_scraped_and_no_other() {
     let node = crate::common::fake_node().await;
-    let text = crate::common::http_get(node.addr, "/metrics").await;
+    let text = http1::get(node.addr, "/metrics").await.body;
     for m in METRICS {
         assert!(text.contains(&format!("# TYPE {} {}\n", m.name, m.kind.name())), "{} is missing", m.name);
         let is_there = text.lines().any(|l| l.starts_with(m.name));
@@ -58,41 +59,31 @@ async fn every_metric_of_the_registry_is_scraped_and_no_other() {
 #[tokio::test]
 async fn old_urls_redirect_and_cross_site_requests_change_nothing() {
     let node = crate::common::fake_node().await;
-    let http = |head: &str, body: &str| {
-        let request = format!("{head}\r\nHost: x\r\nConnection: close\r\n\r\n{body}");
-        crate::common::http_exchange(node.addr, request)
-    };
-    let moved = http("GET /ring.yaws HTTP/1.1", "").await;
-    assert!(
-        moved.starts_with("HTTP/1.1 308") && moved.to_lowercase().contains("location: /#ring\r\n"),
-        "{moved}"
-    );
+    let moved = http1::get(node.addr, "/ring.yaws").await;
+    assert_eq!((moved.status, moved.header("location")), (308, "/#ring"));
     let put = r#"{"key":"k","value":{"type":"string","text":"v"}}"#;
-    for (headers, code) in [
-        ("content-type: text/plain\r\n", 400),
-        ("content-type: application/json\r\norigin: http://evil.example\r\n", 403),
-        ("content-type: application/json\r\norigin: http://x\r\n", 200),
+    let (host, json) = (("host", "x"), ("content-type", "application/json"));
+    for (headers, status) in [
+        (vec![host, ("content-type", "text/plain")], 400),
+        (vec![host, json, ("origin", "http://evil.example")], 403),
+        (vec![host, json, ("origin", "http://x")], 200),
     ] {
-        let head = format!("POST /ui/api/put HTTP/1.1\r\n{headers}content-length: {}", put.len());
-        let answer = http(&head, put).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{headers}: {answer}");
+        let response = http1::post(node.addr, "/ui/api/put", &headers, put).await;
+        assert_eq!(response.status, status, "{headers:?}: {response:?}");
     }
-    let page = http("GET / HTTP/1.1", "").await;
-    let policy = "content-security-policy: default-src 'none'; script-src 'self';";
-    assert!(page.to_lowercase().contains(policy), "{page}");
+    let page = http1::get(node.addr, "/").await;
+    let policy = page.header("content-security-policy");
+    assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
     node.stop.cancel();
 }
 
 #[tokio::test]
 async fn scripts_may_post_the_forms_of_scalaris_first_page_and_browsers_may_not() {
     let node = crate::common::fake_node().await;
-    let post = |headers: &str, body: &str| {
-        let kind = "content-type: application/x-www-form-urlencoded\r\n";
-        let head = format!("POST /index.yaws HTTP/1.1\r\n{kind}{headers}content-length: {}", body.len());
-        crate::common::http_exchange(
-            node.addr,
-            format!("{head}\r\nHost: x\r\nConnection: close\r\n\r\n{body}"),
-        )
+    let post = async |header: Option<(&str, &str)>, body: &str| {
+        let mut headers = vec![("host", "x"), ("content-type", "application/x-www-form-urlencoded")];
+        headers.extend(header);
+        http1::post(node.addr, "/index.yaws", &headers, body).await
     };
     for (body, term) in [
         ("type=querykey&key=a+b", "{fail,not_found}"),
@@ -102,21 +93,21 @@ async fn scripts_may_post_the_forms_of_scalaris_first_page_and_browsers_may_not(
         ("type=deletekey&key=a+b&timeout=2000", "{ok,0,[undef,undef,undef]}"),
         ("type=querykey&key=a+b", "{fail,not_found}"),
     ] {
-        let answer = post("", body).await;
+        let answer = post(None, body).await;
         assert!(
-            answer.starts_with("HTTP/1.1 200") && answer.contains(&format!(" ms: {term}</pre>")),
-            "{body}: {answer}"
+            answer.status == 200 && answer.body.contains(&format!(" ms: {term}</pre>")),
+            "{body}: {answer:?}"
         );
     }
     for (headers, body, code) in [
-        ("origin: http://evil.example\r\n", "type=addkey&key=k&value=v", 403),
-        ("sec-fetch-site: cross-site\r\n", "type=addkey&key=k&value=v", 403),
-        ("origin: http://x\r\n", "type=addkey&key=k&value=v", 400),
-        ("", "type=addkey&key=k", 400),
+        (Some(("origin", "http://evil.example")), "type=addkey&key=k&value=v", 403),
+        (Some(("sec-fetch-site", "cross-site")), "type=addkey&key=k&value=v", 403),
+        (Some(("origin", "http://x")), "type=addkey&key=k&value=v", 400),
+        (None, "type=addkey&key=k", 400),
     ] {
         let answer = post(headers, body).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{headers}{body}: {answer}");
+        assert_eq!(answer.status, code, "{headers:?} {body}: {answer:?}");
     }
-    assert!(post("", "type=querykey&key=k").await.contains("{fail,not_found}"));
+    assert!(post(None, "type=querykey&key=k").await.body.contains("{fail,not_found}"));
     node.stop.cancel();
 }

@@ -1,10 +1,7 @@
 //! The process in a hostile environment: signals, blocked or closed outputs, and few file descriptors.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::http1;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -37,7 +34,7 @@ impl Node {
     /// Starts a node and waits until it is ready. The shell runs `before` first, then execs the node.
     pub(crate) fn start(last: u8, join: u8, before: &str) -> Node {
         let node = Node::spawn(last, address(join).to_string(), before, &[]);
-        wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+        wait("the node is ready", || node.is_ready());
         node
     }
 
@@ -61,14 +58,14 @@ impl Node {
         Node { child: command.spawn().unwrap(), ip, log }
     }
 
-    pub(crate) fn http_get(&self, path: &str) -> String {
-        let mut answer = String::new();
-        if let Ok(mut stream) = TcpStream::connect((self.ip, 8000)) {
-            let _ = write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-            let _ = stream.set_read_timeout(Some(Duration::from_secs(2)));
-            let _ = stream.read_to_string(&mut answer);
-        }
-        answer
+    /// `None` if the node does not respond within two seconds.
+    pub(crate) fn http_get(&self, path: &str) -> Option<http1::Response> {
+        let request = http1::request((self.ip, 8000).into(), "GET", path, &[], "");
+        http1::block_on(async { tokio::time::timeout(Duration::from_secs(2), request).await.ok()?.ok() })
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.http_get("/readyz").is_some_and(|response| response.status == 200)
     }
 
     /// The resident set size of the process.
@@ -150,7 +147,7 @@ fn either_node_of_a_ring_of_two_can_be_killed_and_started_again_at_its_address()
     wait("both are members", || first.run_cli(&["status"]).1.starts_with("2 nodes"));
     assert_eq!(first.run_cli(&["put", "k", "v"]).0, Some(0));
     let serves = |node: &Node| {
-        wait("the other one serves", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+        wait("the other one serves", || node.is_ready());
         assert_eq!(node.run_cli(&["get", "k"]).1, "v\n", "{}", node.read_log());
     };
     drop(second);
@@ -184,7 +181,7 @@ fn nodes_meet_at_the_addresses_that_they_advertise() {
     let (public, first) = (address(20), Node::published(7, 20, 20));
     pass_on((public, 24195), (first.ip, 14195));
     pass_on((public, 28000), (first.ip, 8000));
-    wait("it is ready", || first.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("it is ready", || first.is_ready());
     let second = Node::published(8, 21, 20);
     pass_on((address(21), 24195), (second.ip, 14195));
     pass_on((address(21), 28000), (second.ip, 8000));
@@ -219,7 +216,7 @@ fn running_out_of_file_descriptors_logs_few_lines_and_the_node_recovers() {
     let lines = said.lines().count() - before;
     assert!((1..=20).contains(&lines), "{lines} lines: {said}");
     drop(clients);
-    wait("it is ready again", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("it is ready again", || node.is_ready());
 }
 
 #[test]
@@ -265,7 +262,7 @@ fn a_blocked_log_does_not_block_writes() {
     command.args(["--listen", &ip.to_string(), "--join", &ip.to_string(), "--log", "debug"]);
     let child = command.stdout(Stdio::null()).stderr(std::os::fd::OwnedFd::from(log)).spawn().unwrap();
     let node = Node { child, ip, log: PathBuf::new() };
-    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.is_ready());
     // The event loop logs this connection before it responds.
     let mut stranger = TcpStream::connect((ip, 14195)).unwrap();
     stranger.set_read_timeout(Some(PATIENCE)).unwrap();

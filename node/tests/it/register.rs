@@ -1,9 +1,5 @@
 //! `kvnode register` as the supervisor of a service and the keeper of its entry.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::Background;
 use crate::processes::{Node, address, wait};

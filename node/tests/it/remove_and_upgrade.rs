@@ -11,7 +11,7 @@ fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
     let lost = Node::spawn(226, first.to_string(), "", &["--data-dir", dirs[1].path()]);
     let (endpoint, second) = (format!("--endpoint={first}"), second.to_string());
     let status = || run(&["status", &endpoint]);
-    wait("the second node is ready", || lost.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the second node is ready", || lost.is_ready());
     wait("both hold all data", || {
         let (exit, status) = status();
         exit == 0 && status["durability"]["members_durable"] == 2
@@ -44,7 +44,7 @@ fn remove_and_upgrade_finish_need_the_administer_permission() {
     };
     let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--watch"));
     let node = Node::spawn(227, address(227).to_string(), "", &["--users", &users]);
-    wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+    wait("the node is ready", || node.is_ready());
     let (ip, endpoint) = (node.ip.to_string(), format!("--endpoint={}", node.ip));
 
     assert_eq!(error_code(&["upgrade", "finish", &endpoint, &viewer]), "KV-ACC-003");

@@ -1,11 +1,6 @@
 //! Scalaris' JSON-RPC over a socket: every call and response byte for byte, and each client's quirks.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests fail by panicking")]
 
 use crate::common::in_process_ring::ring_with;
 use crate::common::{

@@ -4,11 +4,7 @@
 //! More cases: `KVNODE_FUZZ_CASES=1000000 cargo test --release -p kvnode --test it scalaris_bytes`.
 //! `KVNODE_FUZZ_SEED` sets the seed, and `KVNODE_FUZZ_ADDR=127.0.0.1:8000` targets a node of a real ring.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::fake_node;
 use std::io::{Read, Write};

@@ -1,9 +1,5 @@
 //! What clients see while a node shuts down.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::processes::Node;
 use std::io::{Read, Write};

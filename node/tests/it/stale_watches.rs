@@ -1,9 +1,5 @@
 //! A watch of the Rust client and of `kvnode watch` delivers every event, or ends with an error.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests live in real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::{Background, ring};
 use crate::processes::{Node, wait};

@@ -1,8 +1,8 @@
 //! Traces as an OpenTelemetry collector gets them, from a ring of three with real sockets.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test fails by panicking, in real time")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::http_get;
+use crate::common::http1;
 use crate::common::in_process_ring::ring_with;
 use client::{Client, Value};
 use kvnode::settings::RunSettings;
@@ -179,7 +179,7 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
 }
 
 async fn dropped(at: &str) -> u64 {
-    let text = http_get(at.parse().unwrap(), "/metrics").await;
+    let text = http1::get(at.parse().unwrap(), "/metrics").await.body;
     let line = text.lines().find_map(|l| l.strip_prefix("kvnode_trace_spans_total{outcome=\"dropped\"} "));
     line.unwrap().parse().unwrap()
 }

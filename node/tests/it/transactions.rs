@@ -1,6 +1,6 @@
 //! Transactions through the client port of a ring of three, with real sockets.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test fails by panicking, in real time")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::in_process_ring::ring;
 use client::{Client, Condition, Data, Error, Value};

@@ -1,14 +1,10 @@
 //! Authentication and authorization with a users file, for each kind of client.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "tests use real time and fail by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::http1::{self, Headers, Response};
 use crate::processes::{Node, address, kvnode, wait};
+use http_body_util::BodyExt;
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -42,7 +38,7 @@ impl NodeWithUsers {
         let shop = user(&["add", "shop", "--read", "r/", "--write", "w/"]);
         assert!(!fs::read_to_string(&file).unwrap().contains(&shop), "only its hash is kept");
         let node = Node::spawn(last, address(last).to_string(), "", &["--users", &path]);
-        wait("the node is ready", || node.http_get("/readyz").starts_with("HTTP/1.1 200"));
+        wait("the node is ready", || node.is_ready());
         NodeWithUsers { node, file, root, shop }
     }
 
@@ -54,14 +50,8 @@ impl NodeWithUsers {
         run(args, &[("KVNODE_ENDPOINT", &self.node.ip.to_string()), ("KVNODE_TOKEN", token)])
     }
 
-    fn http(&self, head: &str, headers: &str, body: &str) -> String {
-        let mut stream = TcpStream::connect((self.node.ip, 8000)).unwrap();
-        let size = body.len();
-        let host = self.node.ip;
-        write!(stream, "{head} HTTP/1.1\r\nHost: {host}:8000\r\nConnection: close\r\n{headers}Content-Length: {size}\r\n\r\n{body}").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+    fn post(&self, path: &str, headers: Headers<'_>, body: &str) -> Response {
+        http1::block_on(http1::post((self.node.ip, 8000).into(), path, headers, body))
     }
 }
 
@@ -105,17 +95,18 @@ fn permissions_are_enforced_and_a_denial_does_not_reveal_whether_a_key_exists() 
 #[test]
 fn http_requires_authentication_except_for_health_and_metrics() {
     let ring = NodeWithUsers::start(61);
-    let bearer = format!("Authorization: Bearer {}\r\n", ring.shop);
+    let bearer = format!("Bearer {}", ring.shop);
     let basic = {
         use base64::Engine;
         let said = format!("shop:{}", ring.shop);
-        format!("Authorization: Basic {}\r\n", base64::engine::general_purpose::STANDARD.encode(said))
+        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(said))
     };
-    for (headers, status) in
-        [(bearer.as_str(), 200), (&basic, 200), ("", 401), ("Authorization: Bearer x\r\n", 401)]
+    for (credentials, status) in
+        [(Some(&*bearer), 200), (Some(&*basic), 200), (None, 401), (Some("Bearer x"), 401)]
     {
-        let answer = ring.http("POST /api/tx.yaws", headers, WRITE);
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{headers}: {answer}");
+        let header = credentials.map(|credentials| ("authorization", credentials));
+        let response = ring.post("/api/tx.yaws", header.as_slice(), WRITE);
+        assert_eq!(response.status, status, "{header:?}: {response:?}");
     }
     for (path, method, params, right) in [
         ("/api/tx.yaws", "write", r#"["x",{"type":"as_is","value":1}]"#, "write"),
@@ -130,7 +121,7 @@ fn http_requires_authentication_except_for_health_and_metrics() {
         ("/jsonrpc.yaws", "run_benchmark_incr", "[]", "administer"),
     ] {
         let body = format!(r#"{{"method":"{method}","params":{params},"id":0}}"#);
-        let answer = ring.http(&format!("POST {path}"), &bearer, &body);
+        let answer = ring.post(path, &[("authorization", &bearer)], &body).body;
         assert!(answer.contains("KV-ACC-003") && answer.contains(right), "{method}: {answer}");
     }
     assert_eq!(ring.client(&ring.shop, &["get", "w/2"]).0, Some(3), "nothing of the list was done");
@@ -143,58 +134,60 @@ fn http_requires_authentication_except_for_health_and_metrics() {
         ("/ui/api/settings", 401),
         ("/ui/api/log", 401),
     ] {
-        let answer = ring.http(&format!("GET {path}"), "", "");
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {answer}");
+        assert_eq!(ring.node.http_get(path).unwrap().status, status, "{path}");
     }
 }
 
 /// Waits until the dashboard's event stream contains `sentence`.
-fn wait_page_told(node: &Node, headers: &str, sentence: &str) {
-    let mut stream = TcpStream::connect((node.ip, 8000)).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    write!(stream, "GET /events HTTP/1.1\r\nHost: {}:8000\r\n{headers}\r\n", node.ip).unwrap();
-    let mut told = Vec::new();
-    while !String::from_utf8_lossy(&told).contains(sentence) {
-        let mut part = [0; 4096];
-        let n = stream.read(&mut part).unwrap();
-        assert!(n > 0, "{}", String::from_utf8_lossy(&told));
-        told.extend_from_slice(&part[..n]);
-    }
+fn wait_for_event(node: &Node, headers: Headers<'_>, sentence: &str) {
+    let search = async {
+        let mut events = http1::open((node.ip, 8000).into(), "GET", "/events", headers, "").await.unwrap();
+        let mut received = Vec::new();
+        while !String::from_utf8_lossy(&received).contains(sentence) {
+            let Some(Ok(frame)) = events.frame().await else {
+                panic!("{}", String::from_utf8_lossy(&received))
+            };
+            received.extend_from_slice(&frame.into_data().unwrap());
+        }
+    };
+    http1::block_on(async { tokio::time::timeout(Duration::from_secs(20), search).await }).expect(sentence);
 }
 
 #[test]
 fn status_dashboard_and_log_report_who_has_access() {
     let (closed, open) = (NodeWithUsers::start(150), Node::start(151, 151, ""));
-    let bearer = format!("Authorization: Bearer {}\r\n", closed.root);
-    for (sentence, node, headers, status) in [
+    let bearer = format!("Bearer {}", closed.root);
+    for (sentence, node, header, status) in [
         (
             "authentication is on (2 in the users file)",
             &closed.node,
-            &*bearer,
+            Some(("authorization", &*bearer)),
             closed.client(&closed.root, &["status"]).1,
         ),
-        ("authentication is off: any local client has full access", &open, "", open.run_cli(&["status"]).1),
+        ("authentication is off: any local client has full access", &open, None, open.run_cli(&["status"]).1),
     ] {
         assert!(status.contains(sentence), "{status}");
         assert!(node.read_log().contains(sentence), "{}", node.read_log());
-        wait_page_told(node, headers, sentence);
+        wait_for_event(node, header.as_slice(), sentence);
     }
 }
 
 #[test]
 fn the_login_cookie_is_same_site_and_admin_calls_are_logged() {
     let ring = NodeWithUsers::start(62);
-    let answer = ring.http("POST /ui/api/login", &format!("Authorization: Bearer {}\r\n", ring.root), "");
-    let cookie = answer.lines().find_map(|l| l.strip_prefix("Set-Cookie: ")).unwrap();
+    let login = ring.post("/ui/api/login", &[("authorization", &format!("Bearer {}", ring.root))], "");
+    let cookie = login.header("set-cookie");
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
-    let cookie =
-        format!("Cookie: {}\r\nContent-Type: application/json\r\n", cookie.split(';').next().unwrap());
+    let (cookie, json) =
+        (("cookie", cookie.split(';').next().unwrap()), ("content-type", "application/json"));
     let put = r#"{"key":"k","value":{"type":"string","text":"v"}}"#;
-    assert!(ring.http("POST /ui/api/put", &cookie, put).starts_with("HTTP/1.1 200"));
-    let foreign = format!("{cookie}Origin: http://other.example\r\n");
-    assert!(ring.http("POST /ui/api/put", &foreign, put).starts_with("HTTP/1.1 403"));
-    let end = r#"{"method":"shutdown_nodes","params":[0],"id":0}"#;
-    assert!(ring.http("POST /api/vm.yaws", &cookie, end).starts_with("HTTP/1.1 200"));
+    assert_eq!(ring.post("/ui/api/put", &[cookie, json], put).status, 200);
+    assert_eq!(
+        ring.post("/ui/api/put", &[cookie, json, ("origin", "http://other.example")], put).status,
+        403
+    );
+    let shutdown = r#"{"method":"shutdown_nodes","params":[0],"id":0}"#;
+    assert_eq!(ring.post("/api/vm.yaws", &[cookie, json], shutdown).status, 200);
     wait("it is logged", || {
         ring.node.read_log().lines().any(|l| l.contains("root") && l.contains("stop nodes"))
     });

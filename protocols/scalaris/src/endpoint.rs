@@ -12,10 +12,13 @@ use bytes::Bytes;
 use core::time::Duration;
 use errors::Diagnostic;
 use futures_util::future::{FutureExt, LocalBoxFuture};
+use http::header::{AUTHORIZATION, CONNECTION, HOST};
 use http::{Request, Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
 use http_server::BODY_TIME_MAX;
 use http_server::body::{ClientBody, drain_request};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use messages::{Reply, Request as Ask};
 use runtime::handle::NodeHandle;
 use runtime::memory_budget::ConnectionQuota;
@@ -28,7 +31,6 @@ use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use telemetry::moment::Moment;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tonic::body::Body;
@@ -277,25 +279,27 @@ impl Node for ScalarisNode {
         body: String,
         bytes_max: usize,
     ) -> impl Future<Output = Option<Vec<u8>>> + Send + use<> {
-        let authorization = self.handle.caller().token().map(|t| format!("Authorization: Bearer {t}\r\n"));
-        let request = format!(
-            "POST {} HTTP/1.1\r\nHost: {client_addr}\r\n{}Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
-            page.path(),
-            authorization.unwrap_or_default(),
-            body.len()
-        );
+        let mut request =
+            Request::post(page.path()).header(HOST, client_addr.to_string()).header(CONNECTION, "close");
+        if let Some(token) = self.handle.caller().token() {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
         let secure = self.info.tls().cloned();
         async move {
+            let request = request.body(body).ok()?;
             let socket = TcpStream::connect(client_addr).await.ok()?;
-            let mut stream = match secure {
+            let stream = match secure {
                 Some(secure) => secure.connect(client_addr, socket).await.ok()?,
                 None => tls::MaybeTlsStream::Plain(socket),
             };
-            stream.write_all(request.as_bytes()).await.ok()?;
-            let mut answer = Vec::new();
-            let most = u64::try_from(bytes_max).unwrap_or(u64::MAX);
-            stream.take(most).read_to_end(&mut answer).await.ok()?;
-            Some(answer)
+            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+            let exchange = async move {
+                let response =
+                    sender.send_request(request).await.ok().filter(|r| r.status() == StatusCode::OK)?;
+                Some(Limited::new(response.into_body(), bytes_max).collect().await.ok()?.to_bytes().into())
+            };
+            // The connection ends when the exchange drops the sender and the response.
+            tokio::join!(exchange, connection).0
         }
     }
 }

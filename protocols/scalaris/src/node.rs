@@ -69,8 +69,8 @@ pub trait Node: Clone + Send + Sync + 'static {
     /// This node, and the others of its process.
     fn local_nodes(&self) -> Vec<Self>;
 
-    /// Forwards a request to another process of the ring, as the same caller. Returns the raw HTTP response with
-    /// its head, truncated to `bytes_max`, or `None` if there is no response.
+    /// Forwards a request to another process of the ring, as the same caller. Returns the response body, or
+    /// `None` if the request fails, its status is not 200, or the body exceeds `bytes_max`.
     fn forward_to_process(
         &self,
         client_addr: SocketAddr,

@@ -25,7 +25,7 @@ fn channel(endpoint: &str) -> Res<Channel> {
     Ok(at.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect_lazy())
 }
 
-fn runtime() -> Res<Runtime> {
+pub(crate) fn runtime() -> Res<Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -1,12 +1,11 @@
 //! etcd's JSON gateway, used as Patroni uses it: a leader key that expires with its lease.
 
-use harness::http::{get, post};
+use harness::http::{Response, get, open, post};
 use harness::poll::{ensure, until};
 use harness::process::{Node, bare_command, loopback, start_ring};
 use harness::{Res, binary};
 use serde_json::{Value as Json, json};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -44,28 +43,27 @@ fn campaign(node: &Node, name: &str, lease: &Json) -> Res<Json> {
 }
 
 /// A watch of the leader's key from a revision on.
-fn watch(at: SocketAddr, revision: &Json) -> Res<TcpStream> {
-    let fail = |e: std::io::Error| format!("cannot watch at {at}: {e}");
+fn watch(at: SocketAddr, revision: &Json) -> Res<Response> {
     let body = json!({ "create_request": { "key": LEADER, "start_revision": revision } }).to_string();
-    let mut stream = TcpStream::connect(at).map_err(fail)?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(fail)?;
-    let length = body.len();
-    write!(stream, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{body}")
-        .map_err(fail)?;
-    Ok(stream)
+    open(at, "/v3/watch", Some(&body), PATIENCE)
 }
 
-/// Reads until all of `wanted` has arrived, in this order.
-fn expect_in_stream(stream: &mut TcpStream, wanted: &[&str]) -> Res<()> {
-    let (mut heard, mut part) = (String::new(), [0; 4096]);
+/// Reads until all of `expected` has arrived, in this order.
+fn expect_in_stream(stream: &mut Response, expected: &[&str]) -> Res<()> {
+    let mut received = String::new();
     loop {
-        let rest = wanted.iter().try_fold(heard.as_str(), |rest, w| rest.split_once(w).map(|(_, rest)| rest));
+        let rest =
+            expected.iter().try_fold(received.as_str(), |rest, w| rest.split_once(w).map(|(_, rest)| rest));
         if rest.is_some() {
             return Ok(());
         }
-        match stream.read(&mut part) {
-            Ok(n @ 1..) => heard.push_str(&String::from_utf8_lossy(&part[..n])),
-            ended => return Err(format!("a watch told {heard:?} and not {wanted:?}, and then: {ended:?}")),
+        match stream.next_chunk() {
+            Ok(Some(chunk)) => received.push_str(&String::from_utf8_lossy(&chunk)),
+            end => {
+                return Err(format!(
+                    "a watch delivered {received:?} instead of {expected:?}, and then: {end:?}"
+                ));
+            }
         }
     }
 }

@@ -140,13 +140,11 @@ pub(crate) fn same_facts() -> Res<()> {
             let (events, _) = http::events(at, "/events", &["state", "ring"])?;
             let (state, ring) = (parsed(&events[0])?, parsed(&events[1])?);
             let (_, body) = http::post(at, "/ui/api/locate", &json!({ "key": "key 7" }).to_string())?;
-            let body =
-                body.find('{').zip(body.rfind('}')).and_then(|(a, b)| body.get(a..=b)).unwrap_or_default();
             for (args, shown) in [
                 (vec!["status"], state["status"].clone()),
                 (vec!["members"], json!({ "members": state["members"] })),
                 (vec!["ring"], ring),
-                (vec!["locate", "key 7"], parsed(body)?),
+                (vec!["locate", "key 7"], parsed(&body)?),
             ] {
                 let args: Vec<&str> = args.into_iter().chain(["--endpoint", &endpoint]).collect();
                 let (shown, json) =

@@ -1,13 +1,12 @@
-//! Scalaris' JSON-RPC against rings of real processes, using only raw sockets.
+//! Scalaris' JSON-RPC against rings of real processes.
 
 use crate::scalaris_clients::{self, ClientFlavor, EmulatedClient};
 use harness::grpc::Grpc;
 use harness::load::Client;
 use harness::poll::{ensure, until};
 use harness::process::{Node, start_ring};
-use harness::{Res, binary, python};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use harness::{Res, binary, http, python};
+use std::net::SocketAddr;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -17,21 +16,10 @@ const OK: &str = r#"{"status":"ok"}"#;
 
 /// The result of a call, as text.
 fn call(node: &Node, page: &str, method: &str, params: &str) -> Res<String> {
-    let fail = |e: std::io::Error| format!("{method} at {}: {e}", node.endpoint());
     let body = format!(r#"{{"jsonrpc":"2.0","method":"{method}","params":{params},"id":0}}"#);
-    let head = format!(
-        "POST /api/{page}.yaws HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-        node.endpoint(),
-        body.len()
-    );
-    let mut stream = TcpStream::connect(node.client_addr()).map_err(fail)?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(fail)?;
-    stream.write_all(format!("{head}{body}").as_bytes()).map_err(fail)?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).map_err(fail)?;
-    let inner = text
-        .split_once("\r\n\r\n{\"result\":")
-        .and_then(|(_, b)| b.strip_suffix(",\"id\":0,\"jsonrpc\":\"2.0\"}\n"));
+    let text = http::open(node.client_addr(), &format!("/api/{page}.yaws"), Some(&body), PATIENCE)?.text()?;
+    let inner =
+        text.strip_prefix("{\"result\":").and_then(|b| b.strip_suffix(",\"id\":0,\"jsonrpc\":\"2.0\"}\n"));
     inner.map(str::to_owned).ok_or_else(|| format!("{method}{params} at {}: {text}", node.endpoint()))
 }
 

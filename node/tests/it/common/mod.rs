@@ -2,6 +2,7 @@
 
 #![allow(dead_code, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
+pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod in_process_ring;
 
@@ -110,12 +111,6 @@ pub(crate) async fn http_exchange(addr: SocketAddr, request: String) -> String {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
     answer
-}
-
-/// The body of a page.
-pub(crate) async fn http_get(addr: SocketAddr, path: &str) -> String {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    http_exchange(addr, request).await.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
 /// Starts a fake node on a free loopback port.

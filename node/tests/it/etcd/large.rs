@@ -1,9 +1,11 @@
 //! Ranges, transactions and watch events that exceed the size of one page or one peer message.
 
 use super::{Watch, everything, kv, put, range_op, ring, watch_everything};
+use crate::common::http1;
 use crate::processes::Node;
 use bytes::Bytes;
 use client::{Client, Span};
+use hyper::body::Incoming;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcd::etcdserverpb::response_op::Response;
@@ -12,8 +14,6 @@ use proto::etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, RangeRequest, RangeResponse, TxnRequest, WatchCancelRequest,
     WatchCreateRequest,
 };
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use tonic::transport::Channel;
 
 const VALUE_BYTES: usize = 1 << 20;
@@ -32,16 +32,12 @@ fn keys_of(range: &RangeResponse) -> Vec<String> {
     range.kvs.iter().map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
 }
 
-/// Watches a key that nobody writes through the JSON gateway, for as long as the connection is open.
-fn json_watch(node: &Node) -> TcpStream {
+/// Watches a key that is never written, through the JSON gateway, until the response is dropped.
+async fn json_watch(node: &Node) -> http::Response<Incoming> {
     let body = r#"{"create_request":{"key":"eg=="}}"#;
-    let mut stream = TcpStream::connect((node.ip, 8000)).unwrap();
-    let head = format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", body.len());
-    stream.write_all(format!("{head}{body}").as_bytes()).unwrap();
-    let mut status = [0; 12];
-    stream.read_exact(&mut status).unwrap();
-    assert_eq!(&status, b"HTTP/1.1 200");
-    stream
+    let response = http1::open((node.ip, 8000).into(), "POST", "/v3/watch", &[], body).await.unwrap();
+    assert_eq!(response.status(), 200);
+    response
 }
 
 /// Lists all keys as kube-apiserver does, and checks that it takes more than one page.
@@ -97,7 +93,7 @@ async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
     let (mut watches, mut json_watches) = (Vec::new(), Vec::new());
     for node in &nodes {
         // The lower limits of a JSON client must not apply to other watchers, even if it comes first.
-        json_watches.push(json_watch(node));
+        json_watches.push(json_watch(node).await);
         let create = WatchCreateRequest { prev_kv: true, ..watch_everything() };
         watches.push(Watch::open(node, create, &[]).await.unwrap().0);
     }

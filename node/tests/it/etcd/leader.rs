@@ -59,8 +59,8 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     assert_eq!(cut_off.errors, [NO_LEADER]);
     let stale = kv.range(RangeRequest { serializable: true, ..everything() }).await.unwrap().into_inner();
     assert_eq!(stale.kvs[0].value, "before");
-    assert!(node.http_get("/health").contains("RAFT NO LEADER"));
-    assert!(node.http_get("/health?serializable=true").starts_with("HTTP/1.1 200"));
+    assert!(node.http_get("/health").is_some_and(|r| r.body.contains("RAFT NO LEADER")));
+    assert_eq!(node.http_get("/health?serializable=true").unwrap().status, 200);
     let (read, watch) = tokio::join!(kv.range(everything()), Watch::open(node, watch_everything(), &[]));
     for status in [read.unwrap_err(), watch.err().unwrap(), write.await.unwrap()] {
         assert_unavailable(&status, "etcdserver: request timed out");

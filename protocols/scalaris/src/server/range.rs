@@ -19,7 +19,7 @@ use tokio::time::timeout;
 /// How long the other processes may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one process may take to read its own memory.
-const TIMEOUT_HERE: Duration = Duration::from_secs(4);
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// A result with more entries or bytes is rejected; the client must split the range.
 const ENTRIES_MAX: usize = 100_000;
 const BYTES_MAX: usize = 32 << 20;
@@ -36,17 +36,17 @@ impl<N: Node> Server<N> {
     /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
     pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
-        let mut asked = vec![self.facts().client_addr];
+        let mut queried = vec![self.facts().client_addr];
         let mut waiting = Vec::new();
         for m in self.members_alive().await? {
             match m.info.client_addr {
-                Some(client) if !asked.contains(&client) => {
-                    asked.push(client);
+                Some(client) if !queried.contains(&client) => {
+                    queried.push(client);
                     let body = format!(
                         r#"{{"jsonrpc":"2.0","method":"range_read_here","params":[{from},{to}],"id":0}}"#
                     );
-                    let answer = self.node.forward_to_process(client, Page::DhtRaw, body, 4 * BYTES_MAX);
-                    waiting.push(tokio::spawn(timeout(TIMEOUT, answer)));
+                    let response = self.node.forward_to_process(client, Page::DhtRaw, body, 4 * BYTES_MAX);
+                    waiting.push(tokio::spawn(timeout(TIMEOUT, response)));
                 }
                 Some(_) => {}
                 None => found.is_complete = false,
@@ -55,18 +55,18 @@ impl<N: Node> Server<N> {
         let reply = self.request_core(Ask::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(self.unexpected(&reply)) };
         found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
-        for answer in waiting {
-            let Ok(Ok(Some(answer))) = answer.await else {
+        for response in waiting {
+            let Ok(Ok(Some(response))) = response.await else {
                 found.is_complete = false;
                 continue;
             };
-            self.node.convert(answer.len()).await;
-            match understood(answer) {
-                Some(theirs) => {
-                    let theirs = theirs?;
-                    found.is_complete &= theirs.is_complete;
-                    found.bytes += theirs.bytes;
-                    found.entries.extend(theirs.entries);
+            self.node.convert(response.len()).await;
+            match parse_response(&response) {
+                Some(remote) => {
+                    let remote = remote?;
+                    found.is_complete &= remote.is_complete;
+                    found.bytes += remote.bytes;
+                    found.entries.extend(remote.entries);
                     check_size(&found)?;
                 }
                 None => found.is_complete = false,
@@ -90,7 +90,7 @@ impl<N: Node> Server<N> {
         let mut found = RangeScan { entries: Vec::new(), bytes: 0, is_complete: true };
         for node in self.node.local_nodes() {
             for (from, to) in &ranges {
-                let some = timeout(TIMEOUT_HERE, scan(&node, *from, *to, &mut found)).await;
+                let some = timeout(LOCAL_TIMEOUT, scan(&node, *from, *to, &mut found)).await;
                 found.is_complete &= some.unwrap_or(Ok(false))?;
             }
         }
@@ -104,24 +104,24 @@ async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut Range
     loop {
         let Ok(pending) = node.submit(Ask::Scan { from, to, after }).await else { return Ok(false) };
         let Ok(reply) = pending.await else { return Ok(false) };
-        let Reply::Scanned { keys: held, has_more: is_more } = reply else {
+        let Reply::Scanned { keys, has_more } = reply else {
             return Err(node.explain("", &reply));
         };
-        after = held.last().map(|h| (h.position, h.key.clone()));
-        for h in held {
-            found.bytes += h.value.as_bytes().len();
-            found.entries.push((h.position, entry(&h)?));
+        after = keys.last().map(|scanned| (scanned.position, scanned.key.clone()));
+        for scanned in keys {
+            found.bytes += scanned.value.as_bytes().len();
+            found.entries.push((scanned.position, entry(&scanned)?));
         }
         check_size(found)?;
-        if !is_more || after.is_none() {
+        if !has_more || after.is_none() {
             return Ok(true);
         }
     }
 }
 
-fn entry(h: &ScannedKey) -> Result<Json, Error> {
-    let value = typed_of_value(&h.value).map_err(|e| {
-        let key = String::from_utf8_lossy(h.key.as_bytes());
+fn entry(scanned: &ScannedKey) -> Result<Json, Error> {
+    let value = typed_of_value(&scanned.value).map_err(|e| {
+        let key = String::from_utf8_lossy(scanned.key.as_bytes());
         let short: String = key.chars().take(80).flat_map(char::escape_debug).collect();
         let more = if key.chars().nth(80).is_some() { "…" } else { "" };
         Error {
@@ -130,9 +130,9 @@ fn entry(h: &ScannedKey) -> Result<Json, Error> {
         }
     })?;
     Ok(Json::object([
-        ("key", Json::integer(h.position)),
+        ("key", Json::integer(scanned.position)),
         ("value", value),
-        ("version", Json::integer(h.version)),
+        ("version", Json::integer(scanned.version)),
     ]))
 }
 
@@ -157,19 +157,14 @@ fn range_result(mut found: RangeScan) -> Json {
     ])
 }
 
-/// Parses another process's HTTP response into entries or its error. Returns `None` if it is malformed.
-fn understood(answer: Vec<u8>) -> Option<Result<RangeScan, Error>> {
-    let text = String::from_utf8(answer).ok()?;
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    if !head.starts_with("HTTP/1.1 200") {
-        return None;
+/// Parses another process's response body into entries or its error. Returns `None` if it is malformed.
+fn parse_response(body: &[u8]) -> Option<Result<RangeScan, Error>> {
+    let mut response = members(parse(str::from_utf8(body).ok()?).ok()?)?;
+    if let Some(error) = take(&mut response, "error") {
+        return parse_error(error).map(Err);
     }
-    let mut answer = members(parse(body).ok()?)?;
-    if let Some(error) = take(&mut answer, "error") {
-        return refusal(error).map(Err);
-    }
-    let mut result = members(take(&mut answer, "result")?)?;
-    let is_whole = take(&mut result, "status")? == Json::string("ok");
+    let mut result = members(take(&mut response, "result")?)?;
+    let is_complete = take(&mut result, "status")? == Json::string("ok");
     let Json::Array(entries) = take(&mut result, "value")? else { return None };
     let positioned = entries.into_iter().map(|e| {
         let Json::Object(members) = &e else { return None };
@@ -178,15 +173,11 @@ fn understood(answer: Vec<u8>) -> Option<Result<RangeScan, Error>> {
         };
         Some((position.parse().ok()?, e))
     });
-    Some(Ok(RangeScan {
-        entries: positioned.collect::<Option<_>>()?,
-        bytes: body.len(),
-        is_complete: is_whole,
-    }))
+    Some(Ok(RangeScan { entries: positioned.collect::<Option<_>>()?, bytes: body.len(), is_complete }))
 }
 
 /// Parses another process's error, to pass it on unchanged.
-fn refusal(error: Json) -> Option<Error> {
+fn parse_error(error: Json) -> Option<Error> {
     let mut error = members(error)?;
     let Json::Number(code) = take(&mut error, "code")? else { return None };
     let Json::String(message) = take(&mut error, "message")? else { return None };
@@ -206,22 +197,22 @@ fn take(members: &mut Vec<(String, Json)>, name: &str) -> Option<Json> {
 mod tests {
     use super::*;
 
-    fn understood(body: &str) -> Option<Result<RangeScan, Error>> {
-        super::understood(format!("HTTP/1.1 200 OK\r\n\r\n{body}\n").into_bytes())
+    fn parse_response(body: &str) -> Option<Result<RangeScan, Error>> {
+        super::parse_response(format!("{body}\n").as_bytes())
     }
 
     #[test]
-    fn what_another_process_says_is_taken_as_it_is() {
+    fn entries_and_errors_of_another_process_are_passed_on_unchanged() {
         let entry = r#"{"key":7,"value":{"type":"as_is","value":"x"},"version":1}"#;
         let body = format!(r#"{{"result":{{"status":"ok","value":[{entry}]}},"id":0,"jsonrpc":"2.0"}}"#);
-        let Some(Ok(found)) = understood(&body) else { panic!("{body}") };
+        let Some(Ok(found)) = parse_response(&body) else { panic!("{body}") };
         assert!(found.is_complete && found.entries == [(7, parse(entry).expect("JSON"))]);
         let error =
             r#"{"jsonrpc":"2.0","id":0,"error":{"code":-32000,"message":"too much","data":{"cause":"x"}}}"#;
-        let Some(Err(error)) = understood(error) else { panic!("{error}") };
+        let Some(Err(error)) = parse_response(error) else { panic!("{error}") };
         assert!(error.code == -32000 && error.message == "too much" && error.data.is_some(), "{error:?}");
         for other in ["", "{}", r#"{"result":{"failure":"unknownreq"},"id":0,"jsonrpc":"2.0"}"#] {
-            assert!(understood(other).is_none(), "{other}");
+            assert!(parse_response(other).is_none(), "{other}");
         }
     }
 }
