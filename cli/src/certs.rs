@@ -165,8 +165,8 @@ impl LeafOptions {
         let (certificate, key) = (read(certificate)?, KeyPair::from_pem(&read(key)?).map_err(rcgen_error)?);
         let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(rcgen_error)?;
         let key = KeyPair::generate().map_err(rcgen_error)?;
-        let made = params.signed_by(&key, &issuer).map_err(rcgen_error)?;
-        self.place.write(file, &key, &made.pem())
+        let signed = params.signed_by(&key, &issuer).map_err(rcgen_error)?;
+        self.place.write(file, &key, &signed.pem())
     }
 }
 
@@ -186,8 +186,9 @@ impl OutputOptions {
             ));
         }
         let [certificate_path, key_path] = self.paths(name);
-        if let Some(there) = [&key_path, &certificate_path].into_iter().find(|p| !self.force && p.exists()) {
-            let cause = format!("{} already exists", there.display());
+        if let Some(existing) = [&key_path, &certificate_path].into_iter().find(|p| !self.force && p.exists())
+        {
+            let cause = format!("{} already exists", existing.display());
             return Err(failed(
                 errors::FILE_UNREADABLE,
                 cause,

@@ -58,8 +58,8 @@ fn durability_lines(s: &v1::StatusResponse) -> String {
     summary.into_iter().chain(disk).collect()
 }
 
-fn durability_facts(d: &v1::Durability) -> Vec<(&'static str, String)> {
-    let mut facts = vec![
+fn durability_fields(d: &v1::Durability) -> Vec<(&'static str, String)> {
+    let mut fields = vec![
         ("kind", kind_name(d.kind()).to_owned()),
         ("feature_level", d.feature_level.to_string()),
         ("survives_restart", d.survives_restart.to_string()),
@@ -70,14 +70,14 @@ fn durability_facts(d: &v1::Durability) -> Vec<(&'static str, String)> {
         ("partitions_damaged", d.partitions_damaged.to_string()),
     ];
     if let Some(disk) = &d.disk {
-        facts.extend([
+        fields.extend([
             ("data_dir", disk.path.clone()),
             ("disk_used_bytes", disk.used_bytes.to_string()),
             ("disk_free_bytes", disk.free_bytes.to_string()),
             ("last_sync_microseconds", disk.last_sync_microseconds.to_string()),
         ]);
     }
-    facts
+    fields
 }
 
 /// A member's release for a table: `old` if it predates the reporting of versions, `-` if it is not known.
@@ -95,7 +95,7 @@ impl Status {
         let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
         let phase = phase_name(s.phase);
         let ring = if s.ring.is_empty() { "no ring" } else { &s.ring };
-        let facts = [
+        let fields = [
             ("node", node.clone()),
             ("address", address.clone()),
             ("phase", phase.clone()),
@@ -139,9 +139,9 @@ impl Status {
             plain.push_str(&format!("note: {n}\n"));
         }
         let json = status::status(&s);
-        let mut table: Vec<Vec<String>> = facts.into_iter().map(|(n, v)| vec![n.to_owned(), v]).collect();
+        let mut table: Vec<Vec<String>> = fields.into_iter().map(|(n, v)| vec![n.to_owned(), v]).collect();
         table.extend(status::durability_summary(&s).map(|summary| vec!["durability".to_owned(), summary]));
-        table.extend(s.durability.iter().flat_map(durability_facts).map(|(n, v)| vec![n.to_owned(), v]));
+        table.extend(s.durability.iter().flat_map(durability_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
         table.extend(notes.into_iter().map(|n| vec!["note".to_owned(), n]));
         let mut output = Output::new(plain, json, rows(&["WHAT", "VALUE"], table));
@@ -242,7 +242,10 @@ impl Leave {
             ));
         }
         let table = rows(&["LEFT"], vec![vec!["true".to_owned()]]);
-        let said = "the node has left its ring; its process can be stopped";
-        Ok(Output { has_changed: true, ..Output::new(said, json!({ "left": true, "clean": true }), table) })
+        let message = "the node has left its ring; its process can be stopped";
+        Ok(Output {
+            has_changed: true,
+            ..Output::new(message, json!({ "left": true, "clean": true }), table)
+        })
     }
 }

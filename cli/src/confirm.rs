@@ -9,7 +9,7 @@ pub(super) fn confirm(warning: &str) -> Result<(), Diagnostic> {
     let refused = |cause: &str| {
         Diagnostic::new(
             errors::NOT_CONFIRMED,
-            "the command was not confirmed; nothing was done",
+            "the command was not confirmed; nothing was changed",
             cause,
             "to proceed, add --yes",
         )

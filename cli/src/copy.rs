@@ -118,26 +118,27 @@ impl KeyLedger {
 
     /// The source version already handled, and the destination version unless another client wrote the key.
     fn known(&self, key: &str) -> Option<(u64, Option<u64>)> {
-        let there = self.copied.get(key).or_else(|| self.skipped.get(key)).map(|(s, t)| (*s, Some(*t)));
-        there.or_else(|| self.differing.get(key).or_else(|| self.gone.get(key)).map(|s| (*s, None)))
+        let stored_version =
+            self.copied.get(key).or_else(|| self.skipped.get(key)).map(|(s, t)| (*s, Some(*t)));
+        stored_version.or_else(|| self.differing.get(key).or_else(|| self.gone.get(key)).map(|s| (*s, None)))
     }
 
     /// Records the outcome for a key.
     fn record(&mut self, work: KeyTask, is_first: bool, outcome: KeyOutcome) {
-        let (key, was_there) = (work.key, work.handled_version > 0);
+        let (key, existed) = (work.key, work.handled_version > 0);
         let source = match outcome {
             KeyOutcome::Unchanged => return,
             KeyOutcome::Copied { source, .. }
             | KeyOutcome::AlreadyPresent { source, .. }
             | KeyOutcome::Differs { source } => source,
             // A lagging replica may still list a key that was deleted earlier.
-            KeyOutcome::Gone if !was_there => {
+            KeyOutcome::Gone if !existed => {
                 self.gone.insert(key, work.listed_version);
                 return;
             }
             KeyOutcome::Gone => work.listed_version.max(work.handled_version),
         };
-        if was_there || !is_first || source != work.listed_version {
+        if existed || !is_first || source != work.listed_version {
             self.changed.insert(key.clone());
         }
         let was_copied = self.copied.remove(&key).is_some();
@@ -146,15 +147,15 @@ impl KeyLedger {
         }
         self.skipped.remove(&key);
         match outcome {
-            KeyOutcome::Copied { destination: there, bytes, .. } => {
+            KeyOutcome::Copied { destination: stored_version, bytes, .. } => {
                 self.bytes += bytes;
-                self.copied.insert(key, (source, there));
+                self.copied.insert(key, (source, stored_version));
             }
-            KeyOutcome::AlreadyPresent { destination: there, .. } if was_copied => {
-                self.copied.insert(key, (source, there));
+            KeyOutcome::AlreadyPresent { destination: stored_version, .. } if was_copied => {
+                self.copied.insert(key, (source, stored_version));
             }
-            KeyOutcome::AlreadyPresent { destination: there, .. } => {
-                self.skipped.insert(key, (source, there));
+            KeyOutcome::AlreadyPresent { destination: stored_version, .. } => {
+                self.skipped.insert(key, (source, stored_version));
             }
             KeyOutcome::Differs { .. } => drop(self.differing.insert(key, source)),
             KeyOutcome::Gone | KeyOutcome::Unchanged => {
@@ -167,11 +168,11 @@ impl KeyLedger {
 
 /// The keys to copy or delete after a scan of the source.
 fn plan_pass(ledger: &KeyLedger, listing: &Listing) -> Vec<KeyTask> {
-    let there = listing.keys.iter().filter_map(|(key, held)| {
+    let stored_version = listing.keys.iter().filter_map(|(key, held)| {
         let known = ledger.known(key);
         // A replica may be behind what was read from a quorum.
-        let is_news = known.is_none_or(|(source, _)| held.version > source);
-        is_news.then(|| KeyTask {
+        let is_newer = known.is_none_or(|(source, _)| held.version > source);
+        is_newer.then(|| KeyTask {
             key: key.clone(),
             listed_version: held.version,
             bytes: held.bytes,
@@ -182,18 +183,18 @@ fn plan_pass(ledger: &KeyLedger, listing: &Listing) -> Vec<KeyTask> {
     });
     let all = ledger.copied.iter().chain(&ledger.skipped);
     let lost = all.filter(|(key, _)| !listing.keys.contains_key(*key));
-    let gone = lost.map(|(key, (known, there))| {
-        let (key, known, ours) = (key.clone(), *known, Some(*there));
+    let gone = lost.map(|(key, (known, stored_version))| {
+        let (key, known, written_version) = (key.clone(), *known, Some(*stored_version));
         KeyTask {
             key,
             listed_version: 0,
             bytes: 0,
             expiry: Expiry::Unknown,
             handled_version: known,
-            destination_version: ours,
+            destination_version: written_version,
         }
     });
-    there.chain(gone).collect()
+    stored_version.chain(gone).collect()
 }
 
 fn batches(work: Vec<KeyTask>) -> Vec<Vec<KeyTask>> {
@@ -255,16 +256,16 @@ impl Copy {
         }
         let source = KeyScanner::new(from.clone(), &self.from, read);
         let (began, mut ledger, mut warnings) = (Instant::now(), KeyLedger::default(), Vec::new());
-        let expiring_there = Arc::new(self.expiring_keys(&to, target).await);
+        let expiring_keys = Arc::new(self.expiring_keys(&to, target).await);
         let mut collections = CollectionCopier::new(from.clone(), to.clone(), self.overwrite);
         let copier =
-            KeyCopier { from, to, overwrites: self.overwrite, expiring_at_destination: expiring_there };
+            KeyCopier { from, to, overwrites: self.overwrite, expiring_at_destination: expiring_keys };
         let mut passes = 0;
-        let (is_settled, listing) = loop {
+        let (has_converged, listing) = loop {
             let listing = source.list().await?;
             let work = plan_pass(&ledger, &listing);
             passes += 1;
-            let has_keys_settled = work.is_empty();
+            let have_keys_converged = work.is_empty();
             let pass = async {
                 let bar = if shows_progress {
                     progress::bar(work.len(), passes == 1)
@@ -274,12 +275,12 @@ impl Copy {
                 copy_all(&copier, work, &mut ledger, &bar, passes == 1).await?;
                 collections.sync().await
             };
-            let is_settled = match pass.await {
-                Ok(have_collections_settled) => has_keys_settled && have_collections_settled,
+            let has_converged = match pass.await {
+                Ok(have_collections_converged) => have_keys_converged && have_collections_converged,
                 Err(why) => return Err(interrupted(why, &ledger.counts(&collections).await)),
             };
-            if is_settled || passes > PASSES_MAX {
-                break (is_settled, listing);
+            if has_converged || passes > PASSES_MAX {
+                break (has_converged, listing);
             }
         };
         let unknown = listing.keys.values().filter(|held| held.expiry == Expiry::Unknown).count();
@@ -297,7 +298,7 @@ impl Copy {
                     .to_owned(),
             );
         }
-        Ok(result(&ledger.counts(&collections).await, rings, began.elapsed(), is_settled, warnings))
+        Ok(result(&ledger.counts(&collections).await, rings, began.elapsed(), has_converged, warnings))
     }
 
     /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if
@@ -323,7 +324,7 @@ fn result(
     counts: &Counts,
     rings: (String, String),
     took: Duration,
-    is_settled: bool,
+    has_converged: bool,
     mut warnings: Vec<String>,
 ) -> Output {
     let Counts { copied, skipped, changed, removed, differing, bytes, collections, leases, .. } = *counts;
@@ -333,7 +334,7 @@ fn result(
             keys(differing)
         ));
     }
-    if !is_settled {
+    if !has_converged {
         warnings.push(
             "the source is still being written: stop its clients and run the same command again with \
              --overwrite to catch up"
@@ -350,16 +351,16 @@ fn result(
     let json = json!({
         "from": rings.0, "to": rings.1, "copied": copied, "skipped": skipped, "changed": changed,
         "removed": removed, "differing": differing, "bytes": bytes, "seconds": took.as_secs_f64(),
-        "settled": is_settled, "collections": collections, "leases": leases, "warnings": warnings,
+        "settled": has_converged, "collections": collections, "leases": leases, "warnings": warnings,
     });
-    let facts = [
+    let fields = [
         ("copied", copied),
         ("skipped", skipped),
         ("changed", changed),
         ("removed", removed),
         ("differing", differing),
     ];
-    let table = facts.iter().map(|(name, n)| vec![(*name).to_owned(), n.to_string()]).collect();
+    let table = fields.iter().map(|(name, n)| vec![(*name).to_owned(), n.to_string()]).collect();
     Output {
         has_changed: copied + removed + leases > 0,
         exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },

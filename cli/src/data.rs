@@ -40,7 +40,7 @@ enum DataCommand {
         in the unreadable parts, so this can lose acknowledged writes. If the other nodes have a quorum, start this one with \
         an empty directory instead, and retire its old id with 'kvnode remove'.\n\nThis also makes a node accept a directory \
         that it has refused as an old copy. The original files are moved to DIR/set-aside-N and never deleted, so the disk \
-        needs room for a second copy of the data. It is safe to interrupt and repeat. Run it as the user that runs the node.",
+        needs space for a second copy of the data. It is safe to interrupt and repeat. Run it as the user that runs the node.",
         after_help = "Examples:\n  kvnode data recover /var/lib/kvnode --dry-run\n  kvnode data recover /var/lib/kvnode --yes"
     )]
     Recover {

@@ -38,7 +38,7 @@ impl Dissolve {
                 "connect to a member of the ring to discard; 'kvnode status' shows a node's ring",
             ));
         }
-        let facts = [
+        let fields = [
             ("executed", r.executed.to_string()),
             ("ring", r.ring.clone()),
             ("members", r.members.to_string()),
@@ -59,7 +59,7 @@ impl Dissolve {
             )
         };
         let table =
-            rows(&["FACT", "VALUE"], facts.iter().map(|(k, v)| vec![(*k).to_owned(), v.clone()]).collect());
+            rows(&["FACT", "VALUE"], fields.iter().map(|(k, v)| vec![(*k).to_owned(), v.clone()]).collect());
         let json = json!({
             "executed": r.executed,
             "ring": r.ring,

@@ -61,11 +61,11 @@ pub(super) fn with_type_hint(mut report: Diagnostic, e: &Error, expected: Option
             "it was stored as a string; 'kvnode put KEY --json 5' writes a number, 'kvnode put KEY 5' a string"
                 .to_owned();
     }
-    if let (Error::Conflict { value: Some(there), .. }, Some(expected)) = (e, expected)
-        && there.type_name() != expected.type_name()
+    if let (Error::Conflict { value: Some(stored), .. }, Some(expected)) = (e, expected)
+        && stored.type_name() != expected.type_name()
     {
         report.cause =
-            format!("it holds {}, and {} was expected", describe_value(there), describe_value(expected));
+            format!("it holds {}, and {} was expected", describe_value(stored), describe_value(expected));
         report.fix =
             "with --json, 5 is a number and \"5\" a string; without it, all values are strings".to_owned();
     }
@@ -276,7 +276,7 @@ impl Cas {
         // The write was not applied. `put --file` stores bytes, so retry with the strings as bytes.
         if let (Error::Conflict { detail, value, .. }, Some(old_bytes)) = (&first, text_as_bytes(&old))
             && detail.code == errors::VALUE_DIFFERS.code
-            && value.as_ref().is_none_or(|there| *there == old_bytes)
+            && value.as_ref().is_none_or(|stored| *stored == old_bytes)
         {
             let new = text_as_bytes(&new).unwrap_or(new);
             match kv.test_and_set(&self.key, old_bytes, new).await {

@@ -402,8 +402,8 @@ fn requested_format(args: &[OsString], env: Option<&BTreeMap<String, String>>) -
     let joined = args.iter().find_map(|a| a.strip_prefix("--output=").or_else(|| a.strip_prefix("-o")));
     let joined = joined.filter(|v| !v.is_empty()).map(|v| v.trim_start_matches('='));
     let variable = || env.and_then(|env| env_value(env, "KVNODE_OUTPUT"));
-    let said = after("-o").or_else(|| after("--output")).or(joined).or_else(variable);
-    said.and_then(|t| Format::from_str(t, true).ok()).unwrap_or_default()
+    let requested = after("-o").or_else(|| after("--output")).or(joined).or_else(variable);
+    requested.and_then(|t| Format::from_str(t, true).ok()).unwrap_or_default()
 }
 
 fn usage_error(e: &clap::Error, args: &[OsString], format: Format) -> Exit {

@@ -43,7 +43,7 @@ impl ClientOptions {
                 self.files.key = of_node(security.files.key);
             }
         }
-        // A node goes on with the last valid version of a broken users file, and may accept its certificate instead.
+        // A node keeps using the last valid version of a broken users file, and may accept its certificate instead.
         let users = settings.users.and_then(|path| UsersFile::read(&directory.join(path)).ok());
         self.token = self.token.or(users.map(|file| file.nodes).filter(|token| !token.is_empty()));
         Ok(self)

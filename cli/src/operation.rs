@@ -161,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_written_is_an_operation_or_an_error(
+        fn any_text_is_an_operation_or_an_error(
             text in "(.{0,20}|(get|put|del|incr|cas|\\[|\\]|\\{|\\}|\"|,|:|k|-?[0-9]{1,30}|1e[0-9]{1,9}| ){0,12})",
             is_json: bool,
         ) {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_an_operation_a_line() {
+    fn a_file_has_one_operation_per_line() {
         let all = parse_lines("# money\r\nincr alice -10\r\n\r\nput note paid \n", false).expect("valid");
         assert_eq!(all.iter().map(|w| w.key.as_str()).collect::<Vec<_>>(), ["alice", "note"]);
         assert_eq!(all[1].operation, Operation::put("note", &Value::string("paid "), Condition::Always));

@@ -28,7 +28,7 @@ impl Salvage {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let r = target.connect().await?.salvage(self.yes).await.map_err(diagnose)?;
         let share = f64::from(r.share_millionths) / 10_000.0;
-        let facts = [
+        let fields = [
             ("executed", r.executed.to_string()),
             ("intervals_without_quorum", r.intervals.to_string()),
             ("share_of_positions", format!("{share:.2} %")),
@@ -53,7 +53,7 @@ impl Salvage {
             (n, true) => format!("{n} partitions were recovered, with {} surviving keys", r.keys),
         };
         let table =
-            rows(&["FACT", "VALUE"], facts.iter().map(|(k, v)| vec![(*k).to_owned(), v.clone()]).collect());
+            rows(&["FACT", "VALUE"], fields.iter().map(|(k, v)| vec![(*k).to_owned(), v.clone()]).collect());
         let json = json!({
             "executed": r.executed,
             "intervals": r.intervals,

@@ -84,13 +84,13 @@ impl Client {
     }
 }
 
-/// Converts the wire results, of which there must be exactly `wanted`.
+/// Converts the wire results, of which there must be exactly `expected`.
 pub(crate) fn decode_results(
     results: Vec<v1::OperationResult>,
-    wanted: usize,
+    expected: usize,
     endpoint: &str,
 ) -> Result<Vec<Result<Answer, Error>>, Error> {
-    if results.len() != wanted {
+    if results.len() != expected {
         return Err(Error::malformed_response(
             endpoint,
             "the number of results differs from the number of operations",

@@ -92,12 +92,12 @@ impl Client {
     fn candidates(&self, key: &str) -> VecDeque<Arc<Node>> {
         let learned = self.0.discovered.read();
         let mut all: Vec<&Arc<Node>> = self.0.configured.iter().chain(learned.values()).collect();
-        let turn = self.0.cursor.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
-        all.rotate_left(turn);
+        let start_index = self.0.cursor.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
+        all.rotate_left(start_index);
         all.sort_by_cached_key(|node| !node.is_healthy());
-        let home = self.0.routes.read().as_ref().and_then(|routes| routes.owner_of(key)).cloned();
+        let owner = self.0.routes.read().as_ref().and_then(|routes| routes.owner_of(key)).cloned();
         let mut unique = VecDeque::new();
-        for node in home.iter().chain(all) {
+        for node in owner.iter().chain(all) {
             if !unique.iter().any(|known| Arc::ptr_eq(known, node)) {
                 unique.push_back(Arc::clone(node));
             }
@@ -108,10 +108,10 @@ impl Client {
     /// Makes later calls start at this node.
     fn prefer(&self, node: &Arc<Node>) {
         let learned = self.0.discovered.read();
-        if let Some(turn) =
+        if let Some(start_index) =
             self.0.configured.iter().chain(learned.values()).position(|n| Arc::ptr_eq(n, node))
         {
-            self.0.cursor.store(turn, Ordering::Relaxed);
+            self.0.cursor.store(start_index, Ordering::Relaxed);
         }
     }
 

@@ -13,7 +13,7 @@
 //! let entry = kv.get("greeting").await?.expect("it was just written");
 //! assert_eq!((entry.value.as_str(), entry.version), (Some("hello"), version));
 //!
-//! // Replaces the value only if nobody changed it in between.
+//! // Replaces the value only if no other client changed it in between.
 //! kv.put_if("greeting", Value::string("hello again"), Condition::Version(version)).await?;
 //! # Ok(())
 //! # }
@@ -262,16 +262,16 @@ impl Client {
         let inner = &self.0;
         if attempt == 0
             && let Some(key) = key
-            && let Some(home) = inner.routes.read().as_ref().and_then(|r| r.owner_of(key))
+            && let Some(owner) = inner.routes.read().as_ref().and_then(|r| r.owner_of(key))
         {
-            return Some(Arc::clone(home));
+            return Some(Arc::clone(owner));
         }
         let learned = inner.discovered.read();
         let all = || inner.configured.iter().chain(learned.values());
         // Try the endpoints in order, starting at the current one. Those that failed recently come last.
-        let turn = inner.cursor.load(Ordering::Relaxed);
+        let start_index = inner.cursor.load(Ordering::Relaxed);
         let n = inner.configured.len() + learned.len();
-        let rotated = || all().cycle().skip(turn % n.max(1)).take(n);
+        let rotated = || all().cycle().skip(start_index % n.max(1)).take(n);
         let fit = rotated().find(|node| node.is_healthy());
         fit.or_else(|| rotated().next()).cloned()
     }
@@ -331,16 +331,16 @@ impl Client {
             if failed.is_connection {
                 node.start_cooldown();
             }
-            let at_home = attempt == 0 && !self.0.configured.iter().any(|g| Arc::ptr_eq(g, &node));
-            if !at_home {
+            let is_routed = attempt == 0 && !self.0.configured.iter().any(|g| Arc::ptr_eq(g, &node));
+            if !is_routed {
                 self.0.cursor.fetch_add(1, Ordering::Relaxed);
             }
             attempt += 1;
             let is_untried = failed.is_connection && attempt <= self.0.configured.len();
             let wait = if is_untried { Duration::ZERO } else { jittered(pause) };
             // Waiting cannot fix a certificate error, but an untried node may accept the connection.
-            let is_hopeless = !is_untried && failed.error.is_tls_failure();
-            if !failed.is_safe_to_retry || is_hopeless || Instant::now() + wait >= deadline {
+            let is_permanent = !is_untried && failed.error.is_tls_failure();
+            if !failed.is_safe_to_retry || is_permanent || Instant::now() + wait >= deadline {
                 return Err(failed.error);
             }
             if !is_untried {
@@ -374,11 +374,12 @@ impl Client {
         let Some(node) = self.pick(None, 0) else { return };
         let Ok(channel) = node.channel().await else { return };
         let mut cluster = ClusterClient::new(channel);
-        let asked = async {
+        let refresh_call = async {
             let members = cluster.members(v1::MembersRequest {}).await.ok()?;
             Some((members, cluster.ring(v1::RingRequest {}).await.ok()?))
         };
-        let Ok(Some((members, ring))) = tokio::time::timeout(self.attempt_timeout(), asked).await else {
+        let Ok(Some((members, ring))) = tokio::time::timeout(self.attempt_timeout(), refresh_call).await
+        else {
             return;
         };
         let mut present = BTreeMap::new();

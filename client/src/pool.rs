@@ -137,7 +137,7 @@ impl Node {
             .connect_timeout(self.connect_timeout)
             .http2_keep_alive_interval(Duration::from_secs(10))
             .keep_alive_timeout(Duration::from_secs(5));
-        let mut made = Vec::with_capacity(self.connections);
+        let mut opened = Vec::with_capacity(self.connections);
         for _ in 0..self.connections {
             let connecting = async {
                 match self.scheme {
@@ -150,7 +150,7 @@ impl Node {
                 }
             };
             match tokio::time::timeout(self.connect_timeout, connecting).await {
-                Ok(Ok(channel)) => made.push(Channel::new(channel, self.authorization.clone())),
+                Ok(Ok(channel)) => opened.push(Channel::new(channel, self.authorization.clone())),
                 Ok(Err(e)) => {
                     let problem = self.security.find_tls_error(&e);
                     return Err(problem
@@ -159,10 +159,10 @@ impl Node {
                 Err(_) => return Err(refused(format!("no connection within {:?}", self.connect_timeout))),
             }
         }
-        let first = made.first().cloned().ok_or_else(|| refused("no connection".into()))?;
+        let first = opened.first().cloned().ok_or_else(|| refused("no connection".into()))?;
         let mut channels = self.channels.lock();
         if channels.is_empty() {
-            *channels = made;
+            *channels = opened;
         }
         *self.cooldown_until.lock() = None;
         Ok(first)

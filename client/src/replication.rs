@@ -31,7 +31,7 @@ impl Client {
         leases, CollectionsClient::leases, v1::LeasesRequest => v1::LeasesResponse, idempotent: true
     }
     unary! {
-        /// Grants a lease that nobody renews. [`Error::Conflict`] if its id is taken.
+        /// Grants a lease that is not renewed automatically. [`Error::Conflict`] if its id is taken.
         grant_lease, CollectionsClient::grant, v1::GrantRequest => v1::GrantResponse, idempotent: false
     }
     unary! {

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_routed_to_the_owner_of_its_home() {
+    fn a_key_is_routed_to_the_owner_of_its_preferred_slot() {
         let space = Space::new(3).expect("valid");
         let (slot, offset) = space.locate(b"apple");
         let owner = |id: &str| Some(v1::Node { id: id.into(), overlay_address: String::new() });

@@ -123,9 +123,10 @@ impl Transaction {
             conflicts: self.0.conflicts,
             ..v1::ExecuteRequest::default()
         };
-        let mut doubt = None;
+        let mut unknown_outcome = None;
         loop {
-            let request = v1::ExecuteRequest { repeated_commit: doubt.is_some(), ..request.clone() };
+            let request =
+                v1::ExecuteRequest { repeated_commit: unknown_outcome.is_some(), ..request.clone() };
             let call = |c| {
                 let request = request.clone();
                 async move { service(c).execute(request).await }
@@ -135,8 +136,8 @@ impl Transaction {
                     Ok((answer, node)) => return committed(&answer.into_inner(), &node.address),
                     Err(e) => e,
                 };
-            match (&failed, &doubt) {
-                (Error::Unknown(_), None) => doubt = Some(failed),
+            match (&failed, &unknown_outcome) {
+                (Error::Unknown(_), None) => unknown_outcome = Some(failed),
                 // A failed retry says nothing about the outcome of the first attempt.
                 (
                     Error::Unknown(_)
@@ -149,7 +150,9 @@ impl Transaction {
             }
             let pause = jittered(Duration::from_millis(50));
             if Instant::now() + pause >= deadline {
-                return Err(doubt.unwrap_or_else(|| Error::malformed_response("the server", "no answer")));
+                return Err(
+                    unknown_outcome.unwrap_or_else(|| Error::malformed_response("the server", "no answer"))
+                );
             }
             tokio::time::sleep(pause).await;
         }

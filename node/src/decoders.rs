@@ -212,13 +212,13 @@ fn messages(bytes: &[u8]) {
 /// The value of one setting or a whole config file, preceded by a byte that selects which.
 fn settings(bytes: &[u8]) {
     /// The default settings, cached because building them takes longer than parsing one.
-    static SAID: LazyLock<Mutex<Layers>> = LazyLock::new(|| {
+    static LAYERS: LazyLock<Mutex<Layers>> = LazyLock::new(|| {
         Mutex::new(Layers::resolve(&BTreeMap::new(), &BTreeMap::new(), None).unwrap_or_default())
     });
     let Some((selector, input)) = bytes.split_first() else { return };
     if let Some(setting) = SETTINGS.get(usize::from(*selector) % (SETTINGS.len() + CONFIG_FILE_SELECTORS)) {
         let Ok(text) = core::str::from_utf8(input) else { return };
-        let layers = &mut *SAID.lock();
+        let layers = &mut *LAYERS.lock();
         let before = layers.replace(setting.name, trimmed(text).to_owned());
         let _ = Settings::with_memory_limit(layers, MEMORY_BYTES);
         layers.replace(setting.name, before);

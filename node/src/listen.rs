@@ -43,8 +43,8 @@ impl Sockets {
         let clients = bind(clients_at, "client", "--http-listen (KVNODE_HTTP_LISTEN)").await?;
         let clients_bound = local_addr(&clients)?;
         // A wildcard client listener is advertised at the overlay's IP address.
-        let is_there_too = clients_bound.ip().is_unspecified() || clients_bound.ip() == bound.ip();
-        let as_overlay = is_there_too.then(|| SocketAddr::new(addr.ip(), 0));
+        let is_same_host = clients_bound.ip().is_unspecified() || clients_bound.ip() == bound.ip();
+        let as_overlay = is_same_host.then(|| SocketAddr::new(addr.ip(), 0));
         let client_addr = advertised(clients_bound, settings.http_advertise.or(as_overlay));
         let etcd = match settings.etcd_listen {
             Some(at) => Some(bind(at, "etcd", "--etcd-listen (KVNODE_ETCD_LISTEN)").await?),

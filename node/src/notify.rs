@@ -43,7 +43,7 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn heard(address: &net::SocketAddr, name: &OsStr) -> String {
+    fn received(address: &net::SocketAddr, name: &OsStr) -> String {
         let manager = UnixDatagram::bind_addr(address).expect("bound");
         send(name, STOPPING).expect("sent");
         let mut bytes = [0; 64];
@@ -56,12 +56,12 @@ mod tests {
         let name = format!("kvnode-notify-{}", std::process::id());
         let path = std::env::temp_dir().join(&name);
         assert_eq!(
-            heard(&net::SocketAddr::from_pathname(&path).expect("a path"), path.as_os_str()),
+            received(&net::SocketAddr::from_pathname(&path).expect("a path"), path.as_os_str()),
             STOPPING
         );
         std::fs::remove_file(&path).expect("removed");
         let hidden = net::SocketAddr::from_abstract_name(&name).expect("a name");
-        assert_eq!(heard(&hidden, OsStr::new(&format!("@{name}"))), STOPPING);
+        assert_eq!(received(&hidden, OsStr::new(&format!("@{name}"))), STOPPING);
         assert!(send(path.as_os_str(), STOPPING).is_err());
     }
 }

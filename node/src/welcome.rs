@@ -41,8 +41,8 @@ pub(crate) fn joining(hosts: &str) {
 }
 
 /// Prints the start-up screen.
-pub(crate) fn serving(facts: &WelcomeInfo) {
-    print_if_terminal(&screen(facts));
+pub(crate) fn serving(info: &WelcomeInfo) {
+    print_if_terminal(&screen(info));
 }
 
 fn screen(f: &WelcomeInfo) -> String {
@@ -97,7 +97,7 @@ fn screen(f: &WelcomeInfo) -> String {
 mod tests {
     use super::*;
 
-    fn facts(ip: &str, joined: Option<&str>) -> WelcomeInfo {
+    fn info(ip: &str, joined: Option<&str>) -> WelcomeInfo {
         let at = |port| SocketAddr::new(ip.parse().unwrap(), port);
         WelcomeInfo {
             overlay: at(14195),
@@ -111,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_screen_tells_what_runs_where_it_is_seen_and_what_to_type() {
-        let first = screen(&facts("127.0.0.1", None));
+    fn the_start_up_screen_shows_the_node_its_dashboard_and_the_next_commands() {
+        let first = screen(&info("127.0.0.1", None));
         for part in [
             "a new ring of one node",
             "http://127.0.0.1:8000/\n",
@@ -123,7 +123,7 @@ mod tests {
             assert!(first.contains(part), "{part}: {first}");
         }
         assert!(first.lines().all(|l| l.len() <= 80) && !first.contains('{'), "{first}");
-        let other = screen(&facts("fd00::3", Some("fd00::2")));
+        let other = screen(&info("fd00::3", Some("fd00::2")));
         assert!(
             other.contains("joined through fd00::2") && other.contains("--endpoint [fd00::3]:8000\n"),
             "{other}"
@@ -134,9 +134,9 @@ mod tests {
     #[test]
     fn a_durable_node_says_where_its_data_stays() {
         let data_dir = Some(PathBuf::from("kv"));
-        let said = screen(&WelcomeInfo { is_restored: true, data_dir, ..facts("127.0.0.1", None) });
-        assert!(said.contains("back in its ring") && said.contains("stays in kv."), "{said}");
-        assert!(!said.contains("memory") && said.lines().all(|l| l.len() <= 80), "{said}");
+        let output = screen(&WelcomeInfo { is_restored: true, data_dir, ..info("127.0.0.1", None) });
+        assert!(output.contains("back in its ring") && output.contains("stays in kv."), "{output}");
+        assert!(!output.contains("memory") && output.lines().all(|l| l.len() <= 80), "{output}");
     }
 
     #[test]
@@ -145,8 +145,8 @@ mod tests {
             ("127.0.0.2", "--listen 127.0.0.3 --join 127.0.0.2\n"),
             ("::1", "--listen [::1]:14196 --http-listen [::1]:8001 --join ::1\n"),
         ] {
-            let said = screen(&facts(ip, Some("127.0.0.1")));
-            assert!(said.contains(command) && said.lines().all(|l| l.len() <= 80), "{said}");
+            let output = screen(&info(ip, Some("127.0.0.1")));
+            assert!(output.contains(command) && output.lines().all(|l| l.len() <= 80), "{output}");
         }
     }
 }

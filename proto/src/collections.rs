@@ -168,19 +168,23 @@ mod tests {
     #[test]
     fn a_page_starts_after_the_last_key_of_the_previous_one() {
         let span = |kind| Some(v1::Span { kind: Some(kind) });
-        let ask = |kind, after: &str| {
+        let convert = |kind, after: &str| {
             let after = after.to_owned();
             let range = v1::RangeRequest { span: span(kind), after, ..Default::default() };
             range_from_wire(range).expect("well formed").span
         };
         let prefix = || Keys::Prefix("a/".to_owned());
-        assert_eq!(ask(prefix(), ""), KeyRange::prefix(b"a/"));
-        let rest = ask(prefix(), "a/b");
+        assert_eq!(convert(prefix(), ""), KeyRange::prefix(b"a/"));
+        let rest = convert(prefix(), "a/b");
         assert!(!rest.contains(&key("a/b")) && rest.contains(&key("a/b\0")) && rest.contains(&key("a/c")));
         assert!(!rest.contains(&key("a0")), "the upper bound is unchanged");
-        assert_eq!(ask(prefix(), "A"), KeyRange::prefix(b"a/"), "a cursor before the range has no effect");
-        assert!(ask(Keys::Key("k".to_owned()), "k").is_empty());
-        assert!(ask(Keys::Key("k".to_owned()), "j").contains(&key("k")));
+        assert_eq!(
+            convert(prefix(), "A"),
+            KeyRange::prefix(b"a/"),
+            "a cursor before the range has no effect"
+        );
+        assert!(convert(Keys::Key("k".to_owned()), "k").is_empty());
+        assert!(convert(Keys::Key("k".to_owned()), "j").contains(&key("k")));
     }
 
     #[test]

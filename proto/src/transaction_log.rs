@@ -24,8 +24,8 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
     }
     let mut carried = log.clone();
     normalize(&mut carried);
-    let begun = vec![VERSION];
-    postcard::to_extend(&carried, begun).unwrap_or_default()
+    let header = vec![VERSION];
+    postcard::to_extend(&carried, header).unwrap_or_default()
 }
 
 /// Removes large values that were only read, and clears the consistent-snapshot flag of an empty log.

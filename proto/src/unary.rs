@@ -42,7 +42,7 @@ impl UnaryService<Encoded> for Method<'_> {
 }
 
 /// Serves a unary request with `method`.
-pub async fn answer<S, M, B>(
+pub async fn serve<S, M, B>(
     grpc: &mut tonic::server::Grpc<AnyCodec>,
     mut method: S,
     request: http::Request<B>,
@@ -71,7 +71,7 @@ where
 }
 
 /// Makes a unary call to a server.
-pub async fn ask<T, M, U>(
+pub async fn call<T, M, U>(
     grpc: &mut tonic::client::Grpc<T>,
     request: Request<M>,
     path: PathAndQuery,

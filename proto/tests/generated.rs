@@ -47,9 +47,9 @@ fn share_calls(out: &Path) {
     for (path, code) in contents(out) {
         let Ok(code) = String::from_utf8(code) else { continue };
         let code =
-            code.replace("grpc.unary(method, req)", "crate::unary::answer(&mut grpc, method, req)").replace(
+            code.replace("grpc.unary(method, req)", "crate::unary::serve(&mut grpc, method, req)").replace(
                 "self.inner.unary(req, path, codec)",
-                "crate::unary::ask(&mut self.inner, req, path, codec)",
+                "crate::unary::call(&mut self.inner, req, path, codec)",
             );
         fs::write(out.join(path), code).unwrap();
     }

@@ -121,8 +121,8 @@ mod tests {
         let mut params = CertificateParams::new(names).expect("names");
         params.distinguished_name.push(DnType::CommonName, "node1");
         params.not_after = time::OffsetDateTime::from_unix_timestamp(1_800_000_000).expect("a time");
-        let made = params.self_signed(&KeyPair::generate().expect("a key")).expect("made");
-        let read = Certificate::read(made.der()).expect("one");
+        let signed = params.self_signed(&KeyPair::generate().expect("a key")).expect("made");
+        let read = Certificate::read(signed.der()).expect("one");
         assert_eq!(read.names, ["node1", "10.2.1.3", "fd00::3"]);
         assert_eq!(date(read.not_after), "2027-01-15 08:00 UTC");
     }

@@ -62,7 +62,7 @@ impl Credentials {
 
     /// The certificate that this process presents.
     pub fn own(&self) -> Option<&Certificate> {
-        self.own.as_ref().map(|(_, facts)| facts)
+        self.own.as_ref().map(|(_, parsed)| parsed)
     }
 
     /// Checks that peers will accept this process's certificate as a node's.

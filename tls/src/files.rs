@@ -61,11 +61,11 @@ impl Files {
                 let chain = certificates(certificate, &contents.certificate)?;
                 let first =
                     chain.first().ok_or(Error::Missing { path: certificate.clone(), what: "certificate" })?;
-                let facts = Certificate::read(first)?;
-                check_dates(certificate, &facts)?;
-                if !facts.is_version_3 {
+                let parsed = Certificate::read(first)?;
+                check_dates(certificate, &parsed)?;
+                if !parsed.is_version_3 {
                     // rustls would blame the key.
-                    facts
+                    parsed
                         .defect(&format!("the certificate in {}", certificate.display()))
                         .map_or(Ok(()), Err)?;
                 }
@@ -82,9 +82,9 @@ impl Files {
                         return Error::UnsupportedKey { path: key.clone() };
                     }
                     let (certificate, key) = (certificate.clone(), key.clone());
-                    Error::KeyMismatch { certificate, key, names: facts.names_text() }
+                    Error::KeyMismatch { certificate, key, names: parsed.names_text() }
                 })?;
-                Some((signer, facts))
+                Some((signer, parsed))
             }
         };
         Credentials::new(authorities, own)
@@ -106,13 +106,13 @@ fn is_encrypted(pem: &[u8]) -> bool {
     text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED")
 }
 
-fn check_dates(path: &Path, facts: &Certificate) -> Result<(), Error> {
+fn check_dates(path: &Path, parsed: &Certificate) -> Result<(), Error> {
     let (now, whose) = (now(), format!("the certificate in {}", path.display()));
-    if facts.not_after < now {
-        return Err(Error::Expired { whose, not_after: facts.not_after, now });
+    if parsed.not_after < now {
+        return Err(Error::Expired { whose, not_after: parsed.not_after, now });
     }
-    if facts.not_before > now {
-        return Err(Error::NotYetValid { whose, not_before: facts.not_before, now });
+    if parsed.not_before > now {
+        return Err(Error::NotYetValid { whose, not_before: parsed.not_before, now });
     }
     Ok(())
 }

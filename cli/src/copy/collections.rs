@@ -65,11 +65,11 @@ impl CollectionLedger {
     ) -> Option<Write> {
         let key = &source.as_ref().or(destination.as_ref())?.key;
         let state = self.keys.get(key).copied();
-        let ours = state.and_then(KeyState::revision);
+        let written_revision = state.and_then(KeyState::revision);
         let expected = destination.as_ref().map_or(0, |t| t.changed);
         let Some(item) = source else {
             let item = destination?;
-            if ours == Some(expected) {
+            if written_revision == Some(expected) {
                 return Some(Write { item, is_delete: true, expected });
             }
             self.keys.remove(&item.key);
@@ -81,7 +81,7 @@ impl CollectionLedger {
                 KeyState::Copied(expected)
             }
             Some(t) if is_equal(&t) => KeyState::Skipped(expected),
-            Some(_) if !overwrites && ours != Some(expected) => KeyState::Differs,
+            Some(_) if !overwrites && written_revision != Some(expected) => KeyState::Differs,
             // A leased key may have expired at the destination while its holder was still renewing it at the source.
             None if !overwrites && state.is_some() && item.lease == 0 => KeyState::Differs,
             Some(_) | None => return Some(Write { item, is_delete: false, expected }),
@@ -145,7 +145,7 @@ impl CollectionCopier {
             self.list().await?.into_iter().map(|s| (s.name.clone(), s)).collect();
         // A collection that was emptied is no longer listed, but its keys are still to be deleted.
         let names: BTreeSet<String> = listed.keys().chain(self.ledgers.keys()).cloned().collect();
-        let mut is_settled = true;
+        let mut has_converged = true;
         for name in names {
             let (revision, leases) = listed.get(&name).map_or((0, 0), |s| (s.revision, s.leases));
             let mut ledger = self.ledgers.remove(&name).unwrap_or_default();
@@ -155,9 +155,9 @@ impl CollectionCopier {
             ledger.verified = matches!(passed, Ok(true)).then_some(revision);
             ledger.passes += 1;
             self.ledgers.insert(name.clone(), ledger);
-            is_settled &= passed.map_err(|r| r.with("collection", name))?;
+            has_converged &= passed.map_err(|r| r.with("collection", name))?;
         }
-        Ok(is_settled)
+        Ok(has_converged)
     }
 
     async fn list(&mut self) -> Result<Vec<Summary>, Diagnostic> {
@@ -270,13 +270,13 @@ mod tests {
     }
 
     #[test]
-    fn changes_and_deletes_follow_unless_somebody_else_wrote_the_key() {
-        let (ours, differs) = (Some(KeyState::Copied(7)), (None, Some(KeyState::Differs)));
-        assert_eq!(compared(ours, item("new", 0, 2), item("old", 0, 7)).0, Some(false));
-        assert_eq!(compared(ours, None, item("old", 0, 7)).0, Some(true));
-        assert_eq!(compared(ours, item("new", 0, 2), item("theirs", 0, 8)), differs);
-        assert_eq!(compared(ours, item("new", 0, 2), None), differs);
-        assert_eq!(compared(ours, None, item("theirs", 0, 8)), (None, None));
+    fn changes_and_deletes_are_copied_unless_another_client_wrote_the_key() {
+        let (written_revision, differs) = (Some(KeyState::Copied(7)), (None, Some(KeyState::Differs)));
+        assert_eq!(compared(written_revision, item("new", 0, 2), item("old", 0, 7)).0, Some(false));
+        assert_eq!(compared(written_revision, None, item("old", 0, 7)).0, Some(true));
+        assert_eq!(compared(written_revision, item("new", 0, 2), item("theirs", 0, 8)), differs);
+        assert_eq!(compared(written_revision, item("new", 0, 2), None), differs);
+        assert_eq!(compared(written_revision, None, item("theirs", 0, 8)), (None, None));
         assert_eq!(compared(None, None, item("theirs", 0, 8)), (None, None));
     }
 

@@ -142,12 +142,12 @@ impl KeyCopier {
                 Some(_) => return Ok(KeyOutcome::Differs { source }),
                 None => Condition::Absent,
             };
-            let was_there = !may_be_done && present.is_some_and(|p| is_same(&p.value, &entry.value));
+            let was_present = !may_be_done && present.is_some_and(|p| is_same(&p.value, &entry.value));
             match self.put(work, entry.value.clone(), condition).await {
-                Ok(there) if was_there => {
-                    return Ok(KeyOutcome::AlreadyPresent { source, destination: there });
+                Ok(stored) if was_present => {
+                    return Ok(KeyOutcome::AlreadyPresent { source, destination: stored });
                 }
-                Ok(there) => return Ok(copied(entry, there)),
+                Ok(stored) => return Ok(copied(entry, stored)),
                 Err(Error::Rejected(d)) => return Err(diagnose(Error::Rejected(d))),
                 Err(e) => {
                     may_be_done |= matches!(e, Error::Unknown(_));
@@ -169,11 +169,11 @@ impl KeyCopier {
 
     /// Deletes the copy of a key that was deleted at the source.
     async fn remove(&self, work: &KeyTask) -> Result<(), Diagnostic> {
-        let Some(ours) = work.destination_version else { return Ok(()) };
+        let Some(written_version) = work.destination_version else { return Ok(()) };
         for _ in 0..TRIES_MAX {
-            match self.to.delete_if(&work.key, Condition::Version(ours)).await {
+            match self.to.delete_if(&work.key, Condition::Version(written_version)).await {
                 Ok(_) | Err(Error::NotFound(_)) => return Ok(()),
-                Err(Error::Conflict { version, .. }) if version != ours => return Ok(()),
+                Err(Error::Conflict { version, .. }) if version != written_version => return Ok(()),
                 Err(Error::Conflict { .. } | Error::Unknown(_)) => tokio::time::sleep(PAUSE).await,
                 Err(e) => return Err(diagnose(e)),
             }
@@ -182,9 +182,9 @@ impl KeyCopier {
     }
 }
 
-fn copied(entry: &Entry, there: u64) -> KeyOutcome {
+fn copied(entry: &Entry, stored: u64) -> KeyOutcome {
     let bytes = u64::try_from(entry.value.as_bytes().len()).unwrap_or(u64::MAX);
-    KeyOutcome::Copied { source: entry.version, destination: there, bytes }
+    KeyOutcome::Copied { source: entry.version, destination: stored, bytes }
 }
 
 fn is_same(a: &Value, b: &Value) -> bool {

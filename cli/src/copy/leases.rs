@@ -1,4 +1,4 @@
-//! Mirrors the source's leases at the destination, with the same id and TTL, so that their holders can go on renewing them there.
+//! Mirrors the source's leases at the destination, with the same id and TTL, so that their holders can keep renewing them there.
 //!
 //! Invariant: a mirrored lease is renewed while the copy runs and the source has it. After that it lasts one full TTL, as after a
 //! leader change.
@@ -45,13 +45,15 @@ impl Leases {
 
     /// Mirrors all leases of a collection, and stops renewing those that have ended at the source.
     pub(super) async fn sync(&self, collection: &str) -> Result<(), Error> {
-        let (wanted, present) = (ids(&self.from, collection).await?, ids(&self.to, collection).await?);
+        let (at_source, present) = (ids(&self.from, collection).await?, ids(&self.to, collection).await?);
         {
             let mut table = self.table.lock().await;
             let all = (collection.to_owned(), i64::MIN)..=(collection.to_owned(), i64::MAX);
-            table.extract_if(all, |(_, id), _| !wanted.contains(id) || !present.contains(id)).for_each(drop);
+            table
+                .extract_if(all, |(_, id), _| !at_source.contains(id) || !present.contains(id))
+                .for_each(drop);
         }
-        for id in wanted {
+        for id in at_source {
             self.ensure(collection, id).await?;
         }
         Ok(())

@@ -121,9 +121,9 @@ impl KeyScanner {
                 given.insert(status.node.map(|n| n.id).unwrap_or_default(), client);
             }
         }
-        let is_there = |m: &&Member| matches!(m.state(), State::Alive | State::Leaving | State::Suspected);
+        let is_in_ring = |m: &&Member| matches!(m.state(), State::Alive | State::Leaving | State::Suspected);
         let mut nodes: BTreeMap<String, Client> = BTreeMap::new();
-        for m in members.iter().filter(is_there) {
+        for m in members.iter().filter(is_in_ring) {
             let id = m.node.as_ref().map_or("", |n| n.id.as_str());
             if nodes.contains_key(&m.client_address) && !given.contains_key(id) {
                 continue;

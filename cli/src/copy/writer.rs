@@ -18,7 +18,7 @@ const PROBE_TTL: Duration = Duration::from_secs(60);
 pub(super) struct Write {
     pub(super) item: Item,
     pub(super) is_delete: bool,
-    /// The revision that last changed the key at the destination; 0 if it is absent. Nothing is written if it is another by now.
+    /// The revision that last changed the key at the destination; 0 if it is absent. Nothing is written if it has changed since.
     pub(super) expected: u64,
 }
 
@@ -34,8 +34,8 @@ impl<'a> Writer<'a> {
         Writer { client, name, is_served_to_etcd: false }
     }
 
-    /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they met a concurrent
-    /// change or their outcome is unknown: the next pass finds out what is still to be done.
+    /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they conflicted with a
+    /// concurrent change or their outcome is unknown: the next pass finds what is left.
     pub(super) async fn apply(&mut self, writes: &[Write]) -> Result<Option<u64>, Diagnostic> {
         let applied = if writes.iter().all(|w| w.item.text_key().is_some()) {
             self.by_edit(writes).await

@@ -95,7 +95,7 @@ impl Survey {
         } else if !self.summary.damaged.is_empty() || !self.report.damaged_chunks.is_empty() {
             (
                 "snapshots_damaged",
-                "some snapshots are damaged: the node can start, and other members refill its replicas",
+                "some snapshots are damaged: the node can start, and other members restore its replicas",
             )
         } else {
             ("intact", "the data directory is intact")
@@ -120,7 +120,7 @@ impl Survey {
     /// The description, below the line `heading`. Its exit code says whether anything is wrong.
     pub(super) fn output(&self, heading: &str) -> Output {
         let (summary, report, node) = (&self.summary, &self.report, self.summary.node.as_ref());
-        let facts: [(&str, Json); 12] = [
+        let fields: [(&str, Json); 12] = [
             ("state", self.state().0.into()),
             ("node", node.map(|n| n.id.to_string()).into()),
             ("ring", node.and_then(|n| n.ring.as_ref()).map(|r| r.info.ring.to_string()).into()),
@@ -140,7 +140,7 @@ impl Survey {
             None => value.to_string(),
         };
         let mut table: Vec<Vec<String>> =
-            facts.iter().map(|(name, value)| vec![(*name).to_owned(), text(value)]).collect();
+            fields.iter().map(|(name, value)| vec![(*name).to_owned(), text(value)]).collect();
         let chunks = report.damaged_chunks.iter().map(|chunk| {
             (Some(&chunk.location), format!("a snapshot chunk of partition {} is corrupt", chunk.partition))
         });
@@ -155,7 +155,7 @@ impl Survey {
             let file = location.map(|at| at.file.display().to_string());
             damage.push(json!({ "file": file, "offset": location.map(|at| at.offset), "what": what }));
         }
-        let json = facts.into_iter().chain([("damage", damage.into())]).collect();
+        let json = fields.into_iter().chain([("damage", damage.into())]).collect();
         let exit = if self.state().0 == "intact" { Exit::Done } else { Exit::Findings };
         Output {
             exit,

@@ -86,7 +86,7 @@ impl Registration {
                 Ok(revision) => {
                     print_stderr(format!("registered {}", self.label));
                     (self.has_registered, last_problem) = (true, None);
-                    let why = self.disturbed(revision).await;
+                    let why = self.wait_for_change(revision).await;
                     print_stderr(format!("registering {} again: {why}", self.label));
                 }
                 Err(e) if !self.has_registered && is_refusal(&e) => return Err(e),
@@ -115,14 +115,14 @@ impl Registration {
     }
 
     /// Waits until the entry that was written at `revision` may no longer be right, and says why.
-    async fn disturbed(&self, revision: u64) -> String {
+    async fn wait_for_change(&self, revision: u64) -> String {
         let Some(lease) = &self.lease else { return "it has no lease".to_owned() };
         // Another process that registers the same instance is left alone. This one takes over when that entry goes.
-        let is_right = |item: &Item| item.value.as_ref() == Some(&self.value) && item.lease != 0;
+        let is_intact = |item: &Item| item.value.as_ref() == Some(&self.value) && item.lease != 0;
         let changed = async {
             let mut watch = self.services.watch(Span::key(&self.key), Some(revision + 1)).await?;
             loop {
-                if let Some(event) = watch.next().await?.events.iter().find(|e| !is_right(&e.item)) {
+                if let Some(event) = watch.next().await?.events.iter().find(|e| !is_intact(&e.item)) {
                     let verb = if event.item.value.is_some() { "altered" } else { "deleted" };
                     return Ok::<_, Error>(format!("its entry was {verb}"));
                 }
@@ -144,7 +144,7 @@ impl Registration {
     }
 }
 
-/// Whether retrying is in vain, as with a wrong token. An overloaded node rejects requests too, but only for a while.
+/// Whether retrying is futile, as with a wrong token. An overloaded node rejects requests too, but only for a while.
 fn is_refusal(e: &Error) -> bool {
     let exit = e.detail().and_then(|d| errors::lookup(&d.code)).map(|code| code.exit);
     matches!(e, Error::Rejected(_)) && exit != Some(errors::Exit::Timeout)

@@ -165,8 +165,8 @@ async fn wait_until_first(name: &str, place: QueueEntry) -> Result<QueueEntry, E
         if !queue.items.iter().any(|i| i.key == place.key && i.created == place.revision) {
             return Err(lost(name));
         }
-        let in_front = queue.items.iter().filter(|i| i.created < place.revision);
-        let Some(next) = in_front.max_by_key(|i| i.created) else { return Ok(true) };
+        let predecessors = queue.items.iter().filter(|i| i.created < place.revision);
+        let Some(next) = predecessors.max_by_key(|i| i.created) else { return Ok(true) };
         collection.await_deletion(&next.key, queue.revision).await.map(|()| false)
     };
     loop {

@@ -25,7 +25,7 @@ fn repeated(part: &[u8]) -> impl Iterator<Item = (Vec<u8>, usize)> {
 
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
     let mut out = vec![number << 3 | 2];
-    prost::encode_length_delimiter(content.len(), &mut out).expect("a Vec has room");
+    prost::encode_length_delimiter(content.len(), &mut out).expect("a Vec grows as needed");
     [&out, content].concat()
 }
 

@@ -176,7 +176,7 @@ fn a_rejected_certificate_is_explained_on_both_sides() {
     append(&folder, "unchained", "expired");
     let text = wait("the intermediate expires", || match put(&folder, &node, "ca", "unchained") {
         (Some(0), text) => Err(text),
-        said => Ok(said),
+        output => Ok(output),
     });
     assert_names(text, "KV-TLS-002", "renew the intermediate CA");
     wait_log(&node, "the intermediate CA \"CN=intermediate\" of its certificate");

@@ -127,7 +127,7 @@ async fn json_files_may_have_a_bom_or_utf16_and_invalid_utf8_is_rejected() {
     }
     let r = put(b"{\"ort\":\n \"K\xf6ln\"}").await;
     assert!(r.code == 2 && r.err.contains("line 2") && r.err.contains("UTF-8"), "{}", r.err);
-    assert_eq!(on(&node, &["get", "j"]).await.out, "{\"ort\":\"Köln\"}\n", "nothing was done");
+    assert_eq!(on(&node, &["get", "j"]).await.out, "{\"ort\":\"Köln\"}\n", "nothing was applied");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,8 +161,8 @@ async fn flag_like_values_are_accepted_and_non_utf8_arguments_are_rejected() {
     let latin = std::ffi::OsStr::from_bytes(b"K\xf6ln");
     for args in [vec!["get".as_ref(), latin], vec!["put".as_ref(), "k".as_ref(), latin], vec![latin]] {
         let o = Command::new(env!("CARGO_BIN_EXE_kvnode")).args(&args).env_clear().output().unwrap();
-        let said = String::from_utf8_lossy(&o.stderr);
-        assert!(o.status.code() == Some(2) && said.contains("KV-CFG-001"), "{args:?}: {said}");
+        let printed = String::from_utf8_lossy(&o.stderr);
+        assert!(o.status.code() == Some(2) && printed.contains("KV-CFG-001"), "{args:?}: {printed}");
     }
 }
 
@@ -188,8 +188,8 @@ async fn a_server_with_too_low_ulimits_fails_at_startup() {
         let mut command = Command::new("sh");
         command.args(["-c", &script, env!("CARGO_BIN_EXE_kvnode")]).env_clear();
         let o = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        let said = String::from_utf8_lossy(&o.stderr);
-        assert!(o.status.code() == Some(2) && said.contains(what), "{:?}: {said}", o.status);
+        let printed = String::from_utf8_lossy(&o.stderr);
+        assert!(o.status.code() == Some(2) && printed.contains(what), "{:?}: {printed}", o.status);
     }
 }
 
@@ -226,7 +226,7 @@ async fn every_error_is_json_when_asked_for() {
         assert_eq!(error["code"], code, "{}", r.err);
         assert_eq!((r.code, r.out.as_str()), (exit, ""), "{}", r.err);
         assert!(!error["cause"].as_str().unwrap().is_empty() && !error["fix"].as_str().unwrap().is_empty());
-        assert!(!error["message"].as_str().unwrap().contains(code), "the code is told once: {}", r.err);
+        assert!(!error["message"].as_str().unwrap().contains(code), "the code is printed once: {}", r.err);
     }
     let r = on(&node, &["put", LOST_KEY, "x", "-o", "json"]).await;
     assert!(r.err.contains("\"outcome\":\"unknown\""), "{}", r.err);
@@ -348,7 +348,7 @@ async fn the_endpoint_flag_works_before_or_after_the_command() {
     assert!(r.code == 0 || r.code == 8, "{}", r.err);
     let r = kvnode(None, &[], &["--endpoint", &at], b"").await;
     assert_eq!(r.code, 2);
-    assert!(r.err.contains("--join"), "a server is not told where a server is: {}", r.err);
+    assert!(r.err.contains("--join"), "a server takes no --endpoint: {}", r.err);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -105,7 +105,7 @@ async fn a_client_that_sends_its_whole_body_first_still_gets_the_error() {
         if length.starts_with("Transfer") {
             s.write_all(format!("{:x}\r\n", body.len()).as_bytes()).await.unwrap();
         }
-        s.write_all(&body).await.expect("all of it is taken");
+        s.write_all(&body).await.expect("the whole body is accepted");
         if length.starts_with("Transfer") {
             s.write_all(b"\r\n0\r\n\r\n").await.unwrap();
         }
@@ -163,7 +163,7 @@ async fn a_burst_of_cancelled_calls_does_not_close_the_connection() {
     s.write_all(&all).await.unwrap();
     loop {
         let mut start = [0u8; 9];
-        s.read_exact(&mut start).await.expect("the connection goes on");
+        s.read_exact(&mut start).await.expect("the connection stays open");
         let mut payload = vec![0; usize::from(start[1]) << 8 | usize::from(start[2])];
         s.read_exact(&mut payload).await.unwrap();
         assert_ne!(start[3], 7, "the server ends the connection: {}", payload.escape_ascii());

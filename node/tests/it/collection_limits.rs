@@ -26,8 +26,8 @@ async fn huge_ranges_and_unread_watches_use_bounded_memory() {
     let value = Value::bytes(&vec![7; VALUE_BYTES]);
     for n in 0..KEYS {
         many.put(&format!("k{n:02}"), &value).await.unwrap();
-        let told = tokio::time::timeout(Duration::from_secs(30), read.next()).await.unwrap().unwrap();
-        assert_eq!(told.events[0].item.key, format!("k{n:02}"), "another watcher is not held up");
+        let delivered = tokio::time::timeout(Duration::from_secs(30), read.next()).await.unwrap().unwrap();
+        assert_eq!(delivered.events[0].item.key, format!("k{n:02}"), "another watcher is not blocked");
     }
     let before = node.resident_mib();
 
@@ -46,12 +46,12 @@ async fn huge_ranges_and_unread_watches_use_bounded_memory() {
     }
     assert_eq!(seen, 70);
     let grown = node.resident_mib().saturating_sub(before);
-    assert!(grown < 250, "{grown} MiB for one who asks for everything");
+    assert!(grown < 250, "{grown} MiB for a client that requests everything");
 
     for n in 0..KEYS {
-        let told = tokio::time::timeout(Duration::from_secs(30), unread.next()).await.unwrap().unwrap();
-        let keys: Vec<String> = told.events.into_iter().map(|e| e.item.key).collect();
-        assert_eq!(keys, [format!("k{n:02}")], "it is told of each revision once, however late it reads");
+        let delivered = tokio::time::timeout(Duration::from_secs(30), unread.next()).await.unwrap().unwrap();
+        let keys: Vec<String> = delivered.events.into_iter().map(|e| e.item.key).collect();
+        assert_eq!(keys, [format!("k{n:02}")], "it receives each revision once, however late it reads");
     }
 }
 
@@ -63,7 +63,7 @@ const EVENT_BYTES: usize = 200_000;
 
 /// Opens an etcd watch stream with `watchers` watchers of all keys. Every second one sets `prev_kv`.
 async fn watch(channel: &Channel, watchers: usize) -> Streaming<WatchResponse> {
-    let ask = |n: usize| {
+    let create_request_for = |n: usize| {
         let (all, prev_kv) = (vec![0], n % 2 == 1);
         let create = WatchCreateRequest {
             key: all.clone().into(),
@@ -73,9 +73,10 @@ async fn watch(channel: &Channel, watchers: usize) -> Streaming<WatchResponse> {
         };
         WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     };
-    let asked = tokio_stream::iter((0..watchers).map(ask).collect::<Vec<_>>());
+    let creations = tokio_stream::iter((0..watchers).map(create_request_for).collect::<Vec<_>>());
     let client = WatchClient::new(channel.clone());
-    let mut stream = client.max_decoding_message_size(usize::MAX).watch(asked).await.unwrap().into_inner();
+    let mut stream =
+        client.max_decoding_message_size(usize::MAX).watch(creations).await.unwrap().into_inner();
     for n in 0..watchers {
         let answer = stream.message().await.unwrap().unwrap();
         assert_eq!((answer.created, answer.watch_id), (true, i64::try_from(n).unwrap()));
@@ -84,7 +85,7 @@ async fn watch(channel: &Channel, watchers: usize) -> Streaming<WatchResponse> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_etcd_watchers_get_every_event_once_and_block_nobody() {
+async fn slow_etcd_watchers_get_every_event_once_and_block_no_other_client() {
     let node = Node::start(111, 111, "");
     wait("the node is ready", || node.is_ready());
     let at = Endpoint::from_shared(format!("http://{}:8000", node.ip)).unwrap();
@@ -96,19 +97,19 @@ async fn slow_etcd_watchers_get_every_event_once_and_block_nobody() {
         let value = vec![u8::try_from(n).unwrap(); EVENT_BYTES].into();
         let put = PutRequest { key: name(n).into(), value, ..Default::default() };
         kv.put(put).await.unwrap();
-        let told = tokio::time::timeout(Duration::from_secs(30), read.message()).await.unwrap();
-        assert_eq!(told.unwrap().unwrap().events.len(), 1, "another stream is not held up");
+        let delivered = tokio::time::timeout(Duration::from_secs(30), read.message()).await.unwrap();
+        assert_eq!(delivered.unwrap().unwrap().events.len(), 1, "another stream is not blocked");
     }
     let grown = node.resident_mib().saturating_sub(before);
-    assert!(grown < 100, "{grown} MiB for one who reads nothing");
+    assert!(grown < 100, "{grown} MiB for a client that reads nothing");
 
-    let mut told = vec![Vec::new(); WATCHERS];
-    while told.iter().any(|events| events.len() < EVENTS) {
+    let mut delivered = vec![Vec::new(); WATCHERS];
+    while delivered.iter().any(|events| events.len() < EVENTS) {
         let answer = tokio::time::timeout(Duration::from_secs(30), unread.message()).await.unwrap();
         let answer = answer.unwrap().unwrap();
-        told[usize::try_from(answer.watch_id).unwrap()].extend(answer.events);
+        delivered[usize::try_from(answer.watch_id).unwrap()].extend(answer.events);
     }
-    for (watcher, events) in told.into_iter().enumerate() {
+    for (watcher, events) in delivered.into_iter().enumerate() {
         for (n, event) in events.into_iter().enumerate() {
             let now = event.kv.unwrap();
             let (key, value) = (String::from_utf8(now.key.to_vec()).unwrap(), usize::from(now.value[0]));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 fn ring(first: u8) -> Vec<Node> {
     let nodes: Vec<Node> = (first..first + 3).map(|last| Node::start(last, first, "")).collect();
-    wait("all are members", || nodes[0].run_cli(&["status"]).1.starts_with("3 nodes"));
+    wait("all nodes are members", || nodes[0].run_cli(&["status"]).1.starts_with("3 nodes"));
     nodes
 }
 
@@ -32,9 +32,9 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
     for name in &names {
         writer.collection(name).put("k", &Value::int(1)).await.unwrap();
     }
-    let (listed, is_whole) = watcher.collections().await.unwrap();
+    let (listed, is_complete) = watcher.collections().await.unwrap();
     assert_eq!(listed.into_iter().map(|c| c.name).collect::<Vec<_>>(), names);
-    assert!(is_whole);
+    assert!(is_complete);
     let jobs = writer.collection("jobs");
     let writing = tokio::spawn(async move {
         let mut revisions = Vec::new();
@@ -51,8 +51,8 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
         }
         revisions
     });
-    let (mut last, mut told) = (0, Vec::new());
-    while told.last() != Some(&299) {
+    let (mut last, mut delivered) = (0, Vec::new());
+    while delivered.last() != Some(&299) {
         let revision = tokio::time::timeout(Duration::from_secs(30), watch.next()).await.unwrap().unwrap();
         assert!(revision.revision > last, "{} after {last}", revision.revision);
         last = revision.revision;
@@ -60,9 +60,13 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
         let n = revision.events[0].item.value.as_ref().unwrap().decode();
         let client::Data::Int(n) = n else { panic!("{n:?}") };
         let n = i64::try_from(n).unwrap();
-        assert_eq!(keys, [format!("a/{n}"), format!("a/{n}/b")], "a revision is whole, and only of the span");
-        told.push(n);
-        if told.len() == 50 {
+        assert_eq!(
+            keys,
+            [format!("a/{n}"), format!("a/{n}/b")],
+            "a revision is complete, and limited to the span"
+        );
+        delivered.push(n);
+        if delivered.len() == 50 {
             // Kill the node that serves the watch.
             nodes.remove(0).signal("KILL");
         }
@@ -71,8 +75,8 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
     // A write that was retried after a lost response appears twice, with two revisions.
     let history = all.range(Range::of(Span::prefix("a/")).count_only()).await.unwrap();
     assert_eq!(history.count, 600);
-    told.dedup();
-    assert_eq!(told, wrote);
+    delivered.dedup();
+    assert_eq!(delivered, wrote);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,15 +114,15 @@ async fn ranges_edits_and_leases_work_and_invalid_ones_are_rejected() {
     assert_eq!(code(&past), "KV-COL-001", "{past}");
     let mut watch = c.watch(Span::all(), Some(before.revision)).await.unwrap();
     assert_eq!(code(&watch.next().await.unwrap_err()), "KV-COL-001");
-    let nobody = c.edit(Edit::new().put_with("k", &Value::int(1), 77)).await.unwrap_err();
-    assert_eq!(code(&nobody), "KV-COL-003", "{nobody}");
+    let no_lease = c.edit(Edit::new().put_with("k", &Value::int(1), 77)).await.unwrap_err();
+    assert_eq!(code(&no_lease), "KV-COL-003", "{no_lease}");
 
     kv.put_for("brief", Value::int(1), client::Condition::Always, Duration::from_secs(1)).await.unwrap();
     assert!(kv.get("brief").await.unwrap().is_some());
     let lease = c.lease(Duration::from_secs(1)).await.unwrap();
     c.edit(Edit::new().put_with("mine", &Value::int(1), lease.id())).await.unwrap();
     tokio::time::sleep(Duration::from_millis(2500)).await;
-    assert!(kv.get("brief").await.unwrap().is_none(), "its time is over");
+    assert!(kv.get("brief").await.unwrap().is_none(), "it expires");
     assert!(c.get("mine").await.unwrap().is_some() && !lease.is_lost(), "it is renewed");
     lease.revoke().await.unwrap();
     assert!(c.get("mine").await.unwrap().is_none());
@@ -212,18 +216,18 @@ fn the_command_line_lists_watches_and_writes_with_a_ttl() {
     assert_eq!(node.run_cli(&["ls"]), (Some(0), "c\n".to_owned()));
     assert_eq!(on(&["ls", "--values", "--limit", "1"]), "a/1\tv\n");
     assert_eq!(on(&["get", "b"]), "v\n");
-    assert_eq!(node.run_cli(&["get", "b"]).0, Some(3), "it is another key than the one in no collection");
+    assert_eq!(node.run_cli(&["get", "b"]).0, Some(3), "it differs from the plain key of the same name");
     assert_eq!(node.run_cli(&["put", "b", "w", "--collection", "c", "--if-absent"]).0, Some(4));
     on(&["del", "b"]);
-    let told = on(&["watch", "--from", "1", "--revisions", "4"]);
-    assert_eq!(told, "put a/1 v\nput a/2 v\nput b v\ndel b\n");
+    let delivered = on(&["watch", "--from", "1", "--revisions", "4"]);
+    assert_eq!(delivered, "put a/1 v\nput a/2 v\nput b v\ndel b\n");
     on(&["put", "brief", "v", "--ttl", "1s"]);
     assert_eq!(on(&["ls", "brief"]), "brief\n");
-    wait("its time is over", || on(&["ls", "brief"]).is_empty());
+    wait("it expires", || on(&["ls", "brief"]).is_empty());
 }
 
 #[test]
-fn a_service_is_found_while_it_is_healthy_and_its_owner_lives() {
+fn a_service_is_found_while_it_is_healthy_and_its_owner_runs() {
     let node = Node::start(109, 109, "");
     // The node itself serves as the health endpoint: the path selects success or failure.
     let page = |path: &str| format!("http://{}:8000{path}", node.ip);
@@ -232,8 +236,8 @@ fn a_service_is_found_while_it_is_healthy_and_its_owner_lives() {
     let _ill = start(&node, &["register", "web", "10.9.8.8:80", "--health", &page("/nothing")]);
     wait("it is found", || node.run_cli(&["services", "web"]).1 == "web 10.9.8.7:80\n");
     drop(healthy);
-    wait("it is gone with its owner", || node.run_cli(&["services", "web"]).0 == Some(3));
+    wait("it is deregistered when its owner dies", || node.run_cli(&["services", "web"]).0 == Some(3));
     let _run = start(&node, &["register", "job", "10.9.8.7:81", "--", "sleep", "2"]);
     wait("it is found while its command runs", || node.run_cli(&["services"]).1 == "job 10.9.8.7:81\n");
-    wait("and not longer", || node.run_cli(&["services"]).1.is_empty());
+    wait("it is deregistered when its command exits", || node.run_cli(&["services"]).1.is_empty());
 }

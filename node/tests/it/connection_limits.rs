@@ -16,7 +16,7 @@ fn idle_clients_cannot_exhaust_the_file_descriptors_of_a_node() {
     let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect((first.ip, 8000)).unwrap()).collect();
     // A joining node and active clients must still be able to reach the first node.
     let third = Node::start(72, 70, "");
-    wait("all are members", || third.run_cli(&["status"]).1.starts_with("3 nodes"));
+    wait("all nodes are members", || third.run_cli(&["status"]).1.starts_with("3 nodes"));
     assert_eq!(first.run_cli(&["put", "k", "v"]).0, Some(0), "{}", first.read_log());
     assert_eq!(third.run_cli(&["get", "k"]), (Some(0), "v\n".to_owned()));
     drop(idle);
@@ -25,9 +25,10 @@ fn idle_clients_cannot_exhaust_the_file_descriptors_of_a_node() {
 #[test]
 fn clients_that_all_connect_before_sending_are_served_within_the_limit() {
     let node = Node::start(74, 74, "ulimit -n 256;");
-    let crowd: Vec<TcpStream> = (0..80).map(|_| TcpStream::connect((node.ip, 8000)).unwrap()).collect();
+    let idle_clients: Vec<TcpStream> =
+        (0..80).map(|_| TcpStream::connect((node.ip, 8000)).unwrap()).collect();
     assert_eq!(node.http_get("/livez").unwrap().status, 200);
-    assert!(crowd.into_iter().all(is_served));
+    assert!(idle_clients.into_iter().all(is_served));
 }
 
 fn is_served(mut client: TcpStream) -> bool {
@@ -83,8 +84,8 @@ fn the_listen_backlog_holds_hundreds_of_connections_while_a_node_is_stalled() {
     let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     node.signal("STOP");
     let connect = |_| TcpStream::connect_timeout(&(node.ip, 8000).into(), Duration::from_secs(10)).unwrap();
-    let mut crowd: Vec<TcpStream> =
+    let mut idle_clients: Vec<TcpStream> =
         (0..allowed.trim().parse::<u32>().unwrap().min(200)).map(connect).collect();
     node.signal("CONT");
-    assert!(is_served(crowd.pop().unwrap()));
+    assert!(is_served(idle_clients.pop().unwrap()));
 }

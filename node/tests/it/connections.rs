@@ -122,19 +122,20 @@ fn a_client_that_half_closes_gets_its_response() {
 #[test]
 fn a_client_that_disconnects_leaves_the_queue_of_a_lock() {
     let node = Node::start(181, 181, "");
-    let ask = |path: &str, body: &str| {
+    let send_post = |path: &str, body: &str| {
         let mut response = String::new();
         let request = post(path, "Connection: close\r\n", body);
         http2::send(node.ip, request.as_bytes()).read_to_string(&mut response).unwrap();
         response
     };
     for id in 1..=3 {
-        assert!(ask("/v3/lease/grant", &format!(r#"{{"ID":{id},"TTL":600}}"#)).contains("200 OK"));
+        assert!(send_post("/v3/lease/grant", &format!(r#"{{"ID":{id},"TTL":600}}"#)).contains("200 OK"));
     }
     // The lock "L", whose keys lie between "L/" and "L0".
-    assert!(ask("/v3/lock/lock", r#"{"name":"TA==","lease":1}"#).contains("200 OK"));
+    assert!(send_post("/v3/lock/lock", r#"{"name":"TA==","lease":1}"#).contains("200 OK"));
     let queue_is = |n: u32| {
-        ask("/v3/kv/range", r#"{"key":"TC8=","range_end":"TDA="}"#).contains(&format!("\"count\":\"{n}\""))
+        send_post("/v3/kv/range", r#"{"key":"TC8=","range_end":"TDA="}"#)
+            .contains(&format!("\"count\":\"{n}\""))
     };
     let http1 = http2::send(node.ip, post("/v3/lock/lock", "", r#"{"name":"TA==","lease":2}"#).as_bytes());
     let lock = http2::message(1, END_STREAM, &LockRequest { name: "L".into(), lease: 3 });

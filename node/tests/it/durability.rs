@@ -52,8 +52,8 @@ fn a_lone_node_keeps_its_data_and_its_virtual_nodes_hold_none() {
     let added = node.page("/api/vm.yaws", &["-H", "Content-Type: application/json", "-d", add]);
     let members = node.ok(&["members", "-o", "json"]);
     assert_eq!(members.matches(r#""kind":"gateway""#).count(), 2, "{added}\n{members}");
-    let (code, said) = node.cli(&["leave"]);
-    assert!(code == Some(4) && said.contains("KV-NODE-008") && !said.contains("discard"), "{said}");
+    let (code, output) = node.cli(&["leave"]);
+    assert!(code == Some(4) && output.contains("KV-NODE-008") && !output.contains("discard"), "{output}");
 
     let (id, revision) = (node.id(), write_samples(&node));
     drop(node);
@@ -118,7 +118,7 @@ fn sigterm_keeps_a_member_and_leave_ends_it() {
     c.exits_with(0);
     a.wait_status("it is absent", |s| s["durability"]["absent"].to_string().contains(&removed));
     a.ok(&["remove", &removed, "--yes"]);
-    // First a peer tells it, then its own directory.
+    // It learns that from a peer first, and then from its own directory.
     for _ in 0..2 {
         assert!(Process::spawn(&folder, "c", at[2], &at, &[]).exits_with(12).contains("KV-DATA-009"));
     }

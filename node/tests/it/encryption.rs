@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A loopback address private to this test run.
 pub(crate) fn address(last: u8) -> String {
@@ -77,9 +77,9 @@ impl Folder {
 
     /// Runs `kvnode user` on the users file. Returns the new token, if any.
     pub(crate) fn user(&self, args: &[&str]) -> String {
-        let (code, said) = run(self.kvnode().args(["user", "--users", "users.toml"]).args(args));
-        assert_eq!(code, Some(0), "{args:?}: {said}");
-        said.trim_end().to_owned()
+        let (code, printed) = run(self.kvnode().args(["user", "--users", "users.toml"]).args(args));
+        assert_eq!(code, Some(0), "{args:?}: {printed}");
+        printed.trim_end().to_owned()
     }
 
     /// Issues a certificate for `name` from this folder's CA, valid between these day offsets from now.
@@ -165,11 +165,11 @@ impl Drop for Node {
 }
 
 pub(crate) fn wait<T>(what: &str, mut get: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         match get() {
             Ok(got) => return got,
-            Err(why) => assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}: {why}"),
+            Err(why) => assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}: {why}"),
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -177,12 +177,12 @@ pub(crate) fn wait<T>(what: &str, mut get: impl FnMut() -> Result<T, String>) ->
 
 /// Waits until `n` nodes are members and, from three nodes on, one failure is tolerated.
 fn wait_members(folder: &Folder, node: &Node, n: usize, scheme: &str) {
-    let strength = if n > 2 { "\"tolerated_failures\":1" } else { "" };
-    wait("all are members", || {
+    let tolerance = if n > 2 { "\"tolerated_failures\":1" } else { "" };
+    wait("all nodes are members", || {
         let endpoint = format!("{scheme}{}", node.endpoint());
         let (_, text) = folder.alice(&endpoint, &["status", "-o", "json"]);
-        let is_so = text.contains(&format!("\"members_alive\":{n}")) && text.contains(strength);
-        if is_so { Ok(()) } else { Err(format!("{text}\n{}", node.read_log())) }
+        let condition = text.contains(&format!("\"members_alive\":{n}")) && text.contains(tolerance);
+        if condition { Ok(()) } else { Err(format!("{text}\n{}", node.read_log())) }
     });
 }
 
@@ -248,7 +248,7 @@ fn mutual_tls_serves_every_client_and_rejects_those_without_a_certificate() {
 
     // Joining the ring requires a node certificate.
     let plain = Node::start(&folder, 5, 2, None);
-    wait("it is told why", || match plain.read_log() {
+    wait("it logs the cause", || match plain.read_log() {
         log if log.contains("speaks only TLS") => Ok(()),
         log => Err(log),
     });
@@ -303,7 +303,7 @@ async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
         }
         folder.user(&["remove", "anonymous"]);
         for node in &nodes {
-            wait("nobody is let in without a name", || match node.get_anonymously(&folder) {
+            wait("unauthenticated clients are rejected", || match node.get_anonymously(&folder) {
                 (Some(7), text) if text.contains("KV-ACC-002") => Ok(()),
                 (_, text) => Err(text),
             });
@@ -334,7 +334,7 @@ fn renewed_certificates_are_used_without_a_restart() {
     assert!(shown().contains(&format!("CN={}", address(22))), "{}", shown());
     // An invalid certificate file is ignored.
     fs::write(folder.path("node.pem"), "no certificate").unwrap();
-    wait("it says so", || match node.read_log() {
+    wait("the error is logged", || match node.read_log() {
         log if log.contains("KV-TLS-009") => Ok(()),
         log => Err(log),
     });
@@ -392,7 +392,7 @@ fn common_certificate_mistakes_are_reported_with_names_and_dates() {
     assert!(exit == Some(7) && is_named, "{text}");
     // This node listens on a loopback address that its certificate does not name.
     let unnamed = Node::start(&folder, 34, 34, Some("required"));
-    let text = wait("another name is told", || match asks(&folder, &unnamed.endpoint(), "alice") {
+    let text = wait("the name mismatch is reported", || match asks(&folder, &unnamed.endpoint(), "alice") {
         (Some(7), text) => Ok(text),
         (_, text) => Err(text),
     });
@@ -449,9 +449,9 @@ fn handshakes_run_off_the_event_loop() {
     // Without a certificate nothing but the handshake is done.
     let url = format!("https://{}/[1-200]", node.endpoint());
     let before = run_times(&node);
-    let (_, said) = curl(&folder, &[&url]);
-    assert_eq!(said.matches("curl: (").count(), 200, "{said}");
+    let (_, printed) = curl(&folder, &[&url]);
+    assert_eq!(printed.matches("curl: (").count(), 200, "{printed}");
     let after = run_times(&node);
-    let [in_loop, beside] = [0, 1].map(|i| after[i].saturating_sub(before[i]));
-    assert!(in_loop < beside, "{in_loop} ns in the loop, {beside} beside it");
+    let [in_loop, off_loop] = [0, 1].map(|i| after[i].saturating_sub(before[i]));
+    assert!(in_loop < off_loop, "{in_loop} ns in the loop, {off_loop} on other threads");
 }

@@ -17,14 +17,14 @@ struct Ring {
 
 /// Waits until a command of this user shows three nodes, of which one may fail.
 fn wait_whole(folder: &Folder, endpoint: &str, token: &str) {
-    wait("the ring is whole", || {
-        let (_, text) = ask(folder, endpoint, token, &["status", "-o", "json"]);
-        let is_whole = text.contains("\"tolerated_failures\":1") && text.contains("\"members_alive\":3");
-        if is_whole { Ok(()) } else { Err(text) }
+    wait("the ring is fully replicated", || {
+        let (_, text) = run_as(folder, endpoint, token, &["status", "-o", "json"]);
+        let is_complete = text.contains("\"tolerated_failures\":1") && text.contains("\"members_alive\":3");
+        if is_complete { Ok(()) } else { Err(text) }
     });
 }
 
-fn ask(folder: &Folder, endpoint: &str, token: &str, args: &[&str]) -> ExitAndOutput {
+fn run_as(folder: &Folder, endpoint: &str, token: &str, args: &[&str]) -> ExitAndOutput {
     let mut command = folder.kvnode();
     command.args(["--endpoint", endpoint, "--ca-file", "ca.pem", "--timeout", "10s"]);
     run(command.env("KVNODE_TOKEN", token).args(args))
@@ -46,7 +46,7 @@ impl Ring {
 
     /// Runs a command as root against the second node.
     fn root(&self, args: &[&str]) -> ExitAndOutput {
-        ask(&self.folder, &format!("https://{}", self.nodes[1].endpoint()), &self.root, args)
+        run_as(&self.folder, &format!("https://{}", self.nodes[1].endpoint()), &self.root, args)
     }
 
     fn alice(&self, args: &[&str]) -> ExitAndOutput {
@@ -63,18 +63,21 @@ impl Ring {
         assert_eq!(self.root(&["put", "x", "v"]).0, Some(0));
         assert_eq!(self.alice(&["put", "w/1", "v"]).0, Some(0));
         assert_eq!(self.alice(&["get", "x"]), (Some(0), "v\n".to_owned()));
-        let (code, said) = self.alice(&["put", "x", "w"]);
-        assert!(code == Some(7) && said.contains("KV-ACC-003") && said.contains("write \"x\""), "{said}");
-        let (code, said) = ask(&self.folder, &self.nodes[0].endpoint(), "", &["get", "x"]);
-        assert!(code == Some(7) && said.contains("KV-ACC-002"), "{said}");
+        let (code, output) = self.alice(&["put", "x", "w"]);
+        assert!(
+            code == Some(7) && output.contains("KV-ACC-003") && output.contains("write \"x\""),
+            "{output}"
+        );
+        let (code, output) = run_as(&self.folder, &self.nodes[0].endpoint(), "", &["get", "x"]);
+        assert!(code == Some(7) && output.contains("KV-ACC-002"), "{output}");
 
         let bench = ["bench", "--clients", "2", "--duration", "200ms", "--keys", "9", "-o", "json"];
-        let (code, said) = self.root(&bench);
-        assert!(code == Some(0) && !said.contains("\"done\":0"), "{said}");
-        let (code, said) = self.root(&["healthcheck"]);
-        assert!(code == Some(0) && said.contains("ready"), "{said}");
-        let (code, said) = self.alice(&["lock", "w/l", "--collection", "w/locks", "--", "true"]);
-        assert_eq!(code, Some(0), "{said}");
+        let (code, output) = self.root(&bench);
+        assert!(code == Some(0) && !output.contains("\"done\":0"), "{output}");
+        let (code, output) = self.root(&["healthcheck"]);
+        assert!(code == Some(0) && output.contains("ready"), "{output}");
+        let (code, output) = self.alice(&["lock", "w/l", "--collection", "w/locks", "--", "true"]);
+        assert_eq!(code, Some(0), "{output}");
     }
 
     /// Copies into a ring without TLS or users.
@@ -82,14 +85,14 @@ impl Ring {
         let other = Node::start(&self.folder, to, to, None);
         let (from, to) =
             (format!("https://{}", self.nodes[0].endpoint()), format!("http://{}", other.endpoint()));
-        wait("it serves", || match ask(&self.folder, &to, "", &["put", "there", "before"]) {
+        wait("it serves", || match run_as(&self.folder, &to, "", &["put", "there", "before"]) {
             (Some(0), _) => Ok(()),
-            (_, said) => Err(said),
+            (_, output) => Err(output),
         });
         let copy = ["copy", "--from", &from, "--to", &to, "--from-token", &self.root];
-        let (code, said) = ask(&self.folder, "", "", &copy);
-        assert_eq!(code, Some(0), "{said}");
-        assert_eq!(ask(&self.folder, &to, "", &["get", "w/1"]), (Some(0), "v\n".to_owned()));
+        let (code, output) = run_as(&self.folder, "", "", &copy);
+        assert_eq!(code, Some(0), "{output}");
+        assert_eq!(run_as(&self.folder, &to, "", &["get", "w/1"]), (Some(0), "v\n".to_owned()));
     }
 
     fn pages(&self) {
@@ -105,7 +108,7 @@ impl Ring {
         let answer = self.curl("/ui/api/put", &["-H", &cookie, "-H", &own, "-H", json, "-d", put]);
         assert!(answer.contains(" 200"), "{answer}");
         assert_eq!(self.root(&["get", "of a page"]), (Some(0), "v\n".to_owned()));
-        wait("it shows what the others were asked", || {
+        wait("it includes the responses of the other nodes", || {
             let history = self.curl("/ui/api/history", &["-H", &cookie]);
             let others =
                 self.nodes.iter().filter(|n| history.contains(&n.endpoint().replace(":8000", ":14195")));
@@ -166,7 +169,7 @@ fn stalled_handshakes_do_not_use_up_the_connection_limit() {
     let node = Node::start_with(&folder, 47, 47, Some("required"), &["--connections-max", "2"]);
     let put = || match folder.alice(&node.endpoint(), &["put", "k", "v"]) {
         (Some(0), _) => Ok(()),
-        (_, said) => Err(said),
+        (_, output) => Err(output),
     };
     wait("it serves", put);
     // The start of a ClientHello that is never completed.

@@ -21,8 +21,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 
-/// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of each wait.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts `count` nodes at consecutive addresses and waits until each has its replicas.
 fn ring(first: u8, count: u8, args: &[&str]) -> Vec<Node> {
@@ -100,7 +100,7 @@ impl Watch {
     }
 
     async fn next(&mut self) -> Result<WatchResponse, Status> {
-        let next = timeout(PATIENCE, self.responses.message()).await.expect("the watch went silent");
+        let next = timeout(TIMEOUT, self.responses.message()).await.expect("the watch went silent");
         next.map(|response| response.expect("a watch never ends with OK"))
     }
 }

@@ -24,7 +24,7 @@ async fn channel(addr: SocketAddr) -> Channel {
     Endpoint::from_shared(format!("http://{addr}")).unwrap().connect().await.unwrap()
 }
 
-fn fact(status: &Status, name: &str) -> String {
+fn metadata_field(status: &Status, name: &str) -> String {
     let info = status.get_details_error_info().unwrap();
     assert_eq!(info.domain, "kvnode");
     info.metadata.get(name).cloned().unwrap_or_default()
@@ -94,8 +94,8 @@ async fn the_client_retries_unapplied_writes_but_never_unknown_outcomes() {
 #[tokio::test]
 async fn the_client_fails_over_and_learns_the_ring() {
     let (a, b) = (fake_node().await, fake_node().await);
-    let nobody = "127.0.0.1:1".to_owned();
-    let kv = Client::connect([nobody.clone(), a.addr.to_string(), b.addr.to_string()]).await.unwrap();
+    let closed_port = "127.0.0.1:1".to_owned();
+    let kv = Client::connect([closed_port.clone(), a.addr.to_string(), b.addr.to_string()]).await.unwrap();
     kv.put("k", Value::int(1)).await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
     kv.put("k", Value::int(2)).await.unwrap();
@@ -105,7 +105,7 @@ async fn the_client_fails_over_and_learns_the_ring() {
         kv.put("k", Value::int(i)).await.unwrap();
     }
     assert!(b.changes.load(Ordering::SeqCst) >= 5);
-    let e = Client::connect([nobody]).await.unwrap_err();
+    let e = Client::connect([closed_port]).await.unwrap_err();
     assert!(matches!(&e, Error::CannotConnect { tried } if tried.len() == 1), "{e:?}");
 }
 
@@ -150,7 +150,7 @@ async fn the_total_value_size_of_a_batch_response_is_bounded() {
     for refused in [&results[64], &results[65], &results[67]] {
         assert!(matches!(refused, Err(Error::Rejected(d)) if d.code == "KV-REQ-002"), "{refused:?}");
     }
-    assert!(results[66].is_ok(), "what is no read is done");
+    assert!(results[66].is_ok(), "writes are still applied");
 }
 
 /// Large values are encoded and decoded off the event loop.
@@ -172,17 +172,17 @@ async fn invalid_requests_get_clear_errors_and_change_nothing() {
     let put = |key: &str, value| v1::PutRequest { key: key.into(), value, ..Default::default() };
     let string = |n| Some(v1::Value { kind: Some(v1::value::Kind::StringValue("x".repeat(n))) });
     let e = kv.put(put(&"k".repeat(1025), string(1))).await.unwrap_err();
-    assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::ResourceExhausted, "KV-KEY-002"));
-    assert!(fact(&e, "cause").contains("1025"), "{}", fact(&e, "cause"));
+    assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::ResourceExhausted, "KV-KEY-002"));
+    assert!(metadata_field(&e, "cause").contains("1025"), "{}", metadata_field(&e, "cause"));
     let e = kv.put(put("k", None)).await.unwrap_err();
-    assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::InvalidArgument, "KV-VAL-002"));
+    assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::InvalidArgument, "KV-VAL-002"));
     // A little and far above the limit.
     for size in [(1 << 20) + 1, 3 << 20] {
         let e = kv.put(put("k", string(size))).await.unwrap_err();
-        assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::ResourceExhausted, "KV-VAL-001"));
+        assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::ResourceExhausted, "KV-VAL-001"));
     }
     let e = kv.get(v1::GetRequest { key: "k".into() }).await.unwrap_err();
-    assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::NotFound, "KV-KEY-001"));
+    assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::NotFound, "KV-KEY-001"));
     assert_eq!(node.changes.load(Ordering::SeqCst), 0);
 }
 
@@ -228,12 +228,12 @@ async fn malformed_grpc_is_refused_with_a_code() {
     let node = fake_node().await;
     for bad in [vec![0xff; 40], vec![0x0a, 0x02, 0xff, 0xfe], vec![0x0a, 0x7f, 0x61]] {
         let e = raw(node.addr, "/kvnode.v1.Kv/Put", bad).await;
-        assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::InvalidArgument, "KV-REQ-001"));
+        assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::InvalidArgument, "KV-REQ-001"));
     }
     let e = raw(node.addr, "/kvnode.v1.Kv/Nothing", Vec::new()).await;
     assert_eq!(e.code(), Code::Unimplemented);
     let e = raw(node.addr, "/some.Other/Method", Vec::new()).await;
-    assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::Unimplemented, "KV-REQ-004"));
+    assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::Unimplemented, "KV-REQ-004"));
     // Neither HTTP/1.1 nor HTTP/2: the server closes the connection and keeps serving.
     let mut s = TcpStream::connect(node.addr).await.unwrap();
     s.write_all(b"\x00\x01\x02 garbage\r\n\r\n").await.unwrap();
@@ -279,12 +279,15 @@ async fn health_and_reflection_answer() {
         assert_eq!(answer.into_inner().status, 1, "{service}");
     }
     let mut reflection = ServerReflectionClient::new(channel(node.addr).await);
-    let ask = ServerReflectionRequest {
+    let reflection_request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let mut answers =
-        reflection.server_reflection_info(tokio_stream::iter([ask])).await.unwrap().into_inner();
+    let mut answers = reflection
+        .server_reflection_info(tokio_stream::iter([reflection_request]))
+        .await
+        .unwrap()
+        .into_inner();
     let answer = answers.message().await.unwrap().unwrap();
     let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else { panic!() };
     let names: Vec<_> = list.service.iter().map(|s| s.name.as_str()).collect();
@@ -324,25 +327,30 @@ async fn connections_beyond_the_limit_are_rejected_until_one_closes() {
     let mut c = KvClient::new(channel(node.addr).await);
     assert_eq!(a.get(get()).await.unwrap_err().code(), Code::NotFound);
     let e = c.get(get()).await.unwrap_err();
-    assert_eq!((e.code(), fact(&e, "outcome").as_str()), (Code::ResourceExhausted, "not_done"), "{e:?}");
-    assert!(
-        fact(&e, "fix").contains("--connections-max") && e.message().contains("2 client connections"),
+    assert_eq!(
+        (e.code(), metadata_field(&e, "outcome").as_str()),
+        (Code::ResourceExhausted, "not_done"),
         "{e:?}"
     );
-    assert_eq!(http(node.addr, "GET", "/livez").await.0, 200, "probes are answered all the same");
+    assert!(
+        metadata_field(&e, "fix").contains("--connections-max")
+            && e.message().contains("2 client connections"),
+        "{e:?}"
+    );
+    assert_eq!(http(node.addr, "GET", "/livez").await.0, 200, "probes are still answered");
     // The node cannot call a retried commit "not applied": an earlier attempt may have succeeded.
     for (repeated_commit, expected) in
         [(false, (Code::ResourceExhausted, "not_done")), (true, (Code::DeadlineExceeded, "unknown"))]
     {
-        let asked = v1::ExecuteRequest { commit: true, repeated_commit, ..Default::default() };
-        let e = TransactionsClient::new(channel(node.addr).await).execute(asked).await.unwrap_err();
-        assert_eq!((e.code(), fact(&e, "outcome").as_str()), expected, "{e:?}");
+        let commit_request = v1::ExecuteRequest { commit: true, repeated_commit, ..Default::default() };
+        let e = TransactionsClient::new(channel(node.addr).await).execute(commit_request).await.unwrap_err();
+        assert_eq!((e.code(), metadata_field(&e, "outcome").as_str()), expected, "{e:?}");
     }
     drop(b);
     let mut left = 100;
     while c.get(get()).await.unwrap_err().code() != Code::NotFound {
         left -= 1;
-        assert!(left > 0, "no room was made");
+        assert!(left > 0, "no connection slot was freed");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -369,7 +377,7 @@ async fn a_retried_commit_above_the_limits_has_an_unknown_outcome() {
                 ..Default::default()
             };
             let e = transactions.execute(commit).await.unwrap_err();
-            assert_eq!((e.code(), fact(&e, "outcome").as_str()), (code, outcome), "{e:?}");
+            assert_eq!((e.code(), metadata_field(&e, "outcome").as_str()), (code, outcome), "{e:?}");
         }
     }
 }
@@ -383,6 +391,6 @@ async fn a_retried_commit_at_a_stopped_node_has_an_unknown_outcome() {
     {
         let commit = v1::ExecuteRequest { commit: true, repeated_commit, ..Default::default() };
         let e = transactions.execute(commit).await.unwrap_err();
-        assert_eq!((e.code(), fact(&e, "outcome").as_str()), (code, outcome));
+        assert_eq!((e.code(), metadata_field(&e, "outcome").as_str()), (code, outcome));
     }
 }

@@ -1,4 +1,4 @@
-//! `kvnode lock` excludes: no process of one holder runs beside the next holder.
+//! Mutual exclusion of `kvnode lock`: no process of one holder runs concurrently with the next holder.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::{Background, ring, signal};
@@ -141,7 +141,7 @@ fn assert_failover(endpoints: &str, healthy: &Node, ttl_s: u64, pause: impl FnOn
     let waiter = lock(0);
     wait("it queues", || healthy.run_cli(&["ls", "--collection", "c0"]).1.lines().count() == 2);
     pause();
-    let newcomer = lock(3);
+    let late_waiter = lock(3);
     std::thread::sleep(Duration::from_secs(ttl_s));
     for holder in &mut holders {
         assert!(holder.is_running());
@@ -149,7 +149,7 @@ fn assert_failover(endpoints: &str, healthy: &Node, ttl_s: u64, pause: impl FnOn
         assert_eq!(holder.exit_code(), Some(0));
     }
     waiter.await_output("started");
-    newcomer.await_output("started");
+    late_waiter.await_output("started");
 }
 
 /// The paused node is likely to lead one of the collections. The TTL leaves time for the election, which takes seconds in an

@@ -39,7 +39,7 @@ fn slowloris_clients_are_evicted_for_others() {
         })
         .collect();
     for n in 0..4 {
-        wait("somebody else is served", || node.run_cli(&["put", "k", &n.to_string()]).0 == Some(0));
+        wait("another client is served", || node.run_cli(&["put", "k", &n.to_string()]).0 == Some(0));
     }
     is_over.store(true, Ordering::Relaxed);
     for one in slow {
@@ -62,12 +62,12 @@ fn put(ip: Ipv4Addr) -> http::Request<()> {
 async fn ten_thousand_unfinished_and_cancelled_calls_do_not_affect_others() {
     let node = Node::start(121, 121, "");
     let (ip, before) = (node.ip, node.resident_mib());
-    let (mut connections, mut begun) = (Vec::new(), Vec::new());
+    let (mut connections, mut unfinished) = (Vec::new(), Vec::new());
     for _ in 0..3 {
         let (mut client, driver) = connect(ip).await;
         for _ in 0..3400 {
             client = client.ready().await.unwrap();
-            begun.push(client.send_request(put(ip), false).unwrap());
+            unfinished.push(client.send_request(put(ip), false).unwrap());
         }
         connections.push((client, driver));
     }
@@ -77,10 +77,10 @@ async fn ten_thousand_unfinished_and_cancelled_calls_do_not_affect_others() {
     }
     assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0), "somebody else");
     let grown = node.resident_mib().saturating_sub(before);
-    assert!(grown < 150, "{grown} MiB for {} calls", begun.len());
+    assert!(grown < 150, "{grown} MiB for {} calls", unfinished.len());
 
     // Cancel all of them at once, then cancel more calls as soon as they are sent.
-    drop(begun);
+    drop(unfinished);
     let (client, _) = &mut connections[0];
     for _ in 0..10_000 {
         // The node may close this connection in response, but no other.

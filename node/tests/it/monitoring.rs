@@ -36,7 +36,7 @@ fn every_alert_is_tested_both_ways() {
     assert!(!alerts.is_empty());
     for alert in alerts {
         let mentions = RULES_TEST.matches(&format!("alertname: {alert}\n")).count();
-        assert_eq!(mentions, 2, "{alert} is to be silent once and to fire once");
+        assert_eq!(mentions, 2, "{alert} needs one test in which it is silent and one in which it fires");
     }
 }
 
@@ -46,8 +46,8 @@ async fn every_metric_of_the_registry_is_scraped_and_no_other() {
     let text = http1::get(node.addr, "/metrics").await.body;
     for m in METRICS {
         assert!(text.contains(&format!("# TYPE {} {}\n", m.name, m.kind.name())), "{} is missing", m.name);
-        let is_there = text.lines().any(|l| l.starts_with(m.name));
-        assert!(is_there, "{} has no sample", m.name);
+        let is_present = text.lines().any(|l| l.starts_with(m.name));
+        assert!(is_present, "{} has no sample", m.name);
     }
     for line in text.lines().filter(|l| !l.starts_with('#')) {
         let name = line.split(['{', ' ']).next().unwrap_or_default();

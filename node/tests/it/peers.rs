@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// A range of protocol versions that only a future release supports.
 const LATER: (u32, u32) = (PROTOCOL_MAX + 1, PROTOCOL_MAX + 7);
 
@@ -27,17 +27,17 @@ struct Node {
     peers: Arc<Peers>,
     transport: Transport,
     inputs: mpsc::UnboundedReceiver<PeerInput>,
-    hearing: JoinHandle<()>,
+    acceptor: JoinHandle<()>,
 }
 
 async fn node_at(id: u64, at: SocketAddr, options: PeerOptions) -> Node {
     let listener = TcpListener::bind(at).await.unwrap();
     let me = NodeRef { id: NodeId(id), addr: listener.local_addr().unwrap() };
     let (sender, inputs) = mpsc::unbounded_channel();
-    let hear: PeerInputHandler = Rc::new(move |input| drop(sender.send(input)));
+    let on_input: PeerInputHandler = Rc::new(move |input| drop(sender.send(input)));
     let peers = Peers::new(me, options);
-    let hearing = tokio::task::spawn_local(serve_peers(listener, Arc::clone(&peers), Rc::clone(&hear)));
-    Node { me, transport: Transport::new(Arc::clone(&peers), hear), peers, inputs, hearing }
+    let acceptor = tokio::task::spawn_local(serve_peers(listener, Arc::clone(&peers), Rc::clone(&on_input)));
+    Node { me, transport: Transport::new(Arc::clone(&peers), on_input), peers, inputs, acceptor }
 }
 
 async fn node(id: u64) -> Node {
@@ -72,7 +72,7 @@ impl Node {
     }
 
     async fn input(&mut self) -> PeerInput {
-        timeout(PATIENCE, self.inputs.recv()).await.expect("an input in time").expect("an input")
+        timeout(TIMEOUT, self.inputs.recv()).await.expect("an input in time").expect("an input")
     }
 
     /// The nonces of the next `n` probes, ignoring lost connections.
@@ -160,11 +160,11 @@ async fn messages_arrive_in_order_in_both_directions() {
     let (at_a, at_b) = tokio::join!(a.nonces(20_000), b.nonces(20_000));
     let expected: Vec<u64> = (0..n).collect();
     assert!(at_a == expected && at_b == expected);
-    assert!(a.peers.flushed(PATIENCE).await);
+    assert!(a.peers.flushed(TIMEOUT).await);
 }
 
 #[tokio::test(flavor = "local")]
-async fn a_message_by_address_reaches_whoever_listens_and_names_its_sender() {
+async fn a_message_by_address_reaches_any_node_that_listens_there_and_names_its_sender() {
     let (mut a, mut b) = (node(1).await, node(2).await);
     a.send(NodeRef { id: NodeId::ANY, addr: b.me.addr }, probe(5));
     assert!(matches!(b.input().await, PeerInput::Protocol(from, PROTOCOL_MAX) if from == a.me));
@@ -174,7 +174,7 @@ async fn a_message_by_address_reaches_whoever_listens_and_names_its_sender() {
     }
     // A message to the node's own address is dropped.
     a.send(NodeRef { id: NodeId::ANY, addr: a.me.addr }, probe(6));
-    assert!(a.peers.flushed(PATIENCE).await);
+    assert!(a.peers.flushed(TIMEOUT).await);
 }
 
 #[tokio::test(flavor = "local")]
@@ -200,8 +200,8 @@ async fn a_restarted_process_gets_nothing_that_was_for_the_old_one() {
     let mut a = node(1).await;
     let old = node(2).await;
     let old_ref = old.me;
-    old.hearing.abort();
-    assert!(old.hearing.await.is_err());
+    old.acceptor.abort();
+    assert!(old.acceptor.await.is_err());
     let mut new = node_at(3, old_ref.addr, PeerOptions::default()).await;
     a.send(old_ref, probe(1));
     a.transport.stage(old_ref, probe(2));
@@ -213,7 +213,7 @@ async fn a_restarted_process_gets_nothing_that_was_for_the_old_one() {
     a.send(new.me, probe(5));
     assert_eq!(a.lost().await, old_ref);
     assert_eq!(new.nonces(1).await, [5]);
-    assert!(a.peers.flushed(PATIENCE).await);
+    assert!(a.peers.flushed(TIMEOUT).await);
 }
 
 #[tokio::test(flavor = "local")]
@@ -241,12 +241,12 @@ async fn an_unreachable_peer_is_reported_and_its_queue_is_eventually_dropped() {
     let free = TcpListener::bind(loopback()).await.unwrap().local_addr().unwrap();
     let options = PeerOptions { unreachable_after: Duration::from_millis(100), ..PeerOptions::default() };
     let mut a = node_at(1, loopback(), options).await;
-    let nobody = NodeRef { id: NodeId(9), addr: free };
-    a.send(nobody, probe(1));
-    assert_eq!(a.lost().await, nobody);
+    let unreachable_peer = NodeRef { id: NodeId(9), addr: free };
+    a.send(unreachable_peer, probe(1));
+    assert_eq!(a.lost().await, unreachable_peer);
     assert!(matches!(a.problem().await, PeerError::Connect { addr, .. } if addr == free));
     let drain = tokio::spawn(async move { while a.inputs.recv().await.is_some() {} });
-    assert!(a.peers.flushed(PATIENCE).await);
+    assert!(a.peers.flushed(TIMEOUT).await);
     drain.abort();
 }
 
@@ -255,9 +255,9 @@ async fn http_on_the_peer_port_gets_misdirected_request() {
     let a = node(1).await;
     let mut s = TcpStream::connect(a.me.addr).await.unwrap();
     s.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-    let mut said = Vec::new();
-    let _ = s.read_to_end(&mut said).await;
-    assert!(String::from_utf8_lossy(&said).starts_with("HTTP/1.1 421"), "{said:?}");
+    let mut output = Vec::new();
+    let _ = s.read_to_end(&mut output).await;
+    assert!(String::from_utf8_lossy(&output).starts_with("HTTP/1.1 421"), "{output:?}");
 }
 
 #[tokio::test(flavor = "local")]
@@ -304,7 +304,7 @@ async fn an_oversized_or_malformed_frame_closes_only_its_connection() {
         assert_eq!(a.nonces(1).await, [8]);
         s.write_all(bad).await.unwrap();
         let mut rest = Vec::new();
-        let _ = timeout(PATIENCE, s.read_to_end(&mut rest)).await.expect("closed in time");
+        let _ = timeout(TIMEOUT, s.read_to_end(&mut rest)).await.expect("closed in time");
         assert!(rest.is_empty());
     }
 }
@@ -353,7 +353,7 @@ async fn a_full_queue_drops_its_oldest() {
     a.transport.flush();
     let first = b.nonces(1).await;
     assert!(first[0] > 800, "{first:?}");
-    assert!(a.peers.flushed(PATIENCE).await);
+    assert!(a.peers.flushed(TIMEOUT).await);
 }
 
 #[tokio::test(flavor = "local")]
@@ -366,7 +366,10 @@ async fn an_idle_connection_is_closed_and_reopened_on_demand() {
         sleep(Duration::from_millis(150)).await;
     }
     while let Ok(input) = a.inputs.try_recv() {
-        assert!(matches!(input, PeerInput::Protocol(..)), "an idle end is not a loss: {input:?}");
+        assert!(
+            matches!(input, PeerInput::Protocol(..)),
+            "an idle close is not reported as a lost connection: {input:?}"
+        );
     }
 }
 
@@ -380,8 +383,8 @@ async fn a_durable_node_is_reached_when_it_returns_to_an_address() {
     assert_eq!(other.nonces(1).await, [2]);
 
     // The old connection stays open, as it does when a host vanishes.
-    other.hearing.abort();
-    let _ = (&mut other.hearing).await;
+    other.acceptor.abort();
+    let _ = (&mut other.acceptor).await;
     let mut returned = node_at(durable.id.0, durable.addr, PeerOptions::default()).await;
     let resend = async {
         loop {
@@ -420,5 +423,5 @@ async fn a_new_message_is_not_sent_over_an_old_protocol() {
     let mut frame = vec![0; usize::try_from(s.read_u32_le().await.unwrap()).unwrap()];
     s.read_exact(&mut frame).await.unwrap();
     assert_eq!(proto::peer::decode_frame(frame.into()).unwrap().messages, [probe(1)]);
-    assert!(a.peers.flushed(PATIENCE).await);
+    assert!(a.peers.flushed(TIMEOUT).await);
 }

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout of each wait.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn kvnode() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvnode"));
@@ -103,10 +103,10 @@ impl Drop for Node {
     }
 }
 
-pub(crate) fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+pub(crate) fn wait(what: &str, mut condition: impl FnMut() -> bool) {
+    let end = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -187,8 +187,10 @@ fn nodes_meet_at_the_addresses_that_they_advertise() {
     pass_on((address(21), 28000), (second.ip, 8000));
     wait("both are members", || first.run_cli(&["status"]).1.starts_with("2 nodes"));
     let members = first.run_cli(&["members"]).1;
-    for told in [format!("{public}:24195"), format!("{public}:28000"), format!("{}:28000", address(21))] {
-        assert!(members.contains(&told), "{told}: {members}");
+    for advertised_addr in
+        [format!("{public}:24195"), format!("{public}:28000"), format!("{}:28000", address(21))]
+    {
+        assert!(members.contains(&advertised_addr), "{advertised_addr}: {members}");
     }
     assert_eq!(second.run_cli(&["put", "k", "v"]).0, Some(0));
     assert_eq!(first.run_cli(&["get", "k"]).1, "v\n");
@@ -202,8 +204,11 @@ fn nohup_keeps_a_node_and_a_ring_of_one_ends_without_a_warning() {
     assert!(node.child.try_wait().unwrap().is_none(), "{}", node.read_log());
     node.signal("TERM");
     assert_eq!(node.child.wait().unwrap().code(), Some(0));
-    let said = node.read_log();
-    assert!(said.contains("the last node of its ring has ended") && !said.contains("WARN"), "{said}");
+    let printed = node.read_log();
+    assert!(
+        printed.contains("the last node of its ring has ended") && !printed.contains("WARN"),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -212,9 +217,9 @@ fn running_out_of_file_descriptors_logs_few_lines_and_the_node_recovers() {
     let before = node.read_log().lines().count();
     let clients: Vec<TcpStream> = (0..100).filter_map(|_| TcpStream::connect((node.ip, 8000)).ok()).collect();
     std::thread::sleep(Duration::from_secs(3));
-    let said = node.read_log();
-    let lines = said.lines().count() - before;
-    assert!((1..=20).contains(&lines), "{lines} lines: {said}");
+    let printed = node.read_log();
+    let lines = printed.lines().count() - before;
+    assert!((1..=20).contains(&lines), "{lines} lines: {printed}");
     drop(clients);
     wait("it is ready again", || node.is_ready());
 }
@@ -264,9 +269,9 @@ fn a_blocked_log_does_not_block_writes() {
     let node = Node { child, ip, log: PathBuf::new() };
     wait("the node is ready", || node.is_ready());
     // The event loop logs this connection before it responds.
-    let mut stranger = TcpStream::connect((ip, 14195)).unwrap();
-    stranger.set_read_timeout(Some(PATIENCE)).unwrap();
-    stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
-    stranger.read_exact(&mut [0]).unwrap();
+    let mut non_peer = TcpStream::connect((ip, 14195)).unwrap();
+    non_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
+    non_peer.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+    non_peer.read_exact(&mut [0]).unwrap();
     assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0));
 }

@@ -1,4 +1,4 @@
-//! `kvnode register` as the supervisor of a service and the keeper of its entry.
+//! `kvnode register` as the supervisor of a service and the owner of its entry.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::Background;

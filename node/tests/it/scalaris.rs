@@ -213,11 +213,11 @@ const NOT_FOUND: &str = r#"{"status":"fail","reason":"not_found"}"#;
 
 /// Sockets block; the node runs on other threads.
 macro_rules! socket_tests {
-    ($($(#[$attr:meta])* fn $name:ident($talk:ident) $body:block)*) => {
+    ($($(#[$attr:meta])* fn $name:ident($fixture:ident) $body:block)*) => {
         $($(#[$attr])* #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $name() {
-            let mut talk = Talk::begin().await;
-            tokio::task::spawn_blocking(move || { let $talk = &mut talk; $body }).await.unwrap();
+            let mut fixture = Talk::begin().await;
+            tokio::task::spawn_blocking(move || { let $fixture = &mut fixture; $body }).await.unwrap();
         })*
     };
 }
@@ -293,8 +293,8 @@ async fn each_failure_maps_to_its_response() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn get_ring_size_fails_in_time_if_the_core_never_replies() {
     let addr = server(None).await;
-    let ask = move || Socket::open(addr).result("/jsonrpc.yaws", "get_ring_size", "[100]");
-    assert_eq!(tokio::task::spawn_blocking(ask).await.unwrap(), "\"failed\"");
+    let get_ring_size = move || Socket::open(addr).result("/jsonrpc.yaws", "get_ring_size", "[100]");
+    assert_eq!(tokio::task::spawn_blocking(get_ring_size).await.unwrap(), "\"failed\"");
 }
 
 /// The nodes forward calls to each other. The third node's body limit is too small for any call.
@@ -415,10 +415,14 @@ async fn a_connection_may_be_idle_for_minutes_between_calls() {
         assert!(answer.starts_with(b"HTTP/1.1 200 OK\r\n"));
     }
     tokio::time::sleep(Duration::from_secs(601)).await;
-    assert_eq!(stream.read_buf(&mut Vec::new()).await.unwrap(), 0, "who is silent for ever is let go");
-    let mut mute = tokio::net::TcpStream::connect(node.addr).await.unwrap();
+    assert_eq!(stream.read_buf(&mut Vec::new()).await.unwrap(), 0, "an idle connection is closed");
+    let mut silent_client = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     let began = tokio::time::Instant::now();
-    assert_eq!(mute.read_buf(&mut Vec::new()).await.unwrap(), 0, "who never says anything is let go sooner");
+    assert_eq!(
+        silent_client.read_buf(&mut Vec::new()).await.unwrap(),
+        0,
+        "a connection that never sends anything is closed sooner"
+    );
     assert_eq!(began.elapsed().as_secs(), 60);
 }
 

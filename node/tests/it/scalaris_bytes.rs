@@ -131,31 +131,31 @@ impl Socket {
         Socket(stream)
     }
 
-    /// The status line and the body of the answer, or what came before the connection ended.
+    /// The status line and the body of the answer, or what arrived before the connection ended.
     fn post(&mut self, page: &str, body: &[u8], cut: Option<usize>) -> Result<(String, Vec<u8>), String> {
         let head =
             format!("POST /api/{page}.yaws HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n", body.len());
         let all = [head.as_bytes(), body].concat();
         let (first, rest) = all.split_at(cut.unwrap_or(0).min(all.len()));
         self.0.write_all(first).and_then(|()| self.0.write_all(rest)).map_err(|e| e.to_string())?;
-        let mut came = Vec::new();
+        let mut received = Vec::new();
         let mut length = None;
         loop {
-            if let Some(end) = came.windows(4).position(|w| w == b"\r\n\r\n") {
-                let head = String::from_utf8_lossy(&came[..end]).into_owned();
+            if let Some(end) = received.windows(4).position(|w| w == b"\r\n\r\n") {
+                let head = String::from_utf8_lossy(&received[..end]).into_owned();
                 let of = |l: &str| l.strip_prefix("Content-Length: ").and_then(|n| n.parse::<usize>().ok());
                 let n = *length.get_or_insert(head.lines().find_map(of).unwrap_or(0));
-                if came.len() >= end + 4 + n {
+                if received.len() >= end + 4 + n {
                     return Ok((
                         head.lines().next().unwrap_or_default().to_owned(),
-                        came[end + 4..].to_vec(),
+                        received[end + 4..].to_vec(),
                     ));
                 }
             }
             let mut room = [0; 4096];
             match self.0.read(&mut room) {
-                Ok(n) if n > 0 => came.extend_from_slice(&room[..n]),
-                ended => return Err(format!("{ended:?} after {:?}", String::from_utf8_lossy(&came))),
+                Ok(n) if n > 0 => received.extend_from_slice(&room[..n]),
+                ended => return Err(format!("{ended:?} after {:?}", String::from_utf8_lossy(&received))),
             }
         }
     }

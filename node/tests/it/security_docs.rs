@@ -34,6 +34,6 @@ fn five_lines_make_a_ring_with_everything_encrypted() {
     let out = shell.env("PATH", path).env("LISTEN_ADDRESS", &first).env("KVNODE_ENDPOINT", &first).output();
     std::fs::remove_dir_all(&folder).unwrap();
     let out = out.unwrap();
-    let (said, log) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-    assert!(said.contains("3 nodes") && said.contains("KV-TLS-007"), "{typed}\n{said}\n{log}");
+    let (printed, log) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    assert!(printed.contains("3 nodes") && printed.contains("KV-TLS-007"), "{typed}\n{printed}\n{log}");
 }

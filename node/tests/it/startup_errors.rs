@@ -20,8 +20,8 @@ fn at(addr: &str) -> RunSettings {
 async fn refused(settings: RunSettings) -> RunError {
     timeout(Duration::from_secs(20), run(settings))
         .await
-        .expect("a refusal in time")
-        .expect_err("a wrong start")
+        .expect("it fails in time")
+        .expect_err("an invalid configuration")
 }
 
 #[tokio::test]

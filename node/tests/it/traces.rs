@@ -93,18 +93,18 @@ fn nodes(spans: &[(String, Span)]) -> usize {
     spans.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len()
 }
 
-/// Waits until a trace satisfies `is_whole`, then checks that its spans form one tree.
+/// Waits until a trace satisfies `is_complete`, then checks that its spans form one tree.
 async fn whole(
     spans: &Spans,
     trace: u8,
-    is_whole: impl Fn(&[(String, Span)]) -> bool,
+    is_complete: impl Fn(&[(String, Span)]) -> bool,
 ) -> Vec<(String, Span)> {
     let until = Instant::now() + Duration::from_secs(20);
     loop {
         let all = of(spans, trace);
-        if is_whole(&all) {
+        if is_complete(&all) {
             let ids: BTreeSet<Vec<u8>> = all.iter().map(|(_, s)| s.span_id.clone()).collect();
-            assert_eq!(ids.len(), all.len(), "a span came twice: {all:?}");
+            assert_eq!(ids.len(), all.len(), "a span was exported twice: {all:?}");
             let roots: Vec<_> = all.iter().filter(|(_, s)| !ids.contains(&s.parent_span_id)).collect();
             assert!(
                 matches!(roots.as_slice(), [(_, s)] if s.parent_span_id == 9u64.to_be_bytes()),
@@ -132,7 +132,7 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     for at in &ring.clients {
         let one = Client::connect([at.clone()]).await.unwrap();
         while one.status().await.unwrap().tolerated_failures == 0 {
-            assert!(Instant::now() < until, "the ring did not spread");
+            assert!(Instant::now() < until, "the ring was not rebalanced");
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -142,11 +142,11 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     for i in 1..=12 {
         kv.put(of_trace(i, "01", put(&format!("secret {i}")))).await.unwrap();
         let has = |all: &[_], name: &str| names(all).contains(name);
-        let is_whole = |all: &[_]| nodes(all) == 2 && has(all, "kvnode change") && has(all, "accept");
-        let all = whole(&spans, i, is_whole).await;
+        let is_complete = |all: &[_]| nodes(all) == 2 && has(all, "kvnode change") && has(all, "accept");
+        let all = whole(&spans, i, is_complete).await;
         has_home |= names(&all).contains("home");
     }
-    assert!(has_home, "one of twelve keys has its home at the second node");
+    assert!(has_home, "the second node leads one of twelve keys");
 
     kv.get(of_trace(100, "01", v1::GetRequest { key: "secret 1".into() })).await.unwrap();
     whole(&spans, 100, |all| names(all).contains("kvnode get")).await;
@@ -189,8 +189,8 @@ async fn a_dead_or_unresponsive_collector_does_not_affect_requests() {
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     // This collector accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mute = silent.local_addr().unwrap();
-    let ring = ring_with(|i, s| traced(s, if i == 1 { gone } else { mute })).await;
+    let silent_addr = silent.local_addr().unwrap();
+    let ring = ring_with(|i, s| traced(s, if i == 1 { gone } else { silent_addr })).await;
     let kv = Client::connect(ring.clients.clone()).await.unwrap();
     let mut slowest = Duration::ZERO;
     for i in 0..6000u32 {

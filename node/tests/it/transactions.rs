@@ -36,7 +36,7 @@ fn number(value: &Option<client::Entry>) -> i64 {
     }
 }
 
-fn fact(status: &Status, name: &str) -> String {
+fn metadata_field(status: &Status, name: &str) -> String {
     status.get_details_error_info().unwrap().metadata.get(name).cloned().unwrap_or_default()
 }
 
@@ -77,9 +77,12 @@ async fn a_transaction_log_works_at_any_node_and_commits_once() {
     // With another ID it is a new commit, which conflicts with the changes made since.
     let other = v1::ExecuteRequest { commit_id: vec![8; 16].into(), repeated_commit: false, ..commit };
     let e = at[1].execute(other).await.unwrap_err();
-    assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::Aborted, "KV-TX-001"));
-    assert_eq!(fact(&e, "outcome"), "not_done");
-    assert!(fact(&e, "cause").contains("\"a\"") || fact(&e, "cause").contains("\"b\""), "{e:?}");
+    assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::Aborted, "KV-TX-001"));
+    assert_eq!(metadata_field(&e, "outcome"), "not_done");
+    assert!(
+        metadata_field(&e, "cause").contains("\"a\"") || metadata_field(&e, "cause").contains("\"b\""),
+        "{e:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,7 +111,7 @@ async fn a_failed_operation_aborts_the_transaction() {
     let mut at = service(&ring.clients[1]).await;
     let e =
         at.execute(v1::ExecuteRequest { log: vec![1, 2, 3].into(), ..Default::default() }).await.unwrap_err();
-    assert_eq!((e.code(), fact(&e, "code").as_str()), (Code::InvalidArgument, "KV-TX-002"));
+    assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::InvalidArgument, "KV-TX-002"));
 }
 
 fn name(i: u64) -> String {

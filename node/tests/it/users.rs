@@ -30,9 +30,9 @@ impl NodeWithUsers {
         let file = std::env::temp_dir().join(format!("kvnode-users-{}-{last}.toml", std::process::id()));
         let path = file.to_str().unwrap().to_owned();
         let user = |args: &[&str]| {
-            let (code, said) = run(&[&["user", "--users", &path], args].concat(), &[]);
-            assert_eq!(code, Some(0), "{args:?}: {said}");
-            said
+            let (code, printed) = run(&[&["user", "--users", &path], args].concat(), &[]);
+            assert_eq!(code, Some(0), "{args:?}: {printed}");
+            printed
         };
         let root = user(&["add", "root", "--write", "", "--administer"]);
         let shop = user(&["add", "shop", "--read", "r/", "--write", "w/"]);
@@ -68,27 +68,30 @@ fn permissions_are_enforced_and_a_denial_does_not_reveal_whether_a_key_exists() 
     assert_eq!(ring.client(&ring.root, &["put", "r/1", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.shop, &["get", "r/1"]), (Some(0), "v".to_owned()));
     assert_eq!(ring.client(&ring.shop, &["put", "w/1", "v"]).0, Some(0));
-    for (args, right) in [
+    for (args, permission) in [
         (&["put", "r/1", "v"][..], "write \"r/1\""),
         (&["txn", "get r/1", "put x/1 v"], "write \"x/1\""),
         (&["status"], "watch the ring"),
         (&["leave"], "watch the ring"),
     ] {
-        let (code, said) = ring.client(&ring.shop, args);
-        assert!(code == Some(7) && said.contains("KV-ACC-003") && said.contains(right), "{args:?}: {said}");
+        let (code, printed) = ring.client(&ring.shop, args);
+        assert!(
+            code == Some(7) && printed.contains("KV-ACC-003") && printed.contains(permission),
+            "{args:?}: {printed}"
+        );
     }
     // Once on the fast path and once on the path for large requests.
     for size in [1, 100_000] {
         let refused = |key: &str| {
-            let (code, said) = ring.client(&ring.shop, &["cas", key, &"v".repeat(size), "w"]);
-            assert_eq!(code, Some(7), "{said}");
-            said.replace(key, "KEY")
+            let (code, printed) = ring.client(&ring.shop, &["cas", key, &"v".repeat(size), "w"]);
+            assert_eq!(code, Some(7), "{printed}");
+            printed.replace(key, "KEY")
         };
         assert_eq!(refused("x/there"), refused("x/never"));
     }
     for token in ["", "kvnode_wrong"] {
-        let (code, said) = ring.client(token, &["get", "r/1"]);
-        assert!(code == Some(7) && said.contains("KV-ACC-002"), "{said}");
+        let (code, printed) = ring.client(token, &["get", "r/1"]);
+        assert!(code == Some(7) && printed.contains("KV-ACC-002"), "{printed}");
     }
 }
 
@@ -98,8 +101,8 @@ fn http_requires_authentication_except_for_health_and_metrics() {
     let bearer = format!("Bearer {}", ring.shop);
     let basic = {
         use base64::Engine;
-        let said = format!("shop:{}", ring.shop);
-        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(said))
+        let printed = format!("shop:{}", ring.shop);
+        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(printed))
     };
     for (credentials, status) in
         [(Some(&*bearer), 200), (Some(&*basic), 200), (None, 401), (Some("Bearer x"), 401)]
@@ -108,7 +111,7 @@ fn http_requires_authentication_except_for_health_and_metrics() {
         let response = ring.post("/api/tx.yaws", header.as_slice(), WRITE);
         assert_eq!(response.status, status, "{header:?}: {response:?}");
     }
-    for (path, method, params, right) in [
+    for (path, method, params, permission) in [
         ("/api/tx.yaws", "write", r#"["x",{"type":"as_is","value":1}]"#, "write"),
         (
             "/api/tx.yaws",
@@ -122,9 +125,9 @@ fn http_requires_authentication_except_for_health_and_metrics() {
     ] {
         let body = format!(r#"{{"method":"{method}","params":{params},"id":0}}"#);
         let answer = ring.post(path, &[("authorization", &bearer)], &body).body;
-        assert!(answer.contains("KV-ACC-003") && answer.contains(right), "{method}: {answer}");
+        assert!(answer.contains("KV-ACC-003") && answer.contains(permission), "{method}: {answer}");
     }
-    assert_eq!(ring.client(&ring.shop, &["get", "w/2"]).0, Some(3), "nothing of the list was done");
+    assert_eq!(ring.client(&ring.shop, &["get", "w/2"]).0, Some(3), "no operation of the list was applied");
     for (path, status) in [
         ("/livez", 200),
         ("/readyz", 200),
@@ -202,12 +205,12 @@ fn the_users_file_is_reloaded_and_an_invalid_one_is_ignored() {
     wait("it may read more", may_read);
     let good = fs::read(&ring.file).unwrap();
     fs::write(&ring.file, "[users.shop]\nraed = [\"\"]\n").unwrap();
-    wait("it is said", || ring.node.read_log().contains("the previous version stays in force"));
+    wait("the error is logged", || ring.node.read_log().contains("the previous version stays in force"));
     assert!(may_read());
     fs::write(&ring.file, good).unwrap();
     assert_eq!(ring.user(&["remove", "shop"]).0, Some(0));
-    wait("it is not known any more", || ring.client(&ring.shop, &["get", "x"]).1.contains("KV-ACC-002"));
+    wait("the removed user is rejected", || ring.client(&ring.shop, &["get", "x"]).1.contains("KV-ACC-002"));
     assert_eq!(ring.user(&["add", "anonymous", "--read", ""]).0, Some(0));
-    wait("anybody may read", || ring.client("", &["get", "x"]).0 == Some(3));
+    wait("anonymous clients may read", || ring.client("", &["get", "x"]).0 == Some(3));
     assert_eq!(ring.client("", &["put", "x", "v"]).0, Some(7));
 }

@@ -877,7 +877,7 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Status");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Status"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The member table.
         pub async fn members(
@@ -901,7 +901,7 @@ pub mod cluster_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Members"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Which nodes hold which ranges of the key space.
         pub async fn ring(
@@ -920,7 +920,7 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Ring");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Ring"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Where the replicas of a key are.
         pub async fn locate(
@@ -939,7 +939,7 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Locate");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Locate"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Moves this node's replicas to other nodes and leaves the ring. Returns once
         /// the node has left. UNAVAILABLE if it cannot leave; FAILED_PRECONDITION if it
@@ -960,7 +960,7 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Leave");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Leave"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Forced recovery: restarts every partition that has lost its quorum from the
         /// surviving replicas, or does a dry run. Acknowledged writes that only the
@@ -987,7 +987,7 @@ pub mod cluster_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Salvage"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Resolves a split brain: discards the data of this node's ring, whose members
         /// then join the other ring that it has detected. Also does a dry run.
@@ -1013,7 +1013,7 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Cluster", "Dissolve"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Retires a member that is down for good, or does a dry run. The member can
         /// never return. FAILED_PRECONDITION if it is still in contact; NOT_FOUND if
@@ -1034,7 +1034,7 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Remove");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Remove"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Raises the ring to the newest feature level if every member supports it, or
         /// does a dry run. After that, no node can be rolled back. Idempotent.
@@ -1060,7 +1060,7 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Cluster", "FinishUpgrade"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The node's statistics for the last hour.
         pub async fn history(
@@ -1084,7 +1084,7 @@ pub mod cluster_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "History"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Lists the keys in this node's local replicas. This is not a linearizable
         /// read: a key that was just written may be missing, and one that was just
@@ -1105,7 +1105,7 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Held");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Held"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -1315,7 +1315,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1358,7 +1358,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1401,7 +1401,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1444,7 +1444,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1487,7 +1487,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1530,7 +1530,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1573,7 +1573,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1616,7 +1616,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1661,7 +1661,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1704,7 +1704,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1747,7 +1747,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2265,7 +2265,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Get");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Get"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Writes a key, if its condition holds.
         pub async fn put(
@@ -2284,7 +2284,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Put");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Put"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes a key, if its condition holds. Deleting a key that does not exist
         /// is not an error.
@@ -2304,7 +2304,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Delete");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Delete"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Compare-and-swap: writes a key if its value is the expected one. Returns
         /// NOT_FOUND if it does not exist.
@@ -2327,7 +2327,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/TestAndSet");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "TestAndSet"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds to a number. A missing key counts as zero.
         pub async fn add_on_number(
@@ -2349,7 +2349,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/AddOnNumber");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "AddOnNumber"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds elements to a list and removes others. A missing key counts as the
         /// empty list.
@@ -2374,7 +2374,7 @@ pub mod kv_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "AddDelOnList"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Runs independent operations, each with its own result. A batch is not
         /// atomic, and its operations may run in any order.
@@ -2394,7 +2394,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Batch");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Batch"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -2598,7 +2598,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2641,7 +2641,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2684,7 +2684,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2727,7 +2727,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2770,7 +2770,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2813,7 +2813,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2856,7 +2856,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3544,7 +3544,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "List"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Reads a range of keys at one revision.
         pub async fn range(
@@ -3566,7 +3566,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Range"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Runs a transaction that changes any number of keys in one revision.
         pub async fn edit(
@@ -3588,7 +3588,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Edit"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Grants a lease. When it expires or is revoked, the keys attached to it are
         /// deleted in one revision.
@@ -3611,7 +3611,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Grant"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Renews a lease, which restarts its full TTL.
         pub async fn renew(
@@ -3633,7 +3633,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Renew"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Revokes a lease and deletes its keys.
         pub async fn revoke(
@@ -3655,7 +3655,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Revoke"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Describes one lease, or lists all of them.
         pub async fn leases(
@@ -3677,7 +3677,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Leases"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Streams every revision that changes a key in a span: complete, exactly once
         /// and in order. The stream ends with OUT_OF_RANGE if undelivered revisions are
@@ -3729,7 +3729,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Compact"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Writes a plain key of the Kv service with a TTL, after which it is deleted
         /// like a key whose lease expired.
@@ -3752,7 +3752,7 @@ pub mod collections_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "PutFor"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -3959,7 +3959,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4002,7 +4002,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4045,7 +4045,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4088,7 +4088,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4131,7 +4131,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4176,7 +4176,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4221,7 +4221,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4312,7 +4312,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4357,7 +4357,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4578,7 +4578,7 @@ pub mod transactions_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Transactions", "Execute"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -4736,7 +4736,7 @@ pub mod transactions_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

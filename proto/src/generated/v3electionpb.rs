@@ -165,7 +165,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Campaign"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Updates the leader's value without a new election.
         pub async fn proclaim(
@@ -190,7 +190,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Proclaim"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn leader(
             &mut self,
@@ -211,7 +211,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Leader"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Streams each new leader and each value that it proclaims.
         pub async fn observe(
@@ -257,7 +257,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Resign"));
-            crate::unary::ask(&mut self.inner, req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -425,7 +425,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -468,7 +468,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -511,7 +511,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -600,7 +600,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::unary::answer(&mut grpc, method, req).await;
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -104,7 +104,7 @@ pub fn put_traced_message(frame: &mut BytesMut, message: &Message, trace: Option
         frame.put_u64_le(t.span.get());
     }
     let written = postcard::serialize_with_flavor(message, BufferSink(frame));
-    debug_assert!(written.is_ok(), "a growing buffer has room, and every message has an encoding");
+    debug_assert!(written.is_ok(), "the buffer grows as needed, and every message has an encoding");
     let size = u32::try_from(frame.len() - begin - HEADER_BYTES).unwrap_or(u32::MAX);
     if let Some(head) = frame.get_mut(begin..begin + 4) {
         head.copy_from_slice(&size.to_le_bytes());
@@ -206,8 +206,8 @@ mod tests {
     }
 
     fn message() -> impl Strategy<Value = Message> {
-        let ticket = any::<[u64; 3]>().prop_map(|[table, number, low]| SessionSeq {
-            session: table,
+        let session_seq = any::<[u64; 3]>().prop_map(|[session_id, number, low]| SessionSeq {
+            session: session_id,
             seq: number,
             acked_up_to: low,
         });
@@ -215,7 +215,7 @@ mod tests {
         let ballot = paxos::Ballot { round: 3, node: NodeId(u64::MAX) };
         prop_oneof![
             any::<u64>().prop_map(|nonce| Message::IdentityProbe { nonce }),
-            (any::<u32>(), ticket, action()).prop_map(|(p, t, a)| Message::Attempt {
+            (any::<u32>(), session_seq, action()).prop_map(|(p, t, a)| Message::Attempt {
                 partition: PartitionId(p),
                 operation: 1,
                 attempt: 2,
@@ -299,7 +299,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_greeting_or_an_error(b: Vec<u8>) {
+        fn any_bytes_are_a_handshake_or_an_error(b: Vec<u8>) {
             if let Ok(hello) = Hello::decode(Bytes::from(b.clone())) {
                 prop_assert_eq!(Hello::decode(hello.encode().into()).expect("its own"), hello);
             }

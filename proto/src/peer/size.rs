@@ -43,7 +43,9 @@ pub fn size_estimate(message: &Message) -> usize {
                 | AttemptResult::Applied(
                     CommandResult::Done { value: v, .. } | CommandResult::Refused { value: v, .. },
                 ) => value(v),
-                AttemptResult::Queried(looked) => looked.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
+                AttemptResult::Queried(queried) => {
+                    queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes)
+                }
                 AttemptResult::Applied(CommandResult::Edited(edited)) => {
                     edited.as_ref().as_ref().map_or(0, EditResult::size_bytes)
                 }

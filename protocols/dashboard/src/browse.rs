@@ -42,13 +42,13 @@ struct RingView {
 
 impl RingView {
     async fn fetch(api: &Api) -> Result<RingView, JsonResponse> {
-        let ask = async |r| api.handle().request(r).await.map_err(|e| api_error_json(&closed(e)));
-        let status = ask(Request::Status).await?;
+        let call_core = async |r| api.handle().request(r).await.map_err(|e| api_error_json(&closed(e)));
+        let status = call_core(Request::Status).await?;
         let Reply::Status(status) = status else { return Err(api_error_json(&unexpected(&status))) };
-        let ring = ask(Request::Ring).await?;
+        let ring = call_core(Request::Ring).await?;
         let Reply::Ring(partitions) = ring else { return Err(api_error_json(&unexpected(&ring))) };
         let pieces = slot_ranges::merge(&partitions);
-        let members = ask(Request::Members).await?;
+        let members = call_core(Request::Members).await?;
         let Reply::Members(members) = members else { return Err(api_error_json(&unexpected(&members))) };
         let Some(space) = Space::new(status.replication_factor) else {
             return Err(bad_request(format!("invalid replication factor {}", status.replication_factor)));

@@ -117,17 +117,18 @@ async fn changes(api: &Api, name: &Key, after: u64) -> Result<Json, CollectionEr
         }
     };
     let events = batch.revisions.iter().flat_map(|r| &r.events).map(|e| &e.current);
-    let (there, gone): (Vec<&CollectionItem>, Vec<&CollectionItem>) = events.partition(|i| i.value.is_some());
-    if there.len() + gone.len() > usize::try_from(KEYS_MAX).unwrap_or(usize::MAX) {
+    let (present, gone): (Vec<&CollectionItem>, Vec<&CollectionItem>) =
+        events.partition(|i| i.value.is_some());
+    if present.len() + gone.len() > usize::try_from(KEYS_MAX).unwrap_or(usize::MAX) {
         return Ok(json!({ "lost": true }));
     }
     // The last state of each key counts.
     let is_last = |i: &&&CollectionItem| {
-        let later = there.iter().chain(&gone).filter(|o| o.key == i.key);
+        let later = present.iter().chain(&gone).filter(|o| o.key == i.key);
         later.map(|o| o.mod_revision).max() == Some(i.mod_revision)
     };
     Ok(json!({
-        "changed": there.iter().filter(is_last).map(|i| item(i)).collect::<Vec<_>>(),
+        "changed": present.iter().filter(is_last).map(|i| item(i)).collect::<Vec<_>>(),
         "deleted": gone.iter().filter(is_last).map(|i| text(&i.key)).collect::<Vec<_>>(),
         "revision": batch.up_to.to_string(),
     }))

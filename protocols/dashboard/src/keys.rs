@@ -103,13 +103,13 @@ pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> JsonResponse {
 
 async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, JsonResponse> {
     let (name, key) = key_of(body)?;
-    let mut wanted = None;
+    let mut attempted = None;
     let request = match verb {
         "get" => Request::Get { key },
         "inspect" => Request::Inspect { key },
         "put" => {
             let value = value_of(body.get("value").unwrap_or(&Json::Null))?;
-            wanted = Some(value.clone());
+            attempted = Some(value.clone());
             Request::Change { key, change: Change::Put { value, condition: condition_of(body)? } }
         }
         "delete" => Request::Change { key, change: Change::Delete { condition: condition_of(body)? } },
@@ -118,8 +118,10 @@ async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, 
     let reply = api.handle().request(request).await.map_err(|e| api_error_json(&closed(e)))?;
     let (code, mut json) = reply_json(&name, reply);
     // Format the rejected value like the stored one (field order, numbers), so that the page can diff them.
-    if let (Some(wanted), Some(o)) = (wanted, json.as_object_mut().filter(|o| o.contains_key("present"))) {
-        o.insert("wanted".to_owned(), value_json(&wanted));
+    if let (Some(attempted), Some(o)) =
+        (attempted, json.as_object_mut().filter(|o| o.contains_key("present")))
+    {
+        o.insert("wanted".to_owned(), value_json(&attempted));
     }
     Ok((code, json))
 }
@@ -173,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_come_back_as_they_were_sent() {
+    fn values_round_trip() {
         for (kind, text) in [
             ("string", "</script><img src=x onerror=alert(1)>"),
             ("bytes", "AAH/"),

@@ -29,7 +29,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use http_server::BODY_TIME_MAX;
 use messages::api::{NodeStats, ReplicaCounts};
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request as CoreRequest};
 use proto::v1;
 use response::{JsonResponse, api_error_json, error_json};
 use runtime::{offload, request_budget};
@@ -178,7 +178,7 @@ impl Dashboard {
     }
 
     async fn stats(&self) -> Option<NodeStats> {
-        match self.api.handle().request(Ask::Stats).await {
+        match self.api.handle().request(CoreRequest::Stats).await {
             Ok(Reply::Stats(i)) => Some(*i),
             _ => None,
         }
@@ -190,7 +190,7 @@ impl Dashboard {
         let core_state = async {
             let status = self.readiness.status().await?;
             let stats = self.stats().await?;
-            let Ok(Reply::Members(members)) = self.api.handle().request(Ask::Members).await else {
+            let Ok(Reply::Members(members)) = self.api.handle().request(CoreRequest::Members).await else {
                 return None;
             };
             Some(CoreState { status, stats, members })
@@ -256,7 +256,7 @@ impl Dashboard {
                 (200, all)
             }
             "transactions" => {
-                let Ok(Reply::Status(s)) = self.api.handle().request(Ask::Status).await else {
+                let Ok(Reply::Status(s)) = self.api.handle().request(CoreRequest::Status).await else {
                     return error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
                 };
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
@@ -374,7 +374,7 @@ where
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Diagnostic::new(
             errors::VALUE_TOO_LONG,
-            "the request is too large; it was not applied",
+            "the request is too large; nothing was applied",
             format!("the limit on this path is {limit} bytes"),
             "raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
         )),
@@ -405,11 +405,11 @@ fn wrong_method(method: &Method, path: &str) -> Diagnostic {
 }
 
 fn internals_json(i: &NodeStats, messages_waiting: usize) -> Json {
-    let ReplicaCounts { members, receiving_snapshot: filling, former } = i.replicas;
+    let ReplicaCounts { members, receiving_snapshot: receiving, former } = i.replicas;
     let rounds: serde_json::Map<String, Json> =
         i.rounds.iter().map(|(kind, n)| (kind.name().to_owned(), json!(n))).collect();
     json!({
-        "pieces": { "active": members, "incomplete": filling, "frozen": 0, "stopped": former },
+        "pieces": { "active": members, "incomplete": receiving, "frozen": 0, "stopped": former },
         "intervals": i.partitions, "intervals_under_replicated": i.partitions_under_replicated,
         "reigns": i.partitions_led, "rounds": rounds, "operations_open": i.operations_open,
         "operations_waiting": i.operations_waiting, "records_in_flight": i.log_entries,

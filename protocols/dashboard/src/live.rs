@@ -76,8 +76,8 @@ impl MemberThrottle {
         if members.len() <= MEMBERS_ALWAYS_MAX {
             return;
         }
-        let lasting = ["node", "state"];
-        let now: Vec<[Json; 2]> = members.iter().map(|m| lasting.map(|name| m[name].clone())).collect();
+        let stable_fields = ["node", "state"];
+        let now: Vec<[Json; 2]> = members.iter().map(|m| stable_fields.map(|name| m[name].clone())).collect();
         self.states = (self.states + 1) % STATES_PER_MEMBERS;
         if now == self.last_sent && self.states != 0 {
             if let Some(o) = state.as_object_mut() {
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn large_member_lists_are_sent_on_change_and_periodically() {
-        let told = |n: usize, steps: &[(usize, u64)]| -> Vec<bool> {
+        let lists_sent = |n: usize, steps: &[(usize, u64)]| -> Vec<bool> {
             let mut throttle = MemberThrottle::default();
             let one = |(dead, keys): &(usize, u64)| {
                 let mut s = state(n, *dead, *keys);
@@ -153,7 +153,10 @@ mod tests {
             steps.iter().map(one).collect()
         };
         let steps = [(1, 1), (1, 2), (1, 3), (2, 4), (2, 5), (2, 6), (2, 7), (2, 8), (2, 9), (2, 10)];
-        assert_eq!(told(100, &steps), [true; 10]);
-        assert_eq!(told(101, &steps), [true, false, false, true, false, false, false, false, false, true]);
+        assert_eq!(lists_sent(100, &steps), [true; 10]);
+        assert_eq!(
+            lists_sent(101, &steps),
+            [true, false, false, true, false, false, false, false, false, true]
+        );
     }
 }

@@ -43,7 +43,7 @@ fn respond(message: &[u8], instances: Option<&[SocketAddr]>, transport: Transpor
     response::encode(&query, answer, transport).unwrap()
 }
 
-fn ask(message: &[u8], instances: &[&str]) -> Message {
+fn respond_to(message: &[u8], instances: &[&str]) -> Message {
     let instances: Vec<SocketAddr> = instances.iter().map(|instance| instance.parse().unwrap()).collect();
     Message::from_vec(&respond(message, Some(&instances), Transport::Udp)).unwrap()
 }
@@ -59,16 +59,16 @@ fn ipv4_instances(count: u32) -> Vec<SocketAddr> {
 #[test]
 fn a_service_has_address_and_srv_records_without_duplicates() {
     let web = ["10.2.1.7:80", "10.2.1.7:81", "10.2.1.8:80", "[fd00::3]:80", "[fd00:0::3]:80"];
-    assert_eq!(data(&ask(&query(WEB, A), &web).answers), ["10.2.1.7", "10.2.1.8"]);
-    assert_eq!(data(&ask(&query(WEB, AAAA), &web).answers), ["fd00::3"]);
-    assert_eq!(ask(&query(WEB, ANY), &web).answers.len(), 7);
-    let srv = ask(&query(WEB, SRV), &web);
+    assert_eq!(data(&respond_to(&query(WEB, A), &web).answers), ["10.2.1.7", "10.2.1.8"]);
+    assert_eq!(data(&respond_to(&query(WEB, AAAA), &web).answers), ["fd00::3"]);
+    assert_eq!(respond_to(&query(WEB, ANY), &web).answers.len(), 7);
+    let srv = respond_to(&query(WEB, SRV), &web);
     assert_eq!(srv.answers.len(), 4);
     assert_eq!(data(&srv.answers)[..2], ["0 0 80 0a020107.addr.kvnode.", "0 0 81 0a020107.addr.kvnode."]);
     assert_eq!(data(&srv.additionals), ["10.2.1.7", "10.2.1.8", "fd00::3"]);
     for target in &srv.additionals {
         let name = target.name.to_string();
-        let resolved = ask(&query(name.trim_end_matches('.'), target.record_type()), &[]);
+        let resolved = respond_to(&query(name.trim_end_matches('.'), target.record_type()), &[]);
         assert_eq!(resolved.answers, core::slice::from_ref(target));
     }
 }
@@ -78,7 +78,7 @@ fn rfc_2782_names_have_srv_records_with_a_weight() {
     for name in ["_web._tcp.service.kvnode", "_Web._UDP.service.kvnode"] {
         let message = query(name, SRV);
         assert_eq!(zone::service(&Query::parse(&message).unwrap()), Some(b"web".to_vec()));
-        assert_eq!(data(&ask(&message, ONE).answers), ["0 1 80 0a020107.addr.kvnode."]);
+        assert_eq!(data(&respond_to(&message, ONE).answers), ["0 1 80 0a020107.addr.kvnode."]);
     }
 }
 
@@ -86,17 +86,20 @@ fn rfc_2782_names_have_srv_records_with_a_weight() {
 fn the_first_record_rotates() {
     let mut message = query(WEB, A);
     message[1] = 1;
-    assert_eq!(data(&ask(&message, &["10.2.1.7:80", "10.2.1.8:80"]).answers), ["10.2.1.8", "10.2.1.7"]);
+    assert_eq!(
+        data(&respond_to(&message, &["10.2.1.7:80", "10.2.1.8:80"]).answers),
+        ["10.2.1.8", "10.2.1.7"]
+    );
 }
 
 #[test]
 fn the_apex_has_soa_and_ns_records_and_the_name_server_has_an_address() {
-    let soa = ask(&query("kvnode", SOA), &[]);
+    let soa = respond_to(&query("kvnode", SOA), &[]);
     assert_eq!(data(&soa.answers), ["ns.kvnode. nobody.invalid. 1 60 60 60 1"]);
-    let ns = ask(&query("kvnode", NS), &[]);
+    let ns = respond_to(&query("kvnode", NS), &[]);
     assert_eq!(data(&ns.answers), ["ns.kvnode."]);
     assert_eq!(data(&ns.additionals), ["10.2.1.3"]);
-    assert_eq!(ask(&query("ns.kvnode", A), &[]).answers, ns.additionals);
+    assert_eq!(respond_to(&query("ns.kvnode", A), &[]).answers, ns.additionals);
 }
 
 #[test]
@@ -120,9 +123,9 @@ fn negative_answers_distinguish_nodata_from_nxdomain_and_carry_the_soa() {
         ("a.web.service.kvnode", A, ONE, NXDomain),
         ("0a0201.addr.kvnode", A, &[], NXDomain),
     ];
-    let soa = ask(&query("kvnode", SOA), &[]).answers;
+    let soa = respond_to(&query("kvnode", SOA), &[]).answers;
     for (name, record_type, instances, code) in cases {
-        let response = ask(&query(name, record_type), instances);
+        let response = respond_to(&query(name, record_type), instances);
         assert_eq!((response.response_code, response.authoritative), (code, true), "{name} {record_type}");
         assert!(response.answers.is_empty() && response.additionals.is_empty(), "{name} {record_type}");
         assert_eq!(response.authorities, soa, "{name} {record_type}");
@@ -142,7 +145,7 @@ fn a_failed_lookup_is_servfail_for_every_type() {
 #[test]
 fn the_case_of_the_question_is_preserved() {
     for (name, record_type) in [("wEb.SerVice.kvNODE", A), ("KvNode", NS), ("0A020107.aDDr.KVnode", A)] {
-        let response = ask(&query(name, record_type), ONE);
+        let response = respond_to(&query(name, record_type), ONE);
         assert_eq!(response.queries[0].name.to_ascii(), format!("{name}."));
         assert_eq!(response.answers[0].name.to_ascii(), format!("{name}."));
     }
@@ -158,11 +161,11 @@ fn only_the_rd_and_cd_flags_are_copied() {
 
 #[test]
 fn the_do_bit_is_copied_and_other_edns_flags_and_options_are_ignored() {
-    assert!(ask(&query(WEB, A), ONE).edns.is_none());
+    assert!(respond_to(&query(WEB, A), ONE).edns.is_none());
     // A cookie, a client subnet with an unknown family, and an unassigned option.
     let options = [0, 10, 0, 8, 1, 2, 3, 4, 5, 6, 7, 8, 0, 8, 0, 4, 0, 9, 0, 0, 0, 100, 0, 0];
     for flags in [0, DO, 0x7fff, 0xffff] {
-        let response = ask(&with_opt(query(WEB, A), 4096, 0, flags, &options), ONE);
+        let response = respond_to(&with_opt(query(WEB, A), 4096, 0, flags, &options), ONE);
         assert_eq!(data(&response.answers), ["10.2.1.7"]);
         let edns = response.edns.unwrap();
         assert_eq!((u16::from(*edns.flags()), edns.version(), edns.max_payload()), (flags & DO, 0, 1232));
@@ -172,7 +175,7 @@ fn the_do_bit_is_copied_and_other_edns_flags_and_options_are_ignored() {
 
 #[test]
 fn a_later_edns_version_gets_badvers() {
-    let response = ask(&with_opt(query(WEB, A), 1232, 1, DO, &[0xff]), ONE);
+    let response = respond_to(&with_opt(query(WEB, A), 1232, 1, DO, &[0xff]), ONE);
     assert_eq!(u16::from(response.response_code), 16);
     assert_eq!((response.queries.len(), response.answers.len(), response.authoritative), (1, 0, false));
     assert_eq!(response.edns.unwrap().version(), 0);
@@ -188,7 +191,7 @@ fn an_invalid_opt_record_gets_formerr_with_an_opt_record() {
     let twice = with_opt(valid, 1232, 0, 0, &[]);
     let option_too_long = with_opt(query(WEB, A), 1232, 0, 0, &[0, 10, 0, 8, 1]);
     for message in [in_answer_section, with_owner, twice, option_too_long] {
-        let response = ask(&message, ONE);
+        let response = respond_to(&message, ONE);
         assert_eq!((response.response_code, response.queries.len()), (FormErr, 1), "{message:?}");
         assert!(response.edns.is_some(), "{message:?}");
     }
@@ -208,7 +211,7 @@ fn a_malformed_query_gets_formerr() {
     let cut_short = (12..valid.len()).map(|length| valid[..length].to_vec());
     let cases = [two_questions, huge_counts, pointer_loop, name_too_long, too_long, no_question];
     for message in cases.into_iter().chain(cut_short).chain([query(WEB, OPT)]) {
-        assert_eq!(ask(&message, ONE).response_code, FormErr, "{message:?}");
+        assert_eq!(respond_to(&message, ONE).response_code, FormErr, "{message:?}");
     }
 }
 
@@ -217,7 +220,7 @@ fn other_opcodes_get_notimp() {
     for opcode in 1..16 {
         let mut message = with_opt(query("kvnode", SOA), 1232, 0, 0, &[]);
         message[2] = opcode << 3;
-        let response = ask(&message, &[]);
+        let response = respond_to(&message, &[]);
         assert_eq!((response.response_code, u8::from(response.op_code)), (NotImp, opcode));
         assert!(response.answers.is_empty() && response.edns.is_some());
     }
@@ -232,11 +235,11 @@ fn other_zones_other_classes_and_transfers_are_refused() {
     };
     let others = [query("example.com", A), query("kvnode.example", A), in_class(3), in_class(77)];
     for message in others.into_iter().chain([query("kvnode", AXFR), query("kvnode", IXFR)]) {
-        let response = ask(&message, ONE);
+        let response = respond_to(&message, ONE);
         assert_eq!((response.response_code, response.authoritative), (Refused, false), "{message:?}");
         assert_eq!((response.queries.len(), response.all_sections().count()), (1, 0));
     }
-    let any_class = ask(&in_class(255), ONE);
+    let any_class = respond_to(&in_class(255), ONE);
     assert_eq!((any_class.answers.len(), any_class.authoritative), (1, false));
 }
 

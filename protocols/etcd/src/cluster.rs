@@ -3,7 +3,7 @@
 use super::Etcd;
 use super::errors::{NOT_SERVING, TIMED_OUT, not_implemented};
 use messages::api::{KeyLocation, MemberView};
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request as CoreRequest};
 use proto::etcd::etcdserverpb::cluster_server::Cluster;
 use proto::etcd::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
@@ -32,7 +32,7 @@ fn is_listed(member: &MemberView, all: &[MemberView]) -> bool {
 impl Etcd {
     /// This node's member table.
     pub(super) async fn members(&self) -> Result<Vec<MemberView>, Status> {
-        match self.node.request(Ask::Members).await {
+        match self.node.request(CoreRequest::Members).await {
             Ok(Reply::Members(members)) => Ok(members),
             _ => Err(Status::unavailable(NOT_SERVING)),
         }
@@ -40,7 +40,7 @@ impl Etcd {
 
     /// The collection's partition and replicas.
     pub(super) async fn location(&self) -> Result<KeyLocation, Status> {
-        match self.node.request(Ask::Locate { key: self.collection.clone() }).await {
+        match self.node.request(CoreRequest::Locate { key: self.collection.clone() }).await {
             Ok(Reply::Located(location)) => Ok(*location),
             _ => Err(Status::unavailable(NOT_SERVING)),
         }

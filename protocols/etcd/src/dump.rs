@@ -27,8 +27,8 @@ impl Dump {
     /// The next page of keys and the collection's revision, or `None` after the last page.
     pub(super) async fn next(&mut self) -> Result<Option<(Vec<CollectionItem>, u64)>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
-        let looked = self.etcd.query_serializable(&Query::Page(range.clone(), PAGE_BUDGET)).await?;
-        let QueryData::Page(page) = looked.data else {
+        let queried = self.etcd.query_serializable(&Query::Page(range.clone(), PAGE_BUDGET)).await?;
+        let QueryData::Page(page) = queried.data else {
             return Err(to_status(CollectionError::UnexpectedReply));
         };
         if let Some(from) = page.next {

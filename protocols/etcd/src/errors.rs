@@ -51,7 +51,7 @@ fn store_error_status(fault: StoreError) -> Status {
         StoreError::LeaseExists => Status::failed_precondition(LEASE_EXISTS),
         StoreError::KeyNotFound => Status::invalid_argument(KEY_NOT_FOUND),
         StoreError::TooLarge => Status::resource_exhausted(format!(
-            "etcdserver: the transaction goes through more than {KEYS_MAX} keys, or shows more than {} MiB; nothing was done",
+            "etcdserver: the transaction scans more than {KEYS_MAX} keys, or returns more than {} MiB; nothing was applied",
             RESULT_BYTES_MAX >> 20
         )),
     }

@@ -9,7 +9,7 @@ use super::{MemberIdentity, request, responses};
 use crate::limits::check_counts;
 use bytes::Bytes;
 use http_server::unary::{RequestContext, Responder, UnaryCall};
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
@@ -102,7 +102,7 @@ impl EtcdCall<'_> {
         let (identity, collection) = (self.identity, self.endpoint.etcd.collection.clone());
         let read_only = read_only_txn(&edit)
             .map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.context.caller.clone()));
-        self.submit(Ask::Edit { collection, edit }, move |reply, mut responder| {
+        self.submit(Request::Edit { collection, edit }, move |reply, mut responder| {
             if let Some((txn, endpoint, caller)) = read_only
                 && matches!(&reply, Reply::Edited(edited) if **edited == Err(StoreError::TooLarge))
             {
@@ -138,8 +138,8 @@ impl EtcdCall<'_> {
         };
         let (identity, endpoint) = (self.identity, Arc::clone(self.endpoint));
         let (caller, collection) = (self.context.caller.clone(), endpoint.etcd.collection.clone());
-        let look = Ask::Query { collection, query: first_page(range.clone()) };
-        self.submit(look, move |reply, mut responder| match page_result(reply) {
+        let page_request = Request::Query { collection, query: first_page(range.clone()) };
+        self.submit(page_request, move |reply, mut responder| match page_result(reply) {
             Ok(page) if page.next.is_none() => {
                 let (is_expensive, bytes) = (
                     are_items_expensive(&page.items),
@@ -169,7 +169,7 @@ impl EtcdCall<'_> {
         });
     }
 
-    fn submit(self, request: Ask, answer: impl FnOnce(Reply, Responder) + 'static) {
+    fn submit(self, request: Request, answer: impl FnOnce(Reply, Responder) + 'static) {
         let EtcdCall { event_loop, context, responder, .. } = self;
         if let Err(report) = context.caller.authorize_request(&request) {
             let refused = CollectionError::Closed(HandleError::Refused(Box::new(report)));

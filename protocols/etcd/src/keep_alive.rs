@@ -11,7 +11,7 @@ use h2::{RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use http_server::unary::wait_for_capacity;
-use messages::Request as Ask;
+use messages::Request;
 use messages::collections::Query;
 use prost::Message;
 use proto::codec;
@@ -96,7 +96,7 @@ impl EtcdEndpoint {
         id: i64,
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let (collection, query) = (self.etcd.collection.clone(), Query::Renew(vec![LeaseId(id)]));
-        let query_request = Ask::Query { collection, query };
+        let query_request = Request::Query { collection, query };
         let refused = |report| to_status(CollectionError::Closed(HandleError::Refused(Box::new(report))));
         caller.authorize_request(&query_request).map_err(refused)?;
         // Renewals get priority: all of a client's leases queue behind this one, and expire if it is delayed.

@@ -1,7 +1,7 @@
 //! Tracks whether this node can reach a leader of the etcd collection, which is what etcd calls "having a leader".
 //!
 //! The first etcd request starts a task that makes a linearizable read twice a second. The read is the evidence: it also fails
-//! when the node still hears its peers but they do not hear it.
+//! when the node still receives from its peers but cannot reach them.
 //!
 //! Invariants:
 //! 1. Waiting is counted in ticks that pass through the event loop's queue, so a paused or overloaded node does not mistake its
@@ -119,11 +119,11 @@ impl Leadership {
         self.wait_for(LeaderState::has_no_leader).await;
     }
 
-    async fn wait_for(&self, is_wanted: impl Fn(LeaderState) -> bool) -> LeaderState {
+    async fn wait_for(&self, predicate: impl Fn(LeaderState) -> bool) -> LeaderState {
         // The sender is a part of `self`, so the channel stays open.
         self.state
             .subscribe()
-            .wait_for(|state| is_wanted(*state))
+            .wait_for(|state| predicate(*state))
             .await
             .map_or(LeaderState::Stopping, |state| *state)
     }

@@ -38,7 +38,7 @@ use core::sync::atomic::AtomicUsize;
 use errors::NOT_SERVING;
 use leadership::Leadership;
 use messages::api::Phase;
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request};
 use proto::etcd::etcdserverpb::ResponseHeader;
 use proto::etcd::etcdserverpb::auth_server::AuthServer;
 use proto::etcd::etcdserverpb::cluster_server::ClusterServer;
@@ -99,7 +99,7 @@ impl Etcd {
         let (node, shutdown) =
             (api.on_behalf_of(Caller::default()).handle().clone(), api.info().shutdown.clone());
         let collection = Key::new(api.info().etcd_collection.as_bytes());
-        let (identity, untaken_bytes) = Default::default();
+        let (identity, unsent_bytes) = Default::default();
         Etcd {
             api: api.clone(),
             collections: api.collections().clone(),
@@ -109,7 +109,7 @@ impl Etcd {
             collection,
             identity,
             shutdown,
-            watch_queued_bytes: untaken_bytes,
+            watch_queued_bytes: unsent_bytes,
         }
     }
 
@@ -125,8 +125,8 @@ impl Etcd {
 
     /// The IDs of this node and its ring.
     async fn identity(&self) -> Result<MemberIdentity, Status> {
-        let ask = || async {
-            match self.node.request(Ask::Status).await {
+        let fetch = || async {
+            match self.node.request(Request::Status).await {
                 // A ring on probation may still be abandoned for the one that this node belonged to.
                 Ok(Reply::Status(s)) if s.ring.is_some() && s.phase != Phase::Probation => {
                     Ok(MemberIdentity { ring: s.ring.map_or(0, |r| r.0), node: s.node.id.0 })
@@ -134,7 +134,7 @@ impl Etcd {
                 _ => Err(Status::unavailable(NOT_SERVING)),
             }
         };
-        self.identity.get_or_try_init(ask).await.copied()
+        self.identity.get_or_try_init(fetch).await.copied()
     }
 
     async fn header(&self, revision: u64) -> Result<Option<ResponseHeader>, Status> {

@@ -7,7 +7,7 @@ use super::{Etcd, TERM};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use messages::api::NodeStatus;
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request as CoreRequest};
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use proto::etcd::etcdserverpb::{
@@ -48,7 +48,7 @@ fn line(item: &CollectionItem) -> String {
 
 impl Etcd {
     async fn node_status(&self) -> Result<NodeStatus, Status> {
-        match self.node.request(Ask::Status).await {
+        match self.node.request(CoreRequest::Status).await {
             Ok(Reply::Status(s)) => Ok(*s),
             _ => Err(Status::unavailable(NOT_SERVING)),
         }
@@ -57,12 +57,14 @@ impl Etcd {
     /// The node that leads the collection. A node without a replica names the live replica that is preferred as the leader.
     async fn leader(&self) -> Result<u64, Status> {
         let location = self.location().await?;
-        let Ok(Reply::Ring(partitions)) = self.node.request(Ask::Ring).await else {
+        let Ok(Reply::Ring(partitions)) = self.node.request(CoreRequest::Ring).await else {
             return Err(Status::unavailable(NOT_SERVING));
         };
         let leader = partitions.iter().find(|p| p.partition == location.partition).and_then(|p| {
-            let from_home = p.members.iter().skip(usize::from(location.preferred_slot)).chain(&p.members);
-            p.leader.or_else(|| from_home.filter(|(_, is_alive)| *is_alive).map(|(node, _)| *node).next())
+            let from_preferred =
+                p.members.iter().skip(usize::from(location.preferred_slot)).chain(&p.members);
+            p.leader
+                .or_else(|| from_preferred.filter(|(_, is_alive)| *is_alive).map(|(node, _)| *node).next())
         });
         Ok(leader.map_or(0, |node| node.id.0))
     }

@@ -125,17 +125,17 @@ impl Outbox {
         if state.revision.0 != revision {
             state.revision = (revision, !self.is_full(state));
         }
-        let has_room = state.revision.1;
-        if has_room {
+        let fits = state.revision.1;
+        if fits {
             self.add(state, head, events);
         }
-        has_room
+        fits
     }
 
     /// Wakes the response body, so that it sends what is queued.
     pub(super) fn wake(&self) {
-        if let Some(taker) = self.state.lock().body_waker.take() {
-            taker.wake();
+        if let Some(body_task) = self.state.lock().body_waker.take() {
+            body_task.wake();
         }
     }
 
@@ -267,8 +267,8 @@ mod tests {
         let (outbox, body) = self::outbox(&all);
         let shared = events(100 << 10);
         let offer = |outbox: &Outbox, revision| outbox.offer(revision, head(1), shared.clone());
-        let told = (1..100).take_while(|revision| offer(&outbox, *revision)).count();
-        assert_eq!(told, 11, "the limit is exceeded by one revision");
+        let accepted_count = (1..100).take_while(|revision| offer(&outbox, *revision)).count();
+        assert_eq!(accepted_count, 11, "the limit is exceeded by one revision");
         assert!(!outbox.has_space() && !offer(&outbox, 12));
         let (other, other_taken) = self::outbox(&all);
         assert!((0..1000).all(|_| offer(&other, 12)), "a revision is never split");

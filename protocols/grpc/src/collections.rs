@@ -109,8 +109,8 @@ impl Service for GrpcApi {
             let report = Diagnostic::new(errors::REQUEST_MALFORMED, "a lease needs a TTL", cause, fix);
             return Err(ApiError::from(report).into());
         }
-        let wanted = (r.lease != 0).then_some(LeaseId(r.lease));
-        let granted = self.collections().grant(&name, wanted, u64::from(r.ttl_seconds)).await;
+        let requested = (r.lease != 0).then_some(LeaseId(r.lease));
+        let granted = self.collections().grant(&name, requested, u64::from(r.ttl_seconds)).await;
         let (lease, _) = granted.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::GrantResponse { lease: lease.0 }))
     }
@@ -246,11 +246,11 @@ impl GrpcApi {
                     let trees = quota.reserve(request_budget::revision_tree_bytes(&revision));
                     trees.map(|trees| (revision_to_wire(&revision), trees))
                 };
-                let (made, _trees) = match offload::run_blocking_if_large(bytes, convert).await {
+                let (built, _trees) = match offload::run_blocking_if_large(bytes, convert).await {
                     Ok(converted) => converted,
                     Err(report) => return report.into(),
                 };
-                if responses.send(Ok(made)).await.is_err() {
+                if responses.send(Ok(built)).await.is_err() {
                     return gone();
                 }
             }

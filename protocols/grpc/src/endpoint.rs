@@ -167,7 +167,7 @@ fn explain_size_error(response: Response<Body>, limit: usize) -> Response<Body> 
     }
     let report = Diagnostic::new(
         errors::VALUE_TOO_LONG,
-        "the request is too long; nothing was done",
+        "the request is too long; nothing was applied",
         format!("the message size limit is {limit} bytes: one key and one value of the maximum size"),
         "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
     );

@@ -5,7 +5,7 @@
 
 use crate::GrpcApi;
 use errors::{Diagnostic, size_text};
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request as CoreRequest};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 /// A request to the core, and the means to convert its reply.
 pub(super) struct Prepared<T> {
-    pub(super) request: Ask,
+    pub(super) request: CoreRequest,
     pub(super) finish: Finish<T>,
 }
 
@@ -74,13 +74,19 @@ impl GrpcApi {
         make: fn(&str, Reply) -> Result<T, ApiError>,
     ) -> Result<Prepared<T>, ApiError> {
         let key = self.check_key(key)?;
-        Ok(Prepared { request: Ask::Change { key: key.clone(), change }, finish: Finish { key, make } })
+        Ok(Prepared {
+            request: CoreRequest::Change { key: key.clone(), change },
+            finish: Finish { key, make },
+        })
     }
 
     /// Prepares a get.
     pub(super) fn get_of(&self, key: &str) -> Result<Prepared<v1::GetResponse>, ApiError> {
         let key = self.check_key(key)?;
-        Ok(Prepared { request: Ask::Get { key: key.clone() }, finish: Finish { key, make: finish_get } })
+        Ok(Prepared {
+            request: CoreRequest::Get { key: key.clone() },
+            finish: Finish { key, make: finish_get },
+        })
     }
 
     /// Prepares a put.
@@ -221,7 +227,7 @@ impl Finisher {
 
 /// A prepared operation of a batch or transaction.
 pub(super) struct PreparedOperation {
-    pub(super) request: Ask,
+    pub(super) request: CoreRequest,
     pub(super) finish: Finisher,
 }
 
@@ -255,7 +261,7 @@ pub(super) fn check_operations(n: usize, limit: usize, fix: &str) -> Result<(), 
         return Ok(());
     }
     let cause = format!("it has {n} operations, the limit is {limit}");
-    let message = "the request has too many operations; nothing was done";
+    let message = "the request has too many operations; nothing was applied";
     Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into())
 }
 
@@ -434,7 +440,7 @@ impl Kv for GrpcApi {
         for op in operations {
             waiting.push(match self.operation(op) {
                 Ok(PreparedOperation { request, finish }) => {
-                    let is_get = matches!(request, Ask::Get { .. });
+                    let is_get = matches!(request, CoreRequest::Get { .. });
                     let pending = self.handle().submit_in(parent, request).await.map_err(closed);
                     pending.map(|pending| (is_get, pending, finish))
                 }

@@ -113,7 +113,7 @@ impl Sink for Vec<u8> {
     }
 
     fn put_message(&mut self, message: &impl Message) {
-        // A `Vec` always has room.
+        // A `Vec` grows as needed.
         let _ = message.encode(self);
     }
 

@@ -19,7 +19,7 @@ use http_server::BODY_TIME_MAX;
 use http_server::body::{ClientBody, drain_request};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request as CoreRequest};
 use runtime::handle::NodeHandle;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::{offload, request_budget};
@@ -42,7 +42,7 @@ const ENVELOPE_BYTES: usize = 128;
 #[allow(clippy::large_enum_variant, reason = "boxing would add an allocation to every fast-path call")]
 pub(crate) enum JsonRpcDispatch<'a> {
     /// The fast path: a single core request that the caller is authorized to make.
-    FastPath(FastPathCall, Ask),
+    FastPath(FastPathCall, CoreRequest),
     /// A future that produces the response.
     General(LocalBoxFuture<'a, String>),
 }
@@ -75,7 +75,7 @@ impl JsonRpc {
     /// The endpoints of the node behind `api`.
     pub(crate) fn new(api: &Api) -> JsonRpc {
         let info = api.info_shared();
-        let facts = ScalarisSettings {
+        let settings = ScalarisSettings {
             version: info.version,
             overlay_addr: info.overlay_addr,
             client_addr: info.client_addr,
@@ -86,7 +86,7 @@ impl JsonRpc {
             body_bytes_max: info.jsonrpc_bytes_max,
             body_time_max: BODY_TIME_MAX,
         };
-        JsonRpc(Server::new(ScalarisNode { handle: api.handle().clone(), info }, facts))
+        JsonRpc(Server::new(ScalarisNode { handle: api.handle().clone(), info }, settings))
     }
 
     pub(crate) fn info(&self) -> &ServerInfo {
@@ -189,7 +189,10 @@ fn api_error_to_rpc(problem: &ApiError) -> Error {
 impl Node for ScalarisNode {
     type Process = VirtualNodes;
 
-    async fn submit(&self, request: Ask) -> Result<impl Future<Output = Result<Reply, Error>> + Send, Error> {
+    async fn submit(
+        &self,
+        request: CoreRequest,
+    ) -> Result<impl Future<Output = Result<Reply, Error>> + Send, Error> {
         let pending = self.handle.submit(request).await.map_err(|c| api_error_to_rpc(&closed(c)))?;
         Ok(async { pending.answer().await.map_err(|c| api_error_to_rpc(&closed(c))) })
     }
@@ -205,7 +208,7 @@ impl Node for ScalarisNode {
     }
 
     fn authorize(&self, call: &Call) -> Result<(), Error> {
-        let may = |right| self.handle.caller().authorize(right).map_err(|r| diagnostic_to_rpc(&r));
+        let may = |permission| self.handle.caller().authorize(permission).map_err(|r| diagnostic_to_rpc(&r));
         match call {
             Call::Nop
             | Call::Unknown

@@ -399,13 +399,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_comes_is_answered_by_a_line_of_json(body: Vec<u8>, page in 0usize..9) {
+        fn any_input_gets_one_line_of_json(body: Vec<u8>, page in 0usize..9) {
             let text = answered(Page::ALL[page].1, &body);
             prop_assert!(text == "\n" || text.trim_end().parse::<serde_json::Value>().is_ok());
         }
 
         #[test]
-        fn so_is_whatever_resembles_a_call(
+        fn any_call_like_input_gets_one_line_of_json(
             page in 0usize..9,
             method in prop_oneof![Just("write"), Just("req_list"), Just("test_and_set"), Just("delete"), Just("add_nodes"), Just("range_read")],
             params in "(\\[|\\]|\\{|\\}|\"[a-z%\\\\]{0,3}\"|:|,|-?[0-9]{1,4}|1\\.5e[0-9]{1,3}|\"type\":\"as_is\"|\"value\":){0,16}",

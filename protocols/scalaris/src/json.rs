@@ -400,21 +400,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_parses_to_itself(j in any_json()) {
+        fn serialized_values_round_trip(j in any_json()) {
             let text = j.write();
             prop_assert!(!text.contains('\n'));
             prop_assert_eq!(parse(&text), Ok(j));
         }
 
         #[test]
-        fn what_parses_is_json_to_another_parser_too(text in "[\\[\\]{}\",:0-9eE.+\\-a-fnrtu\\\\ l]{0,24}") {
+        fn serde_json_accepts_all_that_this_parser_accepts(text in "[\\[\\]{}\",:0-9eE.+\\-a-fnrtu\\\\ l]{0,24}") {
             if parse(&text).is_ok() {
                 prop_assert!(serde_json::from_str::<serde_json::Value>(&text).is_ok());
             }
         }
 
         #[test]
-        fn what_another_parser_takes_parses(j in any_json(), cut in 0usize..40, with in "[\\[\\]{}\",:0e. ]{0,3}") {
+        fn this_parser_accepts_what_serde_json_accepts(j in any_json(), cut in 0usize..40, with in "[\\[\\]{}\",:0e. ]{0,3}") {
             let mut text = j.write();
             let at = (0..=cut.min(text.len())).rev().find(|i| text.is_char_boundary(*i)).unwrap_or(0);
             text.insert_str(at, &with);
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_scalaris_refuses_is_refused() {
+    fn texts_that_scalaris_rejects_are_rejected() {
         for text in
             ["", " ", "{", "{}x", "\"\\u0000\"", "\"\n\"", "01", "1.", "+1", "1e999", "[1,]", "nul", "{1:2}"]
         {

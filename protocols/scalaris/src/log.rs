@@ -166,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn logs_round_trip_as_it_was(log in any_log()) {
+        fn logs_round_trip(log in any_log()) {
             prop_assert_eq!(Log::from_token(&log.token()), Ok(log));
         }
 

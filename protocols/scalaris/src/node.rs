@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Settings and facts that are fixed for the lifetime of the process.
+/// Settings that are fixed for the lifetime of the process.
 #[derive(Clone, Debug)]
 pub struct ScalarisSettings {
     /// The program's version.

@@ -30,7 +30,7 @@ use crate::outcome::Outcome;
 use core::time::Duration;
 use latencies::Latencies;
 use messages::api::NodeStatus;
-use messages::{Failure, Reply, Request as Ask};
+use messages::{Failure, Reply, Request};
 use std::sync::Arc;
 use store::{Change, ChangeRefusal, Key, Value};
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ pub struct Server<N> {
 /// State shared by all callers.
 #[derive(Debug)]
 struct Shared {
-    facts: ScalarisSettings,
+    settings: ScalarisSettings,
     latencies: Latencies,
 }
 
@@ -64,8 +64,8 @@ enum WriteResult {
 
 impl<N: Node> Server<N> {
     /// Creates a server for `node`.
-    pub fn new(node: N, facts: ScalarisSettings) -> Server<N> {
-        Server { node, shared: Arc::new(Shared { facts, latencies: Latencies::default() }) }
+    pub fn new(node: N, settings: ScalarisSettings) -> Server<N> {
+        Server { node, shared: Arc::new(Shared { settings, latencies: Latencies::default() }) }
     }
 
     /// The node that executes the calls.
@@ -78,8 +78,8 @@ impl<N: Node> Server<N> {
         Server { node, shared: Arc::clone(&self.shared) }
     }
 
-    fn facts(&self) -> &ScalarisSettings {
-        &self.shared.facts
+    fn settings(&self) -> &ScalarisSettings {
+        &self.shared.settings
     }
 
     /// Executes the calls of a body sequentially.
@@ -140,18 +140,18 @@ impl<N: Node> Server<N> {
     }
 
     /// Submits a request to the core and waits for the reply.
-    async fn request_core(&self, ask: Ask) -> Result<Reply, Error> {
-        self.node.submit(ask).await?.await
+    async fn request_core(&self, core_request: Request) -> Result<Reply, Error> {
+        self.node.submit(core_request).await?.await
     }
 
     async fn status(&self) -> Result<NodeStatus, Error> {
-        let reply = self.request_core(Ask::Status).await?;
+        let reply = self.request_core(Request::Status).await?;
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(self.unexpected(&reply)) }
     }
 
     /// Submits one write, without retries.
     async fn change(&self, key: &str, change: Change) -> Result<WriteResult, Error> {
-        let reply = self.request_core(Ask::Change { key: Key::new(key.as_bytes()), change }).await?;
+        let reply = self.request_core(Request::Change { key: Key::new(key.as_bytes()), change }).await?;
         if let Reply::Changed { .. } = reply {
             return Ok(WriteResult::Done);
         }

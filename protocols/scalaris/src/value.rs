@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_looks_like_a_mark_is_what_the_client_sent() {
+    fn an_object_that_looks_like_a_tagged_one_round_trips() {
         for inner in [
             r#"{"type":"as_bin","value":"AAE="}"#,
             r#"{"type":"as_bin","value":"not base64!"}"#,

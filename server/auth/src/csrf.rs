@@ -80,7 +80,7 @@ const FIX_UNTRUSTED_HOST: &str = "if the name is yours, start the node with --ht
                     IP address or over HTTPS";
 
 fn refused(cause: String, fix: &str) -> Diagnostic {
-    let message = "cross-site browser request refused; it was not applied";
+    let message = "cross-site browser request refused; nothing was applied";
     Diagnostic::new(errors::FOREIGN_PAGE, message, cause, fix)
 }
 

@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn only_an_unauthenticated_public_address_is_a_warning() {
-        for (ip, part, is_loud) in [
+        for (ip, part, warns) in [
             ("127.0.0.2", "any local client", false),
             ("::1", "any local client", false),
             ("10.2.1.3", "anyone who can reach 10.2.1.3:8000", false),
@@ -82,7 +82,7 @@ mod tests {
             ("2001:db8::3", "PUBLIC ADDRESS", true),
         ] {
             let open = AccessControl::default().exposure(SocketAddr::new(ip.parse().unwrap(), 8000));
-            assert!(open.sentence.contains(part) && open.is_warning == is_loud, "{ip}: {open:?}");
+            assert!(open.sentence.contains(part) && open.is_warning == warns, "{ip}: {open:?}");
         }
     }
 }

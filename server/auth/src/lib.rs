@@ -162,7 +162,7 @@ impl LoadedUsers {
 fn unauthenticated(cause: &str) -> Diagnostic {
     Diagnostic::new(
         errors::NOT_KNOWN,
-        "authentication is required; the request was not applied",
+        "authentication is required; nothing was applied",
         cause,
         "authenticate with --token TOKEN (KVNODE_TOKEN) or 'Authorization: Bearer TOKEN', or log in on the dashboard; \
          'kvnode user' creates tokens",

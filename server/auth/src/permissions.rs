@@ -148,7 +148,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
         let cause = format!("the user {name}, or the credential that it authenticated with, was removed");
         return Err(Diagnostic::new(
             errors::NOT_KNOWN,
-            "the credentials were revoked; the request was not applied",
+            "the credentials were revoked; nothing was applied",
             cause,
             "log in again",
         ));
@@ -165,7 +165,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     }
     let report = Diagnostic::new(
         errors::RIGHT_MISSING,
-        format!("the user {name} may not {permission}; the request was not applied"),
+        format!("the user {name} may not {permission}; nothing was applied"),
         "the users file does not grant this permission",
         format!("ask an administrator to run 'kvnode user set {name} {flag}'"),
     );
@@ -221,7 +221,7 @@ mod tests {
     fn a_forged_transaction_log_grants_no_access() {
         let u =
             caller(UserEntry { read: vec!["r/".into()], write: vec!["w/".into()], ..UserEntry::default() });
-        let asked = |key: &str, write| {
+        let request_for = |key: &str, write| {
             let entry = TxLogEntry { seen: ObservedState::Absent(0), value: None, write };
             let entries = BTreeMap::from([(Key::new(key.as_bytes()), entry)]);
             let steps = vec![Step { key: Key::new(b"w/1"), change: None }];
@@ -232,7 +232,7 @@ mod tests {
                 ..TxRequest::default()
             })))
         };
-        assert!(asked("r/1", None).is_ok() && asked("w/1", Some(None)).is_ok());
-        assert!(asked("r/1", Some(None)).is_err() && asked("x", None).is_err());
+        assert!(request_for("r/1", None).is_ok() && request_for("w/1", Some(None)).is_ok());
+        assert!(request_for("r/1", Some(None)).is_err() && request_for("x", None).is_err());
     }
 }

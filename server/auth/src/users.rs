@@ -23,7 +23,7 @@ impl User {
         self.entry.read()
     }
 
-    /// Updates `before` in place if it is the same user, so that its open streams go on.
+    /// Updates `before` in place if it is the same user, so that its open streams continue.
     fn updated(before: Option<&Arc<User>>, name: &str, entry: &Arc<UserEntry>) -> Arc<User> {
         let new = || Arc::new(User { name: name.to_owned(), entry: RwLock::default() });
         let user = before.filter(|u| u.name == name).map_or_else(new, Arc::clone);

@@ -179,7 +179,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_a_file_has_it_is_read_or_refused(bytes: Vec<u8>, text in "(\\[users\\.[a-c]\\]\n|(nodes|tokens|read|watch) = (\\[?\"[a-c:]{0,3}\"\\]?|true)\n){0,8}") {
+        fn any_file_is_parsed_or_rejected(bytes: Vec<u8>, text in "(\\[users\\.[a-c]\\]\n|(nodes|tokens|read|watch) = (\\[?\"[a-c:]{0,3}\"\\]?|true)\n){0,8}") {
             let _ = UsersFile::parse(&bytes, "f");
             if let Ok(file) = UsersFile::parse(text.as_bytes(), "f") {
                 let again = file.text().unwrap();

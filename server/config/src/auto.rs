@@ -74,12 +74,12 @@ impl AutoAddress {
 
 /// Returns `source`, unless it belongs to the default route and the hostname maps to another network.
 fn pick(source: IpAddr, why: AddressReason, default: Option<IpAddr>, named: &[IpAddr]) -> AutoAddress {
-    let is_way_out = default == Some(source);
+    let is_default_route = default == Some(source);
     // A join address behind the default route is evidence for that address. Having no join address is not.
     let may_stay = named.contains(&source) && why != AddressReason::DefaultRoute;
     let other = named.iter().find(|ip| **ip != source && ip.is_ipv4() == source.is_ipv4());
     match other {
-        Some(ip) if is_way_out && !may_stay => {
+        Some(ip) if is_default_route && !may_stay => {
             AutoAddress { ip: *ip, reason: AddressReason::Hostname { instead_of: source } }
         }
         _ => AutoAddress { ip: source, reason: why },
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     const OVERLAY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 1, 9));
-    const WAY_OUT: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 18, 0, 3));
+    const EGRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 18, 0, 3));
     const BRIDGE: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 19, 0, 2));
 
     fn host(last: u8) -> AddressReason {
@@ -187,10 +187,10 @@ mod tests {
     #[test]
     fn a_container_is_reached_in_the_network_that_was_chosen() {
         // Attached to an overlay network, while the default route uses another network.
-        assert_eq!(pick(WAY_OUT, AddressReason::DefaultRoute, Some(WAY_OUT), &[OVERLAY]).ip, OVERLAY);
-        assert_eq!(pick(WAY_OUT, host(3), Some(WAY_OUT), &[OVERLAY]).ip, OVERLAY);
+        assert_eq!(pick(EGRESS, AddressReason::DefaultRoute, Some(EGRESS), &[OVERLAY]).ip, OVERLAY);
+        assert_eq!(pick(EGRESS, host(3), Some(EGRESS), &[OVERLAY]).ip, OVERLAY);
         assert_eq!(
-            pick(OVERLAY, host(3), Some(WAY_OUT), &[OVERLAY]),
+            pick(OVERLAY, host(3), Some(EGRESS), &[OVERLAY]),
             AutoAddress { ip: OVERLAY, reason: host(3) }
         );
         // Also attached to a host bridge, which then has the default route.
@@ -200,9 +200,9 @@ mod tests {
 
     #[test]
     fn a_machine_without_a_name_in_its_networks_keeps_the_default_route() {
-        for named in [&[][..], &[WAY_OUT]] {
-            let picked = pick(WAY_OUT, AddressReason::DefaultRoute, Some(WAY_OUT), named);
-            assert_eq!(picked, AutoAddress { ip: WAY_OUT, reason: AddressReason::DefaultRoute });
+        for named in [&[][..], &[EGRESS]] {
+            let picked = pick(EGRESS, AddressReason::DefaultRoute, Some(EGRESS), named);
+            assert_eq!(picked, AutoAddress { ip: EGRESS, reason: AddressReason::DefaultRoute });
         }
     }
 }

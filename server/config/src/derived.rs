@@ -18,10 +18,10 @@ pub(super) fn fit_failure_detector(layers: &mut Layers) {
         [PING, SUSPECT, DEAD].map(|name| *layers.get(name).1 != Origin::Default);
 
     if !has_suspect && (suspect <= ping || suspect >= dead) {
-        let (wanted, source) =
+        let (preferred, source) =
             if suspect <= ping { (ping.saturating_mul(2), PING) } else { (dead / 9 * 5, DEAD) };
-        let is_squeezed = has_ping && has_dead && (wanted <= ping || wanted >= dead);
-        suspect = if is_squeezed { ping / 2 + dead / 2 } else { wanted };
+        let is_out_of_range = has_ping && has_dead && (preferred <= ping || preferred >= dead);
+        suspect = if is_out_of_range { ping / 2 + dead / 2 } else { preferred };
         derive(layers, SUSPECT, suspect, source);
     }
     // One lost ping must not make a node suspect.

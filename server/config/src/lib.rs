@@ -474,29 +474,32 @@ mod tests {
         let path = std::env::temp_dir().join(format!("kvnode-empty-{}.toml", std::process::id()));
         std::fs::write(&path, "join = []").unwrap();
         let none = BTreeMap::new();
-        let said = |flags: &BTreeMap<_, _>, e: &[(&str, &str)], path: Option<&Path>| {
+        let warnings_of = |flags: &BTreeMap<_, _>, e: &[(&str, &str)], path: Option<&Path>| {
             Layers::resolve(flags, &env(e), path).expect("valid").warnings().join("; ")
         };
         for empty in ["", " ", "\"\"", ",", "\r"] {
-            let remark = said(&none, &[("JOIN_IP", empty)], None);
-            assert!(remark.contains("JOIN_IP is set but empty"), "{empty:?}: {remark}");
+            let first_warning = warnings_of(&none, &[("JOIN_IP", empty)], None);
+            assert!(first_warning.contains("JOIN_IP is set but empty"), "{empty:?}: {first_warning}");
         }
         assert!(
-            said(&BTreeMap::from([("join", String::new())]), &[], None).contains("--join is set but empty")
+            warnings_of(&BTreeMap::from([("join", String::new())]), &[], None)
+                .contains("--join is set but empty")
         );
-        assert!(said(&none, &[], Some(&path)).contains(":1 is set but empty"));
-        assert_eq!(said(&none, &[], None), "");
+        assert!(warnings_of(&none, &[], Some(&path)).contains(":1 is set but empty"));
+        assert_eq!(warnings_of(&none, &[], None), "");
         assert_eq!(
-            said(&none, &[("JOIN_IP", ""), ("KVNODE_JOIN", "10.2.1.3")], None),
+            warnings_of(&none, &[("JOIN_IP", ""), ("KVNODE_JOIN", "10.2.1.3")], None),
             "",
             "the other variable supplies the hosts"
         );
         assert_eq!(
-            said(&none, &[("JOIN_IP", ""), ("KVNODE_CREATE", "true")], None),
+            warnings_of(&none, &[("JOIN_IP", ""), ("KVNODE_CREATE", "true")], None),
             "",
             "bootstrapping was requested"
         );
-        assert!(said(&none, &[("LISTEN_ADDRESS", "")], None).contains("LISTEN_ADDRESS is set but empty"));
+        assert!(
+            warnings_of(&none, &[("LISTEN_ADDRESS", "")], None).contains("LISTEN_ADDRESS is set but empty")
+        );
         std::fs::remove_file(&path).unwrap();
     }
 }

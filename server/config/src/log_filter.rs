@@ -200,7 +200,7 @@ mod tests {
     use tracing_subscriber::filter::Targets;
 
     #[test]
-    fn levels_are_known_by_their_usual_names() {
+    fn common_level_names_are_accepted() {
         for (text, expected) in [
             ("info", "info"),
             ("INFO", "info"),

@@ -13,7 +13,7 @@ const FALLBACK_BYTES: u64 = 1 << 30;
 /// The cgroup v2 and v1 files that limit memory. A cgroup above `memory.high` is throttled.
 const LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 /// Conventional cgroup mount points, in case `mountinfo` does not list them.
-const USUAL_MOUNTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/memory", "/sys/fs/cgroup/unified"];
+const DEFAULT_MOUNTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/memory", "/sys/fs/cgroup/unified"];
 
 /// The bytes that this process may use.
 pub(super) fn allowed_bytes() -> u64 {
@@ -58,14 +58,14 @@ fn system_limits(root: &Path) -> Vec<u64> {
 }
 
 fn mounts(mountinfo: &str) -> Vec<Mount> {
-    let usual = USUAL_MOUNTS.iter().map(|at| Mount { at: PathBuf::from(at), root: "/".to_owned() });
+    let conventional = DEFAULT_MOUNTS.iter().map(|at| Mount { at: PathBuf::from(at), root: "/".to_owned() });
     let listed = mountinfo.lines().filter_map(|l| {
         let (mount, kind) = l.split_once(" - ")?;
         let mut fields = mount.split(' ').skip(3);
         let (root, at) = (fields.next()?, fields.next()?);
         kind.starts_with("cgroup").then(|| Mount { at: PathBuf::from(at), root: root.to_owned() })
     });
-    usual.chain(listed).collect()
+    conventional.chain(listed).collect()
 }
 
 #[cfg(test)]

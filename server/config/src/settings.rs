@@ -228,9 +228,9 @@ impl Settings {
         }
         if let Listen::Addr(at) = self.listen {
             let clients = self.client_addr(at);
-            let is_there =
+            let is_present =
                 clients.ip() == at.ip() || clients.ip().is_unspecified() || at.ip().is_unspecified();
-            if is_there && clients.port() == at.port() && at.port() != 0 {
+            if is_present && clients.port() == at.port() && at.port() != 0 {
                 let cause = format!(
                     "{at} is already the client address (--http-listen); omit the port or use another one"
                 );
@@ -376,9 +376,9 @@ mod tests {
 
     #[test]
     fn max_memory_above_the_process_limit_produces_a_warning() {
-        let remarks = |size| with(&[("max-memory", size)]).expect("valid").log.warnings;
-        assert_eq!(remarks("1MiB"), Vec::<String>::new());
-        let odd = remarks("1000TiB");
+        let warnings_of = |size| with(&[("max-memory", size)]).expect("valid").log.warnings;
+        assert_eq!(warnings_of("1MiB"), Vec::<String>::new());
+        let odd = warnings_of("1000TiB");
         assert!(odd.len() == 1 && odd[0].contains("1000TiB (from flag)"), "{odd:?}");
     }
 

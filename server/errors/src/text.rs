@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_character_that_only_looks_right_is_named() {
+    fn a_look_alike_character_is_named() {
         assert!(look_alike_hint("{“a”: 1}", 1).contains("“, U+201C"));
         assert!(look_alike_hint("a\u{a0}= 1", 1).contains("found U+00A0"));
         assert_eq!(

@@ -193,7 +193,7 @@ mod tests {
         let mut held = Vec::new();
         for i in 0..2 + REFUSALS_MAX {
             let admitted = a.admit(&ConnectionQuota::default(), &CancellationToken::new()).await;
-            held.push(admitted.expect("there is room"));
+            held.push(admitted.expect("a slot is free"));
             assert_eq!(held[i].is_served, i < 2, "{i}");
         }
         assert!(a.admit(&ConnectionQuota::default(), &CancellationToken::new()).await.is_none());

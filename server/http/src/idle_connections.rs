@@ -29,9 +29,9 @@ impl IdleConnections {
         if all.len() >= max {
             all.pop_front();
         }
-        let (stays, goes) = oneshot::channel();
-        all.push_back(stays);
-        goes
+        let (keep_open, evicted_signal) = oneshot::channel();
+        all.push_back(keep_open);
+        evicted_signal
     }
 }
 
@@ -43,11 +43,11 @@ mod tests {
     fn the_oldest_idle_connection_is_evicted_and_active_ones_do_not_count() {
         let silent = IdleConnections::new(2);
         let (mut a, b, mut c) = (silent.enter(0), silent.enter(0), silent.enter(0));
-        assert!(a.try_recv() == Err(oneshot::error::TryRecvError::Closed), "it has to go");
+        assert!(a.try_recv() == Err(oneshot::error::TryRecvError::Closed), "it is evicted");
         drop(b);
         let _d = silent.enter(0);
-        assert!(c.try_recv() == Err(oneshot::error::TryRecvError::Empty), "it may stay");
+        assert!(c.try_recv() == Err(oneshot::error::TryRecvError::Empty), "it is not evicted");
         let _e = silent.enter(1);
-        assert!(c.try_recv() == Err(oneshot::error::TryRecvError::Empty), "a free place is used");
+        assert!(c.try_recv() == Err(oneshot::error::TryRecvError::Empty), "a free slot is used");
     }
 }

@@ -225,12 +225,12 @@ impl ClientServer {
             tokio::time::sleep(FIRST_BYTE_AT_SHUTDOWN).await;
         };
         let evicted = self.idle.enter(self.admission.free());
-        let begun = tokio::select! {
+        let detected_stream = tokio::select! {
             () = too_late => None,
             _ = evicted => None,
-            begun = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.negotiate(stream)) => begun.ok().flatten(),
+            detected_stream = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.negotiate(stream)) => detected_stream.ok().flatten(),
         };
-        let Some((begun, identity)) = begun else { return };
+        let Some((detected_stream, identity)) = detected_stream else { return };
         // Only a connection that has sent something takes a slot.
         let (quota, closing) =
             (ConnectionQuota::new(&self.api.info().memory_budget), self.shutdown.child_token());
@@ -243,7 +243,7 @@ impl ClientServer {
         router.quota = quota;
         router.opened_at = opened_at;
         router.refused_above = (!admitted.is_served).then(|| self.admission.limit());
-        let ended = match begun {
+        let ended = match detected_stream {
             (HttpVersion::Http1, stream) => {
                 let claimed =
                     self.router.protocols.iter().find(|protocol| protocol.claims_http1(stream.first()));

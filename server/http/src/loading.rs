@@ -58,7 +58,7 @@ async fn serve_connection(
 ) -> Option<()> {
     let stream = match tls {
         Some(tls) if tls::speaks_tls(&socket).await.ok()? => tls.accept_client(socket).await.ok()?.0,
-        // This tells nothing but the progress, so it does not insist on TLS.
+        // This reveals only the progress, so it does not require TLS.
         Some(_) | None => MaybeTlsStream::Plain(socket),
     };
     let service = service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, *percent.borrow()))));
@@ -82,7 +82,7 @@ fn answer(request: &Request<Incoming>, percent: u64) -> Response<Body> {
             respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("loaded: not ok: {progress}\nnot ready\n"))
         }
         _ => {
-            let (message, fix) = ("the node is starting; nothing was done", "retry, or use another node");
+            let (message, fix) = ("the node is starting; nothing was applied", "retry, or use another node");
             let report = Diagnostic::new(errors::NODE_NOT_READY, message, progress, fix);
             if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
                 Status::from(ApiError::from(report)).into_http()

@@ -175,7 +175,7 @@ impl OverConnectionLimit {
     pub fn diagnostic(self) -> Diagnostic {
         Diagnostic::new(
             TOO_MANY_CONNECTIONS,
-            "the node has too many connections; nothing was done",
+            "the node has too many connections; nothing was applied",
             format!("{} client connections are open, which is the limit", self.0),
             "use another node, share connections, or raise --connections-max (KVNODE_CONNECTIONS_MAX)",
         )

@@ -84,7 +84,7 @@ impl Router {
         if route.is_grpc_only && !is_grpc(request) {
             return Err(Diagnostic::new(
                 errors::NOT_GRPC,
-                format!("{} accepts only gRPC calls; nothing was done", request.uri().path()),
+                format!("{} accepts only gRPC calls; nothing was applied", request.uri().path()),
                 "the request's content type is not application/grpc",
                 "use a gRPC client; with 'curl', use the Scalaris JSON-RPC API (see docs/scalaris.md)",
             ));

@@ -46,9 +46,12 @@ impl ClientStream {
     pub(super) async fn detect(mut socket: Socket) -> Option<(HttpVersion, ClientStream)> {
         let mut first = BytesMut::with_capacity(PREFACE.len());
         loop {
-            let room = PREFACE.len() - first.len();
-            let read =
-                (&mut socket).take(u64::try_from(room).unwrap_or(0)).read_buf(&mut first).await.ok()?;
+            let missing_bytes = PREFACE.len() - first.len();
+            let read = (&mut socket)
+                .take(u64::try_from(missing_bytes).unwrap_or(0))
+                .read_buf(&mut first)
+                .await
+                .ok()?;
             if read == 0 {
                 return None;
             }

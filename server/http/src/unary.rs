@@ -191,7 +191,7 @@ pub async fn wait_for_capacity(stream: &mut SendStream<Bytes>, bytes: usize) -> 
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         match poll_fn(|context| stream.poll_capacity(context)).await {
-            Some(room) => room?,
+            Some(granted) => granted?,
             None => return Err("the client has closed the stream".into()),
         };
     }

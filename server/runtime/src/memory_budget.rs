@@ -62,9 +62,9 @@ impl MemoryBudget {
     }
 
     fn capacity(&self) -> usize {
-        let beside_data =
+        let non_data_bytes =
             self.limit.load(Ordering::Relaxed).saturating_sub(self.data.load(Ordering::Relaxed));
-        beside_data.max(self.client_reserve.load(Ordering::Relaxed))
+        non_data_bytes.max(self.client_reserve.load(Ordering::Relaxed))
     }
 }
 
@@ -88,11 +88,11 @@ impl ConnectionQuota {
 
     fn take(&self, bytes: usize) -> Result<(), QuotaExceeded> {
         let QuotaState { budget, held, .. } = &*self.0;
-        let mine = held.load(Ordering::Relaxed);
-        let left = budget.capacity().saturating_sub(budget.held().saturating_sub(mine));
-        let most = if mine == 0 { left } else { left / 2 };
-        if mine.saturating_add(bytes) > most {
-            return Err(QuotaExceeded { mine, bytes, most });
+        let own_bytes = held.load(Ordering::Relaxed);
+        let left = budget.capacity().saturating_sub(budget.held().saturating_sub(own_bytes));
+        let most = if own_bytes == 0 { left } else { left / 2 };
+        if own_bytes.saturating_add(bytes) > most {
+            return Err(QuotaExceeded { own_bytes, bytes, most });
         }
         self.add(bytes);
         Ok(())
@@ -213,7 +213,7 @@ impl AsRef<[u8]> for AccountedBytes {
 
 /// A reservation would exceed the connection's quota.
 struct QuotaExceeded {
-    mine: usize,
+    own_bytes: usize,
     bytes: usize,
     most: usize,
 }
@@ -221,9 +221,9 @@ struct QuotaExceeded {
 impl QuotaExceeded {
     fn cause(&self) -> String {
         let text = |n: usize| size_text(u64::try_from(n).unwrap_or(u64::MAX));
-        let (mine, bytes, most) = (text(self.mine), text(self.bytes), text(self.most));
+        let (own_bytes, bytes, most) = (text(self.own_bytes), text(self.bytes), text(self.most));
         format!(
-            "the connection holds {mine} in requests and responses, and {bytes} more would exceed its quota of {most}"
+            "the connection holds {own_bytes} in requests and responses, and {bytes} more would exceed its quota of {most}"
         )
     }
 
@@ -231,7 +231,7 @@ impl QuotaExceeded {
         let fix = "send less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
         Diagnostic::new(
             errors::REQUESTS_FULL,
-            "not enough memory to read the request; nothing was done",
+            "not enough memory to read the request; nothing was applied",
             self.cause(),
             fix,
         )

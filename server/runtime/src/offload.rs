@@ -55,21 +55,21 @@ tokio::task_local! {
 
 thread_local! {
     /// This thread runs the event loop, so large calls must move off it.
-    static IS_KEPT_FREE: Cell<bool> = const { Cell::new(false) };
+    static IS_EVENT_LOOP: Cell<bool> = const { Cell::new(false) };
     /// The call that was just polled must move off this thread.
     static HAS_TO_LEAVE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Marks the current thread as the event loop's, so that large calls move off it.
 pub(crate) fn mark_event_loop_thread() {
-    IS_KEPT_FREE.set(true);
+    IS_EVENT_LOOP.set(true);
 }
 
 /// Moves the current call off the event loop's thread, whatever its size.
 pub async fn leave_event_loop() {
     let mut is_first = true;
     poll_fn(|_| {
-        if IS_KEPT_FREE.get() && core::mem::take(&mut is_first) {
+        if IS_EVENT_LOOP.get() && core::mem::take(&mut is_first) {
             HAS_TO_LEAVE.set(true);
             return Poll::Pending;
         }
@@ -85,7 +85,7 @@ fn charged_bytes() -> usize {
 /// Whether the call is large and not offloaded yet. Several sub-futures of a call may run in one poll, and
 /// any of them may have pushed it over the threshold.
 pub fn needs_offload() -> bool {
-    let most = if IS_KEPT_FREE.get() { INLINE_PARSE_BYTES_MAX } else { LARGE_BYTES };
+    let most = if IS_EVENT_LOOP.get() { INLINE_PARSE_BYTES_MAX } else { LARGE_BYTES };
     WORK.try_with(|w| w.bytes.get() > most && !w.is_offloaded.get()).unwrap_or(false)
 }
 
@@ -119,7 +119,7 @@ pub fn conversion_bytes(reply: &Reply) -> usize {
         Reply::Transacted(done) => done.results.iter().map(conversion_bytes).sum(),
         Reply::Scanned { keys: held, .. } => held.iter().map(|h| of(&h.value)).sum(),
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
-        Reply::Queried(looked) => looked.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
+        Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         Reply::Ok
         | Reply::Failed(_)
         | Reply::Status(_)
@@ -177,7 +177,7 @@ impl Drop for OffloadPermit {
 
 /// Polls a large call or its response body once a permit is available.
 fn poll_offloaded<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-    if IS_KEPT_FREE.get() {
+    if IS_EVENT_LOOP.get() {
         HAS_TO_LEAVE.set(true);
         return Poll::Pending;
     }
@@ -297,7 +297,7 @@ impl HttpBody for OffloadedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if IS_KEPT_FREE.get() {
+        if IS_EVENT_LOOP.get() {
             // The call has returned to the event loop's thread with a finished response.
             return Pin::new(&mut self.0).poll_frame(context);
         }
@@ -321,12 +321,12 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_while_a_large_call_is_converted() {
-        let (told, hears) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let call = tokio::spawn(run_call(async move {
             charge(LARGE_BYTES + 1).await;
-            let other = tokio::spawn(async move { told.send(()) });
+            let other = tokio::spawn(async move { sender.send(()) });
             // Blocks the only worker thread until the other task has run.
-            assert_eq!(hears.recv_timeout(Duration::from_secs(10)), Ok(()));
+            assert_eq!(receiver.recv_timeout(Duration::from_secs(10)), Ok(()));
             assert_eq!(other.await.expect("ends"), Ok(()));
             Ok(Response::new(Body::empty()))
         }));

@@ -96,9 +96,9 @@ pub fn reply_tree_bytes(reply: &Reply) -> usize {
         done.results.iter().map(reply_tree_bytes).sum()
     } else if let Reply::Edited(edited) = reply {
         edited.iter().flat_map(|e| &e.txn).map(txn_tree_bytes).sum()
-    } else if let Reply::Queried(looked) = reply
-        && let Ok(looked) = looked.as_ref()
-        && let QueryData::Page(page) = &looked.data
+    } else if let Reply::Queried(queried) = reply
+        && let Ok(queried) = queried.as_ref()
+        && let QueryData::Page(page) = &queried.data
     {
         items_tree_bytes(&page.items)
     } else {

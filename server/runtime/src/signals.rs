@@ -172,8 +172,8 @@ mod tests {
     fn only_a_second_deliberate_signal_interrupts_a_graceful_leave() {
         use StopSignal::{Hangup, Interrupt, Power, Terminate};
         let taken = |all: &[StopSignal]| {
-            let mut asked = ShutdownState::default();
-            all.iter().map(|s| asked.on_signal(*s)).collect::<Vec<_>>()
+            let mut shutdown_state = ShutdownState::default();
+            all.iter().map(|s| shutdown_state.on_signal(*s)).collect::<Vec<_>>()
         };
         assert_eq!(taken(&[Interrupt, Interrupt]), [true, true]);
         assert_eq!(taken(&[Terminate, Hangup, Power, Terminate]), [true, false, false, true]);

@@ -8,7 +8,7 @@ use crate::slot_ranges::{self, SlotRange};
 use crate::status::{contents, node_list};
 use errors::Diagnostic;
 use messages::api::{Degradation, MemberView, NodeStatus, Phase};
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request};
 use proto::v1::member::State;
 use proto::v1::{self, HistoryResponse};
 use ring::NodeKind;
@@ -180,7 +180,7 @@ fn piece(p: &SlotRange) -> v1::Piece {
 }
 
 impl Api {
-    pub(crate) async fn call_core(&self, core_request: Ask) -> Result<Reply, ApiError> {
+    pub(crate) async fn call_core(&self, core_request: Request) -> Result<Reply, ApiError> {
         let reply = self.handle.request(core_request).await.map_err(closed)?;
         if let Reply::Failed(f) = &reply {
             return Err(failure(f, ""));
@@ -189,7 +189,7 @@ impl Api {
     }
 
     pub(crate) async fn node_status(&self) -> Result<NodeStatus, ApiError> {
-        let reply = self.call_core(Ask::Status).await?;
+        let reply = self.call_core(Request::Status).await?;
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(unexpected(&reply)) }
     }
 
@@ -199,7 +199,7 @@ impl Api {
     pub async fn leave_ring(&self, is_forced: bool) -> Result<bool, ApiError> {
         let own = self.node_status().await?;
         if own.phase == Phase::Member {
-            let reply = self.call_core(Ask::Members).await?;
+            let reply = self.call_core(Request::Members).await?;
             let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
             if !members.iter().any(|m| m.info.node != own.node && can_take_data(m)) {
                 return Err(last_member_error(&own).into());
@@ -219,7 +219,7 @@ impl Api {
     pub async fn status(&self) -> Result<v1::StatusResponse, ApiError> {
         let s = self.node_status().await?;
         let mut findings = findings(&s);
-        let reply = self.call_core(Ask::Members).await?;
+        let reply = self.call_core(Request::Members).await?;
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
         findings.extend(full_members(&members, s.node));
         findings.extend(self.info.access.finding());
@@ -257,7 +257,7 @@ impl Api {
     /// The members of the ring, by ID.
     pub async fn members(&self) -> Result<Vec<v1::Member>, ApiError> {
         let me = self.node_status().await?.node;
-        let reply = self.call_core(Ask::Members).await?;
+        let reply = self.call_core(Request::Members).await?;
         let Reply::Members(mut views) = reply else { return Err(unexpected(&reply)) };
         views.sort_by_key(|v| v.info.node.id);
         let mut members: Vec<v1::Member> = views.iter().map(|v| member(v, me)).collect();
@@ -274,7 +274,7 @@ impl Api {
     /// The ranges of the ring and their owners.
     pub async fn ring(&self) -> Result<v1::RingResponse, ApiError> {
         let replication_factor = u32::from(self.node_status().await?.replication_factor);
-        let reply = self.call_core(Ask::Ring).await?;
+        let reply = self.call_core(Request::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
         let pieces = slot_ranges::merge(&partitions).iter().map(piece).collect();
         Ok(v1::RingResponse { replication_factor, pieces })
@@ -283,7 +283,7 @@ impl Api {
     /// The nodes that hold the replicas of a key.
     pub async fn locate(&self, key: &str) -> Result<v1::LocateResponse, ApiError> {
         let key = Key::new(key.as_bytes());
-        let reply = self.call_core(Ask::Locate { key }).await?;
+        let reply = self.call_core(Request::Locate { key }).await?;
         let Reply::Located(l) = reply else { return Err(unexpected(&reply)) };
         let replica = |(slot, (position, owner)): (u32, &(Position, Option<NodeRef>))| v1::Replica {
             slot,
@@ -305,7 +305,7 @@ impl Api {
 
     /// Forces the recovery of partitions without a quorum, or only reports what that would do.
     pub async fn salvage(&self, is_dry_run: bool) -> Result<v1::SalvageResponse, ApiError> {
-        let reply = self.call_core(Ask::ForceRecovery { is_dry_run }).await?;
+        let reply = self.call_core(Request::ForceRecovery { is_dry_run }).await?;
         let Reply::Recovered(r) = reply else {
             return Err(internal_error("nothing was salvaged", &reply).into());
         };
@@ -337,7 +337,7 @@ impl Api {
 
     /// Raises the ring's feature level if every member supports the newest, or only reports on that.
     pub async fn finish_upgrade(&self, is_dry_run: bool) -> Result<v1::FinishUpgradeResponse, ApiError> {
-        let reply = self.call_core(Ask::FinishUpgrade { is_dry_run }).await?;
+        let reply = self.call_core(Request::FinishUpgrade { is_dry_run }).await?;
         let Reply::Upgrade(r) = reply else { return Err(unexpected(&reply)) };
         Ok(v1::FinishUpgradeResponse {
             executed: !is_dry_run && r.level > r.level_before,
@@ -359,7 +359,7 @@ impl Api {
                 return Err(Diagnostic::new(errors::USAGE, "no ring was dissolved", &cause, fix).into());
             }
         };
-        let reply = self.call_core(Ask::Dissolve { ring: named }).await?;
+        let reply = self.call_core(Request::Dissolve { ring: named }).await?;
         let Reply::Dissolved(r) = reply else {
             return Err(internal_error("no ring was dissolved", &reply).into());
         };

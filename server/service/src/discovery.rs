@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_name_instances_and_others_none() {
+    fn only_well_formed_keys_name_instances() {
         for address in ["10.2.1.3:80", "[fd00::3]:8080"] {
             let address: SocketAddr = address.parse().expect("an address");
             assert_eq!(instance_of(&key_of("web", address)), Some(("web", address)));
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_that_dns_can_ask_for() {
+    fn names_must_be_dns_labels() {
         for name in ["web", "a-1", "0"] {
             assert_eq!(check_name(name), Ok(()));
         }

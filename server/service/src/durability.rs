@@ -78,7 +78,7 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
     }
     if d.partitions_damaged > 0 {
         out.push(format!(
-            "replicas on this node with a damaged snapshot: {}; other members refill them, but check the disk",
+            "replicas on this node with a damaged snapshot: {}; other members restore them, but check the disk",
             d.partitions_damaged
         ));
     }

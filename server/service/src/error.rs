@@ -117,7 +117,7 @@ pub fn closed(c: HandleError) -> ApiError {
     let fix = "use another node; every node serves every key";
     let (code, message) = match c {
         HandleError::Refused(report) => return (*report).into(),
-        HandleError::NotSubmitted => (errors::NODE_STOPPED, "this node has stopped; nothing was done"),
+        HandleError::NotSubmitted => (errors::NODE_STOPPED, "this node has stopped; nothing was applied"),
         HandleError::NotAnswered => {
             (errors::NODE_LOST, "this node stopped before it responded; the outcome is unknown")
         }
@@ -140,26 +140,26 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
     let report = match f {
         Failure::NotReady { phase } => r(
             errors::NODE_NOT_READY,
-            "this node is not ready; nothing was done".into(),
+            "this node is not ready; nothing was applied".into(),
             format!("the node is {}", phase_text(*phase)),
             "retry, or use another node; 'curl http://NODE:8000/readyz?verbose' shows what it is waiting for"
                 .into(),
         ),
         Failure::Unavailable { waited } => r(
             errors::NO_QUORUM,
-            format!("no quorum for key \"{}\"; nothing was done", key_text(key)),
+            format!("no quorum for key \"{}\"; nothing was applied", key_text(key)),
             format!("too few replicas responded within {}", duration_text(*waited)),
             "retry; 'kvnode status' and 'kvnode locate KEY' show which nodes are missing".into(),
         ),
         Failure::Busy => r(
             errors::NODE_BUSY,
-            "too many operations are in flight; nothing was done".into(),
+            "too many operations are in flight; nothing was applied".into(),
             "a request queue on this node or on the key's leader is full".into(),
             "retry with backoff and less concurrency, or raise --requests-max (KVNODE_REQUESTS_MAX)".into(),
         ),
         Failure::Full => r(
             errors::MEMORY_FULL,
-            "memory or disk is full; nothing was done".into(),
+            "memory or disk is full; nothing was applied".into(),
             "a node that stores the key has reached its --max-memory, or its disk is nearly full".into(),
             "delete keys, add nodes, raise --max-memory (KVNODE_MAX_MEMORY) or free disk space; 'kvnode status' names \
              the node"
@@ -179,19 +179,19 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         ),
         Failure::KeyTwice => r(
             errors::KEY_TWICE,
-            "two operations change the same key; nothing was done".into(),
+            "two operations change the same key; nothing was applied".into(),
             "a key of a collection can change only once per revision".into(),
             "remove one of the operations, or send them as separate requests".into(),
         ),
         Failure::KeyNotInLog => r(
             errors::LOG_MALFORMED,
-            "a commit with a commit_id may use only keys of its log; nothing was done".into(),
+            "a commit with a commit_id may use only keys of its log; nothing was applied".into(),
             "an operation names a key that is not in the log".into(),
             "send the operations without commit first, then commit with the log of that response".into(),
         ),
         Failure::TooMuchEdited { edited_bytes_max } => r(
             errors::TOO_MANY_OPERATIONS,
-            "the transaction edits large lists too often; nothing was done".into(),
+            "the transaction edits large lists too often; nothing was applied".into(),
             format!(
                 "one call may edit {} of lists in total, and a list counts each time it is edited",
                 size_of(*edited_bytes_max)
@@ -200,13 +200,13 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         ),
         Failure::TooManyRemoved { items, items_max } => r(
             errors::TOO_MANY_OPERATIONS,
-            "too many items to remove from a list; nothing was done".into(),
+            "too many items to remove from a list; nothing was applied".into(),
             format!("there are {items}, the limit is {items_max}"),
             "remove them in several operations, or write the new list".into(),
         ),
         Failure::TooManyKeys { keys, keys_max } => r(
             errors::TOO_MANY_KEYS,
-            "the transaction has too many keys; nothing was done".into(),
+            "the transaction has too many keys; nothing was applied".into(),
             format!("it has {keys} keys, the limit is {keys_max}"),
             "split it into several transactions".into(),
         ),
@@ -382,22 +382,22 @@ fn store_diagnostic(fault: StoreError) -> Diagnostic {
         .with("revision", revision),
         StoreError::LeaseNotFound => r(
             errors::LEASE_NOT_FOUND,
-            "lease not found; nothing was done",
+            "lease not found; nothing was applied",
             "it was revoked or has expired, and its keys were deleted: grant a new lease and write them again",
         ),
         StoreError::LeaseExists => r(
             errors::LEASE_EXISTS,
-            "a lease with that ID already exists; nothing was done",
+            "a lease with that ID already exists; nothing was applied",
             "choose another ID, or omit it to get a random one",
         ),
         StoreError::KeyNotFound => r(
             errors::KEY_NOT_FOUND,
-            "a key that should keep its value or lease does not exist; nothing was done",
+            "a key that should keep its value or lease does not exist; nothing was applied",
             "write it with a value and a lease",
         ),
         StoreError::TooLarge => r(
             errors::CHANGE_TOO_LARGE,
-            "the change touches or returns too much data; nothing was done",
+            "the change touches or returns too much data; nothing was applied",
             "split it into several changes of smaller key ranges, or do not ask for the keys in the response",
         ),
     }

@@ -59,7 +59,7 @@ pub struct ServerInfo {
     pub peers: Option<Arc<Peers>>,
     /// The state of the data directory, if the node has one.
     pub disk: Option<Arc<DiskStats>>,
-    /// Why the node has not yet replaced its damaged or outdated data directory, if it has such a one.
+    /// Why the node has not yet replaced its damaged or outdated data directory, if it has one.
     pub repair: Option<watch::Receiver<String>>,
     /// Recent cluster events.
     pub journal: Journal,

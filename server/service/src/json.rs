@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_comes_back_as_it_was() {
+    fn json_round_trips() {
         for text in [
             "null",
             "true",

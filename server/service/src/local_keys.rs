@@ -8,7 +8,7 @@ use super::error::{ApiError, closed, unexpected};
 use auth::Permission;
 use errors::Diagnostic;
 use messages::api::ScannedKey;
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request};
 use proto::v1::{HeldKey, HeldRequest, HeldResponse};
 use ring::Position;
 use runtime::handle::NodeHandle;
@@ -57,7 +57,7 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
     let (mut scanned, mut bytes, mut after) = (0, 0, None);
     let next = |p: Position| p.checked_add(1).filter(|n| *n <= filter.last);
     loop {
-        let request = Ask::Scan { from: filter.first, to: filter.last, after: after.take() };
+        let request = Request::Scan { from: filter.first, to: filter.last, after: after.take() };
         let reply = match handle.request(request).await {
             Ok(reply) => reply,
             // The virtual node has just stopped, after handing over its data.

@@ -90,9 +90,9 @@ impl SamplePoller {
         others.sort_by(|a, b| a.client_address.cmp(&b.client_address));
         self.clients.retain(|address, _| others.iter().any(|m| &m.client_address == address));
         let next = others.partition_point(|m| m.client_address <= self.last);
-        let in_turn = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_INTERVAL_MAX));
-        for (asked, m) in in_turn.enumerate() {
-            if asked >= CALL_BURST_MAX {
+        let round_robin = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_INTERVAL_MAX));
+        for (polled_count, m) in round_robin.enumerate() {
+            if polled_count >= CALL_BURST_MAX {
                 tokio::time::sleep(CALL_PAUSE).await;
             }
             if Instant::now() >= until {

@@ -85,8 +85,8 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, Worke
         builder.finish().with(filter).with(tail.clone()).with(LogRateLimiter::default()).try_init()
     };
     done.map_err(|_| LogError::Twice)?;
-    for remark in &settings.warnings {
-        tracing::warn!("{remark}");
+    for warning in &settings.warnings {
+        tracing::warn!("{warning}");
     }
     Ok((tail, guard))
 }

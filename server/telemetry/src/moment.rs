@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_has_a_time_and_a_stamp_near_it() {
+    fn a_moments_timestamp_is_close_to_its_wall_clock_time() {
         let now = Moment::now();
         let then = now.before(60_000);
         assert!(then < now && then.until(now) == 60_000 && then.age() >= 60_000);

@@ -152,12 +152,12 @@ impl RecentActivity {
 
     /// The hot keys of this node.
     pub fn hot_keys(&self) -> Vec<HotKey> {
-        let told = |h: super::hot_keys::KeyActivity| HotKey {
+        let to_proto = |h: super::hot_keys::KeyActivity| HotKey {
             key: display_key(&h.key),
             operations_per_second: h.operations / SAMPLE_INTERVAL_SECONDS,
             conflicts: h.conflicts,
         };
-        self.hot.top().into_iter().map(told).collect()
+        self.hot.top().into_iter().map(to_proto).collect()
     }
 
     /// Merges the transactions and hot keys that another node reported.

@@ -35,7 +35,7 @@ pub const PER_MILLION: u32 = 1_000_000;
 const QUEUE_MAX: usize = 4096;
 /// Limit on open spans of operations in the partitions that this node leads.
 const OPEN_MAX: usize = 4096;
-/// A leader's span that has been open this long may be discarded: nobody waits for its response any more.
+/// A leader's span that has been open this long may be discarded: no request waits for its response any more.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The tracing configuration.
@@ -177,7 +177,7 @@ impl Tracer {
         self.end(open, outcome.name(), is_error, now);
     }
 
-    /// Starts the span of a traced peer message, or returns `None` if nobody waits for that message.
+    /// Starts the span of a traced peer message, or returns `None` if no request waits for that message.
     pub fn begin_message(
         &mut self,
         from: NodeRef,

@@ -29,7 +29,7 @@ pub fn target_dir() -> PathBuf {
 pub fn scratch(name: &str) -> Res<PathBuf> {
     let root = std::env::var_os(SCRATCH_VARIABLE).map_or_else(|| target_dir().join("e2e"), PathBuf::from);
     let dir = root.join(name);
-    std::fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
+    std::fs::create_dir_all(&dir).map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
     Ok(dir)
 }
 
@@ -55,8 +55,8 @@ const OLDER: &str = "2134ed3";
 
 /// The program as it was at `OLDER`: the one that `WIRE_TEST_OLDER_BINARY` names, or `target/older/kvnode`.
 pub fn older_kvnode() -> Res<PathBuf> {
-    let usual = target_dir().join("older").join("kvnode");
-    let program = std::env::var_os("WIRE_TEST_OLDER_BINARY").map_or(usual, PathBuf::from);
+    let default_path = target_dir().join("older").join("kvnode");
+    let program = std::env::var_os("WIRE_TEST_OLDER_BINARY").map_or(default_path, PathBuf::from);
     if program.is_file() {
         return Ok(program);
     }

@@ -44,7 +44,7 @@ pub fn put(endpoint: &str, key: &str, value: &str) -> Res<()> {
     done(&["put", "--endpoint", endpoint, key, value]).map(|_| ())
 }
 
-/// `kvnode get` of a key that is there.
+/// `kvnode get` of an existing key.
 pub fn get(endpoint: &str, key: &str) -> Res<String> {
     done(&["get", "--endpoint", endpoint, key]).map(|o| o.stdout)
 }

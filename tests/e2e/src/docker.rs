@@ -32,7 +32,7 @@ fn unique(what: &str) -> String {
     format!("kvnode-test-{}-{what}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Runs `docker` and gives its output.
+/// Runs `docker` and returns its output.
 pub fn docker(args: &[&str]) -> Res<String> {
     let out = Command::new("docker").args(args).output().map_err(|e| format!("cannot run docker: {e}"))?;
     if !out.status.success() {
@@ -63,7 +63,7 @@ pub fn arguments_to_build_from(tree: &Path, program: &Path, name: &str) -> Res<V
     Ok(words.map(str::to_owned).to_vec())
 }
 
-/// The image, made of the static program by the workspace's Dockerfile.
+/// The image that the workspace's Dockerfile builds from the static binary.
 #[derive(Debug)]
 pub struct Image {
     name: String,

@@ -58,7 +58,7 @@ impl Certificate {
     }
 }
 
-/// The ring. Its nodes are killed when it is dropped. A test's network has room for one.
+/// The ring. Its nodes are killed when it is dropped. A test's network holds at most one.
 #[derive(Debug)]
 pub struct Ring {
     nodes: [Option<Node>; NODES],

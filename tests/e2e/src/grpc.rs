@@ -19,7 +19,7 @@ use tonic_types::StatusExt;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection that is made at the first call and again after it broke.
+/// A connection that is opened at the first call, and reopened after it breaks.
 fn channel(endpoint: &str) -> Res<Channel> {
     let at = Endpoint::from_shared(format!("http://{endpoint}")).map_err(|e| format!("{endpoint}: {e}"))?;
     Ok(at.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect_lazy())
@@ -29,7 +29,7 @@ pub(crate) fn runtime() -> Res<Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|e| format!("cannot make a runtime: {e}"))
+        .map_err(|e| format!("cannot create a runtime: {e}"))
 }
 
 fn call<T>(message: T) -> Request<T> {
@@ -42,7 +42,7 @@ fn describe_status(endpoint: &str, status: &Status) -> String {
     format!("{endpoint}: {:?}: {}", status.code(), status.message())
 }
 
-/// A value of text.
+/// A string value.
 pub fn text(text: &str) -> Value {
     Value { kind: Some(Kind::StringValue(text.to_owned())) }
 }
@@ -92,7 +92,7 @@ impl Grpc {
             .map_err(|s| describe_status(&self.endpoint, &s))
     }
 
-    /// Reads any value; none if the key is not there.
+    /// Reads any value; `None` if the key does not exist.
     pub fn value(&self, key: &str) -> Res<Option<Kind>> {
         let mut client = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let answer = self.runtime.block_on(client.get(call(GetRequest { key: key.to_owned() })));
@@ -127,11 +127,11 @@ pub fn put_malformed(endpoint: &str) -> Res<Status> {
     runtime.block_on(async {
         let mut client = tonic::client::Grpc::new(channel(endpoint)?);
         client.ready().await.map_err(|e| format!("{endpoint}: {e}"))?;
-        let nonsense = StatusResponse { ring: "\u{7}\u{7}".to_owned(), ..StatusResponse::default() };
+        let malformed = StatusResponse { ring: "\u{7}\u{7}".to_owned(), ..StatusResponse::default() };
         let path = PathAndQuery::from_static("/kvnode.v1.Kv/Put");
         let codec = Codec::<StatusResponse, PutResponse>::default();
-        match client.unary(call(nonsense), path, codec).await {
-            Ok(_) => Err("a message without meaning was accepted".to_owned()),
+        match client.unary(call(malformed), path, codec).await {
+            Ok(_) => Err("a malformed message was accepted".to_owned()),
             Err(status) => Ok(status),
         }
     })
@@ -149,7 +149,7 @@ impl Client for Grpc {
         match self.value(key)? {
             Some(Kind::StringValue(text)) => Ok(Some(text)),
             None => Ok(None),
-            Some(_) => Err(format!("{key} holds something else than text")),
+            Some(_) => Err(format!("{key} does not hold a string")),
         }
     }
 }
@@ -159,7 +159,7 @@ pub fn status(endpoint: &str) -> Res<StatusResponse> {
     Grpc::new(endpoint)?.status()
 }
 
-/// Whether the node sees exactly `n` live members and nobody lost.
+/// Whether the node sees exactly `n` live members and no lost ones.
 pub fn sees_members(endpoint: &str, n: usize) -> Res<()> {
     let status = status(endpoint)?;
     match usize::try_from(status.members_alive) {

@@ -2,7 +2,7 @@
 //!
 //! The node is real, with its event loop, client port and dashboard, and has just joined. The other members
 //! exist only in its join response: they are placed one by one by the ring's own rules, each with the key
-//! count that it would hold. None of them runs, so the node's messages are lost and it suspects nobody.
+//! count that it would hold. None of them runs, so the node's messages are lost and it suspects no member.
 
 use crate::Res;
 use dht::{Config, DhtNode};
@@ -40,26 +40,26 @@ fn unused_addr(member: u16, port: u16) -> SocketAddr {
 }
 
 /// The join response for the last member of the ring, and its sender.
-fn join_response(newcomer: NodeId) -> Res<(NodeRef, Message)> {
+fn join_response(new_node: NodeId) -> Res<(NodeRef, Message)> {
     let partitions = Space::new(REPLICATION_FACTOR)
         .and_then(|s| Partitions::new(s, Partitions::COUNT_DEFAULT))
-        .ok_or("the large ring is none that can be")?;
-    let mut circle = HashRing::new();
+        .ok_or("the large ring's parameters are invalid")?;
+    let mut hash_ring = HashRing::new();
     for member in 1..MEMBERS {
         let node = NodeRef { id: NodeId(1000 + u64::from(member)), addr: unused_addr(member, 14195) };
-        let position = choose_position(&circle, &partitions, node.id, u64::from(member));
-        circle.insert(position, node);
+        let position = choose_position(&hash_ring, &partitions, node.id, u64::from(member));
+        hash_ring.insert(position, node);
     }
     let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
     for partition in partitions.all() {
-        compute_placement(&partitions, partition, &circle)
+        compute_placement(&partitions, partition, &hash_ring)
             .iter()
             .for_each(|n| *replicas.entry(n.id).or_default() += 1);
     }
     let mut keys: BTreeMap<NodeId, u64> = BTreeMap::new();
     for i in 0..KEYS_PER_MEMBER * u32::from(MEMBERS) {
         let partition = partitions.locate(format!("key {i}").as_bytes()).0;
-        compute_placement(&partitions, partition, &circle)
+        compute_placement(&partitions, partition, &hash_ring)
             .iter()
             .for_each(|n| *keys.entry(n.id).or_default() += 1);
     }
@@ -79,7 +79,7 @@ fn join_response(newcomer: NodeId) -> Res<(NodeRef, Message)> {
             packet_bytes_max: 0,
         }
     };
-    let from = circle.iter().next().ok_or("the large ring has no members")?.1;
+    let from = hash_ring.iter().next().ok_or("the large ring has no members")?.1;
     let info = RingInfo {
         ring: RingId(1000),
         replaced: Vec::new(),
@@ -87,25 +87,25 @@ fn join_response(newcomer: NodeId) -> Res<(NodeRef, Message)> {
         partitions: partitions.count(),
         has_data: true,
     };
-    let position = choose_position(&circle, &partitions, newcomer, 0);
-    let members = circle.iter().map(member).collect();
+    let position = choose_position(&hash_ring, &partitions, new_node, 0);
+    let members = hash_ring.iter().map(member).collect();
     Ok((from, Message::JoinAccepted(JoinGrant { info, position, members, founders: Vec::new() })))
 }
 
 /// Runs the last node of a ring of a thousand until the process exits. Returns its client address.
 pub fn start(ip: Ipv4Addr) -> Res<SocketAddr> {
-    let (told, ready) = std::sync::mpsc::channel();
+    let (ready_sender, ready) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let done = runtime.map_err(|e| format!("cannot make a runtime: {e}")).and_then(|r| {
+        let done = runtime.map_err(|e| format!("cannot create a runtime: {e}")).and_then(|r| {
             r.block_on(async {
                 let addr = serve(ip).await?;
-                let _ = told.send(Ok(addr));
+                let _ = ready_sender.send(Ok(addr));
                 std::future::pending::<Res<()>>().await
             })
         });
         if let Err(e) = done {
-            let _ = told.send(Err(e));
+            let _ = ready_sender.send(Err(e));
         }
     });
     ready.recv().map_err(|e| format!("the node of a large ring ended: {e}"))?

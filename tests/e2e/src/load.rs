@@ -1,4 +1,4 @@
-//! Writers that remember what was acknowledged, and check that it is still there.
+//! Writers that record acknowledged writes, and check that none is lost.
 //!
 //! Each writer has its own keys and writes increasing numbers to them, one operation at a time. A read may
 //! therefore return only the last acknowledged number or one whose outcome is unknown.
@@ -84,10 +84,10 @@ impl KeyExpectation {
             return if self.confirmed == 0 {
                 Ok(())
             } else {
-                Err(format!("{key} is gone, {} was there", self.confirmed))
+                Err(format!("{key} is missing, but held {}", self.confirmed))
             };
         };
-        let number: u64 = text.parse().map_err(|_| format!("{key} holds {text:?}, which nobody wrote"))?;
+        let number: u64 = text.parse().map_err(|_| format!("{key} holds {text:?}, which no writer wrote"))?;
         if number != self.confirmed && !self.unknown.contains(&number) {
             return Err(format!(
                 "{key} holds {number}; acknowledged or read: {}, unknown: {:?}",
@@ -237,11 +237,11 @@ impl Writer {
         self.report
     }
 
-    fn endpoint(&mut self, turn: u64) -> String {
+    fn endpoint(&mut self, sequence: u64) -> String {
         let endpoints = self.endpoints.lock().unwrap_or_else(PoisonError::into_inner);
         // An unused blocking client does not drive its connection, so a leaving node would wait for it.
         self.clients.retain(|endpoint, _| endpoints.contains(endpoint));
-        let at = self.first.wrapping_add(usize::try_from(turn).unwrap_or(0)) % endpoints.len();
+        let at = self.first.wrapping_add(usize::try_from(sequence).unwrap_or(0)) % endpoints.len();
         endpoints[at].clone()
     }
 

@@ -17,7 +17,7 @@ fn script() -> Command {
     Command::new(workspace().join("tests").join("machines"))
 }
 
-/// Runs `command` and gives what it prints.
+/// Runs `command` and returns its output.
 fn output(command: &mut Command, what: &str) -> Res<String> {
     let out = command.output().map_err(|e| format!("cannot run {what}: {e}"))?;
     let text = |b: &[u8]| String::from_utf8_lossy(b).trim().to_owned();
@@ -92,7 +92,7 @@ impl Machine {
         self.wait(&["docker", "version", "--format", "{{.Server.Version}}"])
     }
 
-    /// Waits until systemd has started what there is to start.
+    /// Waits until systemd has finished booting.
     pub fn wait_booted(&self) -> Res<()> {
         self.wait(&["systemctl", "is-active", "multi-user.target"])
     }
@@ -111,7 +111,7 @@ impl Machine {
         format!("{}:8000", self.address)
     }
 
-    /// Runs a command there and gives what it prints.
+    /// Runs a command there and returns its output.
     pub fn run(&self, words: &[&str]) -> Res<String> {
         let what = format!("{} at {}", words.join(" "), self.address);
         output(script().args(["on", &self.process.id().to_string()]).args(words), &what)

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Retries `ask` until it succeeds or `limit` has passed. On timeout the error includes the last failure.
-pub fn until<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Res<T>) -> Res<T> {
+/// Retries `check` until it succeeds or `limit` has passed. On timeout the error includes the last failure.
+pub fn until<T>(what: &str, limit: Duration, mut check: impl FnMut() -> Res<T>) -> Res<T> {
     let started = Instant::now();
     loop {
-        match ask() {
+        match check() {
             Ok(answer) => return Ok(answer),
             Err(reason) if started.elapsed() >= limit => {
                 return Err(format!("{what}: not within {limit:?}; {reason}"));

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 
 /// The overlay port.
 pub const OVERLAY_PORT: u16 = 14195;
-/// The clients' port.
+/// The client port.
 pub const CLIENT_PORT: u16 = 8000;
-/// Within this a started node must be a ready member.
+/// The timeout for a started node to become a ready member.
 pub const READY_WITHIN: Duration = Duration::from_secs(20);
 
 /// Variables without the `KVNODE_` prefix that a node must not inherit from the test's environment.
@@ -123,7 +123,7 @@ impl Node {
         self.child.try_wait().ok().flatten()
     }
 
-    /// Waits until it says that it is ready.
+    /// Waits until `/readyz` passes.
     pub fn wait_ready(&mut self) -> Res<()> {
         let addr = self.client_addr();
         until(&format!("{} is ready", self.ip), READY_WITHIN, || {
@@ -185,7 +185,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Nothing is left to do about a process that cannot be ended or was ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

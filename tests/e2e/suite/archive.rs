@@ -7,8 +7,8 @@ use std::process::Command;
 
 fn output(command: &mut Command) -> Res<String> {
     let out = command.output().map_err(|e| format!("cannot run {command:?}: {e}"))?;
-    let said = String::from_utf8_lossy(&out.stderr);
-    ensure(out.status.success(), || format!("{command:?} ended with {}: {said}", out.status))?;
+    let printed = String::from_utf8_lossy(&out.stderr);
+    ensure(out.status.success(), || format!("{command:?} ended with {}: {printed}", out.status))?;
     Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned())
 }
 

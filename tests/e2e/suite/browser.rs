@@ -39,7 +39,7 @@ pub(crate) fn csrf_and_login() -> Res<()> {
     let path = users.to_string_lossy();
     let root = cli::run(&["user", "--users", &path, "add", "root", "--write", "", "--administer"])?;
     if root.code != Some(0) {
-        return Err(format!("no user was made: {}", root.stderr));
+        return Err(format!("no user was created: {}", root.stderr));
     }
     let mut open = Node::start(loopback(2), loopback(2))?;
     let closed = loopback(3);

@@ -25,7 +25,7 @@ fn libfaketime() -> Res<PathBuf> {
     found.find(|p| p.is_file()).ok_or_else(|| "there is no libfaketime (Debian: faketime)".to_owned())
 }
 
-/// Why it cannot be tried here.
+/// Why these tests cannot run here, if they cannot.
 pub(crate) fn missing() -> Option<String> {
     libfaketime().err()
 }
@@ -60,7 +60,7 @@ fn set(shift: &PathBuf, by: &str) -> Res<()> {
 }
 
 /// Keys with a TTL and a key attached to a lease expire on time although all clocks jump.
-pub(crate) fn nothing_ends_early() -> Res<()> {
+pub(crate) fn nothing_expires_early() -> Res<()> {
     let mut nodes: Vec<Shifted> =
         (2..).zip(JUMPS).map(|(last, (_, by_day_only))| start(last, by_day_only)).collect::<Res<_>>()?;
     for n in &mut nodes {
@@ -68,7 +68,7 @@ pub(crate) fn nothing_ends_early() -> Res<()> {
     }
     nodes.iter().try_for_each(|n| n.node.wait_fully_replicated())?;
     let at = nodes[0].node.client_addr();
-    let ask = |path: &str, body: &str| match post(at, path, body)? {
+    let post_json = |path: &str, body: &str| match post(at, path, body)? {
         (200, body) => Ok(body),
         (status, body) => Err(format!("{path} says {status}: {body}")),
     };
@@ -80,8 +80,8 @@ pub(crate) fn nothing_ends_early() -> Res<()> {
         let out = cli::run(&["put", "--endpoint", &at.to_string(), "--ttl", &ttl, key, "v"])?;
         ensure(out.code == Some(0), || format!("{key} was not written: {}", out.stderr))?;
     }
-    ask("/v3/lease/grant", &format!("{{\"TTL\":{},\"ID\":7}}", TTL.as_secs()))?;
-    ask("/v3/kv/put", &format!("{{\"key\":\"{LOCK}\",\"value\":\"{LOCK}\",\"lease\":7}}"))?;
+    post_json("/v3/lease/grant", &format!("{{\"TTL\":{},\"ID\":7}}", TTL.as_secs()))?;
+    post_json("/v3/kv/put", &format!("{{\"key\":\"{LOCK}\",\"value\":\"{LOCK}\",\"lease\":7}}"))?;
     for (n, (by, _)) in nodes.iter().zip(JUMPS) {
         set(&n.shift, by)?;
     }
@@ -93,22 +93,22 @@ pub(crate) fn nothing_ends_early() -> Res<()> {
 
     let reader = Grpc::new(&nodes[1].node.endpoint())?;
     let left = || -> Res<usize> {
-        let lock = ask("/v3/kv/range", &format!("{{\"key\":\"{LOCK}\"}}"))?;
+        let lock = post_json("/v3/kv/range", &format!("{{\"key\":\"{LOCK}\"}}"))?;
         let read = |key: &String| Ok(usize::from(reader.value(key)?.is_some()));
         let plain = keys.iter().map(read).sum::<Res<usize>>()?;
         Ok(plain + usize::from(lock.contains("kvs")))
     };
     loop {
-        let there = left()?;
+        let remaining = left()?;
         let passed = began.elapsed();
         if passed >= TTL {
             break;
         }
-        ensure(there == KEYS + 1, || format!("{there} of {} are left after {passed:?}", KEYS + 1))?;
+        ensure(remaining == KEYS + 1, || format!("{remaining} of {} are left after {passed:?}", KEYS + 1))?;
     }
     until("all have ended", ENDS_WITHIN, || {
-        let there = left()?;
-        ensure(there == 0, || format!("{there} are left"))
+        let remaining = left()?;
+        ensure(remaining == 0, || format!("{remaining} are left"))
     })?;
     cli::put(&nodes[2].node.endpoint(), "after", "all")
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// Keys with text, beside those of [`TYPED`].
+/// Keys with string values, in addition to those of [`TYPED`].
 const KEYS: u64 = 1500;
 /// A value of each type, as JSON.
 const TYPED: [(&str, &str); 8] = [
@@ -39,10 +39,10 @@ fn copy(from: &Node, to: &Node, more: &[&str]) -> Res<Value> {
 }
 
 /// Copied, skipped, changed, removed and differing keys are as expected.
-fn counts(told: &Value, expected: [u64; 5]) -> Res<()> {
+fn counts(summary: &Value, expected: [u64; 5]) -> Res<()> {
     let names = ["copied", "skipped", "changed", "removed", "differing"];
-    let found = names.map(|n| told[n].as_u64().unwrap_or(u64::MAX));
-    ensure(found == expected, || format!("{names:?} are {found:?}, not {expected:?}: {told}"))
+    let found = names.map(|n| summary[n].as_u64().unwrap_or(u64::MAX));
+    ensure(found == expected, || format!("{names:?} are {found:?}, not {expected:?}: {summary}"))
 }
 
 fn put(ring: &mut Grpc, key: &str, value: &str) -> Res<()> {
@@ -74,7 +74,7 @@ fn copies(program: &Path) -> Res<()> {
     let all = KEYS + 8;
     counts(&copy(from, to, &[])?, [all, 0, 0, 0, 0])?;
     typed_values_are_there(to)?;
-    // As after an interruption: nothing is done twice.
+    // As after an interruption: nothing is copied twice.
     counts(&copy(from, to, &[])?, [0, all, 0, 0, 0])?;
 
     put(&mut at_source, "key 7", "new at the source")?;
@@ -84,9 +84,9 @@ fn copies(program: &Path) -> Res<()> {
         "written over".to_owned()
     })?;
     counts(&copy(from, to, &["--overwrite"])?, [2, all - 2, 0, 0, 0])?;
-    ensure(at_target.get("key 8")?.as_deref() == Some("8"), || "the source's value is not there".to_owned())?;
+    ensure(at_target.get("key 8")?.as_deref() == Some("8"), || "the source's value is missing".to_owned())?;
 
-    // Both rings serve while keys go from one to the other, and what is written meanwhile follows.
+    // Both rings serve during the copy, and concurrent writes are copied too.
     let endpoints: Vec<String> = source.iter().map(Node::endpoint).collect();
     let load = Load::start("busy", &by_grpc(), &endpoints, 4, 50);
     sleep(Duration::from_millis(300));
@@ -104,7 +104,7 @@ pub(crate) fn same_version() -> Res<()> {
     copies(kvnode()?)
 }
 
-/// From a ring of the version before, which speaks another protocol between nodes.
+/// From a ring of an older version, which has another peer protocol.
 pub(crate) fn older_version() -> Res<()> {
     copies(&older_kvnode()?)
 }
@@ -171,11 +171,11 @@ fn ttl_ms(node: &Node, key: &str) -> Res<Option<u64>> {
 
 /// Checks the collections and leases of [`fill`].
 fn collections_are_there(from: &Node, to: &Node) -> Res<()> {
-    let (wanted, found) = (etcd_keys(from)?, etcd_keys(to)?);
+    let (source_keys, found) = (etcd_keys(from)?, etcd_keys(to)?);
     let content = |all: &[KeyValue]| {
         all.iter().map(|kv| (kv.key.clone(), kv.value.clone(), kv.lease)).collect::<Vec<_>>()
     };
-    ensure(content(&found) == content(&wanted), || format!("{found:?}\ninstead of\n{wanted:?}"))?;
+    ensure(content(&found) == content(&source_keys), || format!("{found:?}\ninstead of\n{source_keys:?}"))?;
     let created = |key: &str| found.iter().find(|kv| kv.key == key).map(|kv| kv.create_revision);
     ensure(created("lock/z") < created("lock/a"), || "the lock has another holder".to_owned())?;
     for id in [LEASE, LEASE_WITHOUT_KEYS] {
@@ -212,7 +212,7 @@ pub(crate) fn everything() -> Res<()> {
     ensure(matches!(ttls, (None, Some(3_400_000..=3_599_500))), || format!("TTLs in ms: {ttls:?}"))?;
     counts(&copy(from, to, &[])?, [0, FILLED, 0, 0, 0])?;
 
-    // Only the TTLs change, and somebody writes at the destination.
+    // Only the TTLs change, and another client writes at the destination.
     put(from, &["session", "ann"])?;
     put(from, &["plain", "v", "--ttl", "1h"])?;
     put(to, &["mail/1", "theirs", "--collection", "jobs"])?;

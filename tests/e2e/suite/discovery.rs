@@ -7,7 +7,7 @@ use harness::{Res, http};
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-/// Why it cannot be tried here.
+/// Why these tests cannot run here, if they cannot.
 pub(crate) fn missing() -> Option<String> {
     let lacks = |program: &str| Command::new(program).arg("-h").output().is_err();
     ["dig", "python3"].into_iter().find(|p| lacks(p)).map(|p| format!("there is no {p}"))
@@ -19,8 +19,9 @@ pub(crate) fn manual() -> Res<()> {
     let text = std::fs::read_to_string(workspace().join("docs/discovery.md")).map_err(failed)?;
     let rest = text.split_once("```sh\n").ok_or("the manual has no commands")?.1;
     let commands = rest.split_once("```").ok_or("the commands have no end")?.0;
-    let says = |line: &str| Some(line.strip_prefix("dig")?.split_once("# ")?.1.trim().to_owned());
-    let expected: Vec<String> = commands.lines().filter_map(says).collect();
+    let documented_output =
+        |line: &str| Some(line.strip_prefix("dig")?.split_once("# ")?.1.trim().to_owned());
+    let expected: Vec<String> = commands.lines().filter_map(documented_output).collect();
     ensure(expected.len() == 2, || format!("the manual asks for {expected:?}"))?;
 
     ensure_free(Ipv4Addr::LOCALHOST)?;
@@ -32,10 +33,10 @@ pub(crate) fn manual() -> Res<()> {
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").unwrap_or_default());
     let ran = Command::new("timeout").args(["60", "sh", "-c", &script]).env("PATH", path).output();
     let ran = ran.map_err(failed)?;
-    let told = String::from_utf8_lossy(&ran.stdout);
-    let is_there = |line: &String| told.lines().any(|l| l == line);
+    let printed_text = String::from_utf8_lossy(&ran.stdout);
+    let is_present = |line: &String| printed_text.lines().any(|l| l == line);
     let log = String::from_utf8_lossy(&ran.stderr);
-    ensure(expected.iter().all(is_there), || format!("expected {expected:?}, came {told}\n{log}"))?;
+    ensure(expected.iter().all(is_present), || format!("expected {expected:?}, got {printed_text}\n{log}"))?;
     let gone = http::get((Ipv4Addr::LOCALHOST, 8080).into(), "/").is_err();
-    ensure(gone, || "the service goes on without whoever looks after it".to_owned())
+    ensure(gone, || "the service outlives its supervisor".to_owned())
 }

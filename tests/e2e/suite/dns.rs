@@ -13,7 +13,7 @@ use std::process::Command;
 use std::time::Duration;
 
 pub(crate) const PORT: u16 = 5300;
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why these tests cannot run here, if so. `program` is the command that prints the version of the software under test.
 pub(crate) fn missing(program: &[&str]) -> Option<String> {
@@ -56,7 +56,7 @@ pub(crate) fn expect_count(server: SocketAddr, query: &str, count: usize) -> Res
 
 /// Adds an instance, `NAME/ADDRESS:PORT`, to the registry.
 pub(crate) fn register(endpoint: &str, instance: &str) -> Res<()> {
-    until(&format!("{instance} is registered"), PATIENCE, || {
+    until(&format!("{instance} is registered"), TIMEOUT, || {
         let out = cli::run(&["put", "--endpoint", endpoint, "--collection", "services", instance, ""])?;
         ensure(out.code == Some(0), || out.stderr)
     })
@@ -93,7 +93,7 @@ pub(crate) fn pipeline(server: SocketAddr, names: &[&str]) -> Res<Vec<(u8, u8)>>
     }
     let exchange = || -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect(server)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&request)?;
         stream.shutdown(Shutdown::Write)?;
         let mut bytes = Vec::new();
@@ -112,7 +112,7 @@ pub(crate) fn pipeline(server: SocketAddr, names: &[&str]) -> Res<Vec<(u8, u8)>>
 /// Sends a response and then a query from `client` to `server`. Returns the source and id of the first datagram back.
 fn exchange_datagrams(client: IpAddr, server: SocketAddr) -> io::Result<(SocketAddr, u8)> {
     let socket = UdpSocket::bind((client, 0))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let mut response = query(1, "kvnode");
     response[2] |= 0x80;
     for message in [&[][..], &response, &query(2, "web.service.kvnode")] {

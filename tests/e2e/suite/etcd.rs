@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Every write reaches a watcher within this time, even during a failover.
 const SOON: Duration = Duration::from_secs(20);
 
-/// Why one of etcd's programs is not here. Debian has them as etcd-client and etcd-server.
+/// Why one of etcd's programs is unavailable. Debian has them as etcd-client and etcd-server.
 pub(crate) fn missing(program: &str, version: &str) -> Option<String> {
     match Command::new(program).arg(version).output() {
         Ok(o) if o.status.success() => None,
@@ -73,8 +73,8 @@ impl Ctl {
         }
         let out = child.wait_with_output().map_err(fail)?;
         let text = String::from_utf8_lossy(&out.stdout).into_owned();
-        let complaint = String::from_utf8_lossy(&out.stderr);
-        if out.status.success() { Ok(text) } else { Err(format!("etcdctl {args:?}: {text}{complaint}")) }
+        let error_text = String::from_utf8_lossy(&out.stderr);
+        if out.status.success() { Ok(text) } else { Err(format!("etcdctl {args:?}: {text}{error_text}")) }
     }
 
     fn run(&self, args: &[&str]) -> Res<String> {
@@ -114,13 +114,13 @@ pub(crate) fn commands() -> Res<()> {
         let line = past.lines().find_map(|l| l.strip_prefix(&format!("\"{name}\" : ")));
         line.map(str::to_owned).ok_or_else(|| format!("there is no {name} in {past}"))
     };
-    let made = field("CreateRevision")?;
-    ctl.expect(&["get", "b", "--rev", &made, "--print-value-only"], "three\n")?;
+    let created_at = field("CreateRevision")?;
+    ctl.expect(&["get", "b", "--rev", &created_at, "--print-value-only"], "three\n")?;
     ctl.expect(
         &["compaction", &field("ModRevision")?],
         &format!("compacted revision {}\n", field("ModRevision")?),
     )?;
-    let compacted = ctl.run(&["get", "b", "--rev", &made]).err().unwrap_or_default();
+    let compacted = ctl.run(&["get", "b", "--rev", &created_at]).err().unwrap_or_default();
     let text = "required revision has been compacted";
     ensure(compacted.contains(text), || format!("a compacted revision is answered {compacted:?}"))?;
 
@@ -150,7 +150,7 @@ pub(crate) fn kill_one() -> Res<()> {
     // The only sign that a watch has started is its first event.
     until("the watch begins", SOON, || {
         ctl.run(&["put", "w/begin", ""])?;
-        if watch.output().is_empty() { Err("it has told nothing".to_owned()) } else { Ok(()) }
+        if watch.output().is_empty() { Err("it has printed nothing".to_owned()) } else { Ok(()) }
     })?;
     let mut holder = ctl.begin("holder", &["lock", "--ttl", "5", "L"])?;
     holder.wait_for("L/")?;
@@ -166,11 +166,11 @@ pub(crate) fn kill_one() -> Res<()> {
         ctl.expect(&["put", name, "x"], "OK\n")?;
     }
     watch.wait_for("w/19")?;
-    let told: Vec<String> =
+    let events_seen: Vec<String> =
         watch.output().lines().filter(|l| names.iter().any(|n| n == l)).map(str::to_owned).collect();
-    ensure(told == names, || format!("the watch told {told:?}"))?;
+    ensure(events_seen == names, || format!("the watch printed {events_seen:?}"))?;
 
-    ensure(waiting.output().is_empty(), || "two hold a lock at once".to_owned())?;
+    ensure(waiting.output().is_empty(), || "two clients hold the lock at once".to_owned())?;
     holder.child.kill().map_err(|e| e.to_string())?;
     waiting.wait_for("L/")?;
     let (listening, _) = (ctl.begin("listening", &["elect", "--listen", "E"])?, elected);

@@ -15,15 +15,14 @@ const ONE: &str = "b25l";
 const TWO: &str = "dHdv";
 /// Seconds of a leader's lease.
 const TTL: &str = "2";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The JSON in a body, which may be in chunks.
+/// The JSON in a body.
 fn parsed(body: &str) -> Res<Json> {
-    let text = body.find('{').zip(body.rfind('}')).and_then(|(from, to)| body.get(from..=to));
-    serde_json::from_str(text.unwrap_or_default()).map_err(|e| format!("{body:?} is not JSON: {e}"))
+    serde_json::from_str(body).map_err(|e| format!("{body:?} is not JSON: {e}"))
 }
 
-fn ask(node: &Node, path: &str, body: &Json) -> Res<Json> {
+fn post_json(node: &Node, path: &str, body: &Json) -> Res<Json> {
     match post(node.client_addr(), path, &body.to_string())? {
         (200, body) => parsed(&body),
         (status, body) => Err(format!("{path} {body} says {status}")),
@@ -39,13 +38,13 @@ fn campaign(node: &Node, name: &str, lease: &Json) -> Res<Json> {
         "success": [{ "request_put": { "key": LEADER, "value": name, "lease": lease } }],
         "failure": [{ "request_txn": own }],
     });
-    ask(node, "/v3/kv/txn", &txn)
+    post_json(node, "/v3/kv/txn", &txn)
 }
 
 /// A watch of the leader's key from a revision on.
 fn watch(at: SocketAddr, revision: &Json) -> Res<Response> {
     let body = json!({ "create_request": { "key": LEADER, "start_revision": revision } }).to_string();
-    open(at, "/v3/watch", Some(&body), PATIENCE)
+    open(at, "/v3/watch", Some(&body), TIMEOUT)
 }
 
 /// Reads until all of `expected` has arrived, in this order.
@@ -73,42 +72,43 @@ pub(crate) fn leader() -> Res<()> {
     let (first, second) = (&nodes[0], &nodes[1]);
     let version = parsed(&get(first.client_addr(), "/version")?.1)?;
     ensure(version["etcdcluster"] == "3.5.0", || format!("/version says {version}"))?;
-    until("it is healthy", PATIENCE, || match get(first.client_addr(), "/health")? {
+    until("it is healthy", TIMEOUT, || match get(first.client_addr(), "/health")? {
         (200, body) if parsed(&body)?["health"] == "true" => Ok(()),
         other => Err(format!("/health says {other:?}")),
     })?;
 
     let grant = json!({ "TTL": TTL });
-    let (one, two) = (ask(first, "/v3/lease/grant", &grant)?, ask(second, "/v3/lease/grant", &grant)?);
+    let (one, two) =
+        (post_json(first, "/v3/lease/grant", &grant)?, post_json(second, "/v3/lease/grant", &grant)?);
     let won = campaign(first, ONE, &one["ID"])?;
-    ensure(won["succeeded"] == true, || format!("nobody had the key, and the answer was {won}"))?;
+    ensure(won["succeeded"] == true, || format!("the key was absent, but the response was {won}"))?;
     let since = &won["header"]["revision"];
-    let mut told = watch(second.client_addr(), since)?;
-    expect_in_stream(&mut told, &["\"created\":true", "\"kv\":", "\n"])?;
+    let mut events = watch(second.client_addr(), since)?;
+    expect_in_stream(&mut events, &["\"created\":true", "\"kv\":", "\n"])?;
 
     let lost = campaign(second, TWO, &two["ID"])?;
     let nested = &lost["responses"][0]["response_txn"];
     let is_absent = lost.get("succeeded").is_none() && nested.get("succeeded").is_none();
     ensure(is_absent && nested.is_object(), || {
-        format!("another one had the key, and the answer was {lost}")
+        format!("another candidate held the key, but the response was {lost}")
     })?;
     let again = campaign(second, ONE, &one["ID"])?;
     let found = &again["responses"][0]["response_txn"]["responses"][0]["response_range"]["kvs"][0];
     ensure(found["create_revision"] == *since && found["lease"] == one["ID"], || format!("it is {again}"))?;
 
-    let renewed = ask(second, "/v3/lease/keepalive", &json!({ "ID": one["ID"] }))?;
+    let renewed = post_json(second, "/v3/lease/keepalive", &json!({ "ID": one["ID"] }))?;
     ensure(renewed["result"]["TTL"] == TTL, || format!("a renewal says {renewed}"))?;
     let (status, body) = post(first.client_addr(), "/v3beta/kv/lease/revoke", "{\"ID\":7}")?;
     let refusal = parsed(&body)?;
     let text = "etcdserver: requested lease not found";
     ensure(status == 404 && refusal["error"] == text && refusal["code"] == 5, || format!("{status} {body}"))?;
     let (status, body) = post(first.client_addr(), "/v3/kv/range", "{\"key\":\"?\"}")?;
-    ensure(status == 400, || format!("what is not base64 is answered {status} {body}"))?;
+    ensure(status == 400, || format!("invalid base64 is answered with {status} {body}"))?;
 
-    // Nobody renews the leader's lease any more, and the node that it used is gone.
+    // The leader's lease is no longer renewed, and the node that it used is gone.
     nodes.remove(0).kill()?;
-    expect_in_stream(&mut told, &["\"type\":\"DELETE\""])?;
-    let lease = ask(&nodes[0], "/v3/lease/grant", &grant)?;
+    expect_in_stream(&mut events, &["\"type\":\"DELETE\""])?;
+    let lease = post_json(&nodes[0], "/v3/lease/grant", &grant)?;
     let won = campaign(&nodes[0], TWO, &lease["ID"])?;
     ensure(won["succeeded"] == true, || format!("the key was gone, and the answer was {won}"))
 }
@@ -148,7 +148,7 @@ fn start_etcd(nodes: &[Node]) -> Res<Vec<EtcdMember>> {
         members.push(EtcdMember { child, url });
     }
     for node in nodes {
-        until("etcd is healthy", PATIENCE, || match get(SocketAddr::from((node.ip(), 2379)), "/health")? {
+        until("etcd is healthy", TIMEOUT, || match get(SocketAddr::from((node.ip(), 2379)), "/health")? {
             (200, _) => Ok(()),
             other => Err(format!("/health says {other:?}")),
         })?;

@@ -43,10 +43,20 @@ fn run(command: &mut Command) -> Res<String> {
 fn unpacked(python: &Path, dir: &Path, name: &str, version: &str) -> Res<std::path::PathBuf> {
     let folder = dir.join(format!("{name}-{version}"));
     if !folder.join("tests").is_dir() {
-        let wanted = format!("{name}=={version}");
+        let requirement = format!("{name}=={version}");
         let mut pip = Command::new(python);
-        pip.args(["-m", "pip", "download", "--quiet", "--no-deps", "--no-binary", name, &wanted, "--dest"])
-            .arg(dir);
+        pip.args([
+            "-m",
+            "pip",
+            "download",
+            "--quiet",
+            "--no-deps",
+            "--no-binary",
+            name,
+            &requirement,
+            "--dest",
+        ])
+        .arg(dir);
         run(&mut pip)?;
         let archive = dir.join(format!("{name}-{version}.tar.gz"));
         run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir))?;
@@ -69,25 +79,25 @@ pub(crate) fn clients() -> Res<()> {
     let mut command = pytest(&etcd3);
     // Its generated code is too old for protobuf's native decoder.
     command.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
-    let said = run(command.args(["tests/test_etcd3.py", "-k", ETCD3]))?;
-    println!("etcd3: {}", said.lines().last().unwrap_or_default());
+    let printed = run(command.args(["tests/test_etcd3.py", "-k", ETCD3]))?;
+    println!("etcd3: {}", printed.lines().last().unwrap_or_default());
     let aetcd = unpacked(&python, &dir, "aetcd", "1.0.0")?;
     let files = AETCD.iter().map(|f| format!("tests/integration/{f}"));
-    let said = run(pytest(&aetcd)
+    let printed = run(pytest(&aetcd)
         .args(["-o", "addopts=", "-o", "asyncio_mode=auto", "-k", "not serializable"])
         .args(files))?;
-    println!("aetcd: {}", said.lines().last().unwrap_or_default());
+    println!("aetcd: {}", printed.lines().last().unwrap_or_default());
     let script = workspace().join("tests/e2e/suite").join("etcd_discovery.py");
-    let said = python::run(&python, &script, &[&nodes[0].endpoint(), &nodes[2].endpoint()])?;
-    print!("tooz: {said}");
+    let printed = python::run(&python, &script, &[&nodes[0].endpoint(), &nodes[2].endpoint()])?;
+    print!("tooz: {printed}");
     Ok(())
 }
 
 /// The tests of the Rust client `etcd-client`, which are built here.
 pub(crate) fn rust_client() -> Res<()> {
     let script = workspace().join("tests").join("etcd-client.sh");
-    let said = run(Command::new("bash").arg(script).arg(kvnode()?))?;
-    let passed = said.lines().filter(|l| l.starts_with("test result: ok."));
+    let printed = run(Command::new("bash").arg(script).arg(kvnode()?))?;
+    let passed = printed.lines().filter(|l| l.starts_with("test result: ok."));
     passed.for_each(|line| println!("etcd-client: {line}"));
     Ok(())
 }

@@ -129,8 +129,8 @@ pub(crate) fn requests() -> Res<()> {
     let numbers = [field(1, b"numbers"), nested(&[2, 8], &field(1, &[3 << 3, 2]).repeat(300_000))].concat();
     post(&node, "/kvnode.v1.Kv/Put", GRPC, &numbers, "200 OK")?;
     let read = Grpc::new(&node.endpoint())?.value("numbers")?;
-    let is_whole = matches!(read, Some(Kind::ListValue(list)) if list.values.len() == 300_000);
-    ensure(is_whole, || "a large list that fits was not stored".to_owned())
+    let is_complete = matches!(read, Some(Kind::ListValue(list)) if list.values.len() == 300_000);
+    ensure(is_complete, || "a large list that fits was not stored".to_owned())
 }
 
 /// A stored list is read through every interface without a tree of it, or the read is refused.
@@ -175,8 +175,9 @@ pub(crate) fn stored_values() -> Res<()> {
     };
     post(&node, "/v3/kv/txn", JSON, ranges(1).as_bytes(), r#""count":"1000""#)?;
     post(&node, "/v3/kv/txn", JSON, ranges(100).as_bytes(), NO_MEMORY_FOR_ANSWER)?;
-    let is_whole = matches!(client.value("k")?, Some(Kind::ListValue(list)) if list.values.len() == OBJECTS);
-    ensure(is_whole, || "Get does not return the list".to_owned())?;
+    let is_complete =
+        matches!(client.value("k")?, Some(Kind::ListValue(list)) if list.values.len() == OBJECTS);
+    ensure(is_complete, || "Get does not return the list".to_owned())?;
     within_bound(&node, "Get")
 }
 

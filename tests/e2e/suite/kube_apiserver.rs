@@ -40,7 +40,7 @@ fn secured_ring() -> Res<Ring> {
     Ok(ring)
 }
 
-/// Through a partition, a kill and a pause, writes go on, none is lost, and no cache or watch goes stale.
+/// Through a partition, a kill and a pause, writes continue, none is lost, and no cache or watch goes stale.
 pub(crate) fn faults() -> Res<()> {
     // While only node 0 runs, kube-apiserver has to open all its etcd watches there.
     let mut ring = secured_ring()?;
@@ -105,7 +105,7 @@ pub(crate) fn graceful() -> Res<()> {
 }
 
 /// A ring of the last release is upgraded, gets disks without a failed call, and then has all its nodes killed at once.
-/// Every object is kept, and an API watch goes on without a gap.
+/// Every object is kept, and an API watch continues without a gap.
 pub(crate) fn upgrade_and_outage() -> Res<()> {
     let mut ring = secured_ring()?;
     ring.use_program(&binary::previous_release()?);
@@ -135,7 +135,7 @@ pub(crate) fn upgrade_and_outage() -> Res<()> {
     history.verify().map_err(|e| server.explain(&e))
 }
 
-/// Calls may fail during `change`, but no write is lost and the API watch goes on. Returns the failures.
+/// Calls may fail during `change`, but no write is lost and the API watch continues. Returns the failures.
 fn survived(
     server: &ApiServer,
     history: &mut History,

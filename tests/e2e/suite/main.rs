@@ -79,7 +79,7 @@ enum Need {
     Etcdctl,
     /// etcd itself.
     Etcd,
-    /// The compiler of Protocol Buffers.
+    /// `protoc`.
     Protoc,
     /// Python with clients of etcd, and its command line.
     EtcdClients,
@@ -89,7 +89,7 @@ enum Need {
     KubeApiserverAndPrevious,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
-    /// A program of the version before.
+    /// The binary of an older version.
     Older,
     /// The program of the last release.
     Previous,
@@ -131,7 +131,7 @@ const CASES: &[Case] = &[
     case("expansion::requests_are_refused_before_they_are_decoded", expansion::requests, Need::Nothing),
     case("expansion::stored_lists_are_read_within_the_memory", expansion::stored_values, Need::Nothing),
     case("expansion::freed_values_do_not_stay_resident", expansion::refused_values, Need::Nothing),
-    case("clocks::nothing_expires_early_when_clocks_jump", clocks::nothing_ends_early, Need::Clocks),
+    case("clocks::nothing_expires_early_when_clocks_jump", clocks::nothing_expires_early, Need::Clocks),
     quick(
         "rejoin::a_restarted_first_node_starts_no_second_ring",
         rejoin::a_restarted_first_node,
@@ -167,18 +167,14 @@ const CASES: &[Case] = &[
         observability::log_names_no_key,
         Need::Nothing,
     ),
-    case("observability::command_line_and_dashboard_agree", observability::same_facts, Need::Nothing),
+    case("observability::command_line_and_dashboard_agree", observability::outputs_agree, Need::Nothing),
     concurrent(
         "observability::a_public_port_without_authentication_warns",
         observability::public_without_authentication,
         Need::Network,
     ),
     case("observability::quorum_loss_is_reported_and_recovered", observability::lost_majority, Need::Nothing),
-    case(
-        "observability::the_reported_fault_tolerance_holds",
-        observability::tolerated_is_true,
-        Need::Nothing,
-    ),
+    case("observability::the_reported_fault_tolerance_holds", observability::fault_tolerance, Need::Nothing),
     case("observability::the_dashboard_scales_to_a_thousand_nodes", observability::large_ring, Need::Nothing),
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
     concurrent(

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use tonic::Code;
 
-/// An HTTP/2 preface, empty settings, and a frame header that promises more than a frame may hold.
+/// An HTTP/2 preface, empty settings, and a frame header whose length exceeds the maximum.
 fn broken_http2() -> Vec<u8> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend_from_slice(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);
@@ -18,7 +18,7 @@ fn broken_http2() -> Vec<u8> {
     bytes
 }
 
-/// A gRPC call over HTTP/1.1 whose body is no message.
+/// A gRPC call over HTTP/1.1 whose body is not a valid message.
 fn broken_call() -> Vec<u8> {
     b"POST /kvnode.v1.Kv/Put HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc\r\nTE: trailers\r\n\
       Content-Length: 9\r\n\r\n\x00\x00\x00\x00\x04\xff\xff\xff\xff"
@@ -39,10 +39,10 @@ fn noise() -> Vec<u8> {
 }
 
 fn send(to: SocketAddr, bytes: &[u8]) -> Res<()> {
-    let fail = |e: std::io::Error| format!("cannot talk to {to}: {e}");
+    let fail = |e: std::io::Error| format!("cannot send to {to}: {e}");
     let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2)).map_err(fail)?;
     stream.set_read_timeout(Some(Duration::from_millis(300))).map_err(fail)?;
-    // The node may close while this is sent, and may answer or not: all that counts is that it goes on.
+    // The node may close the connection or respond. It only has to keep serving.
     let _ = stream.write_all(bytes);
     let mut answer = [0u8; 4096];
     let _ = stream.read(&mut answer);
@@ -64,7 +64,9 @@ pub(crate) fn garbage() -> Res<()> {
     }
     for node in &nodes {
         let status = grpc::put_malformed(&node.endpoint())?;
-        ensure(status.code() == Code::InvalidArgument, || format!("nonsense was answered {status}"))?;
+        ensure(status.code() == Code::InvalidArgument, || {
+            format!("a malformed request was answered with {status}")
+        })?;
     }
     for node in &mut nodes {
         let ended = node.ended();

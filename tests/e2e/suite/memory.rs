@@ -21,10 +21,10 @@ pub(crate) fn peak_kib(node: &Node) -> Res<u64> {
     let path = format!("/proc/{}/status", node.pid());
     let text = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
     let peak = text.lines().find_map(|l| l.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
-    peak.ok_or_else(|| format!("{path} tells no peak"))
+    peak.ok_or_else(|| format!("{path} reports no peak"))
 }
 
-/// Writes a value after the other; the keys that were written, and how many writes were refused.
+/// Writes values sequentially. Returns the written keys and the number of refused writes.
 fn write(client: usize, endpoints: &[String]) -> Res<(Vec<String>, u32)> {
     let nodes: Vec<Grpc> = endpoints.iter().map(|e| Grpc::new(e)).collect::<Res<_>>()?;
     let (began, mut written, mut refused) = (Instant::now(), Vec::new(), 0);
@@ -63,8 +63,8 @@ pub(crate) fn small_containers() -> Res<()> {
     let reader = Grpc::new(&endpoints[0])?;
     for key in &written {
         let value = reader.value(key)?;
-        let is_whole = matches!(&value, Some(Kind::BytesValue(b)) if b.len() == VALUE_BYTES);
-        ensure(is_whole, || format!("{key} was written and is not there"))?;
+        let is_complete = matches!(&value, Some(Kind::BytesValue(b)) if b.len() == VALUE_BYTES);
+        ensure(is_complete, || format!("{key} was written and is missing"))?;
     }
     let peaks: Vec<u64> = nodes.iter().map(peak_kib).collect::<Res<_>>()?;
     println!("{} values written, {refused} refused, peaks of {peaks:?} KiB", written.len());
@@ -76,7 +76,7 @@ pub(crate) fn small_containers() -> Res<()> {
         reader.delete(key)?;
     }
     let value = || Value { kind: Some(Kind::BytesValue(vec![1; VALUE_BYTES].into())) };
-    until("there is room again", Duration::from_secs(20), || {
+    until("writes are accepted again", Duration::from_secs(20), || {
         reader.put_value("again", value()).map(|_| ()).map_err(|s| s.message().to_owned())
     })
 }

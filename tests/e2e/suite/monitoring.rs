@@ -1,4 +1,4 @@
-//! A real Prometheus beside a real ring.
+//! A real Prometheus that scrapes a real ring.
 
 use harness::binary::{scratch, workspace};
 use harness::poll::until;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// A panel has data this soon after Prometheus began to scrape every second.
 const DATA_WITHIN: Duration = Duration::from_secs(30);
 
-/// Why there is no Prometheus here.
+/// Why Prometheus is unavailable.
 pub(crate) fn missing() -> Option<String> {
     ["prometheus", "promtool"].into_iter().find_map(|program| {
         let out = Command::new(program).arg("--version").output();
@@ -73,13 +73,11 @@ impl Prometheus {
         Ok(Prometheus { child, addr })
     }
 
-    /// How many series an expression has that are numbers.
+    /// The number of numeric series that an expression yields.
     fn series(&self, expression: &str) -> Res<usize> {
         let encoded: String = expression.bytes().map(|b| format!("%{b:02x}")).collect();
         let (status, body) = http::get(self.addr, &format!("/api/v1/query?query={encoded}"))?;
-        // The body may be in chunks; the JSON is what lies between the first and the last brace.
-        let json = body.find('{').zip(body.rfind('}')).and_then(|(a, b)| body.get(a..=b)).unwrap_or_default();
-        let json: Json = serde_json::from_str(json).map_err(|e| format!("{status}: {e}: {body:.200}"))?;
+        let json: Json = serde_json::from_str(&body).map_err(|e| format!("{status}: {e}: {body:.200}"))?;
         let result =
             json.pointer("/data/result").and_then(Json::as_array).ok_or_else(|| format!("{json}"))?;
         let is_number = |s: &&Json| {
@@ -91,7 +89,7 @@ impl Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // Nothing is left to do about a process that cannot be ended or was ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

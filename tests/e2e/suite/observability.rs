@@ -16,7 +16,7 @@ const WATCHES: u32 = 4;
 /// Status fields that change from one moment to the next.
 const VOLATILE_FIELDS: [&str; 4] =
     ["uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
-/// Keys that are looked at.
+/// The number of keys that are checked.
 const KEYS: u32 = 40;
 /// The others detect a killed node within this time.
 const FAILURE_DETECTED_WITHIN: Duration = Duration::from_secs(10);
@@ -28,20 +28,20 @@ const FIRST_BYTES_MAX: usize = 1 << 20;
 pub(crate) fn quiet() -> Res<()> {
     let nodes = start_ring(3)?;
     let logs = || nodes.iter().map(Node::log).collect::<Vec<_>>();
-    let mut said = String::new();
+    let mut output = String::new();
     for _ in 0..WATCHES {
         let before = logs();
         sleep(QUIET);
         let after = logs();
-        let news: Vec<&str> =
+        let new_lines: Vec<&str> =
             after.iter().zip(&before).filter_map(|(a, b)| a.strip_prefix(b.as_str())).collect();
-        ensure(news.len() == nodes.len(), || "a log was rewritten".to_owned())?;
-        said = news.concat();
-        if said.is_empty() {
+        ensure(new_lines.len() == nodes.len(), || "a log was rewritten".to_owned())?;
+        output = new_lines.concat();
+        if output.is_empty() {
             return Ok(());
         }
     }
-    Err(format!("an idle ring goes on writing, within {QUIET:?}:\n{said}"))
+    Err(format!("an idle ring keeps logging, within {QUIET:?}:\n{output}"))
 }
 
 /// A node on a public address without users logs a prominent warning. Must run in a private network.
@@ -50,22 +50,26 @@ pub(crate) fn public_without_authentication() -> Res<()> {
     let ip = Ipv4Addr::new(203, 0, 113, 7);
     let added = Command::new("ip").args(["address", "add", &format!("{ip}/32"), "dev", "lo"]).status();
     ensure(added.is_ok_and(|s| s.success()), || format!("this network does not take {ip}"))?;
-    let (loud, listen) = ("PUBLIC ADDRESS: anyone who can reach 203.0.113.7:8000", ip.to_string());
+    let (public_warning, listen) = ("PUBLIC ADDRESS: anyone who can reach 203.0.113.7:8000", ip.to_string());
     let mut node = Node::start_with(ip, &["--listen", &listen], &[])?;
     node.wait_ready()?;
-    let warned = |node: &Node| node.log().lines().any(|l| l.contains(loud) && l.contains("WARN"));
-    ensure(warned(&node), || format!("no warning in what its output:\n{}", node.log()))?;
+    let warned = |node: &Node| node.log().lines().any(|l| l.contains(public_warning) && l.contains("WARN"));
+    ensure(warned(&node), || format!("no warning in its output:\n{}", node.log()))?;
     let status = cli::run(&["status", "--endpoint", &node.endpoint()])?;
-    ensure(status.stdout.contains(loud), || format!("no warning in its status: {}", status.stdout))?;
+    ensure(status.stdout.contains(public_warning), || {
+        format!("no warning in its status: {}", status.stdout)
+    })?;
     node.leave()?;
 
     let users = scratch("users")?.join(format!("{}.toml", std::process::id()));
     let users = users.to_string_lossy();
-    let made = cli::run(&["user", "--users", &users, "add", "ann", "--write", "", "--administer"])?;
-    ensure(made.code == Some(0), || format!("no user was made: {}", made.stderr))?;
+    let user_added = cli::run(&["user", "--users", &users, "add", "ann", "--write", "", "--administer"])?;
+    ensure(user_added.code == Some(0), || format!("no user was created: {}", user_added.stderr))?;
     let mut node = Node::start_with(ip, &["--listen", &listen, "--users", &users], &[])?;
     node.wait_ready()?;
-    ensure(!warned(&node), || format!("a closed port is called open:\n{}", node.log()))?;
+    ensure(!warned(&node), || {
+        format!("an authenticated port is reported as unauthenticated:\n{}", node.log())
+    })?;
     node.leave().map(|_| ())
 }
 
@@ -92,8 +96,8 @@ pub(crate) fn log_names_no_key() -> Res<()> {
         ])?;
         http::post(node.client_addr(), "/ui/api/get", &json!({ "key": "secret-key" }).to_string())?;
         let all = lines(&node)?;
-        let is_there = all.iter().any(|(_, text)| text.starts_with("kvnode starts"));
-        ensure(is_there, || format!("the beginning is missing: {all:?}"))?;
+        let is_present = all.iter().any(|(_, text)| text.starts_with("kvnode starts"));
+        ensure(is_present, || format!("the beginning is missing: {all:?}"))?;
         ensure(all.iter().any(|(l, _)| l == "DEBUG") == has_debug, || format!("--log {level}: {all:?}"))?;
         ensure(!all.iter().any(|(_, text)| text.contains("secret")), || format!("a key or value: {all:?}"))?;
     }
@@ -129,14 +133,14 @@ fn words(json: &Json, out: &mut Vec<String>) {
 }
 
 /// Every command agrees with the dashboard, in every output format.
-pub(crate) fn same_facts() -> Res<()> {
+pub(crate) fn outputs_agree() -> Res<()> {
     let nodes = start_ring(3)?;
     for i in 0..KEYS {
         cli::put(&nodes[0].endpoint(), &format!("key {i}"), "value")?;
     }
     for node in &nodes {
         let (at, endpoint) = (node.client_addr(), node.endpoint());
-        until("the command line and the dashboard tell the same", READY_WITHIN, || {
+        until("the command line and the dashboard agree", READY_WITHIN, || {
             let (events, _) = http::events(at, "/events", &["state", "ring"])?;
             let (state, ring) = (parsed(&events[0])?, parsed(&events[1])?);
             let (_, body) = http::post(at, "/ui/api/locate", &json!({ "key": "key 7" }).to_string())?;
@@ -180,7 +184,7 @@ fn same_in_text(args: &[&str], json: &Json) -> Res<()> {
             }
         }
         _ => {
-            // The same columns without their head, but for the times of a moment.
+            // The same columns without their header, except for volatile times.
             let rows = |text: &str| text.lines().map(|l| l.split_whitespace().count()).sum::<usize>();
             ensure(rows(&plain) >= rows(&table) - 1, || format!("{args:?}:\n{plain}\nas a table:\n{table}"))?;
         }
@@ -195,8 +199,8 @@ fn tolerated(node: &Node) -> Res<u64> {
 
 fn wait_tolerated(node: &Node, n: u64) -> Res<()> {
     until(&format!("{} says that {n} nodes may fail", node.ip()), READY_WITHIN, || {
-        let said = tolerated(node)?;
-        ensure(said == n, || format!("it says {said}"))
+        let output = tolerated(node)?;
+        ensure(output == n, || format!("it says {output}"))
     })
 }
 
@@ -225,7 +229,7 @@ fn kill(nodes: &mut Vec<Node>, addresses: &[String]) -> Res<()> {
     dead.into_iter().try_for_each(Node::kill)
 }
 
-/// Where the replicas of a key are, the home's first.
+/// The nodes with a key's replicas, the preferred leader first.
 fn owners(node: &Node, key: &str) -> Res<Vec<String>> {
     let at = cli::json(&["locate", "--endpoint", &node.endpoint(), key])?;
     let replicas = at["replicas"].as_array().cloned().unwrap_or_default();
@@ -233,7 +237,7 @@ fn owners(node: &Node, key: &str) -> Res<Vec<String>> {
 }
 
 /// Every key is served after as many simultaneous failures as the ring claims to tolerate, but not one more.
-pub(crate) fn tolerated_is_true() -> Res<()> {
+pub(crate) fn fault_tolerance() -> Res<()> {
     for (factor, may_fail) in [("3", 1), ("5", 2)] {
         let mut nodes = start(5, factor)?;
         for i in 0..KEYS {
@@ -298,9 +302,9 @@ pub(crate) fn lost_majority() -> Res<()> {
 fn salvage(node: &Node) -> Res<()> {
     let endpoint = node.endpoint();
     let lineage = || cli::json(&["status", "--endpoint", &endpoint]).map(|s| s["lineage"].clone());
-    let told = cli::run(&["salvage", "--endpoint", &endpoint])?;
-    ensure(told.code == Some(8), || format!("a salvage that is not done yet: {told:?}"))?;
-    ensure(lineage()? == 0, || "telling of a salvage is one".to_owned())?;
+    let dry_run = cli::run(&["salvage", "--endpoint", &endpoint])?;
+    ensure(dry_run.code == Some(8), || format!("a dry run of salvage: {dry_run:?}"))?;
+    ensure(lineage()? == 0, || "a dry run has performed the salvage".to_owned())?;
     let done = cli::run(&["salvage", "--yes", "--endpoint", &endpoint])?;
     ensure(done.code == Some(0), || format!("a salvage: {done:?}"))?;
     for i in 0..KEYS {
@@ -316,19 +320,19 @@ fn salvage(node: &Node) -> Res<()> {
 /// Bounds the data sent to the dashboard of a ring of a thousand nodes.
 pub(crate) fn large_ring() -> Res<()> {
     let at = large_ring::start(loopback(20))?;
-    let ((events, first), _) = until("the large ring is told", READY_WITHIN, || {
+    let ((events, first), _) = until("the dashboard reports the large ring", READY_WITHIN, || {
         let (events, bytes) = http::events(at, "/events", &["state", "ring"])?;
         let members = parsed(&events[0])?["members"].as_array().map_or(0, Vec::len);
         ensure(members == LARGE_RING, || format!("it knows {members} members"))?;
         Ok(((events, bytes), ()))
     })?;
     let pieces = parsed(&events[1])?["pieces"].as_array().map_or(0, Vec::len);
-    // The newcomer itself holds nothing yet.
-    ensure(pieces >= LARGE_RING - 1, || format!("it tells of {pieces} pieces"))?;
+    // The new node holds no replicas yet.
+    ensure(pieces >= LARGE_RING - 1, || format!("it reports {pieces} ranges"))?;
     let began = Instant::now();
     let (_, _) = http::events(at, "/events", &["state"])?;
     println!(
-        "1 000 nodes, {pieces} pieces: {first} bytes at first (state {}, ring {}), the state made and sent in {:?}",
+        "1 000 nodes, {pieces} ranges: {first} bytes at first (state {}, ring {}), the state built and sent in {:?}",
         events[0].len(),
         events[1].len(),
         began.elapsed()

@@ -9,32 +9,32 @@ use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Writers of a test; with the two cores of a small machine in mind.
+/// The number of writers, chosen for a machine with two cores.
 const WRITERS: usize = 4;
-/// Keys of a writer.
+/// Keys per writer.
 const KEYS: u64 = 50;
-/// Three processes that start together must have taken a write this soon.
+/// Three processes that start together must accept a write within this time.
 /// Generous, because a test machine may be loaded. The measured time is printed.
 const FIRST_WRITE_WITHIN: Duration = Duration::from_secs(20);
-/// Writes must go on this soon after a crash.
+/// Writes must resume within this time after a crash.
 const GAP_MAX: Duration = Duration::from_secs(2);
-/// A new node must have taken over 64 MiB by then, also on a machine that has much else to do.
+/// A new node must have received 64 MiB within this time, even on a loaded machine.
 const FILLED_WITHIN: Duration = Duration::from_secs(60);
 
 fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
     nodes.into_iter().map(Node::endpoint).collect()
 }
 
-/// How long the load runs undisturbed before and after what a test does.
+/// How long the load runs undisturbed before and after a test's action.
 fn steady() {
     sleep(Duration::from_secs(2));
 }
 
 /// README's first command: no setting at all.
 pub(crate) fn lone() -> Res<()> {
-    let home = Ipv4Addr::LOCALHOST;
-    ensure_free(home)?;
-    let mut node = Node::start_with(home, &[], &[])?;
+    let localhost = Ipv4Addr::LOCALHOST;
+    ensure_free(localhost)?;
+    let mut node = Node::start_with(localhost, &[], &[])?;
     node.wait_ready()?;
     // The default endpoint of the command line is the default address of a node.
     let out = cli::run(&["put", "greeting", "hello"])?;
@@ -145,7 +145,7 @@ pub(crate) fn grow_and_shrink() -> Res<()> {
     steady();
     let mut report = load.finish()?;
     println!("{} writes, {} reads, {} failures", report.writes(), report.reads, report.failures.len());
-    ensure(report.writes() > 100, || format!("hardly anything was written: {:?}", report.failures.first()))?;
+    ensure(report.writes() > 100, || format!("too few writes: {:?}", report.failures.first()))?;
     report.verify(&connect, &endpoints(&nodes))
 }
 
@@ -200,7 +200,7 @@ pub(crate) fn first_rejoins() -> Res<()> {
     })?;
     // The crashed process no longer counts as a lost member.
     nodes.iter().try_for_each(|node| {
-        until("nothing is amiss", READY_WITHIN, || {
+        until("status has no findings", READY_WITHIN, || {
             let out = cli::run(&["status", "--endpoint", &node.endpoint()])?;
             ensure(out.code == Some(0), || format!("status at {}: {out:?}", node.ip()))
         })

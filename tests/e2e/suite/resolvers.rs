@@ -2,7 +2,7 @@
 //!
 //! They run in a private network without a default route, so no root or upstream server is reachable.
 
-use crate::dns::{PATIENCE, PORT, dig, expect, expect_count, pipeline, register};
+use crate::dns::{PORT, TIMEOUT, dig, expect, expect_count, pipeline, register};
 use harness::binary::workspace;
 use harness::daemon::Daemon;
 use harness::faults::{Fault, NODES, Ring};
@@ -94,11 +94,11 @@ fn check_zone(ring: &Ring) -> Res<()> {
         ("six.service.kvnode AAAA", "NOERROR", &["fd00::7"]),
         ("new.service.kvnode A", "NXDOMAIN", &[]),
     ];
-    until("the resolver answers", PATIENCE, || dig(RESOLVER, "kvnode SOA"))?;
+    until("the resolver answers", TIMEOUT, || dig(RESOLVER, "kvnode SOA"))?;
     cases.iter().try_for_each(|(query, status, records)| expect(RESOLVER, query, status, records))?;
     expect_count(RESOLVER, "_many._tcp.service.kvnode SRV", MANY)?;
     register(&endpoint, "new/10.2.1.8:80")?;
-    until("the negative answer expires", PATIENCE, || {
+    until("the negative answer expires", TIMEOUT, || {
         expect(RESOLVER, "new.service.kvnode A", "NOERROR", &["10.2.1.8"])
     })
 }
@@ -107,7 +107,7 @@ fn check_zone(ring: &Ring) -> Res<()> {
 fn check_new_service(endpoint: &str, name: &str) -> Res<()> {
     register(endpoint, &format!("{name}/10.2.1.9:80"))?;
     let query = format!("{name}.service.kvnode A");
-    let answer = until(&format!("{name} resolves"), PATIENCE, || {
+    let answer = until(&format!("{name} resolves"), TIMEOUT, || {
         let answer = dig(RESOLVER, &query)?;
         ensure(answer.0 != "SERVFAIL", || "SERVFAIL".to_owned()).map(|()| answer)
     })?;
@@ -186,7 +186,7 @@ pub(crate) fn dnsmasq() -> Res<()> {
 
 /// Waits until HAProxy has this many servers in rotation.
 fn wait_for_servers(count: usize) -> Res<()> {
-    until(&format!("HAProxy has {count} servers"), PATIENCE, || {
+    until(&format!("HAProxy has {count} servers"), TIMEOUT, || {
         let mut stats = String::new();
         let mut socket = TcpStream::connect("127.0.0.1:9999").map_err(|e| e.to_string())?;
         socket.write_all(b"show stat -1 2 -1\n").map_err(|e| e.to_string())?;

@@ -128,9 +128,9 @@ fn run_suite(cases: &'static [Case]) -> ExitCode {
     cases.sort_by_key(|c| c.class);
     let trial = |c: &'static Case| Trial::test(c.name, move || c.run_in_turn().map_err(Failed::from));
     let selected = cases.iter().copied().filter(|c| !arguments.list && !arguments.is_filtered_out(&trial(c)));
-    let (wanted, system): (Vec<&Case>, Vec<&Case>) =
+    let (runnable, system): (Vec<&Case>, Vec<&Case>) =
         selected.partition(|c| c.class == Class::Quick || binary::given().is_some());
-    let skipped = unrunnable(wanted);
+    let skipped = unrunnable(runnable);
 
     let is_ignored =
         |name| system.iter().any(|c| c.name == name) || skipped.iter().any(|(other, _)| *other == name);

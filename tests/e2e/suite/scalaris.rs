@@ -11,13 +11,13 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const OK: &str = r#"{"status":"ok"}"#;
 
 /// The result of a call, as text.
 fn call(node: &Node, page: &str, method: &str, params: &str) -> Res<String> {
     let body = format!(r#"{{"jsonrpc":"2.0","method":"{method}","params":{params},"id":0}}"#);
-    let text = http::open(node.client_addr(), &format!("/api/{page}.yaws"), Some(&body), PATIENCE)?.text()?;
+    let text = http::open(node.client_addr(), &format!("/api/{page}.yaws"), Some(&body), TIMEOUT)?.text()?;
     let inner =
         text.strip_prefix("{\"result\":").and_then(|b| b.strip_suffix(",\"id\":0,\"jsonrpc\":\"2.0\"}\n"));
     inner.map(str::to_owned).ok_or_else(|| format!("{method}{params} at {}: {text}", node.endpoint()))
@@ -57,7 +57,7 @@ pub(crate) fn one_store() -> Res<()> {
     )?;
     let log = step.split('"').nth(3).unwrap_or_default().to_owned();
     expect(b, "tx", "read", r#"["x"]"#, r#"{"status":"fail","reason":"not_found"}"#)?;
-    // The log is good at every node, once.
+    // The log is valid at every node, and commits once.
     let commit = format!(r#"["{log}",[{{"commit":""}}]]"#);
     expect(b, "tx", "req_list", &commit, r#"{"tlog":"AQ==","results":[{"status":"ok"}]}"#)?;
     let again = call(c, "tx", "req_list", &commit)?;
@@ -92,7 +92,7 @@ fn increments(node: &Node) -> Res<usize> {
             done += 1;
         } else {
             ensure(result.contains(r#""reason":"abort","keys":["#), || {
-                format!("neither done nor not: {result}")
+                format!("the outcome is unknown: {result}")
             })?;
         }
     }
@@ -110,9 +110,9 @@ pub(crate) fn virtual_nodes() -> Res<()> {
     expect(b, "vm", "number_of_nodes", "[]", r#"{"status":"ok","value":4}"#)?;
     let all = listed(&call(b, "vm", "get_nodes", "[]")?, "value");
     ensure(names.iter().all(|n| all.contains(n)), || format!("{names:?} are not all among {all:?}"))?;
-    until("the ring has six nodes", PATIENCE, || a.wait_members(6, Duration::from_secs(1)))?;
+    until("the ring has six nodes", TIMEOUT, || a.wait_members(6, Duration::from_secs(1)))?;
     // While partitions move between nodes, a range read is partial and reports that.
-    until("the whole ring is read", PATIENCE, || {
+    until("the whole ring is read", TIMEOUT, || {
         let whole = call(a, "dht_raw", "range_read", "[0,0]")?;
         ensure(whole.starts_with(r#"{"status":"ok""#) && whole.matches("\"key\"").count() == 3, || whole)
     })?;
@@ -122,7 +122,7 @@ pub(crate) fn virtual_nodes() -> Res<()> {
     let by_name = format!(r#"{{"status":"ok","ok":["{two}"],"not_found":[]}}"#);
     expect(b, "vm", "kill_nodes_by_name", &format!("[[\"{two}\",\"{one}\"]]"), &by_name)?;
     expect(b, "vm", "shutdown_nodes", "[5]", &format!(r#"{{"status":"ok","ok":["{three}"]}}"#))?;
-    until("the ring has three nodes", PATIENCE, || a.wait_members(3, Duration::from_secs(1)))?;
+    until("the ring has three nodes", TIMEOUT, || a.wait_members(3, Duration::from_secs(1)))?;
     expect(b, "tx", "read", r#"["kept"]"#, r#"{"status":"ok","value":{"type":"as_is","value":7}}"#)?;
     let others = call(b, "vm", "get_other_vms", "[9]")?;
     ensure(others.matches("\"yaws_port\":8000").count() == 2, || others)
@@ -133,19 +133,19 @@ pub(crate) fn virtual_nodes() -> Res<()> {
 pub(crate) fn clients() -> Res<()> {
     let mut lone = start_ring(1)?.pop().ok_or("one node")?;
     let addrs = [lone.client_addr()];
-    let cases = scalaris_clients::play(&addrs)?;
+    let cases = scalaris_clients::run_suites(&addrs)?;
     ensure(cases > 25, || format!("only {cases} cases"))?;
     nodes_of_a_process(&addrs)?;
-    scalaris_clients::play(&addrs)?;
+    scalaris_clients::run_suites(&addrs)?;
     expect(&lone, "vm", "shutdown_vm", "[]", r#"{"status":"no_partner_found"}"#)?;
     expect(&lone, "vm", "kill_vm", "[]", OK)?;
     let (status, _) = lone.wait_exit(Duration::from_secs(5))?;
     ensure(status.code() == Some(137), || format!("it ended with {status}"))?;
     let three = start_ring(3)?;
     let addrs: Vec<_> = three.iter().map(Node::client_addr).collect();
-    scalaris_clients::play(&addrs)?;
+    scalaris_clients::run_suites(&addrs)?;
     nodes_of_a_process(&addrs)?;
-    scalaris_clients::play(&addrs).map(drop)
+    scalaris_clients::run_suites(&addrs).map(drop)
 }
 
 /// Adds virtual nodes to a process, removes them in every supported way, and lists the other processes.

@@ -8,9 +8,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const CASES: &str = include_str!("../data/scalaris-clients.txt");
-/// The suites send this much and want it to fail.
+/// The suites send this much and expect a failure.
 const TOO_LARGE: usize = 10 << 20;
 
 /// The client to emulate.
@@ -77,7 +77,7 @@ impl ClientFlavor {
 
 /// A client with its one connection.
 pub(crate) struct EmulatedClient<'a> {
-    habits: ClientFlavor,
+    flavor: ClientFlavor,
     /// The nodes that it connects to, round-robin.
     nodes: &'a [SocketAddr],
     connection: Option<TcpStream>,
@@ -86,8 +86,8 @@ pub(crate) struct EmulatedClient<'a> {
 }
 
 impl EmulatedClient<'_> {
-    pub(crate) fn new(habits: ClientFlavor, nodes: &[SocketAddr]) -> EmulatedClient<'_> {
-        EmulatedClient { habits, nodes, connection: None, opened: 0, log: String::new() }
+    pub(crate) fn new(flavor: ClientFlavor, nodes: &[SocketAddr]) -> EmulatedClient<'_> {
+        EmulatedClient { flavor, nodes, connection: None, opened: 0, log: String::new() }
     }
 
     fn connection(&mut self) -> Res<&mut TcpStream> {
@@ -95,28 +95,28 @@ impl EmulatedClient<'_> {
             let at = self.nodes.get(self.opened % self.nodes.len()).ok_or("no node to connect to")?;
             self.opened += 1;
             let stream = TcpStream::connect(at).map_err(|e| format!("cannot connect to {at}: {e}"))?;
-            stream.set_read_timeout(Some(PATIENCE)).map_err(|e| e.to_string())?;
+            stream.set_read_timeout(Some(TIMEOUT)).map_err(|e| e.to_string())?;
             self.connection = Some(stream);
         }
         self.connection.as_mut().ok_or_else(|| "no connection".to_owned())
     }
 
-    /// The result of a call, as text, if the client would take the answer around it.
+    /// The result of a call, as text, if the client would accept the response.
     pub(crate) fn call(&mut self, method: &str, params: &str) -> Res<String> {
-        let habits = self.habits;
-        let request = habits.request(method, params);
+        let flavor = self.flavor;
+        let request = flavor.request(method, params);
         let stream = self.connection()?;
         stream.write_all(&request).map_err(|e| format!("{method}{params}: {e}"))?;
         let head = read_until(stream, b"\r\n\r\n")?;
         let body = match length(&head) {
-            Some(n) if habits != ClientFlavor::Cpp => read_bytes(stream, n)?,
+            Some(n) if flavor != ClientFlavor::Cpp => read_bytes(stream, n)?,
             _ => read_until(stream, b"\n")?,
         };
         let result = body
             .strip_prefix("{\"result\":")
             .and_then(|b| b.strip_suffix(",\"id\":0,\"jsonrpc\":\"2.0\"}\n"))
             .filter(|r| {
-                head.starts_with("HTTP/1.1 200 ") && (habits != ClientFlavor::Cpp || r.starts_with('{'))
+                head.starts_with("HTTP/1.1 200 ") && (flavor != ClientFlavor::Cpp || r.starts_with('{'))
             });
         result.map(str::to_owned).ok_or_else(|| format!("{method}{params} was answered {head}{body}"))
     }
@@ -126,8 +126,8 @@ impl EmulatedClient<'_> {
         if let Some(rest) = got.strip_prefix("{\"tlog\":\"") {
             self.log = rest.split('"').next().unwrap_or_default().to_owned();
         }
-        let wanted = expected.replace("LOG", &self.log);
-        ensure(got == wanted, || format!("{method}{params} gave\n{got}, not\n{wanted}"))
+        let expected_text = expected.replace("LOG", &self.log);
+        ensure(got == expected_text, || format!("{method}{params} gave\n{got}, not\n{expected_text}"))
     }
 
     /// A value is written and read back.
@@ -151,11 +151,11 @@ impl EmulatedClient<'_> {
         Ok(())
     }
 
-    /// Sends a value that is too large: an answer that is no success, or an end of the connection, and nothing stored.
+    /// Sends an oversized value. It must get an error or a closed connection, and must not be stored.
     fn too_large(&mut self) -> Res<()> {
         let params = format!(r#"["large",{{"type":"as_is","value":"{}"}}]"#, "0".repeat(TOO_LARGE));
         let answer = self.call("write", &params);
-        ensure(answer.is_err(), || "a body of 10 MiB was taken".to_owned())?;
+        ensure(answer.is_err(), || "a body of 10 MiB was accepted".to_owned())?;
         self.connection = None;
         self.expect("read", "[\"large\"]", r#"{"status":"fail","reason":"not_found"}"#)
     }
@@ -168,7 +168,7 @@ fn length(head: &str) -> Option<usize> {
 fn read_bytes(stream: &mut TcpStream, n: usize) -> Res<String> {
     let mut bytes = vec![0; n];
     stream.read_exact(&mut bytes).map_err(|e| format!("no answer: {e}"))?;
-    String::from_utf8(bytes).map_err(|e| format!("the answer is no UTF-8: {e}"))
+    String::from_utf8(bytes).map_err(|e| format!("the response is not UTF-8: {e}"))
 }
 
 fn read_until(stream: &mut TcpStream, end: &[u8]) -> Res<String> {
@@ -178,15 +178,15 @@ fn read_until(stream: &mut TcpStream, end: &[u8]) -> Res<String> {
         stream.read_exact(&mut byte).map_err(|e| format!("no answer: {e}"))?;
         bytes.extend(byte);
     }
-    String::from_utf8(bytes).map_err(|e| format!("the answer is no UTF-8: {e}"))
+    String::from_utf8(bytes).map_err(|e| format!("the response is not UTF-8: {e}"))
 }
 
 /// Runs every client's cases against these nodes and returns how many ran.
-pub(crate) fn play(nodes: &[SocketAddr]) -> Res<usize> {
+pub(crate) fn run_suites(nodes: &[SocketAddr]) -> Res<usize> {
     static RUNS: AtomicUsize = AtomicUsize::new(0);
     let run = RUNS.fetch_add(1, Ordering::Relaxed);
-    let mut played = 0;
-    for (name, habits) in ClientFlavor::ALL {
+    let mut cases_run = 0;
+    for (name, flavor) in ClientFlavor::ALL {
         let text = CASES.replace('~', &format!("{name}-{run}-"));
         for case in text.split("\n## ").skip(1) {
             let (title, steps) = case.split_once('\n').unwrap_or((case, ""));
@@ -194,18 +194,18 @@ pub(crate) fn play(nodes: &[SocketAddr]) -> Res<usize> {
             if !who.split(' ').any(|w| w == name) {
                 continue;
             }
-            let mut player = EmulatedClient::new(habits, nodes);
+            let mut emulated = EmulatedClient::new(flavor, nodes);
             let mut lines = steps.lines();
             while let Some(line) = lines.next() {
                 if !line.is_empty() {
-                    player.line(line, &mut lines).map_err(|e| format!("{name}, {title}: {e}"))?;
+                    emulated.line(line, &mut lines).map_err(|e| format!("{name}, {title}: {e}"))?;
                 }
             }
-            played += 1;
+            cases_run += 1;
         }
-        if habits != ClientFlavor::Cpp {
-            EmulatedClient::new(habits, nodes).too_large().map_err(|e| format!("{name}: {e}"))?;
+        if flavor != ClientFlavor::Cpp {
+            EmulatedClient::new(flavor, nodes).too_large().map_err(|e| format!("{name}: {e}"))?;
         }
     }
-    Ok(played)
+    Ok(cases_run)
 }

@@ -15,16 +15,16 @@ const REPORTS_WITHIN: Duration = Duration::from_secs(20);
 
 fn fails_with(mut node: Node, code: i32, words: &[&str]) -> Res<()> {
     let (status, _) = node.wait_exit(REPORTS_WITHIN)?;
-    let said = node.log();
+    let output = node.log();
     ensure(status.code() == Some(code), || {
-        format!("it ended with {status}, not {code}; its output:\n{said}")
+        format!("it ended with {status}, not {code}; its output:\n{output}")
     })?;
-    mentions(&said, words)
+    mentions(&output, words)
 }
 
-fn mentions(said: &str, words: &[&str]) -> Res<()> {
+fn mentions(output: &str, words: &[&str]) -> Res<()> {
     for word in words {
-        ensure(said.contains(word), || format!("{word:?} is not in what its output:\n{said}"))?;
+        ensure(output.contains(word), || format!("{word:?} is not in its output:\n{output}"))?;
     }
     Ok(())
 }
@@ -86,9 +86,9 @@ pub(crate) fn other_replication_factor() -> Res<()> {
     let args = ["--listen", &ip, "--join", &join, "--replication-factor", "5"];
     let mut node = Node::start_with(loopback(3), &args, &[])?;
     let (status, _) = node.wait_exit(REPORTS_WITHIN)?;
-    let said = node.log();
-    ensure(matches!(status.code(), Some(11 | 12)), || format!("it ended with {status}:\n{said}"))?;
-    mentions(&said, &["3", "5", "replication"])?;
+    let output = node.log();
+    ensure(matches!(status.code(), Some(11 | 12)), || format!("it ended with {status}:\n{output}"))?;
+    mentions(&output, &["3", "5", "replication"])?;
     nodes[0].wait_members(1, REPORTS_WITHIN)
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn two_rings_with_data() -> Res<()> {
     put(&one, "one")?;
     other.signal("CONT")?;
     for (node, value) in [(&other, "other"), (&one, "one")] {
-        until("it tells of the other ring", REPORTS_WITHIN, || {
+        until("it reports the other ring", REPORTS_WITHIN, || {
             let status = grpc::status(&node.endpoint())?;
             ensure(!status.foreign_ring.is_empty(), || format!("{}: {status:?}", node.ip()))
         })?;
@@ -142,31 +142,33 @@ pub(crate) fn two_rings_with_data() -> Res<()> {
 }
 
 /// The operator dissolves the second ring. Its process keeps running and joins the first ring.
-fn dissolves(lives: &Node, goes: &Node) -> Res<()> {
-    let told = cli::run(&["dissolve", "--endpoint", &goes.endpoint()])?;
-    ensure(told.code == Some(8), || format!("dissolve ended with {:?}: {}", told.code, told.stderr))?;
-    mentions(&told.stdout, &["about 1 keys", "this was a dry run"])?;
-    let kept = cli::get(&goes.endpoint(), "whose")?;
+fn dissolves(lives: &Node, discarded: &Node) -> Res<()> {
+    let dry_run = cli::run(&["dissolve", "--endpoint", &discarded.endpoint()])?;
+    ensure(dry_run.code == Some(8), || {
+        format!("dissolve ended with {:?}: {}", dry_run.code, dry_run.stderr)
+    })?;
+    mentions(&dry_run.stdout, &["about 1 keys", "this was a dry run"])?;
+    let kept = cli::get(&discarded.endpoint(), "whose")?;
     ensure(kept == "other", || format!("a dry dissolve left {kept:?}"))?;
-    let unnamed = cli::run(&["dissolve", "--endpoint", &goes.endpoint(), "--yes"])?;
+    let unnamed = cli::run(&["dissolve", "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(unnamed.code == Some(2), || {
         format!("dissolve ended with {:?}: {}", unnamed.code, unnamed.stderr)
     })?;
-    let (ring, lives_on) = (grpc::status(&goes.endpoint())?.ring, grpc::status(&lives.endpoint())?.ring);
-    let refused = cli::run(&["dissolve", &lives_on, "--endpoint", &goes.endpoint(), "--yes"])?;
+    let (ring, lives_on) = (grpc::status(&discarded.endpoint())?.ring, grpc::status(&lives.endpoint())?.ring);
+    let refused = cli::run(&["dissolve", &lives_on, "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(refused.code == Some(12), || {
         format!("dissolve ended with {:?}: {}", refused.code, refused.stderr)
     })?;
     mentions(&refused.stderr, &["KV-NODE-006", &ring, &lives_on])?;
-    let done = cli::run(&["dissolve", &ring, "--endpoint", &goes.endpoint(), "--yes"])?;
+    let done = cli::run(&["dissolve", &ring, "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(done.code == Some(0), || format!("dissolve ended with {:?}: {}", done.code, done.stderr))?;
     until("its node is a member of the other ring", REPORTS_WITHIN, || {
-        let read = cli::get(&goes.endpoint(), "whose")?;
+        let read = cli::get(&discarded.endpoint(), "whose")?;
         ensure(read == "one", || format!("it gives {read:?}"))
     })?;
-    let (a, b) = (grpc::status(&lives.endpoint())?, grpc::status(&goes.endpoint())?);
+    let (a, b) = (grpc::status(&lives.endpoint())?, grpc::status(&discarded.endpoint())?);
     ensure(a.ring == b.ring, || format!("two rings: {a:?} and {b:?}"))?;
-    let again = cli::run(&["dissolve", &ring, "--endpoint", &goes.endpoint(), "--yes"])?;
+    let again = cli::run(&["dissolve", &ring, "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(again.code == Some(12), || format!("dissolve ended with {:?}: {}", again.code, again.stderr))?;
     mentions(&again.stderr, &["KV-NODE-006", &lives_on])
 }

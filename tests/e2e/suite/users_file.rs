@@ -57,7 +57,7 @@ pub(crate) fn concurrent_edits() -> Res<()> {
     ensure(names.iter().all(|name| listed.contains(name)), || format!("users are missing:\n{listed}"))
 }
 
-/// `kvnode watch` of the collection `jobs`. Ends with this value.
+/// `kvnode watch` of the collection `jobs`. Dropping it kills the process.
 struct Watcher {
     child: Child,
     output: PathBuf,
@@ -92,7 +92,7 @@ impl Drop for Watcher {
     }
 }
 
-/// Open watches end exactly for those who lost the permission or the token that they use; a broken file is a finding.
+/// Open watches end for exactly the users who lost the permission or the token that they use; a broken file is a finding.
 pub(crate) fn streams_and_findings() -> Res<()> {
     let directory = directory("users-streams")?;
     let file = directory.join("users.toml");
@@ -124,7 +124,7 @@ pub(crate) fn streams_and_findings() -> Res<()> {
         ensure(out.code == Some(7), || format!("{out:?}"))
     })?;
     put("after")?;
-    until("each watch has gone on or ended", READY_WITHIN, || {
+    until("each watch has continued or ended", READY_WITHIN, || {
         let found: Vec<_> = watchers.iter_mut().map(|w| (w.has_seen("after"), w.exit_code())).collect();
         let (goes_on, ends) = ((true, None), (false, Some(7)));
         ensure(found == [goes_on, goes_on, ends, ends, ends], || format!("{names:?}: {found:?}"))

@@ -305,7 +305,7 @@ impl Map {
                 Reply::Left { is_clean: true }
             }
             Request::Start { .. } | Request::Seeds(_) => Reply::Ok,
-            Request::Stats => Reply::Stats(Box::new(self.insight())),
+            Request::Stats => Reply::Stats(Box::new(self.stats())),
             Request::Inspect { .. } => Reply::Inspected(Vec::new()),
             Request::ListCollections => Reply::Collections(Box::default()),
             Request::ForceRecovery { .. } => Reply::Recovered(Box::default()),
@@ -345,7 +345,7 @@ impl Map {
         }
     }
 
-    fn insight(&self) -> NodeStats {
+    fn stats(&self) -> NodeStats {
         NodeStats {
             replicas: ReplicaCounts { members: 16, ..ReplicaCounts::default() },
             partitions: 16,
@@ -409,7 +409,7 @@ impl Map {
             let r = self.records.get(&key).cloned().unwrap_or_default();
             log.record_read(&key, r.version, r.value);
         }
-        let results = log.execute(&t.steps, 1 << 20).expect("it is little");
+        let results = log.execute(&t.steps, 1 << 20).expect("it fits");
         if !t.commit {
             return TxResponse { log, results, outcome: TxOutcome::Open };
         }

@@ -54,7 +54,7 @@ impl<'a> Process<'a> {
 
     /// Waits until this node is ready in a ring of three durable nodes, none of which is absent.
     pub(super) fn wait_whole(&self) {
-        self.wait_status("the ring is whole", |s| {
+        self.wait_status("the ring is fully replicated", |s| {
             let durability = &s["durability"];
             s["tolerated_failures"] == 1
                 && durability["members_durable"] == 3
@@ -66,11 +66,14 @@ impl<'a> Process<'a> {
     pub(super) fn wait_status(
         &self,
         what: &str,
-        is_so: impl Fn(&serde_json::Value) -> bool,
+        condition: impl Fn(&serde_json::Value) -> bool,
     ) -> serde_json::Value {
         wait(what, || {
             let (_, text) = self.cli(&["status", "-o", "json"]);
-            serde_json::from_str(&text).ok().filter(&is_so).ok_or_else(|| format!("{text}\n{}", self.log()))
+            serde_json::from_str(&text)
+                .ok()
+                .filter(&condition)
+                .ok_or_else(|| format!("{text}\n{}", self.log()))
         })
     }
 

@@ -1,6 +1,6 @@
 //! What clients see at a node that has lost its quorum, has left the ring, or belongs to a new ring.
 
-use super::{PATIENCE, Watch, channel, everything, kv, put, ring, watch_everything, with_metadata};
+use super::{TIMEOUT, Watch, channel, everything, kv, put, ring, watch_everything, with_metadata};
 use crate::processes::{Node, wait};
 use proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -40,7 +40,7 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
     let revision = put(&mut kv, "k", "before").await;
     let (mut strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
-    let (mut patient, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
+    let (mut tolerant, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
 
     nodes[1..].iter().for_each(|other| other.signal("STOP"));
     let mut writer = kv.clone();
@@ -48,11 +48,11 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
         writer.put(PutRequest { key: "in doubt".into(), ..Default::default() }).await.unwrap_err()
     });
     assert_unavailable(&strict.next().await.unwrap_err(), NO_LEADER);
-    assert_unavailable(&timeout(PATIENCE, renewed.message()).await.unwrap().unwrap_err(), NO_LEADER);
+    assert_unavailable(&timeout(TIMEOUT, renewed.message()).await.unwrap().unwrap_err(), NO_LEADER);
     assert_unavailable(&Watch::open(node, watch_everything(), HAS_LEADER).await.err().unwrap(), NO_LEADER);
     assert_unavailable(&kv.range(with_metadata(everything(), HAS_LEADER)).await.unwrap_err(), NO_LEADER);
     // A progress notification would claim that the revision is still the current one.
-    patient.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+    tolerant.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
 
     let cut_off = status(node).await;
     assert_eq!((cut_off.leader, cut_off.header.unwrap().revision), (0, revision));
@@ -69,14 +69,14 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     assert_eq!(members.unwrap().into_inner().members.len(), 3);
 
     nodes[1..].iter().for_each(|other| other.signal("CONT"));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while kv.range(with_metadata(everything(), HAS_LEADER)).await.is_err() {
         assert!(Instant::now() < deadline, "the leader does not come back");
         sleep(Duration::from_millis(100)).await;
     }
     put(&mut kv, "k", "after").await;
     loop {
-        let response = patient.next().await.unwrap();
+        let response = tolerant.next().await.unwrap();
         if response.events.last().expect("a progress notification").kv.as_ref().unwrap().value == "after" {
             break;
         }
@@ -88,16 +88,16 @@ async fn a_node_that_has_left_sends_its_clients_elsewhere() {
     let nodes = ring(238, 2, &[]);
     let node = &nodes[1];
     let (strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
-    let (patient, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
+    let (tolerant, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
     assert_eq!(node.run_cli(&["leave"]).0, Some(0));
-    for mut watch in [strict, patient] {
+    for mut watch in [strict, tolerant] {
         assert_unavailable(&watch.next().await.unwrap_err(), "etcdserver: server stopped");
     }
     // This is the one error on which clientv3 retries a write.
     let refused = kv(node).put(PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
     assert_unavailable(&refused, "there is no connection available");
     // A client that knows no other node must not retry in silence for ever.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Watch::open(node, watch_everything(), HAS_LEADER).await.err().unwrap().message() != NO_LEADER {
         assert!(Instant::now() < deadline, "the node never reports that it has no leader");
         sleep(Duration::from_millis(100)).await;

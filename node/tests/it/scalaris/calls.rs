@@ -4,20 +4,20 @@ use super::*;
 
 socket_tests! {
     fn the_dialogs_are_answered_byte_for_byte(t) {
-        let (mut page, mut asked, mut count, mut wrong) = ("", None, 0, String::new());
+        let (mut page, mut last_request, mut count, mut wrong) = ("", None, 0, String::new());
         for line in include_str!("../data/scalaris-dialogs.txt").lines() {
             if line.starts_with('/') {
                 page = line;
             } else if let Some(body) = line.strip_prefix('>') {
-                asked = Some(body.trim_start());
+                last_request = Some(body.trim_start());
             } else if let Some(expected) = line.strip_prefix('<').map(str::trim_start) {
-                let body = asked.take().unwrap();
+                let body = last_request.take().unwrap();
                 let Answer { head, body: got } = t.socket.post(page, body);
-                let is_so = match expected.strip_suffix("...") {
+                let condition = match expected.strip_suffix("...") {
                     Some(begin) => got.starts_with(begin) && got.ends_with("}\n"),
                     None => got == format!("{expected}\n"),
                 };
-                if !is_so {
+                if !condition {
                     wrong += &format!("> {body}\n< {got}");
                 }
                 assert!(head.starts_with("HTTP/1.1 200 OK\r\n") && head.contains("\r\nDate: "), "{head}");
@@ -28,7 +28,7 @@ socket_tests! {
             }
         }
         assert_eq!(wrong, "");
-        assert!(asked.is_none() && count > 130, "{count}");
+        assert!(last_request.is_none() && count > 130, "{count}");
     }
 
     fn values_come_back(t) {
@@ -266,8 +266,8 @@ socket_tests! {
             (&[Legacy], "wait_for_ring_size", "[1,2000]"),
         ] {
             for (path, page) in scalaris::call::Page::ALL {
-                let is_there = !t.on(path, method, params).contains("unknownreq");
-                assert_eq!(is_there, pages.contains(&page), "{path} {method} {params}");
+                let is_present = !t.on(path, method, params).contains("unknownreq");
+                assert_eq!(is_present, pages.contains(&page), "{path} {method} {params}");
                 let more = format!("[0,0,0,{}", &params[1..]).replace(",]", "]");
                 assert_eq!(t.result(path, method, &more), r#"{"failure":"unknownreq"}"#, "{path} {method} {more}");
             }
@@ -367,8 +367,8 @@ socket_tests! {
         let mut socket = Socket::open(t.node.addr);
         socket.send(format!("POST /jsonrpc.yaws HTTP/1.1\r\nContent-Length: {}\r\n\r\n{call}", call.len()).as_bytes());
         let began = std::time::Instant::now();
-        let wait = |is_so: &mut dyn FnMut() -> bool| {
-            while !is_so() {
+        let wait = |condition: &mut dyn FnMut() -> bool| {
+            while !condition() {
                 assert!(began.elapsed() < Duration::from_secs(20));
             }
         };
@@ -451,13 +451,13 @@ socket_tests! {
         t.check("write", &write(&"9".repeat(65_536)), OK);
         t.check("add_on_nr", &format!(r#"["v",{}]"#, "9".repeat(65_536)), OK);
         for (method, params) in [("read", r#"["v"]"#), ("req_list", r#"[[{"read":"v"},{"write":{"w":{"type":"as_is","value":1}}},{"commit":""}]]"#)] {
-            let unshown = t.on("/api/tx.yaws", method, params);
-            assert!(unshown.contains("\"code\":-32000") && unshown.contains("KV-VAL-001") && unshown.contains("not_done"), "{unshown}");
+            let unrepresentable = t.on("/api/tx.yaws", method, params);
+            assert!(unrepresentable.contains("\"code\":-32000") && unrepresentable.contains("KV-VAL-001") && unrepresentable.contains("not_done"), "{unrepresentable}");
         }
         t.check("req_list_commit_each", r#"[[{"read":"v"},{"read":"w"}]]"#, &format!(r#"[{{"status":"fail","reason":"not_shown"}},{NOT_FOUND}]"#));
         // A range read names the key whose value cannot be rendered.
-        let unshown = t.on("/api/dht_raw.yaws", "range_read", "[0,0]");
-        assert!(unshown.contains(r#""message":"the value of key \"v\" cannot be shown as JSON""#), "{unshown}");
+        let unrepresentable = t.on("/api/dht_raw.yaws", "range_read", "[0,0]");
+        assert!(unrepresentable.contains(r#""message":"the value of key \"v\" cannot be shown as JSON""#), "{unrepresentable}");
         let refused = t.on("/api/tx.yaws", "write", &write(&nested(500)));
         assert_eq!(refused, "{\"jsonrpc\":\"2.0\",\"id\":null,\"error\":{\"code\":-32700,\"message\":\"parse error\"}}\n");
     }

@@ -134,13 +134,13 @@ socket_tests! {
         assert!(answer.head.starts_with("HTTP/1.0 200 OK\r\n"), "{}", answer.head);
         assert_eq!(answer.body, "{\"result\":\"ok\",\"id\":0,\"jsonrpc\":\"2.0\"}\n");
         assert!(old.is_closed());
-        let mut careful = Socket::open(t.node.addr);
-        careful.send(format!("POST /jsonrpc.yaws HTTP/1.1\r\nContent-Length: {}\r\nExpect: 100-continue\r\n\r\n", call.len()).as_bytes());
-        assert_eq!(careful.until(b"\r\n\r\n"), b"HTTP/1.1 100 Continue\r\n\r\n");
-        careful.send(call.as_bytes());
-        assert_eq!(careful.answer().body, "{\"result\":\"ok\",\"id\":0,\"jsonrpc\":\"2.0\"}\n");
-        careful.send(b"POST /jsonrpc.yaws HTTP/1.1\r\nContent-Length: 10485760\r\nExpect: 100-continue\r\n\r\n");
-        assert!(careful.answer().head.starts_with("HTTP/1.1 413 "));
+        let mut expecting = Socket::open(t.node.addr);
+        expecting.send(format!("POST /jsonrpc.yaws HTTP/1.1\r\nContent-Length: {}\r\nExpect: 100-continue\r\n\r\n", call.len()).as_bytes());
+        assert_eq!(expecting.until(b"\r\n\r\n"), b"HTTP/1.1 100 Continue\r\n\r\n");
+        expecting.send(call.as_bytes());
+        assert_eq!(expecting.answer().body, "{\"result\":\"ok\",\"id\":0,\"jsonrpc\":\"2.0\"}\n");
+        expecting.send(b"POST /jsonrpc.yaws HTTP/1.1\r\nContent-Length: 10485760\r\nExpect: 100-continue\r\n\r\n");
+        assert!(expecting.answer().head.starts_with("HTTP/1.1 413 "));
         let mut newer = Socket::open(t.node.addr);
         newer.send(format!("POST /jsonrpc.yaws HTTP/1.2\r\nContent-Length: {}\r\n\r\n{call}", call.len()).as_bytes());
         assert!(newer.answer().head.starts_with("HTTP/1.1 400 "));
@@ -160,8 +160,8 @@ socket_tests! {
         assert!(t.socket.is_closed());
     }
 
-    /// More cases: PROPTEST_CASES=100000 cargo test -p kvnode --test it scalaris::whatever
-    fn whatever_comes_is_answered_by_a_line_of_json(t) {
+    /// More cases: PROPTEST_CASES=100000 cargo test -p kvnode --test it scalaris::clients::any_input
+    fn any_input_gets_one_line_of_json(t) {
         let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
         config.max_shrink_iters = 200;
         let socket = RefCell::new(&mut t.socket);

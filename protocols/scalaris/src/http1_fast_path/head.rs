@@ -96,8 +96,8 @@ mod tests {
 
     fn head(line: &str, headers: &str) -> Option<RequestHead> {
         let text = format!("{line}\r\n{headers}\r\n\r\n");
-        let mut room = [httparse::EMPTY_HEADER; 8];
-        let mut request = httparse::Request::new(&mut room);
+        let mut header_slots = [httparse::EMPTY_HEADER; 8];
+        let mut request = httparse::Request::new(&mut header_slots);
         assert!(request.parse(text.as_bytes()).unwrap().is_complete());
         RequestHead::of(&request)
     }

@@ -43,8 +43,8 @@ impl<N: Node> Drop for KeyCleanup<N> {
         self.runtime.spawn(async move {
             for key in keys {
                 let change = Change::Delete { condition: Condition::Always };
-                let ask = Request::Change { key: Key::new(key.as_bytes()), change };
-                let is_done = match node.submit(ask).await {
+                let core_request = Request::Change { key: Key::new(key.as_bytes()), change };
+                let is_done = match node.submit(core_request).await {
                     Ok(pending) => pending.await.is_ok(),
                     Err(_) => false,
                 };
@@ -112,7 +112,7 @@ impl<N: Node> Server<N> {
         let throughput = count / wall_s;
         let list = |j: Json| Json::Array(vec![j]);
         let aborts = || Json::integer(m.aborts);
-        let overlay = self.facts().overlay_addr;
+        let overlay = self.settings().overlay_addr;
         Json::object([
             (
                 "servers",

@@ -7,7 +7,7 @@ use crate::json::Json;
 use crate::node::{Node, Process};
 use core::time::Duration;
 use messages::api::MemberView;
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request};
 use ring::members::MemberState;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,12 +21,12 @@ pub(super) const ERLANG_VERSION: &str = "none";
 impl<N: Node> Server<N> {
     /// The value reported as `scalaris_version`.
     pub(super) fn version(&self) -> Json {
-        Json::String(format!("kvnode {}", self.facts().version))
+        Json::String(format!("kvnode {}", self.settings().version))
     }
 
     /// The members that are alive.
     pub(super) async fn members_alive(&self) -> Result<Vec<MemberView>, Error> {
-        let reply = self.request_core(Ask::Members).await?;
+        let reply = self.request_core(Request::Members).await?;
         let Reply::Members(mut members) = reply else { return Err(self.unexpected(&reply)) };
         members.retain(|m| m.info.state == MemberState::Alive && !m.is_suspected);
         members.sort_by_key(|m| m.info.node.id);
@@ -70,10 +70,10 @@ impl<N: Node> Server<N> {
         }
     }
 
-    pub(super) async fn wait_for_ring_size(&self, wanted: usize, within: Duration) -> Json {
+    pub(super) async fn wait_for_ring_size(&self, target_size: usize, within: Duration) -> Json {
         let deadline = Instant::now() + within.min(RING_SIZE_WAIT_MAX);
         loop {
-            if self.size().await == Some(wanted) {
+            if self.size().await == Some(target_size) {
                 return Json::string("ok");
             }
             if Instant::now() >= deadline {

@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::outcome::Outcome;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{TxLog, TxLogEntry};
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request};
 use std::collections::BTreeMap;
 use store::{Change, Condition, Key, ObservedState};
 
@@ -37,7 +37,7 @@ impl<N: Node> Server<N> {
         };
         let log = TxLog { entries: entries.into_iter().map(entry).collect(), ..TxLog::default() };
         let transact = TxRequest { log, commit: true, ..TxRequest::default() };
-        let reply = self.request_core(Ask::Transact(Box::new(transact))).await?;
+        let reply = self.request_core(Request::Transact(Box::new(transact))).await?;
         let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
         if let Reply::Transacted(done) = reply {
             return match done.outcome {

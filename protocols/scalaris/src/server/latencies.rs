@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_have_means_and_deviations_and_old_ones_go() {
+    fn slots_have_means_and_deviations_and_old_ones_expire() {
         let l = Latencies::default();
         let note = |now_s, ms| l.record(now_s, Duration::from_millis(ms));
         note(100, 1);

@@ -12,7 +12,7 @@ use crate::transaction::{self, EditLimitExceeded, Read};
 use core::time::Duration;
 use messages::api::TxRequest;
 use messages::tx::Step;
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request as CoreRequest};
 use std::collections::BTreeMap;
 use store::{Change, ChangeRefusal, Condition, Data, Key, Value};
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ impl<N: Node> Server<N> {
     pub(super) async fn operation(&self, key: &str, operation: &Operation) -> Result<Outcome, Error> {
         match operation {
             Operation::Read => {
-                self.read(key, self.request_core(Ask::Get { key: Key::new(key.as_bytes()) }).await?)
+                self.read(key, self.request_core(CoreRequest::Get { key: Key::new(key.as_bytes()) }).await?)
             }
             Operation::Edit(edit) => match transaction::change(edit) {
                 Ok(change) => self.edit(key, edit, change).await,
@@ -55,7 +55,7 @@ impl<N: Node> Server<N> {
 
     /// Reads the value and version of a key, or returns the outcome to report instead.
     pub(super) async fn get(&self, key: &str) -> Result<Result<(Option<Value>, u64), Outcome>, Error> {
-        let reply = self.request_core(Ask::Get { key: Key::new(key.as_bytes()) }).await?;
+        let reply = self.request_core(CoreRequest::Get { key: Key::new(key.as_bytes()) }).await?;
         self.read_result(key, reply)
     }
 
@@ -72,7 +72,7 @@ impl<N: Node> Server<N> {
                 && !matches!(refused, ChangeRefusal::TooLarge { .. })
             {
                 self.node.convert(transaction::text_bytes(text)).await;
-                match transaction::edit_text(&first, text, version, self.facts().value_bytes_max) {
+                match transaction::edit_text(&first, text, version, self.settings().value_bytes_max) {
                     // A string is a list of characters. Replace it with the edited list, unless it has changed.
                     store::ChangeOutcome::Write(Some(list)) => {
                         change = Change::Put { value: list, condition: Condition::Version(version) };
@@ -102,7 +102,7 @@ impl<N: Node> Server<N> {
     }
 
     fn check_length(&self, n: usize) -> Result<(), Error> {
-        let limit = self.facts().operations_max;
+        let limit = self.settings().operations_max;
         if n <= limit {
             return Ok(());
         }
@@ -125,7 +125,7 @@ impl<N: Node> Server<N> {
                 let outcome = as_outcome(outcome, key);
                 bytes += value_bytes(&outcome);
                 // The other operations were applied, so only this result reports that it cannot be returned.
-                let shown = if bytes > self.facts().values_bytes_max { None } else { outcome.json().ok() };
+                let shown = if bytes > self.settings().values_bytes_max { None } else { outcome.json().ok() };
                 results.push(shown.unwrap_or_else(omitted_result));
             }
             self.record_latency(began);
@@ -164,7 +164,7 @@ impl<N: Node> Server<N> {
             self.node.convert(transaction::edited_text_bytes(requests, &reads)).await;
             // Each operation may decode any value that was sent or read.
             self.node.convert_again(requests.len()).await;
-            let outcomes = transaction::execute(&mut log, requests, reads, self.facts().value_bytes_max)
+            let outcomes = transaction::execute(&mut log, requests, reads, self.settings().value_bytes_max)
                 .map_err(edit_limit_error)?;
             // Serialize before the commit, because an error response means that nothing was applied.
             let mut results = self.serialize_outcomes(&outcomes)?;
@@ -179,11 +179,11 @@ impl<N: Node> Server<N> {
 
     /// Reads the keys that a step needs, concurrently.
     async fn reads(&self, log: &Log, requests: &[Request]) -> Result<BTreeMap<String, Read>, Error> {
-        let looked_at = transaction::keys_needing_values(requests);
+        let value_keys = transaction::keys_needing_values(requests);
         let (mut waiting, mut bytes) = (Vec::new(), 0);
         for key in transaction::keys_to_read(log, requests) {
-            let ask = Ask::Get { key: Key::new(key.as_bytes()) };
-            waiting.push((key, self.node.submit(ask).await?));
+            let core_request = CoreRequest::Get { key: Key::new(key.as_bytes()) };
+            waiting.push((key, self.node.submit(core_request).await?));
         }
         let (mut reads, mut absent) = (BTreeMap::new(), Vec::new());
         for (key, pending) in waiting {
@@ -194,12 +194,12 @@ impl<N: Node> Server<N> {
                     continue;
                 }
                 // For a key that is only overwritten, existence matters but the value does not.
-                Ok((Some(_), version)) if !looked_at.contains(key.as_str()) => {
+                Ok((Some(_), version)) if !value_keys.contains(key.as_str()) => {
                     Read::State { value: Some(Value::encode(&Data::Null)), version }
                 }
                 Ok((value, version)) => {
                     bytes += value.as_ref().map_or(0, |v| v.as_bytes().len());
-                    if bytes > self.facts().values_bytes_max {
+                    if bytes > self.settings().values_bytes_max {
                         return Err(self.response_too_large());
                     }
                     Read::State { value, version }
@@ -218,8 +218,9 @@ impl<N: Node> Server<N> {
     /// validates against that index.
     async fn absent(&self, keys: Vec<String>) -> Result<BTreeMap<String, Read>, Error> {
         let steps = keys.iter().map(|k| Step { key: Key::new(k.as_bytes()), change: None }).collect();
-        let reply =
-            self.request_core(Ask::Transact(Box::new(TxRequest { steps, ..TxRequest::default() }))).await?;
+        let reply = self
+            .request_core(CoreRequest::Transact(Box::new(TxRequest { steps, ..TxRequest::default() })))
+            .await?;
         let mut entries = if let Reply::Transacted(done) = reply {
             done.log.entries
         } else if let Reply::Failed(f) = reply {
@@ -246,8 +247,8 @@ impl<N: Node> Server<N> {
             Json::object([("ok", Json::integer(n)), ("results", Json::Array(words))])
         };
         let change = Change::Delete { condition: Condition::Always };
-        let asked = self.change(key, change);
-        let changed = match tokio::time::timeout(timeout.max(DELETE_WAIT_MIN), asked).await {
+        let submitted = self.change(key, change);
+        let changed = match tokio::time::timeout(timeout.max(DELETE_WAIT_MIN), submitted).await {
             Ok(changed) => changed?,
             Err(_) => return Ok(delete_timeout()),
         };
@@ -282,7 +283,7 @@ impl<N: Node> Server<N> {
 
     fn serialize_outcomes(&self, outcomes: &[Outcome]) -> Result<Vec<Json>, Error> {
         // The same large value may have been read a thousand times.
-        if outcomes.iter().map(value_bytes).sum::<usize>() > self.facts().values_bytes_max {
+        if outcomes.iter().map(value_bytes).sum::<usize>() > self.settings().values_bytes_max {
             return Err(self.response_too_large());
         }
         outcomes.iter().map(Outcome::json).collect::<Result<_, _>>().map_err(unrepresentable_error)
@@ -292,7 +293,10 @@ impl<N: Node> Server<N> {
         refused(
             TOO_MANY_OPERATIONS,
             "the values of the request list are too long; nothing was applied",
-            &format!("the values that it reads total more than {} MiB", self.facts().values_bytes_max >> 20),
+            &format!(
+                "the values that it reads total more than {} MiB",
+                self.settings().values_bytes_max >> 20
+            ),
             "ask for fewer keys at once",
         )
     }

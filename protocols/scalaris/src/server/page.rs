@@ -72,7 +72,7 @@ impl<N: Node> Server<N> {
         B::Data: Send,
         B::Error: Into<Box<dyn core::error::Error + Send + Sync>>,
     {
-        let limit = self.facts().body_bytes_max;
+        let limit = self.settings().body_bytes_max;
         // As in Scalaris, a chunked body is rejected. An oversized body is rejected without reading it.
         let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
         let announced = body.size_hint().lower();
@@ -81,7 +81,7 @@ impl<N: Node> Server<N> {
             return closing(StatusCode::PAYLOAD_TOO_LARGE);
         }
         let collected = Limited::new(body, limit).collect();
-        match tokio::time::timeout(self.facts().body_time_max, collected).await {
+        match tokio::time::timeout(self.settings().body_time_max, collected).await {
             Ok(Ok(body)) => respond(StatusCode::OK, self.answer_body(page, kind, &body.to_bytes()).await),
             Ok(Err(e)) if e.is::<LengthLimitError>() => closing(StatusCode::PAYLOAD_TOO_LARGE),
             Ok(Err(_)) => closing(StatusCode::BAD_REQUEST),

@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::value::typed_of_value;
 use core::time::Duration;
 use messages::api::ScannedKey;
-use messages::{Reply, Request as Ask};
+use messages::{Reply, Request};
 use ring::Position;
 use tokio::time::timeout;
 
@@ -36,7 +36,7 @@ impl<N: Node> Server<N> {
     /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
     pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
-        let mut queried = vec![self.facts().client_addr];
+        let mut queried = vec![self.settings().client_addr];
         let mut waiting = Vec::new();
         for m in self.members_alive().await? {
             match m.info.client_addr {
@@ -52,7 +52,7 @@ impl<N: Node> Server<N> {
                 None => found.is_complete = false,
             }
         }
-        let reply = self.request_core(Ask::Ring).await?;
+        let reply = self.request_core(Request::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(self.unexpected(&reply)) };
         found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
         for response in waiting {
@@ -102,7 +102,7 @@ impl<N: Node> Server<N> {
 async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut RangeScan) -> Result<bool, Error> {
     let mut after = None;
     loop {
-        let Ok(pending) = node.submit(Ask::Scan { from, to, after }).await else { return Ok(false) };
+        let Ok(pending) = node.submit(Request::Scan { from, to, after }).await else { return Ok(false) };
         let Ok(reply) = pending.await else { return Ok(false) };
         let Reply::Scanned { keys, has_more } = reply else {
             return Err(node.explain("", &reply));

@@ -72,8 +72,8 @@ impl<N: Node> Server<N> {
     }
 
     fn process_info(&self) -> Json {
-        let (overlay, client) = (self.facts().overlay_addr, self.facts().client_addr);
-        let uptime = self.facts().started.elapsed().as_millis();
+        let (overlay, client) = (self.settings().overlay_addr, self.settings().client_addr);
+        let uptime = self.settings().started.elapsed().as_millis();
         Json::object([
             ("scalaris_version", self.version()),
             ("erlang_version", Json::string(ERLANG_VERSION)),
@@ -87,7 +87,7 @@ impl<N: Node> Server<N> {
     }
 
     async fn other_processes(&self, max: usize) -> Result<Json, Error> {
-        let mut seen = vec![self.facts().client_addr];
+        let mut seen = vec![self.settings().client_addr];
         let mut others = Vec::new();
         for m in self.members_alive().await? {
             let Some(client) = m.info.client_addr.filter(|a| !seen.contains(a)) else { continue };
@@ -108,7 +108,7 @@ impl<N: Node> Server<N> {
 
     /// How many nodes of other processes could take this one's data.
     async fn others_in_ring(&self) -> Result<usize, Error> {
-        let here = self.facts().client_addr;
+        let here = self.settings().client_addr;
         let members = self.members_alive().await?;
         Ok(members.iter().filter(|m| m.info.client_addr != Some(here)).count())
     }
@@ -116,7 +116,7 @@ impl<N: Node> Server<N> {
     async fn end_nodes(&self, which: NodeSelector) -> Result<Json, Error> {
         let nodes = self.process()?;
         let own = self.status().await?;
-        let wanted = match which {
+        let selected = match which {
             NodeSelector::Name(name) if is_own(&own, &name) => return Err(own_node(&name)),
             NodeSelector::Name(name) => {
                 let ended = nodes.stop_nodes(vec![name]).await;
@@ -126,12 +126,12 @@ impl<N: Node> Server<N> {
                 let ended = nodes.stop_any_nodes(n).await;
                 return Ok(Json::object([("status", Json::string("ok")), ("ok", names(ended))]));
             }
-            NodeSelector::Names(wanted) => wanted,
+            NodeSelector::Names(selected) => selected,
         };
-        if let Some(name) = wanted.iter().find(|n| is_own(&own, n)) {
+        if let Some(name) = selected.iter().find(|n| is_own(&own, n)) {
             return Err(own_node(name));
         }
-        let ended = nodes.stop_nodes(wanted).await;
+        let ended = nodes.stop_nodes(selected).await;
         Ok(Json::object([
             ("status", Json::string("ok")),
             ("ok", names(ended)),

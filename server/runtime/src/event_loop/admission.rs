@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_woken_client_goes_first_and_a_departed_one_blocks_nobody() {
+    fn a_woken_client_goes_first_and_a_departed_one_does_not_block_the_queue() {
         let (admission, [mut a, mut b]) = (&mut RequestAdmission::default(), [AdmissionTicket::default(); 2]);
         let (now, later) = (Time(0), Time(1) + ITERATION_TIME_MAX);
         assert!(

@@ -60,17 +60,17 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_latest_deadline_fires() {
-        let alarm = Alarm::new().expect("a timer can be had");
+        let alarm = Alarm::new().expect("a timerfd can be created");
         let began = Instant::now();
         alarm.set(Duration::from_secs(600)).expect("it is set");
         alarm.set(Duration::from_millis(20)).expect("it is set");
         let mut polls = 0;
-        let rung = poll_fn(|context| {
+        let fired_signal = poll_fn(|context| {
             polls += 1;
             assert_eq!(alarm.poll_fired(context).expect("it is read"), polls == 2);
             if polls == 2 { Poll::Ready(()) } else { Poll::Pending }
         });
-        timeout(Duration::from_secs(60), rung).await.expect("it rings");
+        timeout(Duration::from_secs(60), fired_signal).await.expect("it rings");
         assert!(began.elapsed() >= Duration::from_millis(20));
     }
 }

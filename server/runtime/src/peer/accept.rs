@@ -190,7 +190,7 @@ async fn read_frames(
     on_input: &PeerInputHandler,
 ) -> io::Result<()> {
     let mut buffer = BytesMut::new();
-    let mut heard = Instant::now();
+    let mut reported_at = Instant::now();
     let mut frame_permit = None;
     loop {
         let buffered_bytes = buffer.len();
@@ -239,10 +239,10 @@ async fn read_frames(
         }
         if !messages.is_empty() {
             on_input(PeerInput::Messages { from: sender, ring, messages, traces });
-            heard = Instant::now();
-        } else if buffer.len() > READ_BYTES_MIN && heard.elapsed() > ACTIVITY_INTERVAL {
+            reported_at = Instant::now();
+        } else if buffer.len() > READ_BYTES_MIN && reported_at.elapsed() > ACTIVITY_INTERVAL {
             // The peer's pings are queued behind the large message.
-            heard = Instant::now();
+            reported_at = Instant::now();
             on_input(PeerInput::Activity(sender));
         }
         if buffered_bytes >= READ_BYTES_MIN {

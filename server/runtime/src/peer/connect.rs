@@ -130,13 +130,13 @@ async fn socket(addr: SocketAddr, peers: &Peers, mtu_limit: Option<u16>) -> Resu
 
 /// Performs the TLS handshake if TLS is configured. During a migration to TLS, the peer may not support it.
 async fn connect_tls(
-    socket_there: TcpStream,
+    tcp: TcpStream,
     addr: SocketAddr,
     peers: &Peers,
     mtu_limit: Option<u16>,
 ) -> Result<MaybeTlsStream, PeerError> {
-    let Some(secure) = peers.secure() else { return Ok(MaybeTlsStream::Plain(socket_there)) };
-    let cause = match timeout(peers.options.handshake_timeout, secure.connect(addr, socket_there)).await {
+    let Some(secure) = peers.secure() else { return Ok(MaybeTlsStream::Plain(tcp)) };
+    let cause = match timeout(peers.options.handshake_timeout, secure.connect(addr, tcp)).await {
         Ok(Ok(stream)) => return Ok(stream),
         Ok(Err(e)) if tls::is_plain(&e) => {
             if secure.accepts_plain() {

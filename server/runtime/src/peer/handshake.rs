@@ -202,8 +202,8 @@ pub(super) async fn read_handshake(stream: &mut (impl AsyncRead + Unpin)) -> Res
     // Fail at the first wrong byte: another protocol may never send eight.
     while head.len() < Hello::MAGIC.len() {
         let mut byte = [0u8; 8];
-        let room = Hello::MAGIC.len() - head.len();
-        let n = stream.read(&mut byte[..room]).await?;
+        let missing_bytes = Hello::MAGIC.len() - head.len();
+        let n = stream.read(&mut byte[..missing_bytes]).await?;
         head.extend_from_slice(&byte[..n]);
         if n == 0 || !Hello::MAGIC.starts_with(&head) {
             return Err(foreign(stream, head).await);

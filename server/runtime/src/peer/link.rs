@@ -168,13 +168,13 @@ impl Link {
         self.wake.notify_one();
     }
 
-    /// Drops the messages whose recipient fails `is_wanted`, and returns those recipients.
-    fn retain(&self, peers: &Peers, is_wanted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    /// Drops the messages whose recipient fails `should_keep`, and returns those recipients.
+    fn retain(&self, peers: &Peers, should_keep: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut gone = Vec::new();
         let state = &mut *self.state.borrow_mut();
         let before = state.queue.len();
         state.queue.retain(|i| {
-            let keep = is_wanted(i.to);
+            let keep = should_keep(i.to);
             if !keep && i.to != NodeId::ANY && !gone.contains(&i.to) {
                 gone.push(i.to);
             }

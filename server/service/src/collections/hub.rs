@@ -244,10 +244,10 @@ mod tests {
     impl WatchListener for TestListener {
         fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool {
             *cache.get_or_insert_default::<usize>() += 1;
-            let heard = &mut *self.received.lock();
-            let has_room = heard.len() < self.capacity;
-            heard.extend(has_room.then_some(revision.revision));
-            has_room
+            let log = &mut *self.received.lock();
+            let has_space = log.len() < self.capacity;
+            log.extend(has_space.then_some(revision.revision));
+            has_space
         }
 
         fn fall_behind(&self, up_to: u64) {
@@ -260,8 +260,8 @@ mod tests {
     }
 
     fn join(hub: &WatchHub, span: &KeyRange, after: u64, capacity: usize) -> (Arc<TestListener>, u64) {
-        let (heard, woken_after, behind) = Default::default();
-        let listener = Arc::new(TestListener { capacity, received: heard, woken_after, behind });
+        let (log, woken_after, behind) = Default::default();
+        let listener = Arc::new(TestListener { capacity, received: log, woken_after, behind });
         let name = hub.subscribe(span, after, listener.clone()).expect("the hub is not ahead");
         (listener, name)
     }

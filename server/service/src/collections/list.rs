@@ -41,8 +41,8 @@ impl Collections {
         let (mut listed, mut bytes) = (KeyListing::default(), 0);
         loop {
             // One extra key shows whether more follow. Tombstones also count towards the page's budget.
-            let wanted = limit.saturating_add(1).saturating_sub(listed.count);
-            let budget = PageBudget { keys_max: wanted.clamp(100, PAGE_BUDGET.keys_max), ..PAGE_BUDGET };
+            let remaining = limit.saturating_add(1).saturating_sub(listed.count);
+            let budget = PageBudget { keys_max: remaining.clamp(100, PAGE_BUDGET.keys_max), ..PAGE_BUDGET };
             let QueryData::Page(page) = self.query(collection, Query::Page(next.clone(), budget)).await?.data
             else {
                 return Err(CollectionError::UnexpectedReply);

@@ -82,8 +82,12 @@ impl Collections {
         collection: &Key,
         range: &RangeQuery,
     ) -> Result<RangePage, CollectionError> {
-        let looked = self.query(collection, first_page(range.clone())).await?;
-        if let QueryData::Page(page) = looked.data { Ok(page) } else { Err(CollectionError::UnexpectedReply) }
+        let queried = self.query(collection, first_page(range.clone())).await?;
+        if let QueryData::Page(page) = queried.data {
+            Ok(page)
+        } else {
+            Err(CollectionError::UnexpectedReply)
+        }
     }
 
     async fn pages(

@@ -101,11 +101,11 @@ impl Write for TruncatedString {
         if self.0.ends_with('…') {
             return Ok(());
         }
-        let room = LINE_BYTES_MAX.saturating_sub(self.0.len());
-        if more.len() <= room {
+        let bytes_left = LINE_BYTES_MAX.saturating_sub(self.0.len());
+        if more.len() <= bytes_left {
             self.0.push_str(more);
         } else {
-            self.0.push_str(&more[..more.floor_char_boundary(room)]);
+            self.0.push_str(&more[..more.floor_char_boundary(bytes_left)]);
             self.0.push('…');
         }
         Ok(())
@@ -120,29 +120,29 @@ mod tests {
     use tracing_subscriber::filter::Targets;
     use tracing_subscriber::layer::SubscriberExt;
 
-    fn said(filter: &str, say: impl FnOnce()) -> Vec<String> {
+    fn logged(filter: &str, emit: impl FnOnce()) -> Vec<String> {
         let tail = LogTail::default();
         let subscriber = Registry::default().with(filter.parse::<Targets>().unwrap()).with(tail.clone());
-        with_default(subscriber, say);
+        with_default(subscriber, emit);
         let lines = tail.json(0);
         let text = |l: &Json| format!("{} {}", l["level"].as_str().unwrap(), l["text"].as_str().unwrap());
         lines.as_array().unwrap().iter().map(text).collect()
     }
 
     #[test]
-    fn own_lines_are_kept_as_far_as_the_filter_lets_them_through() {
-        let lines = said("info", || {
-            tracing::info!(peer = %"10.0.0.1", n = 3, "a peer came");
+    fn own_lines_are_kept_if_they_pass_the_filter() {
+        let lines = logged("info", || {
+            tracing::info!(peer = %"10.0.0.1", n = 3, "peer connected");
             tracing::debug!("too fine");
             tracing::warn!(target: "h2::codec", "a frame with a value");
             tracing::warn!(why = "no \"reason\"", "odd");
         });
-        assert_eq!(lines, ["INFO a peer came peer=10.0.0.1 n=3", "WARN odd why=\"no \\\"reason\\\"\""]);
+        assert_eq!(lines, ["INFO peer connected peer=10.0.0.1 n=3", "WARN odd why=\"no \\\"reason\\\"\""]);
     }
 
     #[test]
     fn lines_are_bounded_in_number_and_length() {
-        let lines = said("info", || {
+        let lines = logged("info", || {
             for i in 0..LINES_MAX + 5 {
                 tracing::info!("{i} {}", "ü".repeat(LINE_BYTES_MAX));
             }

@@ -90,7 +90,7 @@ impl Workload {
     pub(super) fn wait_for_writes(&self) -> Res<()> {
         let writes = || self.progress.writes.load(Ordering::Relaxed);
         let before = writes();
-        until("writes go on", TIMEOUT, || {
+        until("writes continue", TIMEOUT, || {
             let more = writes() - before;
             ensure(more >= WRITES_PER_WAIT, || format!("{more} were acknowledged"))
         })
