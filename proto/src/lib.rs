@@ -5,7 +5,6 @@
 pub mod client_api;
 pub mod codec;
 pub mod collections;
-pub mod fast_path;
 pub mod framing;
 pub mod peer;
 pub mod scan;

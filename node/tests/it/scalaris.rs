@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 /// A raw HTTP connection, without any client library.
 struct Socket(TcpStream);
 
-struct Answer {
+struct RawResponse {
     head: String,
     body: String,
 }
@@ -53,7 +53,7 @@ impl Socket {
         out
     }
 
-    fn answer(&mut self) -> Answer {
+    fn answer(&mut self) -> RawResponse {
         let head = String::from_utf8(self.until(b"\r\n\r\n")).unwrap();
         let length = head
             .lines()
@@ -61,14 +61,14 @@ impl Socket {
             .map_or(0, |l| l.parse::<usize>().unwrap());
         let mut body = vec![0; length];
         self.0.read_exact(&mut body).unwrap();
-        Answer { head, body: String::from_utf8(body).unwrap() }
+        RawResponse { head, body: String::from_utf8(body).unwrap() }
     }
 
     fn is_closed(&mut self) -> bool {
         matches!(self.0.read(&mut [0]), Ok(0) | Err(_))
     }
 
-    fn post(&mut self, path: &str, body: &str) -> Answer {
+    fn post(&mut self, path: &str, body: &str) -> RawResponse {
         let head = format!("POST {path} HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n", body.len());
         self.send(format!("{head}{body}").as_bytes());
         self.answer()
@@ -93,16 +93,16 @@ impl Socket {
 }
 
 /// A node and a connection to it.
-struct Talk {
+struct Fixture {
     node: FakeNode,
     socket: Socket,
 }
 
-impl Talk {
-    async fn begin() -> Talk {
+impl Fixture {
+    async fn begin() -> Fixture {
         let node = fake_node().await;
         let socket = Socket::open(node.addr);
-        Talk { node, socket }
+        Fixture { node, socket }
     }
 
     fn on(&mut self, path: &str, method: &str, params: &str) -> String {
@@ -216,7 +216,7 @@ macro_rules! socket_tests {
     ($($(#[$attr:meta])* fn $name:ident($fixture:ident) $body:block)*) => {
         $($(#[$attr])* #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $name() {
-            let mut fixture = Talk::begin().await;
+            let mut fixture = Fixture::begin().await;
             tokio::task::spawn_blocking(move || { let $fixture = &mut fixture; $body }).await.unwrap();
         })*
     };

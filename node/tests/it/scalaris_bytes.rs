@@ -89,9 +89,9 @@ const PIECES: [&[u8]; 26] = [
 ];
 
 /// SplitMix64, which gives the same sequence on every machine.
-struct Draw(u64);
+struct SplitMix64(u64);
 
-impl Draw {
+impl SplitMix64 {
     fn below(&mut self, n: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let a = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -173,7 +173,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 
 fn fuzz(addr: SocketAddr) {
     let (cases, seed) = (number("KVNODE_FUZZ_CASES", 3000), number("KVNODE_FUZZ_SEED", 1));
-    let mut draw = Draw(seed);
+    let mut draw = SplitMix64(seed);
     let mut socket = Socket::open(addr);
     let mut log = "AQ==".to_owned();
     let (mut slowest, mut logs, mut whole) = (Duration::ZERO, 0u64, 0u64);

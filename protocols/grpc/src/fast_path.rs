@@ -13,15 +13,13 @@ use http_server::unary::{RequestContext, Responder, UnaryCall};
 use messages::Reply;
 use prost::Message;
 use proto::codec;
-use proto::fast_path::{self, FastPathOp};
-use proto::v1::{BatchRequest, BatchResponse, Operation};
+use proto::v1::{BatchRequest, BatchResponse};
 use runtime::event_loop::{DeadlineExpired, EventLoop};
 use runtime::memory_budget::Reservation;
 use runtime::{offload, request_budget};
 use service::error::{ApiError, deadline_exceeded};
 use service::limits::VALUES_BYTES_MAX;
 use std::rc::Rc;
-use store::Condition;
 use tonic::Status;
 
 /// A method of `kvnode.v1.Kv`.
@@ -73,16 +71,8 @@ impl GrpcApi {
         };
         let call = KvCall { api: self, event_loop, context, responder };
         match method {
-            KvMethod::Get => match fast_path::get(&message) {
-                Some(FastPathOp::Get { key }) => call.submit(self.get_of(key)),
-                _ => call.unary(message, GrpcApi::prepare_get),
-            },
-            KvMethod::Put => match fast_path::put(&message) {
-                Some(FastPathOp::Put { key, value }) => {
-                    call.submit(self.put_of(key, value, Condition::Always))
-                }
-                _ => call.unary(message, GrpcApi::prepare_put),
-            },
+            KvMethod::Get => call.unary(message, GrpcApi::prepare_get),
+            KvMethod::Put => call.unary(message, GrpcApi::prepare_put),
             KvMethod::Delete => call.unary(message, GrpcApi::prepare_delete),
             KvMethod::TestAndSet => call.unary(message, GrpcApi::prepare_test_and_set),
             KvMethod::AddOnNumber => call.unary(message, GrpcApi::prepare_add_on_number),
@@ -90,29 +80,13 @@ impl GrpcApi {
             KvMethod::Batch => call.batch(message),
         }
     }
-}
 
-impl GrpcApi {
     /// Decodes a batch and prepares each of its operations.
     fn operations(&self, message: Bytes) -> Result<Vec<Result<PreparedOperation, ApiError>>, Status> {
-        let Some(parts) = fast_path::batch(&message) else {
-            check_counts("/kvnode.v1.Kv/Batch", &message, self.info().batch_operations_max)?;
-            let request = BatchRequest::decode(message).map_err(|e| codec::malformed(&e))?;
-            self.check_batch(request.operations.len())?;
-            return Ok(request.operations.into_iter().map(|o| self.operation(o)).collect());
-        };
-        self.check_batch(parts.len())?;
-        let one = |bytes: &[u8]| match fast_path::operation(bytes) {
-            Some(FastPathOp::Get { key }) => Ok(self.get_of(key).map(PreparedOperation::from)),
-            Some(FastPathOp::Put { key, value }) => {
-                Ok(self.put_of(key, value, Condition::Always).map(PreparedOperation::from))
-            }
-            None => match Operation::decode(bytes) {
-                Ok(operation) => Ok(self.operation(operation)),
-                Err(e) => Err(codec::malformed(&e)),
-            },
-        };
-        parts.into_iter().map(one).collect()
+        check_counts("/kvnode.v1.Kv/Batch", &message, self.info().batch_operations_max)?;
+        let request = BatchRequest::decode(message).map_err(|e| codec::malformed(&e))?;
+        self.check_batch(request.operations.len())?;
+        Ok(request.operations.into_iter().map(|o| self.operation(o)).collect())
     }
 }
 

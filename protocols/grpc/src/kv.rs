@@ -80,33 +80,18 @@ impl GrpcApi {
         })
     }
 
-    /// Prepares a get.
-    pub(super) fn get_of(&self, key: &str) -> Result<Prepared<v1::GetResponse>, ApiError> {
-        let key = self.check_key(key)?;
+    pub(super) fn prepare_get(&self, r: v1::GetRequest) -> Result<Prepared<v1::GetResponse>, ApiError> {
+        let key = self.check_key(&r.key)?;
         Ok(Prepared {
             request: CoreRequest::Get { key: key.clone() },
             finish: Finish { key, make: finish_get },
         })
     }
 
-    /// Prepares a put.
-    pub(super) fn put_of(
-        &self,
-        key: &str,
-        value: Value,
-        condition: Condition,
-    ) -> Result<Prepared<v1::PutResponse>, ApiError> {
-        self.change(key, Change::Put { value: self.check_value_size(value)?, condition }, finish_put)
-    }
-
-    pub(super) fn prepare_get(&self, r: v1::GetRequest) -> Result<Prepared<v1::GetResponse>, ApiError> {
-        self.get_of(&r.key)
-    }
-
     pub(super) fn prepare_put(&self, r: v1::PutRequest) -> Result<Prepared<v1::PutResponse>, ApiError> {
         let value = value_from_wire(r.value).map_err(malformed)?;
         let condition = condition_from_wire(r.condition).map_err(malformed)?;
-        self.put_of(&r.key, value, condition)
+        self.change(&r.key, Change::Put { value: self.check_value_size(value)?, condition }, finish_put)
     }
 
     /// Writes a key with a TTL.

@@ -35,9 +35,6 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 
-/// The space reserved for the JSON-RPC envelope around a value.
-const ENVELOPE_BYTES: usize = 128;
-
 /// How a request body is handled.
 #[allow(clippy::large_enum_variant, reason = "boxing would add an allocation to every fast-path call")]
 pub(crate) enum JsonRpcDispatch<'a> {
@@ -133,23 +130,18 @@ impl JsonRpc {
         }))
     }
 
-    /// Writes the JSON response for a small reply to `out`.
-    pub(crate) fn write_response(&self, replied: CompletedCall, out: &mut String) {
-        self.0.answer_fast_path(replied.call, replied.reply, replied.took, out);
+    /// Returns the JSON response for a small reply.
+    pub(crate) fn render(&self, replied: CompletedCall) -> String {
+        self.0.answer_fast_path(replied.call, replied.reply, replied.took)
     }
 
     /// Returns the JSON response for any reply. A large value is converted on `runtime`.
     pub(crate) async fn build_response(self: Arc<Self>, runtime: &Handle, replied: CompletedCall) -> String {
         let bytes = replied.value_bytes();
-        let render = move || {
-            let mut out = String::with_capacity(bytes + ENVELOPE_BYTES);
-            self.write_response(replied, &mut out);
-            out
-        };
         if bytes <= offload::INLINE_PARSE_BYTES_MAX {
-            return render();
+            return self.render(replied);
         }
-        start_inline(runtime, offload::charge(bytes).map(|()| render())).await
+        start_inline(runtime, offload::charge(bytes).map(move |()| self.render(replied))).await
     }
 
     /// Answers a request for `page`.

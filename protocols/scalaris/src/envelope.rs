@@ -13,9 +13,7 @@ use crate::call::{Call, Page, call};
 use crate::call_error::CallError;
 use crate::json::{Json, parse};
 use crate::log::Log;
-use crate::value::{Unrepresentable, write_typed};
 use runtime::json_scan;
-use store::Value;
 
 /// The maximum number of calls in one batch.
 pub const BATCH_MAX: usize = 1000;
@@ -91,16 +89,8 @@ pub fn calls(page: Page, kind: ContentKind, bytes: &[u8]) -> Calls {
 /// Parses a request body, reserving memory for JSON trees and logs before building them. If a reservation fails,
 /// its error is the response.
 pub fn calls_within(page: Page, kind: ContentKind, bytes: &[u8], reserve: Reserve<'_>) -> Calls {
-    calls_or_error(page, body::text(kind, bytes).as_deref(), reserve)
-}
-
-/// Parses the decoded text of a small body, without reserving memory. `None` is a parse error.
-pub(crate) fn calls_in(page: Page, text: Option<&str>) -> Calls {
-    calls_or_error(page, text, &|_| Ok(()))
-}
-
-fn calls_or_error(page: Page, text: Option<&str>, reserve: Reserve<'_>) -> Calls {
-    let calls = text.ok_or_else(|| Error::standard(-32700)).and_then(|text| parse_calls(page, text, reserve));
+    let text = body::text(kind, bytes).ok_or_else(|| Error::standard(-32700));
+    let calls = text.and_then(|text| parse_calls(page, &text, reserve));
     calls.unwrap_or_else(|error| Calls::One(Item::Error { id: Json::Null, error }))
 }
 
@@ -218,23 +208,6 @@ pub fn body_of(answers: &RpcResponses) -> String {
     out
 }
 
-/// Appends the body for a successful write or read, without building a JSON tree.
-pub(crate) fn write_success(
-    out: &mut String,
-    id: &Json,
-    value: Option<&Value>,
-) -> Result<(), Unrepresentable> {
-    out.push_str(r#"{"result":{"status":"ok""#);
-    if let Some(value) = value {
-        out.push_str(r#","value":"#);
-        write_typed(out, value)?;
-    }
-    out.push_str(r#"},"id":"#);
-    id.write_to(out);
-    out.push_str(",\"jsonrpc\":\"2.0\"}\n");
-    Ok(())
-}
-
 /// The responses to a request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RpcResponses {
@@ -248,7 +221,6 @@ pub enum RpcResponses {
 mod tests {
     use super::*;
     use crate::json;
-    use crate::outcome::Outcome;
     use proptest::prelude::*;
 
     /// The response of a server on which every call succeeds and returns its own name.
@@ -414,20 +386,6 @@ mod tests {
             let text = answered(Page::ALL[page].1, body.as_bytes());
             prop_assert!(text.ends_with('\n') && text.trim_end().parse::<serde_json::Value>().is_ok());
             prop_assert!(json::parse(&text).is_ok());
-        }
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn a_success_is_written_as_its_tree_would_be(text in "(?s).{0,80}", id in "(?s).{0,5}") {
-            let id = Json::String(id);
-            for value in [None, Some(Value::string(&text)), Some(Value::bytes(text.as_bytes())), Some(Value::int(-7))] {
-                let outcome = value.clone().map_or(Outcome::Ok, Outcome::Value);
-                let tree = answer(id.clone(), Ok(outcome.json().unwrap()));
-                let mut body = String::new();
-                write_success(&mut body, &id, value.as_ref()).unwrap();
-                assert_eq!(body, body_of(&RpcResponses::One(Some(tree))));
-            }
         }
     }
 }

@@ -1,8 +1,11 @@
-//! A JSON parser and serializer for the strict grammar of RFC 8259. It preserves the order of object members and
-//! the original text of numbers.
+//! A JSON parser and serializer for the strict grammar of RFC 8259.
 //!
-//! Scalaris echoes IDs unchanged and has integers of any size, so numbers stay text here; [`crate::value`]
-//! interprets them.
+//! It exists for compatibility with Scalaris, not for speed. `serde_json::Value` differs from what clients rely on:
+//! - It sorts object members and merges duplicates. Responses keep Scalaris' member order.
+//! - It rewrites the exponents of numbers. IDs are echoed unchanged, so numbers stay text here, and [`crate::value`]
+//!   interprets them.
+//! - It parses at most 128 levels, which a stored value may have without the envelope around it.
+//! - With integers of any size enabled, it reads an object with the member `$serde_json::private::Number` as a number.
 //!
 //! Invariants:
 //! 1. No input causes a panic or nests deeper than [`DEPTH_MAX`]. Invalid JSON is a [`ParseError`].
@@ -12,7 +15,6 @@
 //! connection for others. A lone surrogate is a parse error.
 
 use runtime::json_scan::DEPTH_MAX;
-use std::borrow::Cow;
 
 /// A parsed JSON value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,49 +142,20 @@ pub(crate) fn write_string(out: &mut String, mut text: &str) {
 
 /// Parses a JSON text, ignoring surrounding whitespace.
 pub fn parse(text: &str) -> Result<Json, ParseError> {
-    let mut p = Parser::new(text);
-    let json = p.value(0)?;
-    p.end().map(|()| json)
+    let mut parser = Parser { text, at: 0 };
+    let json = parser.value(0)?;
+    parser.skip_whitespace();
+    if parser.at == text.len() { Ok(json) } else { Err(parser.error()) }
 }
 
 /// A cursor in a JSON text.
-#[derive(Clone, Copy)]
-pub(crate) struct Parser<'a> {
+struct Parser<'a> {
     text: &'a str,
     /// The byte offset, always on a character boundary.
     at: usize,
 }
 
 impl<'a> Parser<'a> {
-    pub(crate) fn new(text: &'a str) -> Parser<'a> {
-        Parser { text, at: 0 }
-    }
-
-    /// Fails unless only whitespace remains.
-    pub(crate) fn end(&mut self) -> Result<(), ParseError> {
-        self.skip_whitespace();
-        if self.at == self.text.len() { Ok(()) } else { Err(self.error()) }
-    }
-
-    /// Skips whitespace, and `token` if it is next.
-    #[inline]
-    pub(crate) fn token(&mut self, token: &str) -> Option<()> {
-        self.skip_whitespace();
-        self.take(token).then_some(())
-    }
-
-    /// Parses the next string. It is copied only if it has an escape.
-    pub(crate) fn text(&mut self) -> Option<Cow<'a, str>> {
-        self.token("\"")?;
-        let begin = self.at - 1;
-        let plain = self.plain();
-        if self.take("\"") {
-            return Some(plain.into());
-        }
-        self.at = begin;
-        self.string().ok().map(Cow::Owned)
-    }
-
     fn error(&self) -> ParseError {
         ParseError { at: self.at }
     }
@@ -216,7 +189,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses the next value, which is nested in `depth` arrays and objects.
-    pub(crate) fn value(&mut self, depth: usize) -> Result<Json, ParseError> {
+    fn value(&mut self, depth: usize) -> Result<Json, ParseError> {
         self.skip_whitespace();
         match self.peek() {
             Some(b'{') => self.object(depth),

@@ -13,7 +13,7 @@ pub mod call_error;
 mod endpoint;
 pub mod envelope;
 pub mod error;
-pub mod fast_path;
+mod fast_path;
 mod http1_fast_path;
 pub mod json;
 pub mod log;

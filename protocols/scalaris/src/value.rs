@@ -93,20 +93,15 @@ pub fn value_of_json(json: &Json) -> Result<Value, CallError> {
 /// Serializes a stored value as a typed value.
 pub fn typed_of_value(value: &Value) -> Result<Json, Unrepresentable> {
     let mut out = String::with_capacity(value.as_bytes().len() + TYPE_BYTES);
-    write_typed(&mut out, value)?;
-    Ok(Json::Serialized(out.into()))
-}
-
-/// Appends the text of [`typed_of_value`].
-pub(crate) fn write_typed(out: &mut String, value: &Value) -> Result<(), Unrepresentable> {
     let view = value.view();
     if let View::Bytes(_) = view {
-        return write_view(out, view, true);
+        write_view(&mut out, view, true)?;
+    } else {
+        out.push_str(AS_IS);
+        write_view(&mut out, view, true)?;
+        out.push('}');
     }
-    out.push_str(AS_IS);
-    write_view(out, view, true)?;
-    out.push('}');
-    Ok(())
+    Ok(Json::Serialized(out.into()))
 }
 
 fn typed(name: &str, value: Json) -> Json {

@@ -12,7 +12,7 @@ socket_tests! {
                 last_request = Some(body.trim_start());
             } else if let Some(expected) = line.strip_prefix('<').map(str::trim_start) {
                 let body = last_request.take().unwrap();
-                let Answer { head, body: got } = t.socket.post(page, body);
+                let RawResponse { head, body: got } = t.socket.post(page, body);
                 let condition = match expected.strip_suffix("...") {
                     Some(begin) => got.starts_with(begin) && got.ends_with("}\n"),
                     None => got == format!("{expected}\n"),
@@ -143,7 +143,7 @@ socket_tests! {
     fn a_multi_key_transaction_is_atomic(t) {
         let write = |k: &str, v: u8| format!(r#"{{"write":{{"{k}":{{"type":"as_is","value":{v}}}}}}}"#);
         let value = |v: u8| format!(r#"{{"status":"ok","value":{{"type":"as_is","value":{v}}}}}"#);
-        let step = |t: &mut Talk, first: &str, list: &str| {
+        let step = |t: &mut Fixture, first: &str, list: &str| {
             let step = t.tx("req_list", &format!("[{first}{list}]"));
             step.strip_prefix(r#"{"tlog":""#).and_then(|s| s.split_once('"')).unwrap().0.to_owned()
         };

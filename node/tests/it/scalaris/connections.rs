@@ -89,7 +89,7 @@ socket_tests! {
         let mut other = Socket::open(t.node.addr);
         other.send(count(1, "Connection: TE\r\n").as_bytes());
         other.answer();
-        let seen = |a: Answer| (a.head.split("Date: ").next().map(str::to_owned), a.body);
+        let seen = |a: RawResponse| (a.head.split("Date: ").next().map(str::to_owned), a.body);
         for key in ["k", DEAD_KEY, LOST_KEY, crate::common::LOCKED_KEY] {
             for value in ["7".to_owned(), r#""a\"\nü""#.to_owned(), format!("\"{}\"", "v".repeat(20_000))] {
                 let write = format!(r#""write","params":["{key}",{{"type":"as_is","value":{value}}}]"#);
@@ -99,5 +99,36 @@ socket_tests! {
                 }
             }
         }
+    }
+
+    fn random_calls_get_the_same_response_on_and_off_the_fast_path(t) {
+        let mut slow = Socket::open(t.node.addr);
+        slow.send(count(1, "Connection: TE\r\n").as_bytes());
+        slow.answer();
+        let header = prop::sample::select(vec![
+            "Host: n\r\n",
+            "content-type: application/json\r\n",
+            "Content-Type:text/plain\r\n",
+            "CONNECTION: Keep-Alive\r\n",
+            "Accept-Encoding:  identity \r\n",
+        ]);
+        let calls = ("(?s).{0,8}", "(?s).{0,40}", any::<i64>(), prop::collection::vec(header, 0..4));
+        let sockets = RefCell::new([&mut t.socket, &mut slow]);
+        let config = ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() };
+        let compared = TestRunner::new(config).run(&calls, |(key, value, id, headers)| {
+            let write = serde_json::json!([key, { "type": "as_is", "value": value }]);
+            for (method, params) in [("write", write), ("read", serde_json::json!([key]))] {
+                let body = serde_json::json!({ "method": method, "params": params, "id": id }).to_string();
+                let head = format!("POST {PAGE} HTTP/1.1\r\n{}Content-Length: {}\r\n\r\n", headers.concat(), body.len());
+                let [fast, slow] = sockets.borrow_mut().each_mut().map(|socket| {
+                    socket.send(format!("{head}{body}").as_bytes());
+                    let response = socket.answer();
+                    (response.head.split("Date: ").next().map(str::to_owned), response.body)
+                });
+                prop_assert_eq!(fast, slow);
+            }
+            Ok(())
+        });
+        compared.unwrap();
     }
 }

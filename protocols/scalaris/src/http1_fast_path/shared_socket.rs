@@ -23,7 +23,7 @@ use tokio::io::AsyncWrite;
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
 thread_local! {
-    static BUFFERS: RefCell<(ResponseHeadWriter, String, Vec<u8>)> = RefCell::default();
+    static BUFFERS: RefCell<(ResponseHeadWriter, Vec<u8>)> = RefCell::default();
 }
 
 /// What the task still has to do after the core has replied.
@@ -57,8 +57,8 @@ impl SharedSocket {
     /// Handles the core's reply to the call in flight.
     pub(super) fn on_reply(&self, now: Time, pages: Arc<JsonRpc>, replied: CompletedCall) {
         let left = if self.is_parked.get() && replied.value_bytes() <= VALUE_BYTES_MAX {
-            BUFFERS.with_borrow_mut(|(heads, body, answer)| {
-                pages.write_response(replied, body);
+            let body = pages.render(replied);
+            BUFFERS.with_borrow_mut(|(heads, answer)| {
                 heads.begin(answer, now, body.len(), false);
                 answer.extend_from_slice(body.as_bytes());
                 self.try_write(answer)
@@ -100,7 +100,7 @@ impl SharedSocket {
         /// This much of the body is sent in one write with the head.
         const COPIED_BYTES_MAX: usize = 4 << 10;
         let (first, rest) = body.split_at(body.len().min(COPIED_BYTES_MAX));
-        let left = BUFFERS.with_borrow_mut(|(heads, _, answer)| {
+        let left = BUFFERS.with_borrow_mut(|(heads, answer)| {
             heads.begin(answer, now, body.len(), is_last);
             answer.extend_from_slice(first);
             self.try_write(answer)

@@ -13,19 +13,14 @@ use messages::Reply;
 use store::ChangeRefusal;
 
 impl<N: Node> Server<N> {
-    /// Replaces `out` with the JSON response for the core's `reply`, and records `took` as the latency.
-    pub fn answer_fast_path(&self, call: FastPathCall, reply: Reply, took: Duration, out: &mut String) {
-        let note = || self.shared.latencies.record(self.node.seconds(), took);
-        let value = if let Reply::Value { value, .. } = &reply { value.as_ref() } else { None };
-        let is_done = value.is_some() || matches!(reply, Reply::Changed { .. });
-        out.clear();
-        if is_done && envelope::write_success(out, &call.id, value).is_ok() {
-            return note();
-        }
+    /// Returns the JSON response for the core's `reply`, and records `took` as the latency.
+    pub(crate) fn answer_fast_path(&self, call: FastPathCall, reply: Reply, took: Duration) -> String {
         let key = String::from_utf8_lossy(call.key.as_bytes());
         let outcome = if call.is_read { self.read(&key, reply) } else { self.write_outcome(&key, reply) };
-        let result = outcome.inspect(|_| note()).and_then(|o| o.json().map_err(unrepresentable_error));
-        *out = envelope::body_of(&RpcResponses::One(Some(envelope::answer(call.id, result))));
+        let result = outcome
+            .inspect(|_| self.shared.latencies.record(self.node.seconds(), took))
+            .and_then(|o| o.json().map_err(unrepresentable_error));
+        envelope::body_of(&RpcResponses::One(Some(envelope::answer(call.id, result))))
     }
 
     fn write_outcome(&self, key: &str, reply: Reply) -> Result<Outcome, Error> {
