@@ -102,7 +102,7 @@ impl DhtNode {
         self.wal.poll(&mut self.ctx, &mut self.replicas, node, self.snapshots.oldest_incoming())
     }
 
-    /// Handles the completed sync of the last batch. `end_position` counts all bytes ever written to the WAL.
+    /// Handles the completed sync of the last batch. `end_position` grows by the disk space that each batch takes.
     pub fn handle_synced(&mut self, now: Time, end_position: u64) {
         self.begin_input(now);
         self.wal.on_synced(&mut self.ctx, &mut self.replicas, end_position);
@@ -112,6 +112,11 @@ impl DhtNode {
     /// Sets whether the disk is nearly full. Writes that grow the data are then refused, as with full memory.
     pub fn set_disk_full(&mut self, is_full: bool) {
         self.ctx.is_disk_full = is_full;
+    }
+
+    /// Whether this node lists `node` as a durable member that is declared dead.
+    pub fn is_absent(&self, node: NodeId) -> bool {
+        self.ctx.members.get(node).is_some_and(Member::is_absent)
     }
 
     /// How long the WAL can get with the current data: the length at which checkpoints start, plus a checkpoint of

@@ -35,7 +35,7 @@ pub enum Found {
     Batch {
         /// The batch.
         batch: WriteBatch,
-        /// What [`Wal::append`](crate::Wal::append) returned for it.
+        /// Its position, as [`Wal::sync`](crate::Wal::sync) counts them.
         end_position: u64,
         /// How much has been read.
         progress: Progress,
@@ -60,7 +60,7 @@ pub struct Report {
     pub batches: u64,
     /// The number of the last batch, or 0.
     pub last_batch: u64,
-    /// The end position of the last batch, or 0.
+    /// The bytes of all batches ever written.
     pub end_position: u64,
     /// The number of segments.
     pub segments: u64,
@@ -88,6 +88,8 @@ pub(crate) struct LogState {
     /// Where the next frame goes in the active segment.
     pub(crate) offset: u64,
     pub(crate) last_header: BatchHeader,
+    /// The unused space after the seals.
+    pub(crate) skipped_bytes: u64,
     /// The segment and the extent of the last batch or seal. `None` if it has a zero sector but is proved synced.
     pub(crate) last_frame: Option<(u64, Range<u64>)>,
     /// An empty segment after the active one, left by a crash before the seal.
@@ -236,6 +238,7 @@ impl<'a> Scanner<'a> {
             let sector = reader.sector(offset)?;
             if sector == Sector::Seal {
                 self.state.last_frame = Some((segment, offset..offset + SECTOR));
+                self.state.skipped_bytes += reader.end - offset - SECTOR;
                 return Ok(End::Sealed);
             }
             if let Sector::Batch(header) = sector
@@ -306,6 +309,7 @@ impl<'a> Scanner<'a> {
             WriteBatch { number: header.number, retain_from: header.retain_from, records: decoded.records };
         let read_bytes = self.finished_bytes.saturating_add(end);
         let progress = Progress { read_bytes, total_bytes: self.report.bytes };
-        (self.visit)(Found::Batch { batch, end_position: header.end_position, progress }, &location)
+        let end_position = header.end_position.saturating_add(self.state.skipped_bytes);
+        (self.visit)(Found::Batch { batch, end_position, progress }, &location)
     }
 }

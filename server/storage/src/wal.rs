@@ -64,6 +64,8 @@ pub struct Wal {
     /// Where the next frame goes in `file`.
     offset: u64,
     last_header: BatchHeader,
+    /// The unused space after the seals.
+    skipped_bytes: u64,
     has_unsynced_batch: bool,
 }
 
@@ -83,6 +85,7 @@ impl Wal {
             active: state.active,
             offset: state.offset,
             last_header: state.last_header,
+            skipped_bytes: state.skipped_bytes,
             has_unsynced_batch: false,
         };
         wal.update_maintenance();
@@ -110,18 +113,22 @@ impl Wal {
         self.maintenance.poison_on_error(result)
     }
 
-    /// Makes the written batch durable. Returns its end position: the bytes of all batches ever written.
+    /// Makes the written batch durable. Returns its end position.
+    ///
+    /// The difference of two positions is the disk space between them. That includes the end of a segment into
+    /// which the next batch did not fit, which with large batches is up to half of the log. Positions can be
+    /// compared until the log is opened again.
     pub fn sync(&mut self) -> Result<u64, Error> {
         self.maintenance.check_not_poisoned()?;
         self.maintenance.poison_on_error(self.file.sync())?;
         self.has_unsynced_batch = false;
         self.update_maintenance();
-        Ok(self.last_header.end_position)
+        Ok(self.end_position())
     }
 
     /// The end position of the last batch.
     pub fn end_position(&self) -> u64 {
-        self.last_header.end_position
+        self.last_header.end_position.saturating_add(self.skipped_bytes)
     }
 
     /// The work that must run beside the appends.
@@ -193,6 +200,7 @@ impl Wal {
         frame::write_seal(&self.file, self.offset)?;
         self.file.sync()?;
 
+        self.skipped_bytes += self.active.bytes.saturating_sub(self.offset + SECTOR);
         self.maintenance.add_sealed(self.active);
         if has_spare {
             self.maintenance.forget_spare();

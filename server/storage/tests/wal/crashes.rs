@@ -184,13 +184,13 @@ fn endless_appends_use_bounded_space_and_one_sync_each() {
 #[test]
 fn end_positions_and_progress_continue_across_restarts_and_deletions() {
     let mut node = Node::new(0);
-    let mut positions = Vec::new();
+    let mut sizes = Vec::new();
     for batch in BATCHES.iter() {
         let mut wal = node.start().unwrap();
-        positions.push(wal.append(batch).unwrap());
+        let before = wal.end_position();
+        sizes.push(wal.append(batch).unwrap() - before);
         wal.maintenance().run().unwrap();
     }
-    assert!(positions.is_sorted_by(|a, b| a < b));
     let (mut replayed, mut read_bytes) = (Vec::new(), 0);
     let dir = open(&node.disk).unwrap();
     dir.replay(|_, position, progress| {
@@ -200,7 +200,23 @@ fn end_positions_and_progress_continue_across_restarts_and_deletions() {
         Ok::<(), Infallible>(())
     })
     .unwrap();
-    assert!(replayed.len() < positions.len() && positions.ends_with(&replayed));
+    let replayed: Vec<u64> = replayed.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    assert!((1..sizes.len() - 1).contains(&replayed.len()) && sizes.ends_with(&replayed));
+}
+
+#[test]
+fn positions_include_the_space_that_large_batches_leave_unused() {
+    const SEGMENT_BYTES: u64 = 64 << 10;
+    let batch = |number| WriteBatch { number, retain_from: 0, records: vec![log_record(vec![7; 33 << 10])] };
+    let mut positions = Vec::new();
+    let dir = open(&disk_with(&[batch(1), batch(2)], SEGMENT_BYTES)).unwrap();
+    dir.replay(|_, position, _| {
+        positions.push(position);
+        Ok::<(), Infallible>(())
+    })
+    .unwrap();
+    // All of a segment but its header and its seal.
+    assert_eq!(positions[1] - positions[0], SEGMENT_BYTES - 1024);
 }
 
 #[test]
