@@ -11,6 +11,8 @@ use crate::replication::Replicas;
 
 /// What a chunk and its checkpoint cost apart from the data.
 const CHUNK_OVERHEAD_BYTES: usize = 256;
+/// The least that a batch spends on checkpoints. With less, they would be mostly the padding to whole sectors.
+const BUDGET_BYTES_MIN: usize = 1024;
 
 /// Adds chunks to the batch, which has `written_bytes` of other data, while the WAL is too long. Checkpoints
 /// from after the batch `last_change` stay, since writing them again would free nothing.
@@ -24,7 +26,7 @@ pub(super) fn rewrite_oldest(
     let length_max =
         u64::try_from(live_bytes + live_bytes / 2 + ctx.config.wal_slack_bytes).unwrap_or(u64::MAX);
     // Checkpoints must outpace the writes, and should add little to the latency of a small batch.
-    let mut budget = ctx.config.snapshot_chunk_bytes_max / 2 + 2 * written_bytes;
+    let mut budget = BUDGET_BYTES_MIN.max(ctx.config.snapshot_chunk_bytes_max / 2) + 2 * written_bytes;
     while budget > 0 {
         let Some(stream) = next_stream(ctx, replicas, last_change, length_max) else { return };
         let Some(journal) = &mut ctx.journal else { return };

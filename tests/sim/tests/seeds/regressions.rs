@@ -38,16 +38,23 @@ fn a_watch_reports_no_stale_revision() {
     assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
 }
 
-#[test]
-fn an_idle_node_frees_the_wal_that_an_aborted_snapshot_transfer_pinned() {
-    let s = Settings::draw(34, Profile::All, Scenario::Collections, 3, 400).with_storage(Storage::Durable);
-    let violation = run_nodes(&s, false).violation;
-    assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
-}
+/// Seeds of durable rings, with the number of nodes.
+const DURABLE_SEEDS: [(u64, Profile, Scenario, u8, Storage); 4] = [
+    // An idle node kept the WAL that an aborted snapshot transfer had pinned.
+    (34, Profile::All, Scenario::Collections, 3, Storage::Durable),
+    // A session that was opened after its gateway had restarted was never closed.
+    (127, Profile::Swarm, Scenario::Load, 7, Storage::Durable),
+    // The unused ends of segments did not count towards the length of the WAL.
+    (11_916, Profile::Swarm, Scenario::Collections, 12, Storage::Durable),
+    // A checkpoint in tiny chunks was mostly padding.
+    (11_733, Profile::Swarm, Scenario::Load, 5, Storage::Upgrade),
+];
 
 #[test]
-fn a_session_that_is_opened_after_its_gateway_restarted_is_closed() {
-    let s = Settings::draw(127, Profile::Swarm, Scenario::Load, 7, 400).with_storage(Storage::Durable);
-    let violation = run_nodes(&s, false).violation;
-    assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+fn durable_regression_seeds_pass() {
+    for (seed, profile, scenario, nodes, storage) in DURABLE_SEEDS {
+        let s = Settings::draw(seed, profile, scenario, nodes, 400).with_storage(storage);
+        let violation = run_nodes(&s, false).violation;
+        assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+    }
 }
