@@ -82,6 +82,8 @@ pub struct Operator {
     /// The join addresses that the running nodes have.
     published: Vec<u16>,
     removals: Vec<Removal>,
+    /// The durable nodes that have left.
+    left: Vec<NodeId>,
     /// Whether the ring has yet to recover from a destructive fault.
     is_repairing: bool,
     upgrade: Option<Upgrade>,
@@ -102,6 +104,7 @@ impl Operator {
             slot_last: 0,
             published: Vec::new(),
             removals: Vec::new(),
+            left: Vec::new(),
             is_repairing: false,
             upgrade: is_upgrade.then(Upgrade::default),
             is_healing: false,
@@ -177,6 +180,12 @@ impl Operator {
         }
         self.publish_addresses(cluster)?;
         let now = cluster.now();
+        // A node that was cut off at the moment when it left is listed as absent.
+        let is_absent = |id: &mut NodeId| {
+            self.is_healing && cluster.processes().filter_map(|p| p.machine.core()).any(|n| n.is_absent(*id))
+        };
+        let absent = self.left.extract_if(.., is_absent);
+        self.removals.extend(absent.map(|node| Removal { node, requests: Vec::new(), next_try: now }));
         for removal in self.removals.iter_mut().filter(|r| r.next_try <= now) {
             removal.next_try = now + REMOVE_RETRY_DELAY;
             if let Some(at) = self.draw.pick(&cluster.serving()) {
@@ -215,6 +224,9 @@ impl Operator {
     fn on_exit<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         let exit = if slot.kind == ProcessKind::Durable(id) { cluster.volume(id).exit.clone() } else { None };
+        if exit == Some(Exit::Left) {
+            self.left.extend(cluster.volume(id).node);
+        }
         match (slot.state, exit) {
             (State::Leaving(Some(successor)), None) => slot.kind = successor,
             (_, Some(Exit::Left)) if self.draw.chance(300) => self.count("restart after leaving"),
