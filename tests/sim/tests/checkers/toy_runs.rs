@@ -1,15 +1,12 @@
 //! The simulator accepts a correct toy store and catches buggy ones.
 
-#![allow(clippy::wildcard_enum_match_arm, reason = "toy stores and fixed histories use few variants")]
+use crate::bugs::{Bug, run_with};
+use crate::toy::Toy;
+use sim::{Profile, Scenario, Settings, SimOutcome};
 
-mod toy;
-
-use sim::{Profile, Scenario, Settings, SimOutcome, run};
-use toy::*;
-
-fn toys<const BUG: u8>(profile: Profile, seeds: u64) -> Vec<SimOutcome> {
+fn toys(bug: Option<Bug>, profile: Profile, seeds: u64) -> Vec<SimOutcome> {
     let of = |seed| Settings::draw(seed, profile, Scenario::Load, 4, 250);
-    (1..=seeds).map(|s| run::<Toy<BUG>>(&of(s), false)).collect()
+    (1..=seeds).map(|s| run_with::<Toy>(bug, &of(s))).collect()
 }
 
 fn found(outcomes: &[SimOutcome], invariant: &str) -> usize {
@@ -17,9 +14,9 @@ fn found(outcomes: &[SimOutcome], invariant: &str) -> usize {
 }
 
 #[test]
-fn a_right_machine_passes_with_and_without_faults() {
+fn a_correct_store_passes_with_and_without_faults() {
     for profile in [Profile::Steady, Profile::Messages] {
-        for o in toys::<RIGHT>(profile, 20) {
+        for o in toys(None, profile, 20) {
             assert_eq!(o.violation, None, "seed {}", o.settings.seed);
             assert!(o.ops[0] > 150, "seed {}: {:?}", o.settings.seed, o.ops);
             assert_eq!(o.undecided, 0);
@@ -29,7 +26,7 @@ fn a_right_machine_passes_with_and_without_faults() {
 
 #[test]
 fn faults_of_the_network_take_effect() {
-    let all = toys::<RIGHT>(Profile::Messages, 20);
+    let all = toys(None, Profile::Messages, 20);
     let sum = |f: fn(&SimOutcome) -> u64| all.iter().map(f).sum::<u64>();
     assert!(sum(|o| o.network.lost) > 100);
     assert!(sum(|o| o.network.cut) > 100);
@@ -43,39 +40,39 @@ fn faults_of_the_network_take_effect() {
 
 #[test]
 fn lost_writes_are_caught() {
-    assert_eq!(found(&toys::<LOSES_WRITES>(Profile::Steady, 10), "I5"), 10);
+    assert_eq!(found(&toys(Some(Bug::LosesWrites), Profile::Steady, 10), "I5"), 10);
 }
 
 #[test]
-fn a_change_made_twice_is_caught() {
-    assert!(found(&toys::<EXECUTES_TWICE>(Profile::Messages, 20), "I5") >= 5);
+fn a_change_applied_twice_is_caught() {
+    assert!(found(&toys(Some(Bug::ExecutesTwice), Profile::Messages, 20), "I5") >= 5);
 }
 
 #[test]
 fn stale_reads_are_caught() {
-    assert!(found(&toys::<READS_STALE>(Profile::Steady, 10), "I5") >= 9);
+    assert!(found(&toys(Some(Bug::ReadsStale), Profile::Steady, 10), "I5") >= 9);
 }
 
 #[test]
-fn a_failed_change_that_was_made_is_caught() {
-    assert!(found(&toys::<FAILS_BUT_DOES>(Profile::Messages, 20), "I5") >= 5);
+fn a_failed_change_that_was_applied_is_caught() {
+    assert!(found(&toys(Some(Bug::FailsButApplies), Profile::Messages, 20), "I5") >= 5);
 }
 
 #[test]
-fn a_key_that_goes_back_is_caught() {
-    assert_eq!(found(&toys::<GOES_BACK>(Profile::Steady, 10), "I5"), 10);
+fn a_key_that_reverts_is_caught() {
+    assert_eq!(found(&toys(Some(Bug::Reverts), Profile::Steady, 10), "I5"), 10);
 }
 
 #[test]
 fn a_second_reply_and_a_missing_one_are_caught() {
-    assert_eq!(found(&toys::<REPLIES_TWICE>(Profile::Steady, 5), "replies"), 5);
-    assert_eq!(found(&toys::<NEVER_REPLIES>(Profile::Steady, 5), "I6"), 5);
+    assert_eq!(found(&toys(Some(Bug::RepliesTwice), Profile::Steady, 5), "replies"), 5);
+    assert_eq!(found(&toys(Some(Bug::NeverReplies), Profile::Steady, 5), "I6"), 5);
 }
 
 #[test]
 fn the_same_seed_twice_gives_the_same_transcript() {
     for profile in [Profile::Steady, Profile::Messages] {
-        let (a, b) = (toys::<RIGHT>(profile, 6), toys::<RIGHT>(profile, 6));
+        let (a, b) = (toys(None, profile, 6), toys(None, profile, 6));
         for (a, b) in a.iter().zip(&b) {
             assert_eq!((a.digest, a.events, a.ops), (b.digest, b.events, b.ops));
         }

@@ -1,7 +1,5 @@
 //! The checkers reject bad histories and accept good ones.
 
-#![allow(clippy::wildcard_enum_match_arm, reason = "toy stores and fixed histories use few variants")]
-
 use proptest::prelude::*;
 use ring::Time;
 use sim::history::{ClientAction, ClientOutcome, History};

@@ -1,5 +1,6 @@
 //! A toy store with a single copy at host 1 and a selectable bug, for testing the simulator.
 
+use crate::bugs::Bug;
 use dht::Config;
 use dht::partition::Partition;
 use messages::message::{AttemptResult, PartitionOp};
@@ -10,23 +11,6 @@ use sim::{Machine, Settings};
 use std::collections::{BTreeMap, VecDeque};
 use store::{Action, CommandResult, Key, Record, SessionSeq, Value};
 
-/// Nothing is wrong.
-pub(crate) const RIGHT: u8 = 0;
-/// Every 15th write is acknowledged but not applied.
-pub(crate) const LOSES_WRITES: u8 = 1;
-/// A retried write is applied again.
-pub(crate) const EXECUTES_TWICE: u8 = 2;
-/// A gateway answers reads from a stale cache.
-pub(crate) const READS_STALE: u8 = 3;
-/// A write of unknown outcome is reported as not applied.
-pub(crate) const FAILS_BUT_DOES: u8 = 4;
-/// A key occasionally reverts to its previous value.
-pub(crate) const GOES_BACK: u8 = 5;
-/// A request is now and then answered twice.
-pub(crate) const REPLIES_TWICE: u8 = 6;
-/// A request is now and then not answered.
-pub(crate) const NEVER_REPLIES: u8 = 7;
-
 struct Open {
     id: RequestId,
     work: PartitionOp,
@@ -35,8 +19,7 @@ struct Open {
     sent: Time,
 }
 
-/// A toy node with the bug `BUG`.
-pub(crate) struct Toy<const BUG: u8> {
+pub(crate) struct Toy {
     me: NodeRef,
     config: Config,
     last: u64,
@@ -48,7 +31,7 @@ pub(crate) struct Toy<const BUG: u8> {
     cache: BTreeMap<Key, (u64, Option<Value>)>,
 }
 
-impl<const BUG: u8> Toy<BUG> {
+impl Toy {
     fn send(&mut self, operation: u64, attempt: u32, work: PartitionOp) {
         let to = NodeRef { id: NodeId::ANY, addr: address(1) };
         let message = Message::Attempt {
@@ -63,7 +46,7 @@ impl<const BUG: u8> Toy<BUG> {
     }
 
     fn execute(&mut self, from: NodeId, operation: u64, work: PartitionOp) -> AttemptResult {
-        if BUG != EXECUTES_TWICE
+        if !Bug::ExecutesTwice.is_active()
             && let Some(outcome) = self.answers.get(&(from, operation))
         {
             return outcome.clone();
@@ -75,14 +58,14 @@ impl<const BUG: u8> Toy<BUG> {
         };
         let (record, before) = self.records.entry(key).or_default();
         self.n += 1;
-        if BUG == GOES_BACK && self.n.is_multiple_of(50) {
+        if Bug::Reverts.is_active() && self.n.is_multiple_of(50) {
             *record = before.clone();
         }
         let (version, value) = (record.version, record.value.clone());
         let outcome = match change.map(|c| (c.apply(record, usize::MAX), c)) {
             None => AttemptResult::Read { version, value },
             Some((store::ChangeOutcome::Write(new), change)) => {
-                if BUG != LOSES_WRITES || !self.n.is_multiple_of(15) {
+                if !Bug::LosesWrites.is_active() || !self.n.is_multiple_of(15) {
                     *before = std::mem::replace(record, Record { version: self.n, value: new.clone() });
                 }
                 let value = new.filter(|_| change.returns_value());
@@ -100,17 +83,17 @@ impl<const BUG: u8> Toy<BUG> {
     }
 
     fn reply(&mut self, id: RequestId, reply: Reply) {
-        if BUG == NEVER_REPLIES && id.0.is_multiple_of(60) {
+        if Bug::NeverReplies.is_active() && id.0.is_multiple_of(60) {
             return;
         }
         self.effects.push_back(Effect::Reply { id, reply: reply.clone() });
-        if BUG == REPLIES_TWICE && id.0.is_multiple_of(60) {
+        if Bug::RepliesTwice.is_active() && id.0.is_multiple_of(60) {
             self.effects.push_back(Effect::Reply { id, reply });
         }
     }
 }
 
-impl<const BUG: u8> Machine for Toy<BUG> {
+impl Machine for Toy {
     const IS_REPLICATED: bool = false;
 
     fn new(settings: &Settings, me: NodeRef, _: u64, _: Time) -> Self {
@@ -174,7 +157,7 @@ impl<const BUG: u8> Machine for Toy<BUG> {
             ),
             _ => return self.reply(id, Reply::Ok),
         };
-        if BUG == READS_STALE
+        if Bug::ReadsStale.is_active()
             && let PartitionOp::Read(key) = &work
             && id.0.is_multiple_of(5)
             && let Some((version, value)) = self.cache.get(key).cloned()
@@ -205,7 +188,7 @@ impl<const BUG: u8> Machine for Toy<BUG> {
         }
         for o in over.iter().filter_map(|s| self.open.remove(s)).collect::<Vec<_>>() {
             let waited = now.since(o.asked);
-            let failure = if BUG == FAILS_BUT_DOES {
+            let failure = if Bug::FailsButApplies.is_active() {
                 Failure::Unavailable { waited }
             } else {
                 Failure::Unknown { waited }

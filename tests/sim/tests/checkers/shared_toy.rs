@@ -1,5 +1,6 @@
 //! A toy store whose state lives outside all processes, so that any of them may join, leave or crash.
 
+use crate::bugs::Bug;
 use dht::partition::Partition;
 use messages::api::Phase;
 use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId};
@@ -16,15 +17,14 @@ thread_local! {
 }
 
 /// Executes a request after a short delay and replies after another, so that a crash can fall in between.
-/// With `IS_FORGETFUL`, each leave loses one key.
-pub(crate) struct Shared<const IS_FORGETFUL: bool> {
+pub(crate) struct Shared {
     effects: VecDeque<Effect>,
     timers: BTreeMap<(Time, u64), (RequestId, Result<Request, Reply>)>,
     next: u64,
     is_leaving: bool,
 }
 
-impl<const IS_FORGETFUL: bool> Shared<IS_FORGETFUL> {
+impl Shared {
     fn after(&mut self, now: Time, what: (RequestId, Result<Request, Reply>)) {
         self.next += 1;
         self.timers.insert((now + Duration::from_millis(2), self.next), what);
@@ -52,7 +52,7 @@ impl<const IS_FORGETFUL: bool> Shared<IS_FORGETFUL> {
                     }
                 }
                 Request::Leave => {
-                    if IS_FORGETFUL {
+                    if Bug::LosesKeyOnLeave.is_active() {
                         records.pop_first();
                     }
                     Reply::Left { is_clean: true }
@@ -63,7 +63,7 @@ impl<const IS_FORGETFUL: bool> Shared<IS_FORGETFUL> {
     }
 }
 
-impl<const IS_FORGETFUL: bool> Machine for Shared<IS_FORGETFUL> {
+impl Machine for Shared {
     const IS_REPLICATED: bool = false;
 
     fn new(_: &Settings, _: NodeRef, _: u64, _: Time) -> Self {
