@@ -4,9 +4,9 @@
 #   cargo xtask image                             compiles outside, and builds the stage `prebuilt`, which copies
 #                                                 ./kvnode, or the static program that --build-arg BINARY=PATH names
 #
-# The classic builder runs every stage above the target, so what needs no base image stands first.
+# The classic builder runs every stage above the target, so the stages that need no base image come first.
 
-# The compiler's image; name another one where this one cannot be had.
+# The compiler's image; override it if this one is unavailable.
 ARG RUST=rust:1.95-bookworm
 
 # An empty directory. Without a shell, only COPY can give it an owner.
@@ -21,7 +21,7 @@ LABEL org.opencontainers.image.title="kvnode" \
 # Without LISTEN_ADDRESS the node takes the address that leads to its first join address, or to the network.
 # Clients are served on every interface, since a mapped port may arrive on another one than the overlay's, and over IPv4 and
 # IPv6.
-# Flags, the usual variables and a file go before these two.
+# Flags, regular variables and the configuration file take precedence over these two.
 ENV KVNODE_DEFAULT_LISTEN=auto \
     KVNODE_DEFAULT_HTTP_LISTEN=[::]:8000
 # A new named volume inherits the owner of its mount point. The node uses it only with KVNODE_DATA_DIR=/data.

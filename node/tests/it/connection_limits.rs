@@ -72,7 +72,7 @@ async fn unread_responses_are_bounded_and_other_clients_are_served() {
     let grown = node.resident_mib().saturating_sub(before);
     assert!(refused > 400 && !untaken.is_empty(), "{refused} refused, {} not", untaken.len());
     assert!(grown < 150, "{grown} MiB for one client");
-    assert_eq!(node.run_cli(&["get", "big"]).0, Some(0), "somebody else");
+    assert_eq!(node.run_cli(&["get", "big"]).0, Some(0), "another client is served");
     assert_eq!(node.run_cli(&["put", "small", "v"]).0, Some(0));
     drop(untaken);
     driver.abort();

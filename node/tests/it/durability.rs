@@ -132,8 +132,8 @@ fn the_last_durable_node_leaves_its_data_to_a_memory_only_node_only_if_forced() 
     let memory = Node::start(&folder, 254, 253, None);
     durable.wait_status("the memory-only node has joined", |s| s["members_alive"] == 2);
 
-    let (code, said) = durable.cli(&["leave"]);
-    assert!(code == Some(4) && said.contains("KV-NODE-008") && said.contains("--force"), "{said}");
+    let (code, output) = durable.cli(&["leave"]);
+    assert!(code == Some(4) && output.contains("KV-NODE-008") && output.contains("--force"), "{output}");
     durable.wait_ready();
     durable.ok(&["leave", "--force"]);
     let read = run(folder.kvnode().args(["--endpoint", &memory.endpoint(), "get", "k"]));

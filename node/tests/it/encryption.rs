@@ -374,38 +374,40 @@ fn common_certificate_mistakes_are_reported_with_names_and_dates() {
 
     let node = Node::start(&folder, 32, 32, Some("required"));
     wait_members(&folder, &node, 1, "https://");
-    let asks = |folder: &Folder, endpoint: &str, own: &str| {
+    let query_as = |folder: &Folder, endpoint: &str, own: &str| {
         let key = format!("{own}-key.pem");
         let own = format!("{own}.pem");
         let files = ["--ca-file", "ca.pem", "--cert-file", &own, "--key-file", &key];
         run(folder.kvnode().args(["--endpoint", endpoint]).args(files).args(["get", "k"]))
     };
     let at = node.endpoint();
-    let (exit, text) = asks(&other, &at, "alice");
+    let (exit, text) = query_as(&other, &at, "alice");
     let is_named = text.contains("KV-TLS-005") && text.contains("kvnode authority");
     assert!(exit == Some(7) && is_named, "{text}");
     // The client's certificate is from a CA that the server does not trust.
     fs::copy(other.path("alice.pem"), folder.path("stranger.pem")).unwrap();
     fs::copy(other.path("alice-key.pem"), folder.path("stranger-key.pem")).unwrap();
-    let (exit, text) = asks(&folder, &at, "stranger");
+    let (exit, text) = query_as(&folder, &at, "stranger");
     let is_named = text.contains("KV-TLS-008") && text.contains("kvnode authority") && text.contains("alice");
     assert!(exit == Some(7) && is_named, "{text}");
     // This node listens on a loopback address that its certificate does not name.
     let unnamed = Node::start(&folder, 34, 34, Some("required"));
-    let text = wait("the name mismatch is reported", || match asks(&folder, &unnamed.endpoint(), "alice") {
-        (Some(7), text) => Ok(text),
-        (_, text) => Err(text),
-    });
+    let text =
+        wait("the name mismatch is reported", || match query_as(&folder, &unnamed.endpoint(), "alice") {
+            (Some(7), text) => Ok(text),
+            (_, text) => Err(text),
+        });
     assert!(
         text.contains("KV-TLS-003") && text.contains(&address(34)) && text.contains(&address(32)),
         "{text}"
     );
     let plain = Node::start(&folder, 35, 35, None);
-    let text =
-        wait("no TLS is told", || match asks(&folder, &format!("https://{}", plain.endpoint()), "alice") {
+    let text = wait("the missing TLS is reported", || {
+        match query_as(&folder, &format!("https://{}", plain.endpoint()), "alice") {
             (Some(7), text) => Ok(text),
             (_, text) => Err(text),
-        });
+        }
+    });
     assert!(text.contains("KV-TLS-006"), "{text}");
 }
 

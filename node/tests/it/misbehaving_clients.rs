@@ -75,7 +75,7 @@ async fn ten_thousand_unfinished_and_cancelled_calls_do_not_affect_others() {
     for (client, _) in &mut connections {
         assert_eq!(delete(client, ip).await, "0");
     }
-    assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0), "somebody else");
+    assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0), "another client is served");
     let grown = node.resident_mib().saturating_sub(before);
     assert!(grown < 150, "{grown} MiB for {} calls", unfinished.len());
 

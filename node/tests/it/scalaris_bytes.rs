@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// Calls as clients make them; `TLOG` stands for a log that the node gave.
+/// Calls as clients make them; `TLOG` stands for a log that the node returned.
 const CALLS: [(&str, &str); 22] = [
     ("tx", r#"{"jsonrpc":"2.0","method":"nop","params":[0],"id":0}"#),
     ("tx", r#"{"jsonrpc":"2.0","method":"read","params":["k"],"id":1}"#),
@@ -59,7 +59,7 @@ const CALLS: [(&str, &str); 22] = [
 ];
 
 /// Fragments that mutations insert.
-const PIECES: [&[u8]; 26] = [
+const FRAGMENTS: [&[u8]; 26] = [
     b"\"",
     b"\\",
     b"[",
@@ -116,7 +116,7 @@ impl SplitMix64 {
                 drop(text.splice(at..at, vec![open; n]));
             }
             5 if at < text.len() => text[at] = b"0123456789aZ~\x7f\x80"[self.below(15)],
-            _ => drop(text.splice(at..at, PIECES[self.below(PIECES.len())].iter().copied())),
+            _ => drop(text.splice(at..at, FRAGMENTS[self.below(FRAGMENTS.len())].iter().copied())),
         }
     }
 }
@@ -152,9 +152,9 @@ impl Socket {
                     ));
                 }
             }
-            let mut room = [0; 4096];
-            match self.0.read(&mut room) {
-                Ok(n) if n > 0 => received.extend_from_slice(&room[..n]),
+            let mut buffer = [0; 4096];
+            match self.0.read(&mut buffer) {
+                Ok(n) if n > 0 => received.extend_from_slice(&buffer[..n]),
                 ended => return Err(format!("{ended:?} after {:?}", String::from_utf8_lossy(&received))),
             }
         }
@@ -173,18 +173,18 @@ fn number(name: &str, otherwise: u64) -> u64 {
 
 fn fuzz(addr: SocketAddr) {
     let (cases, seed) = (number("KVNODE_FUZZ_CASES", 3000), number("KVNODE_FUZZ_SEED", 1));
-    let mut draw = SplitMix64(seed);
+    let mut rng = SplitMix64(seed);
     let mut socket = Socket::open(addr);
     let mut log = "AQ==".to_owned();
-    let (mut slowest, mut logs, mut whole) = (Duration::ZERO, 0u64, 0u64);
+    let (mut slowest, mut logs, mut succeeded) = (Duration::ZERO, 0u64, 0u64);
     for case in 0..cases {
-        let (page, call) = CALLS[draw.below(CALLS.len())];
+        let (page, call) = CALLS[rng.below(CALLS.len())];
         let mut body = call.replace("TLOG", &log).into_bytes();
         // Some calls stay as they are, so that there is something in the store and in the logs.
-        for _ in 0..draw.below(4) {
-            draw.change(&mut body);
+        for _ in 0..rng.below(4) {
+            rng.change(&mut body);
         }
-        let cut = (draw.below(4) == 0).then(|| draw.below(body.len() + 90));
+        let cut = (rng.below(4) == 0).then(|| rng.below(body.len() + 90));
         let what = || format!("case {case} of seed {seed}, {page}: {:?}", String::from_utf8_lossy(&body));
         let began = Instant::now();
         let (status, answer) = socket.post(page, &body, cut).unwrap_or_else(|e| panic!("{}\n{e}", what()));
@@ -194,7 +194,7 @@ fn fuzz(addr: SocketAddr) {
         let line = text.strip_suffix('\n').unwrap_or_else(|| panic!("{}\n{text:?}", what()));
         let is_json = line.is_empty() || serde_json::from_str::<serde_json::Value>(line).is_ok();
         assert!(is_json && !line.contains('\n'), "{}\n{text:?}", what());
-        whole += u64::from(line.contains("\"result\""));
+        succeeded += u64::from(line.contains("\"result\""));
         if let Some(given) = log_in(line) {
             (log, logs) = (given, logs + 1);
         }
@@ -202,8 +202,8 @@ fn fuzz(addr: SocketAddr) {
     let mut other = Socket::open(addr);
     let (_, answer) = other.post("tx", CALLS[0].1.as_bytes(), None).unwrap();
     assert_eq!(answer, b"{\"result\":\"ok\",\"id\":0,\"jsonrpc\":\"2.0\"}\n");
-    println!("{cases} requests, {whole} with a result, {logs} logs given, the slowest took {slowest:?}");
-    assert!(whole * 10 > cases && logs > 0, "the requests are too broken to test anything");
+    println!("{cases} requests, {succeeded} with a result, {logs} logs given, the slowest took {slowest:?}");
+    assert!(succeeded * 10 > cases && logs > 0, "the requests are too broken to test anything");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

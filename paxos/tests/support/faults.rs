@@ -100,13 +100,13 @@ impl World {
             return;
         }
         let other = process_index(known[cx.rng.index(known.len())].id);
-        let now_there = cx.process_at[cx.processes[other].addr];
+        let occupant = cx.process_at[cx.processes[other].addr];
         if is_lost {
             // It finds another process at its own address.
             return cx.kill(process);
         }
         let is_timeout = cx.breach == Breach::TimeoutProves && !cx.is_healed && cx.is_silent(process, other);
-        if now_there != other && cx.is_up(now_there) || is_timeout {
+        if occupant != other && cx.is_up(occupant) || is_timeout {
             let id = cx.node(other).id;
             if self.nodes[process].process.prove_dead(id) {
                 cx.proofs += 1;

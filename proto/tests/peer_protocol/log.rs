@@ -32,12 +32,12 @@ impl Replica {
 
     /// The action's sequence number equals its index. The session retains the last few responses.
     fn act(&mut self, action: Action) -> u64 {
-        let ticket = SessionSeq {
+        let session_seq = SessionSeq {
             session: self.session,
             seq: self.index + 1,
             acked_up_to: self.index.saturating_sub(6),
         };
-        self.apply(&Command::Execute { seq: ticket, action })
+        self.apply(&Command::Execute { seq: session_seq, action })
     }
 
     fn change(&mut self, name: &str, change: Change) -> u64 {

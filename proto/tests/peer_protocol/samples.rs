@@ -26,7 +26,7 @@ use store::{
 const PARTITION: PartitionId = PartitionId(1023);
 const TX: TxId = TxId { partition: PartitionId(21), session: 22, seq: 23 };
 const OP: CommitId = CommitId { session: CommitSessionId(24), seq: 25 };
-const TICKET: SessionSeq = SessionSeq { session: 26, seq: 27, acked_up_to: 28 };
+const SESSION_SEQ: SessionSeq = SessionSeq { session: 26, seq: 27, acked_up_to: 28 };
 const LEASE: LeaseId = LeaseId(-29);
 
 /// Even ids have an IPv4 address, odd ones an IPv6 address.
@@ -74,7 +74,7 @@ pub(crate) fn all() -> Vec<(String, Message)> {
         ("request", requests().into_iter().map(request).collect()),
         (
             "action",
-            actions().into_iter().map(|action| request(PartitionOp::Execute(TICKET, action))).collect(),
+            actions().into_iter().map(|action| request(PartitionOp::Execute(SESSION_SEQ, action))).collect(),
         ),
         ("response", responses().into_iter().map(response).collect()),
         ("result", results().into_iter().map(|answer| response(AttemptResult::Applied(answer))).collect()),
@@ -278,7 +278,7 @@ fn commands() -> Vec<Command> {
     vec![
         Command::OpenSession { gateway: NodeId(1), nonce: 2 },
         Command::CloseSession { session: 3 },
-        Command::Execute { seq: TICKET, action: Action::Resolve { op: OP } },
+        Command::Execute { seq: SESSION_SEQ, action: Action::Resolve { op: OP } },
         Command::FinishTxn { tx: TX, commits: true },
         Command::ForgetDecision { tx: TX },
         Command::ForgetCommits { up_to: 4 },

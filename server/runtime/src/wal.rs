@@ -38,7 +38,7 @@ const ESTIMATE_STEP_BYTES: usize = 64 << 10;
 pub(crate) enum WalInput {
     /// The batch in flight is durable, and ends at this position.
     Synced(u64),
-    /// The disk has become nearly full, or has room again.
+    /// The disk has become nearly full, or has space again.
     DiskFull(bool),
 }
 
@@ -164,7 +164,7 @@ impl Writer {
         }
     }
 
-    /// Makes a batch durable. Without room for it, this waits until there is some, and the node does not vote meanwhile.
+    /// Makes a batch durable. Without space for it, this waits until there is some, and the node does not vote meanwhile.
     fn append(&mut self, batch: &WriteBatch) -> Result<(), Error> {
         let began = Instant::now();
         let mut is_reported = false;

@@ -5,8 +5,8 @@ use errors::Diagnostic;
 use messages::api::{MemberView, NodeStatus};
 use messages::storage::FEATURE_LEVEL_MAX;
 use proto::v1;
-use ring::members::MemberState;
 use ring::NodeKind;
+use ring::members::MemberState;
 use telemetry::disk::DiskStats;
 
 fn has_durable_members(s: &NodeStatus) -> bool {

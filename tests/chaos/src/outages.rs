@@ -65,7 +65,7 @@ impl Campaign {
             self.log_event("each data directory moves to the next address".to_owned());
             self.fleet.volumes.rotate_right(1);
         }
-        // A long delay lets a quorum go on without the last nodes.
+        // A long delay lets a quorum continue without the last nodes.
         let delay_ms_max = if self.draw.chance(100) { 1200 } else { 60 };
         for slot in self.shuffled_slots() {
             self.sleep(0, delay_ms_max);

@@ -123,11 +123,11 @@ fn calls<T>(node: &Node, calls: impl AsyncFnOnce(Channel) -> Result<T, Status>) 
 const LEASE: i64 = 7;
 const LEASE_WITHOUT_KEYS: i64 = 8;
 const LEASE_TTL_S: i64 = 3600;
-/// Keys that [`fill`] writes.
-const FILLED: u64 = 6 + 150 + 150 + 2;
+/// Keys that [`populate`] writes.
+const POPULATED_KEYS: u64 = 6 + 150 + 150 + 2;
 
 /// Writes every kind of data: plain keys with and without a TTL, a collection, and etcd keys that are binary, typed or leased.
-fn fill(node: &Node) -> Res<()> {
+fn populate(node: &Node) -> Res<()> {
     for args in [
         &["plain", "v"][..],
         &["session", "ann", "--ttl", "1h"],
@@ -169,8 +169,8 @@ fn ttl_ms(node: &Node, key: &str) -> Res<Option<u64>> {
     held.keys.first().map(|k| k.ttl_milliseconds).ok_or_else(|| format!("{key} is missing"))
 }
 
-/// Checks the collections and leases of [`fill`].
-fn collections_are_there(from: &Node, to: &Node) -> Res<()> {
+/// Checks the collections and leases of [`populate`].
+fn check_collections(from: &Node, to: &Node) -> Res<()> {
     let (source_keys, found) = (etcd_keys(from)?, etcd_keys(to)?);
     let content = |all: &[KeyValue]| {
         all.iter().map(|kv| (kv.key.clone(), kv.value.clone(), kv.lease)).collect::<Vec<_>>()
@@ -202,21 +202,21 @@ pub(crate) fn everything() -> Res<()> {
     let (from, to) = (&source[1], &target[0]);
     let put =
         |node: &Node, args: &[&str]| cli::json(&[&["put", "--endpoint", &node.endpoint()], args].concat());
-    fill(from)?;
+    populate(from)?;
     sleep(Duration::from_secs(1));
     let first = copy(from, to, &[])?;
-    counts(&first, [FILLED, 0, 0, 0, 0])?;
+    counts(&first, [POPULATED_KEYS, 0, 0, 0, 0])?;
     ensure(first["leases"] == 2 && first["warnings"] == serde_json::json!([]), || first.to_string())?;
-    collections_are_there(from, to)?;
+    check_collections(from, to)?;
     let ttls = (ttl_ms(to, "plain")?, ttl_ms(to, "session")?);
     ensure(matches!(ttls, (None, Some(3_400_000..=3_599_500))), || format!("TTLs in ms: {ttls:?}"))?;
-    counts(&copy(from, to, &[])?, [0, FILLED, 0, 0, 0])?;
+    counts(&copy(from, to, &[])?, [0, POPULATED_KEYS, 0, 0, 0])?;
 
     // Only the TTLs change, and another client writes at the destination.
     put(from, &["session", "ann"])?;
     put(from, &["plain", "v", "--ttl", "1h"])?;
     put(to, &["mail/1", "theirs", "--collection", "jobs"])?;
-    counts(&copy(from, to, &[])?, [0, FILLED - 1, 0, 0, 1])?;
+    counts(&copy(from, to, &[])?, [0, POPULATED_KEYS - 1, 0, 0, 1])?;
     let ttls = (ttl_ms(to, "plain")?, ttl_ms(to, "session")?);
     ensure(matches!(ttls, (Some(_), None)), || format!("TTLs in ms: {ttls:?}"))?;
 
@@ -234,8 +234,8 @@ pub(crate) fn last_release() -> Res<()> {
     let (source, target) =
         (start_ring_of(&previous_release()?, 2..3, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
     let (from, to) = (&source[0], &target[0]);
-    fill(from)?;
+    populate(from)?;
     let out = cli::run(&["copy", "--from", &from.endpoint(), "--to", &to.endpoint()])?;
     ensure(out.code == Some(8) && out.stderr.contains("does not report TTLs"), || format!("{out:?}"))?;
-    collections_are_there(from, to)
+    check_collections(from, to)
 }

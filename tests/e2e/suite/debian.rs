@@ -202,7 +202,7 @@ pub(crate) fn from_last_release() -> Res<()> {
         restarts_with_data(&plain, "kvnode upgrade finish; kvnode-restart", READ)?;
         restarts_with_data(&plain, "systemctl restart kvnode", READ)?;
 
-        // That release's service reads only files that everybody can read.
+        // That release's service reads only world-readable files.
         shell(&secured, &format!("{SECURE} chmod 644 node-key.pem users.toml; systemctl restart kvnode"))?;
         shell(&secured, &READ_SECURED.replace("get config", "put config hello"))?;
         restarts_with_data(&secured, &upgrade, READ_SECURED)

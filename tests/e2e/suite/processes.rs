@@ -19,7 +19,7 @@ const FIRST_WRITE_WITHIN: Duration = Duration::from_secs(20);
 /// Writes must resume within this time after a crash.
 const GAP_MAX: Duration = Duration::from_secs(2);
 /// A new node must have received 64 MiB within this time, even on a loaded machine.
-const FILLED_WITHIN: Duration = Duration::from_secs(60);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
     nodes.into_iter().map(Node::endpoint).collect()
@@ -77,7 +77,7 @@ pub(crate) fn ready_with_data() -> Res<()> {
     let ip = replaced.ip();
     replaced.leave()?;
     let new = Node::start(ip, loopback(2))?;
-    until("the new node is ready", FILLED_WITHIN, || {
+    until("the new node is ready", TRANSFER_TIMEOUT, || {
         match http::get(new.client_addr(), "/readyz?verbose")? {
             (200, _) => Ok(()),
             (_, why) => Err(why),

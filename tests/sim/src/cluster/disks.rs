@@ -12,7 +12,7 @@ use ring::{NodeId, NodeKind, NodeRef};
 use std::net::SocketAddr;
 use storage::{Loss, MemoryDisk};
 
-/// How long a batch for which the disk has no room waits for its next try.
+/// How long a batch for which the disk has no space waits before it is retried.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl<M: Machine> Cluster<M> {

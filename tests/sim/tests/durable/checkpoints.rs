@@ -16,7 +16,7 @@ fn restart_from_a_checkpoint_with_votes<M: Machine>(h: Hosts<M>) {
     let promise = h.log(b).promised();
     assert!(h.leads(a) && promise > h.log(a).promised());
 
-    // The leader hears no vote, so the follower's entries stay undecided.
+    // The leader receives no vote, so the follower's entries stay undecided.
     h.mute(&[b], &[c], "Accepted");
     let keys: Vec<String> = (0..4).map(|i| format!("undecided {i}")).collect();
     keys.iter().for_each(|key| _ = h.put(c, key));
