@@ -14,16 +14,15 @@
 //! Source: `proto/kvnode/peer/v1/peer.proto`; `docs/protocol.md`.
 
 mod address;
-mod bounded;
 mod handshake;
 mod size;
 
 pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, offered_protocols};
 pub use size::size_estimate;
 
-use bounded::DecodeBudget;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use core::num::NonZeroU64;
+use messages::bounded::DecodeBudget;
 use messages::{Message, Trace};
 use postcard::ser_flavors::Flavor;
 use ring::RingId;
@@ -177,7 +176,7 @@ pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Dec
             trace = NonZeroU64::new(body.get_u64_le()).map(|span| Trace { id, span });
         }
         match budget.decode::<Message>(body) {
-            Ok(message) => {
+            Ok((message, _)) => {
                 decoded.traces.extend(trace.map(|t| (decoded.messages.len(), t)));
                 decoded.messages.push(message);
             }

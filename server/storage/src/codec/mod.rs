@@ -9,6 +9,7 @@ mod schema;
 
 use crate::{to_u64, to_usize};
 use bytes::Bytes;
+use messages::bounded::DecodeBudget;
 use messages::storage::WalRecord;
 use paxos::{Ballot, Entry, LogSnapshot, LogUpdate, Membership};
 use prost::Message;
@@ -129,7 +130,8 @@ fn append_payload(value: &impl Serialize, bytes: Vec<u8>) -> Vec<u8> {
 }
 
 fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    match postcard::take_from_bytes(bytes).map_err(DecodeError::Payload)? {
+    // Only the nesting is limited: whatever the node has stored must be read again.
+    match DecodeBudget::new(usize::MAX).decode(bytes).map_err(DecodeError::Payload)? {
         (value, []) => Ok(value),
         _ => Err(DecodeError::Field("payload size")),
     }

@@ -11,7 +11,8 @@ use ring::{NodeId, NodeRef, PartitionId};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use storage::codec::{decode, encode};
-use store::{Command, SessionSeq};
+use store::collection::Txn;
+use store::{Action, Command, Edit, Key, SessionSeq};
 
 /// Ballots are often equal, since the encoding omits repeated ones.
 fn ballot() -> impl Strategy<Value = Ballot> {
@@ -101,14 +102,31 @@ fn a_huge_length_at_any_offset_allocates_within_bounds() {
     }
 }
 
+fn delimited(content: Vec<u8>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encode_length_delimiter(content.len(), &mut bytes).expect("a vector grows as needed");
+    [bytes, content].concat()
+}
+
+fn field(tag: u8, content: Vec<u8>) -> Vec<u8> {
+    [vec![tag << 3 | 2], delimited(content)].concat()
+}
+
+#[test]
+fn an_endlessly_nested_transaction_is_an_error() {
+    let action = Action::Edit { collection: Key::new(b"c"), edit: Edit::Txn(Txn::default()) };
+    let command = EntryPayload::Apply(Command::Execute { seq: SessionSeq::default(), action });
+    let mut payload = postcard::to_allocvec(&command).unwrap();
+    let record = |payload| delimited(field(3, field(6, field(3, payload)))).into();
+    assert!(decode(record(payload.clone()), &[]).is_ok());
+    // The transaction's three empty lists become: no comparisons, and one operation that is a transaction.
+    payload.truncate(payload.len() - 3);
+    payload.extend([0, 1, 3].repeat(1 << 18));
+    assert!(decode(record(payload), &[]).is_err());
+}
+
 #[test]
 fn the_densest_records_allocate_within_bounds() {
-    let delimited = |content: Vec<u8>| {
-        let mut bytes = Vec::new();
-        prost::encode_length_delimiter(content.len(), &mut bytes).unwrap();
-        [bytes, content].concat()
-    };
-    let field = |tag: u8, content| [vec![tag << 3 | 2], delimited(content)].concat();
     let many = |tag| field(tag, Vec::new()).repeat((1 << 16) + 1);
     check_allocation(delimited(field(2, field(6, many(8)))), &[]);
     check_allocation(delimited(field(3, many(6))), &[]);

@@ -16,27 +16,30 @@ const DEPTH_MAX: usize = 64;
 /// Elements that a collection may allocate in advance because of the length that it claims.
 const PREALLOCATED_MAX: usize = 1024;
 
-/// The memory that is left for decoding one frame.
+/// The memory that is left for decoding.
 #[derive(Debug)]
-pub(super) struct DecodeBudget {
+pub struct DecodeBudget {
     /// None once it was exceeded.
     bytes: Cell<Option<usize>>,
     depth: Cell<usize>,
 }
 
 impl DecodeBudget {
-    pub(super) fn new(bytes: usize) -> DecodeBudget {
+    /// A budget of this many bytes.
+    pub fn new(bytes: usize) -> DecodeBudget {
         DecodeBudget { bytes: Cell::new(Some(bytes)), depth: Cell::new(0) }
     }
 
-    pub(super) fn is_exceeded(&self) -> bool {
+    /// Whether decoding has failed for lack of memory.
+    pub fn is_exceeded(&self) -> bool {
         self.bytes.get().is_none()
     }
 
-    /// Deserializes a value and charges it, including its own size.
-    pub(super) fn decode<'de, T: Deserialize<'de>>(&self, bytes: &'de [u8]) -> postcard::Result<T> {
+    /// Deserializes a value and charges it, including its own size. Also returns the bytes that follow it.
+    pub fn decode<'de, T: Deserialize<'de>>(&self, bytes: &'de [u8]) -> postcard::Result<(T, &'de [u8])> {
         self.charge::<T, postcard::Error>()?;
-        T::deserialize(self.wrap(&mut postcard::Deserializer::from_bytes(bytes)))
+        let mut from = postcard::Deserializer::from_bytes(bytes);
+        Ok((T::deserialize(self.wrap(&mut from))?, from.finalize()?))
     }
 
     #[inline]
@@ -259,7 +262,7 @@ mod tests {
     #[test]
     fn the_deepest_transaction_of_a_client_passes_and_an_endless_one_does_not() {
         let deepest = (0..50).fold(Txn::default(), |inner, _| Txn::unconditional(Op::Txn(Box::new(inner))));
-        assert_eq!(DecodeBudget::new(usize::MAX).decode(&encoded(&deepest)), Ok(deepest));
+        assert_eq!(DecodeBudget::new(usize::MAX).decode(&encoded(&deepest)), Ok((deepest, &[][..])));
         // No comparisons, and one operation that is a transaction.
         let endless = [0, 1, 3].repeat(1 << 20);
         assert!(DecodeBudget::new(usize::MAX).decode::<Txn>(&endless).is_err());
