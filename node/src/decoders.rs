@@ -27,6 +27,7 @@ use scalaris::json::Json;
 use service::json;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use storage::codec;
 use store::Value;
 
 /// Accepts any bytes. Panics only if the decoder under test panics or violates its contract.
@@ -64,7 +65,7 @@ pub fn prepare() {
 }
 
 /// All fuzz targets, by name.
-pub const ALL: [(&str, Decoder); 11] = [
+pub const ALL: [(&str, Decoder); 12] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
     ("json", dashboard_json),
@@ -76,6 +77,7 @@ pub const ALL: [(&str, Decoder); 11] = [
     ("settings", settings),
     ("users", users),
     ("dns", dns::fuzz),
+    ("wal", wal_records),
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.
@@ -243,4 +245,14 @@ fn users(bytes: &[u8]) {
         let Ok(value) = HeaderValue::from_bytes(bytes) else { return };
         let _ = parse_credentials(&HeaderMap::from_iter([(name, value)]));
     }
+}
+
+/// The two sections of a WAL batch, preceded by a byte that gives the length of the chunk section.
+fn wal_records(bytes: &[u8]) {
+    let Some((chunk_bytes, sections)) = bytes.split_first() else { return };
+    let (records, chunks) = sections.split_at(sections.len().saturating_sub(usize::from(*chunk_bytes)));
+    let Ok(decoded) = codec::decode(Bytes::copy_from_slice(records), chunks) else { return };
+    let encoded = codec::encode(&decoded.records);
+    let again = codec::decode(encoded.records.into(), &encoded.chunks).map(|batch| batch.records);
+    assert_eq!(again.ok(), Some(decoded.records));
 }

@@ -120,6 +120,22 @@ fn logs_values_and_peer_messages_allocate_within_the_bound() {
     check("messages", "a deep transaction", &endless);
 }
 
+#[test]
+fn wal_records_allocate_within_the_bound() {
+    let record = |content: &[u8]| field(0, content)[1..].to_vec();
+    for bytes in BYTES {
+        let many = |number| field(number, b"").repeat(bytes / 2);
+        let nodes = record(&field(2, b"")).repeat(bytes / 3);
+        for (case, records) in [
+            ("members", record(&nested(&[2, 6], &many(8)))),
+            ("entries", record(&field(3, &many(6)))),
+            ("nodes", nodes),
+        ] {
+            check("wal", case, &[&[0], &records[..]].concat());
+        }
+    }
+}
+
 /// A message that ends in `txn`, without the head that it has in a frame.
 fn attempt(txn: Txn) -> Vec<u8> {
     let action = store::Action::Edit { collection: store::Key::new(b"c"), edit: store::Edit::Txn(txn) };
