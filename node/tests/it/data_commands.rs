@@ -5,6 +5,7 @@ use crate::processes::{Node, address, kvnode, wait};
 use serde_json::Value as Json;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// A temporary directory that does not exist yet, and is deleted when dropped.
 pub(crate) struct Scratch(PathBuf);
@@ -81,6 +82,12 @@ fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     assert_eq!((exit, damaged["damage"][0]["file"].as_str()), (8, file.to_str()), "{damaged}");
     assert_eq!(run(&["data", "recover", dir.path(), "--dry-run"]).1["executed"], false);
     assert_eq!(error_code(&["data", "recover", dir.path()]), "KV-CFG-006");
+    assert_eq!(run(&check).1, damaged);
+
+    // The file size limit kills the command while it writes the new log.
+    let limited = ["-c", "ulimit -c 0; ulimit -f 64; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_kvnode")];
+    let killed = Command::new("sh").args(limited).args(["data", "recover", dir.path(), "--yes"]).output();
+    assert!(!killed.unwrap().status.success() && dir.0.join("recovered.tmp").exists());
     assert_eq!(run(&check).1, damaged);
 
     let (exit, recovered) = run(&["data", "recover", dir.path(), "--yes"]);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod bad_directories;
+mod loading;
 mod process;
 
 use crate::encryption::{Folder, Node, address, run, wait};
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 /// Longer than writing the samples and killing the ring take. It starts again at a restart.
 const TTL: Duration = Duration::from_secs(6);
+
+const TLS_FLAGS: [&str; 6] = ["--ca-file", "ca.pem", "--cert-file", "node.pem", "--key-file", "node-key.pem"];
 
 /// Writes one of each kind of data, and returns the revision of the collection's last write.
 #[tokio::main(flavor = "current_thread")]
@@ -160,20 +163,11 @@ fn a_wiped_node_that_starts_first_creates_no_second_ring() {
 }
 
 #[test]
-fn a_ring_with_tls_and_users_survives_being_killed() {
+fn a_ring_with_tls_and_users_survives_being_killed_and_is_administered() {
     let at = [250, 251, 252];
     let folder = Folder::of_ring("durable-tls", &at.map(address));
     let token = folder.user(&["add", "root", "--write", "", "--administer"]);
-    let flags = [
-        "--ca-file",
-        "ca.pem",
-        "--cert-file",
-        "node.pem",
-        "--key-file",
-        "node-key.pem",
-        "--users",
-        "users.toml",
-    ];
+    let flags = [&TLS_FLAGS[..], &["--users", "users.toml"]].concat();
     let start = || [0, 1, 2].map(|i| Process::spawn(&folder, ["a", "b", "c"][i], at[i], &at, &flags));
     let as_root = ["--ca-file", "ca.pem", "--token", &token];
     let ring = start();
@@ -182,4 +176,14 @@ fn a_ring_with_tls_and_users_survives_being_killed() {
     let ring = start();
     assert_eq!(ring[2].ok(&[&as_root[..], &["get", "k"]].concat()), "v\n");
     assert_eq!(ring[2].cli(&["--ca-file", "ca.pem", "get", "k"]).0, Some(7));
+
+    let [a, _b, c] = ring;
+    let upgrade = a.ok(&[&as_root[..], &["upgrade", "finish"]].concat());
+    assert!(upgrade.contains("no upgrade is in progress"), "{upgrade}");
+    let lost = c.ip.clone();
+    drop(c);
+    assert_eq!(a.cli(&["--ca-file", "ca.pem", "remove", &lost, "--yes"]).0, Some(7));
+    let removed = a.ok(&[&as_root[..], &["remove", &lost, "--yes"]].concat());
+    assert!(removed.contains("was removed"), "{removed}");
+    assert!(Process::spawn(&folder, "c", at[2], &at, &flags).exits_with(12).contains("KV-DATA-009"));
 }

@@ -278,17 +278,8 @@ impl ClientServer {
 
     /// Performs the TLS handshake if the client starts one, then detects the protocol.
     async fn negotiate(&self, socket: TcpStream) -> Option<((HttpVersion, ClientStream), ClientIdentity)> {
-        let (socket, identity) = match self.api.info().tls() {
-            None => (tls::MaybeTlsStream::Plain(socket), ClientIdentity::Anonymous),
-            Some(secure) if tls::speaks_tls(&socket).await.ok()? => {
-                let (socket, names) = secure.accept_client(socket).await.ok()?;
-                (socket, names.map_or(ClientIdentity::Anonymous, ClientIdentity::Certificate))
-            }
-            Some(secure) if secure.accepts_plain() => {
-                (tls::MaybeTlsStream::Plain(socket), ClientIdentity::Anonymous)
-            }
-            Some(_) => (tls::MaybeTlsStream::Plain(socket), ClientIdentity::RejectedPlaintext),
-        };
+        let (socket, identity) =
+            client_identity::identify(socket, self.api.info().tls().map(Arc::as_ref)).await?;
         let (protocol, mut stream) = ClientStream::detect(socket).await?;
         if protocol == HttpVersion::Http2 && self.api.info().drain.is_exiting() {
             refuse_unless_used(&mut stream).await?;

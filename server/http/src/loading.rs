@@ -1,12 +1,14 @@
 //! Answers the client port while a node reads its data directory: the process is live, but not ready.
 
+use crate::client_identity::{ClientIdentity, identify, tls_required};
 use crate::pages::{TEXT, error_response, respond};
+use crate::protocol::is_grpc;
 use core::convert::Infallible;
 use core::future::ready;
 use core::pin::pin;
 use core::time::Duration;
 use errors::Diagnostic;
-use http::{Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -15,7 +17,6 @@ use runtime::node_tls::NodeTls;
 use runtime::task;
 use service::error::ApiError;
 use std::sync::Arc;
-use tls::MaybeTlsStream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -56,12 +57,9 @@ async fn serve_connection(
     percent: watch::Receiver<u64>,
     loaded: CancellationToken,
 ) -> Option<()> {
-    let stream = match tls {
-        Some(tls) if tls::speaks_tls(&socket).await.ok()? => tls.accept_client(socket).await.ok()?.0,
-        // This reveals only the progress, so it does not require TLS.
-        Some(_) | None => MaybeTlsStream::Plain(socket),
-    };
-    let service = service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, *percent.borrow()))));
+    let (stream, identity) = identify(socket, tls.as_deref()).await?;
+    let service =
+        service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, &identity, *percent.borrow()))));
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().keep_alive(false);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
@@ -73,22 +71,19 @@ async fn serve_connection(
     connection.await.ok()
 }
 
-fn answer(request: &Request<Incoming>, percent: u64) -> Response<Body> {
+fn answer(request: &Request<Incoming>, identity: &ClientIdentity, percent: u64) -> Response<Body> {
     let progress = format!("reading the data directory: {percent}%");
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    match request.uri().path() {
-        "/livez" => respond(StatusCode::OK, TEXT, "ok\n"),
+    let report = match request.uri().path() {
+        _ if *identity == ClientIdentity::RejectedPlaintext => tls_required(),
+        "/livez" => return respond(StatusCode::OK, TEXT, "ok\n"),
         "/readyz" => {
-            respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("loaded: not ok: {progress}\nnot ready\n"))
+            let text = format!("loaded: not ok: {progress}\nnot ready\n");
+            return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         }
         _ => {
             let (message, fix) = ("the node is starting; nothing was applied", "retry, or use another node");
-            let report = Diagnostic::new(errors::NODE_NOT_READY, message, progress, fix);
-            if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-                Status::from(ApiError::from(report)).into_http()
-            } else {
-                error_response(&report)
-            }
+            Diagnostic::new(errors::NODE_NOT_READY, message, progress, fix)
         }
-    }
+    };
+    if is_grpc(request) { Status::from(ApiError::from(report)).into_http() } else { error_response(&report) }
 }

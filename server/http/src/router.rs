@@ -2,7 +2,7 @@
 
 use crate::accounted_body::account_response;
 use crate::body::{ClientBody, drain_request};
-use crate::client_identity::ClientIdentity;
+use crate::client_identity::{ClientIdentity, tls_required};
 use crate::pages::{self, ProbePages};
 use crate::protocol::{OverConnectionLimit, Protocol, ResponseFuture, Route, is_grpc};
 use crate::{admission, deadline};
@@ -76,9 +76,7 @@ impl Router {
     /// browser sends that cross-site only after a CORS preflight, which this server never approves.
     fn authenticate(&self, route: Route, request: &Request<ClientBody>) -> Result<Caller, Diagnostic> {
         if self.identity == ClientIdentity::RejectedPlaintext {
-            let needed = tls::Error::OnlyTls;
-            let message = "this node requires TLS";
-            return Err(Diagnostic::new(errors::TLS_REQUIRED, message, needed.to_string(), needed.fix()));
+            return Err(tls_required());
         }
         self.access.check_csrf(request)?;
         if route.is_grpc_only && !is_grpc(request) {
