@@ -14,6 +14,8 @@ use survey::Survey;
 
 const RECOVERY_WARNING: &str = "Recovery can lose acknowledged writes, also on other nodes. If the other nodes have a quorum, \
     do not recover: start this node with an empty directory, and retire its old id with 'kvnode remove'.";
+const RESUMED_NOTE: &str =
+    "an interrupted run was finished first: the files from before it are in the preceding set-aside folder";
 
 /// Check or recover the data directory of a stopped node.
 #[derive(Debug, Args)]
@@ -87,6 +89,8 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
     if !path.exists() {
         return Err(diagnose(&storage::Error::NotFound { path: path.to_owned() }));
     }
+    let was_interrupted =
+        matches!(DataDir::open_read_only(Arc::new(OsDisk), path), Err(storage::Error::Interrupted { .. }));
     let dir = DataDir::open(Arc::new(OsDisk), path).map_err(|e| diagnose(&e))?;
     let survey = Survey::read(&dir)?;
     let node = survey.check_recoverable()?.id;
@@ -100,6 +104,9 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
         dir.install(node, survey.replay.into_recovered(), sizes.segment_bytes).map_err(|e| diagnose(&e))?;
     let original = original.map(|path| path.display().to_string());
     output.notes.extend(original.iter().map(|path| format!("the original files are in {path}")));
+    if was_interrupted {
+        output.notes.push(RESUMED_NOTE.to_owned());
+    }
     output.json["executed"] = true.into();
     output.json["set_aside"] = original.into();
     Ok(Output { exit: Exit::Done, has_changed: true, ..output })

@@ -64,9 +64,14 @@ pub enum RunOutcome {
 /// Runs a node until a signal stops it or it has to start over.
 pub async fn run(settings: RunSettings) -> Result<RunOutcome, RunError> {
     let mut signals = StopSignals::new().map_err(|e| RunError::Internal { cause: e.to_string() })?;
+    let is_durable = settings.data_dir.is_some();
     let prepared = tokio::select! {
         prepared = NodeProcess::start(settings) => prepared?,
-        signal = signals.next() => return Ok(RunOutcome::Exit(signal.exit_code())),
+        signal = signals.next() => {
+            info!(?signal, "stopped while starting");
+            // Loading can take minutes, and a service manager must not take a stop during it for a failure.
+            return Ok(RunOutcome::Exit(if is_durable { 0 } else { signal.exit_code() }));
+        }
     };
     prepared.supervise(signals).await
 }

@@ -146,7 +146,8 @@ impl Loader {
         let wal = if let Some(replayed) = replayed {
             log_findings(replayed.report());
             let wal = replayed.into_wal(sizes.segment_bytes)?;
-            let (replicas, keys, took_ms) = (summary.replicas, summary.keys, began.elapsed().as_millis());
+            let (replicas, keys) = (summary.replicas, summary.keys);
+            let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
             info!(dir = %path, replicas, keys, bytes = used_bytes, took_ms, "loaded the data directory");
             wal
         } else {

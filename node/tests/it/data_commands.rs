@@ -95,6 +95,12 @@ fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     let original = Path::new(recovered["set_aside"].as_str().unwrap()).join(file.file_name().unwrap());
     assert!(fs::read(original).unwrap() == bytes);
     assert_eq!(run(&check).0, 0);
+
+    // What a run leaves if it is killed before its last step.
+    fs::create_dir(dir.0.join("recovered.moving")).unwrap();
+    assert_eq!(error_code(&check), "KV-DATA-007");
+    let resumed = kvnode().args(["data", "recover", dir.path(), "--yes"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&resumed.stderr).contains("an interrupted run"), "{resumed:?}");
     let node = start(224, &dir);
     for (key, value) in [("before", "1"), ("after", "2"), ("last", "3")] {
         assert_eq!(node.run_cli(&["get", key]).1.trim(), value);

@@ -35,4 +35,6 @@ fn a_loading_node_reports_progress_under_the_tls_rules_of_a_running_one() {
     }
     let (code, said) = required.cli(&["get", "k"]);
     assert!(code == Some(7) && said.contains("KV-TLS-007"), "{said}");
+    required.terminate();
+    assert!(required.exits_with(0).contains("stopped while starting"));
 }
