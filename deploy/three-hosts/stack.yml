@@ -1,16 +1,22 @@
-# A ring on all hosts of a swarm, one node on each:
+# A durable ring on all hosts of a swarm, with one node and one volume on each:
 #
+#   export NODES=$(docker node ls --format 'kvnode-{{.ID}}' | paste -s -d ,)
 #   docker stack deploy --compose-file stack.yml kvnode
 #
-# Nodes find each other by the service's name: `tasks.node` has the address of every node. An update replaces one after
-# the other; each hands over what it has before it ends, and the next one waits until the new one has its part of the data.
+# An update replaces one node at a time, and continues when that node has caught up. With DATA_DIR set to the empty string and
+# NODES=tasks.node, the nodes are memory-only.
 version: "3.8"
 
 services:
   node:
     image: ${IMAGE:-kvnode}
+    hostname: "kvnode-{{.Node.ID}}"
     environment:
-      JOIN_IP: tasks.node
+      # `tasks.node` has the nodes that run. The names make a node with an empty volume wait for those that do not.
+      JOIN_IP: "tasks.node,${NODES:?the names of all nodes, see the top of stack.yml}"
+      KVNODE_JOIN_TIMEOUT: "0"
+      KVNODE_DATA_DIR: ${DATA_DIR-/data}
+    volumes: ["data:/data"]
     networks: [ring]
     # Port 8000 of each host leads to the node there.
     ports: [{ target: 8000, published: 8000, mode: host }]
@@ -22,8 +28,8 @@ services:
       interval: 2s
       timeout: 3s
       retries: 5
-      # An unhealthy one is ended. With gigabytes to take over, a new one is ready after minutes.
-      start_period: 10m
+      # Swarm kills unhealthy containers, and loading or receiving gigabytes takes minutes.
+      start_period: 1h
     deploy:
       mode: global
       update_config:
@@ -33,6 +39,9 @@ services:
       restart_policy:
         condition: any
         delay: 1s
+
+volumes:
+  data:
 
 networks:
   ring:

@@ -247,6 +247,8 @@ const CASES: &[Case] = &[
     concurrent("kubernetes::leave_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
     case("upgrade_paths::compose", upgrade_paths::compose, Need::UpgradePath(&Need::Compose)),
     case("upgrade_paths::debian", upgrade_paths::package, Need::UpgradePath(&Need::Systemd)),
+    case("upgrade_paths::three_hosts", upgrade_paths::three_hosts, Need::UpgradePath(&Need::Engines)),
+    case("upgrade_paths::stack", upgrade_paths::stack, Need::UpgradePath(&Need::Engines)),
     concurrent("archive::it_is_reproducible_and_runs", archive::archive, Need::Nothing),
 ];
 

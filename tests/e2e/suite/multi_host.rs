@@ -1,28 +1,31 @@
 //! One ring across several machines, deployed with the files in `deploy/three-hosts`.
 
-use harness::grpc::{self, by_grpc};
+use crate::deployment::{SETTLES_WITHIN, Target};
+use harness::grpc::by_grpc;
 use harness::load::{Load, by_command_line};
 use harness::machines::Machine;
 use harness::poll::{ensure, until};
 use harness::{Res, binary, cli, docker};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const WRITERS: usize = 4;
 const KEYS: u64 = 50;
-/// From a machine's start to its node as a member: its engine has to find the swarm again.
-const SETTLES_WITHIN: Duration = Duration::from_secs(60);
 const GAP_MAX: Duration = Duration::from_secs(3);
+
+/// The last numbers in the addresses of the three machines.
+const HOSTS: [u8; 3] = [11, 12, 13];
+const VOLUME: &str = "kvnode_data";
 
 fn steady() {
     sleep(Duration::from_secs(2));
 }
 
 /// Machines, and the folder that all of them see.
-struct Site {
-    machines: Vec<Machine>,
-    folder: PathBuf,
+pub(crate) struct Site {
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) folder: PathBuf,
 }
 
 impl Drop for Site {
@@ -36,45 +39,107 @@ impl Drop for Site {
 impl Site {
     /// Three machines; the first has the image, as if it had compiled it.
     fn start() -> Res<Site> {
-        Site::of(&[11, 12, 13])
+        Site::of(&HOSTS, &docker::arguments_to_build("kvnode")?)
     }
 
-    /// The machines with these last numbers in their addresses.
-    fn of(numbers: &[u8]) -> Res<Site> {
+    /// Like [`Site::start`], with the image of another source tree and program.
+    pub(crate) fn start_from(tree: &Path, program: &Path) -> Res<Site> {
+        Site::of(&HOSTS, &docker::arguments_to_build_from(tree, program, "kvnode")?)
+    }
+
+    /// The machines with these last numbers in their addresses. The first runs `docker` with `build`.
+    fn of(numbers: &[u8], build: &[String]) -> Res<Site> {
         let folder = binary::scratch(&format!("hosts-{}", std::process::id()))?;
-        let site =
-            Site { machines: numbers.iter().copied().map(Machine::with_engine).collect::<Res<_>>()?, folder };
-        site.machines.iter().try_for_each(Machine::wait_engine)?;
-        let build = docker::arguments_to_build("kvnode")?;
-        let words: Vec<&str> = ["docker"].into_iter().chain(build.iter().map(String::as_str)).collect();
-        site.machines[0].run(&words)?;
+        let site = Site { machines: power_on(numbers)?, folder };
+        docker_on(&site.machines[0], build)?;
         Ok(site)
+    }
+
+    /// Cuts the power of all three machines, and starts them again.
+    pub(crate) fn power_cycle(&mut self) -> Res<()> {
+        self.machines.clear();
+        self.machines = power_on(&HOSTS)?;
+        Ok(())
     }
 
     /// `deploy/three-hosts/host` on a machine.
     fn host(&self, machine: &Machine, steps: &[&str]) -> Res<()> {
-        let (script, address, folder) = (file("host"), machine.address(), self.folder.to_string_lossy());
-        let words: [&str; 3] = [&script, &address, &folder];
-        machine.run(&[&words[..], steps].concat()).map(|_| ())
+        self.host_with(machine, &[], steps)
     }
 
-    fn endpoints(&self) -> Vec<String> {
+    /// Like [`Site::host`], with these further variables.
+    pub(crate) fn host_with(&self, machine: &Machine, variables: &[&str], steps: &[&str]) -> Res<()> {
+        let addresses: Vec<String> = self.machines.iter().map(Machine::address).collect();
+        let hosts = format!("HOSTS={}", addresses.join(","));
+        let (script, address, folder) = (file("host"), machine.address(), self.folder.to_string_lossy());
+        machine.run(&[&["env", &hosts], variables, &[&script, &address, &folder], steps].concat()).map(drop)
+    }
+
+    /// Deploys the stack from these files, with the names of all nodes and these further variables.
+    pub(crate) fn deploy(&self, files: &[&str], variables: &[&str]) -> Res<()> {
+        let first = &self.machines[0];
+        let names = first.run(&["docker", "node", "ls", "--format", "kvnode-{{.ID}}"])?;
+        let nodes = format!("NODES={}", names.replace('\n', ","));
+        let files: Vec<&str> = files.iter().flat_map(|file| ["-c", file]).collect();
+        let deploy = ["docker", "stack", "deploy", "--resolve-image", "never"];
+        first.run(&[&["env", &nodes], variables, &deploy, &files, &["kvnode"]].concat()).map(drop)
+    }
+
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         self.machines.iter().map(Machine::endpoint).collect()
     }
 
-    fn wait_whole(&self) -> Res<()> {
-        for endpoint in self.endpoints() {
-            until(&format!("{endpoint} sees a whole ring"), SETTLES_WITHIN, || {
-                grpc::sees_members(&endpoint, self.machines.len())?;
-                grpc::sees_fully_replicated(&endpoint)
-            })?;
-        }
-        Ok(())
+    fn node(&self, index: usize) -> Target {
+        Target::at(&self.machines[index].endpoint())
+    }
+
+    /// Waits for a new ring, and writes the greeting.
+    fn greet(&self) -> Res<()> {
+        self.node(0).wait_whole()?;
+        self.node(0).succeeds(&["put", "greeting", "hello"])?;
+        self.wait_durable()
+    }
+
+    fn wait_durable(&self) -> Res<()> {
+        (0..self.machines.len()).try_for_each(|index| self.node(index).wait_durable_with_greeting())
+    }
+
+    /// Stops all nodes, deletes the first one's volume, and starts that one alone. It must wait for the others.
+    fn wipe_first(&self, stop: &dyn Fn(&Machine) -> Res<()>, start: &dyn Fn(&Machine) -> Res<()>) -> Res<()> {
+        let (first, lost, kept) = (&self.machines[0], self.node(0).id()?, self.node(1).id()?);
+        self.machines.iter().try_for_each(stop)?;
+        until("all nodes have stopped", SETTLES_WITHIN, || {
+            self.machines.iter().try_for_each(|machine| {
+                let running = machine.run(&["docker", "ps", "--quiet"])?;
+                ensure(running.is_empty(), || format!("{running} runs"))
+            })
+        })?;
+        until("the volume is deleted", SETTLES_WITHIN, || {
+            first.run(&["docker", "container", "prune", "--force"])?;
+            first.run(&["docker", "volume", "rm", VOLUME])
+        })?;
+        start(first)?;
+        self.node(0).creates_no_ring()?;
+        self.machines[1..].iter().try_for_each(start)?;
+        self.node(1).remove(&lost)?;
+        self.wait_durable()?;
+        ensure(self.node(1).id()? == kept, || "the second node has another id".to_owned())
     }
 }
 
+fn power_on(numbers: &[u8]) -> Res<Vec<Machine>> {
+    let machines: Vec<Machine> = numbers.iter().copied().map(Machine::with_engine).collect::<Res<_>>()?;
+    machines.iter().try_for_each(Machine::wait_engine)?;
+    Ok(machines)
+}
+
+pub(crate) fn docker_on(machine: &Machine, arguments: &[String]) -> Res<()> {
+    let words: Vec<&str> = ["docker"].into_iter().chain(arguments.iter().map(String::as_str)).collect();
+    machine.run(&words).map(drop)
+}
+
 /// A file of `deploy/three-hosts`.
-fn file(name: &str) -> String {
+pub(crate) fn file(name: &str) -> String {
     binary::workspace().join("deploy/three-hosts").join(name).to_string_lossy().into_owned()
 }
 
@@ -89,19 +154,18 @@ fn is_in(machine: &Machine, container: &str, network: &str) -> Res<()> {
     })
 }
 
-/// `docker run` on each: written at one and read at another; a machine is lost and comes back, another is replaced.
+/// `docker run` on each. The first node loses its volume, a machine fails and returns, and a node moves to a new machine.
 pub(crate) fn by_run() -> Res<()> {
     let mut site = Site::start()?;
     for machine in &site.machines {
         site.host(machine, &[])?;
     }
-    site.wait_whole()?;
-    cli::put(&site.machines[0].endpoint(), "greeting", "hello")?;
-    let read = cli::get(&site.machines[2].endpoint(), "greeting")?;
-    ensure(read == "hello", || format!("the third gives {read:?}"))?;
+    site.greet()?;
     is_in(&site.machines[1], "kvnode", "ring")?;
     also_in_a_bridge(&site.machines[2])?;
-    site.wait_whole()?;
+    site.wait_durable()?;
+    let stop = |machine: &Machine| machine.run(&["docker", "stop", "kvnode"]).map(drop);
+    site.wipe_first(&stop, &|machine| site.host(machine, &["node"]))?;
 
     let connect = by_grpc();
     let lost = site.machines.remove(1);
@@ -113,20 +177,25 @@ pub(crate) fn by_run() -> Res<()> {
     let through = Instant::now();
     // Its engine starts the node again.
     site.machines.push(Machine::with_engine(12)?);
-    site.wait_whole()?;
+    site.wait_durable()?;
     let mut report = load.finish()?;
     let gap = report.longest_gap(lost_at, through);
     println!("a machine was lost: {} writes at the others, longest gap {gap:?}", report.writes());
     ensure(gap <= GAP_MAX, || format!("no write for {gap:?} after a machine was lost"))?;
     report.verify(&connect, &site.endpoints())?;
 
-    // The first machine, which created the swarm, is replaced by a new one at another address.
-    drop(site.machines.remove(0));
-    let new = Machine::with_engine(30)?;
-    new.wait_engine()?;
-    site.host(&new, &[])?;
-    site.machines.push(new);
-    site.wait_whole()?;
+    // The first machine, which created the swarm, is replaced by a new one that gets its volume.
+    let (id, archive) = (site.node(0).id()?, site.folder.join("volume.tar").to_string_lossy().into_owned());
+    let tar = format!("tar --numeric-owner -C \"$(docker volume inspect -f {{{{.Mountpoint}}}} {VOLUME})\"");
+    let old = site.machines.remove(0);
+    old.run(&["sh", "-ec", &format!("docker stop kvnode; {tar} -cf \"$0\" ."), &archive])?;
+    drop(old);
+    site.machines.extend(power_on(&[30])?);
+    let new = &site.machines[2];
+    new.run(&["sh", "-ec", &format!("docker volume create {VOLUME}; {tar} -xf \"$0\""), &archive])?;
+    site.host(new, &[])?;
+    site.wait_durable()?;
+    ensure(site.node(2).id()? == id, || "the node that moved has another id".to_owned())?;
     report.verify(&connect, &site.endpoints())?;
     let other = &site.machines[0];
     other.run(&["docker", "node", "demote", "machine-11"])?;
@@ -147,6 +216,7 @@ fn also_in_a_bridge(machine: &Machine) -> Res<()> {
 }
 
 /// `docker stack deploy` with one node per machine. A client of all three sees no error during an update.
+/// Then the first node loses its volume.
 pub(crate) fn as_stack() -> Res<()> {
     let site = Site::start()?;
     for machine in &site.machines {
@@ -158,8 +228,8 @@ pub(crate) fn as_stack() -> Res<()> {
     std::fs::write(&shared, text).map_err(|e| format!("cannot write {}: {e}", shared.display()))?;
     let (stack, shared) = (file("stack.yml"), shared.to_string_lossy().into_owned());
     let first = &site.machines[0];
-    first.run(&["docker", "stack", "deploy", "-c", &stack, "-c", &shared, "kvnode"])?;
-    site.wait_whole()?;
+    site.deploy(&[&stack, &shared], &[])?;
+    site.greet()?;
     for machine in &site.machines {
         let container = machine.run(&["docker", "ps", "--quiet"])?;
         is_in(machine, &container, "kvnode_ring")?;
@@ -177,13 +247,19 @@ pub(crate) fn as_stack() -> Res<()> {
     ensure(report.failures.is_empty(), || {
         format!("{} calls failed, the first: {:?}", report.failures.len(), report.failures.first())
     })?;
-    site.wait_whole()?;
+    site.wait_durable()?;
+
+    let set_availability = |machine: &Machine, value: &str| {
+        let name = machine.run(&["hostname"])?;
+        first.run(&["docker", "node", "update", "--availability", value, &name]).map(drop)
+    };
+    site.wipe_first(&|m| set_availability(m, "drain"), &|m| set_availability(m, "active"))?;
     report.verify(&by_grpc(), &site.endpoints())
 }
 
 /// Both ways with TLS and users, on one machine: the container becomes healthy and serves only known users.
 pub(crate) fn secured() -> Res<()> {
-    let site = Site::of(&[11])?;
+    let site = Site::of(&[11], &docker::arguments_to_build("kvnode")?)?;
     let (machine, secrets) = (&site.machines[0], site.folder.join("secrets"));
     let dir = secrets.to_string_lossy();
     cli::json(&["certs", "authority", "--dir", &dir])?;
@@ -202,10 +278,9 @@ pub(crate) fn secured() -> Res<()> {
             })
         })
     };
-    machine.run(&["env", &variable, &file("host"), &machine.address(), &site.folder.to_string_lossy()])?;
+    site.host_with(machine, &[&variable], &[])?;
     serves()?;
     machine.run(&["docker", "rm", "--force", "kvnode"])?;
-    let (stack, secure) = (file("stack.yml"), file("stack.secure.yml"));
-    machine.run(&["env", &variable, "docker", "stack", "deploy", "-c", &stack, "-c", &secure, "kvnode"])?;
+    site.deploy(&[&file("stack.yml"), &file("stack.secure.yml")], &[&variable])?;
     serves()
 }

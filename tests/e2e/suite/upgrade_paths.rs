@@ -3,15 +3,20 @@
 //! These cases take minutes, so they run only under `cargo xtask mixed-versions`.
 
 use crate::deployment::{Target, extract_previous};
+use crate::multi_host::{Site, docker_on, file};
 use crate::{containers, debian};
-use harness::docker::{Composed, Image};
+use harness::docker::{Composed, Image, arguments_to_build};
 use harness::grpc::by_grpc;
 use harness::load::{Load, by_command_line};
 use harness::machines::Machine;
-use harness::poll::ensure;
+use harness::poll::{ensure, until};
 use harness::{Res, binary};
+use std::cell::RefCell;
+use std::time::Duration;
 
 const VARIABLE: &str = "WIRE_TEST_UPGRADE_PATHS";
+/// Swarm replaces one container at a time, and then monitors it.
+const UPDATES_WITHIN: Duration = Duration::from_secs(180);
 
 /// Why these cases do not run, if so.
 pub(crate) fn missing() -> Option<String> {
@@ -102,4 +107,67 @@ pub(crate) fn package() -> Res<()> {
         };
         follow(&machines.iter().map(Machine::endpoint).collect::<Vec<_>>(), &steps)
     })
+}
+
+/// Three machines on which the last release's `host` script has run these steps, and the folder of that script.
+fn previous_site(steps: &[&str]) -> Res<(Site, String)> {
+    let tree = binary::scratch("previous")?;
+    extract_previous(&tree)?;
+    let site = Site::start_from(&tree, &binary::previous_release()?)?;
+    let files = tree.join("deploy/three-hosts").to_string_lossy().into_owned();
+    let (script, folder) = (format!("{files}/host"), site.folder.to_string_lossy().into_owned());
+    for machine in &site.machines {
+        machine.run(&[&[&script, &machine.address(), folder.as_str()], steps].concat())?;
+    }
+    Ok((site, files))
+}
+
+pub(crate) fn three_hosts() -> Res<()> {
+    let (site, _) = previous_site(&[])?;
+    let build = arguments_to_build("kvnode")?;
+    site.machines.iter().try_for_each(|machine| docker_on(machine, &build))?;
+    let (endpoints, site) = (site.endpoints(), RefCell::new(site));
+    let recreate_each = |variables: &[&str]| {
+        let site = site.borrow();
+        for machine in &site.machines {
+            machine.run(&["sh", "-c", "docker stop kvnode && docker rm kvnode"])?;
+            site.host_with(machine, variables, &["node"])?;
+            until("the node is ready", UPDATES_WITHIN, || {
+                machine.run(&["docker", "exec", "kvnode", "/kvnode", "healthcheck"])
+            })?;
+        }
+        Ok(())
+    };
+    let steps = Steps {
+        upgrade: &|| recreate_each(&["DATA_DIR="]),
+        add_disks: &|| recreate_each(&[]),
+        restart_all_at_once: &|| site.borrow_mut().power_cycle(),
+    };
+    follow(&endpoints, &steps)
+}
+
+pub(crate) fn stack() -> Res<()> {
+    let (site, files) = previous_site(&["network", "image"])?;
+    let build = arguments_to_build("kvnode:next")?;
+    site.machines.iter().try_for_each(|machine| docker_on(machine, &build))?;
+    site.deploy(&[&format!("{files}/stack.yml")], &[])?;
+    let (endpoints, site) = (site.endpoints(), RefCell::new(site));
+    let update = |flags: &[&str]| {
+        let command = ["docker", "service", "update", "--detach=false", "--quiet"];
+        site.borrow().machines[0].run(&[&command, flags, &["kvnode_node"]].concat()).map(drop)
+    };
+    let steps = Steps {
+        upgrade: &|| update(&["--no-resolve-image", "--image", "kvnode:next"]),
+        add_disks: &|| {
+            site.borrow().deploy(&[&file("stack.yml")], &["IMAGE=kvnode:next"])?;
+            endpoints.iter().try_for_each(|endpoint| {
+                until("the node is durable", UPDATES_WITHIN, || {
+                    let status = Target::at(endpoint).status()?;
+                    ensure(status["durability"]["kind"] == "durable", || format!("its status is {status}"))
+                })
+            })
+        },
+        restart_all_at_once: &|| site.borrow_mut().power_cycle(),
+    };
+    follow(&endpoints, &steps)
 }
