@@ -12,7 +12,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
   mixed-versions   upgrade a ring of the last release, roll it back and give it disks; inject faults into a mixed ring;
-                   and follow the upgrade steps of Compose and Debian
+                   and follow the upgrade steps of the Compose, three-host and Debian deployments
 
 test, chaos and mixed-versions build a static release binary, unless WIRE_TEST_BINARY names one.";
 
