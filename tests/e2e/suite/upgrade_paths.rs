@@ -15,8 +15,8 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 const VARIABLE: &str = "WIRE_TEST_UPGRADE_PATHS";
-/// Swarm replaces one container at a time, and then monitors it.
-const UPDATES_WITHIN: Duration = Duration::from_secs(180);
+/// Swarm needs minutes for a rolling update, or to restore its overlay network after all machines have failed.
+const SWARM_WITHIN: Duration = Duration::from_secs(180);
 
 /// Why these cases do not run, if so.
 pub(crate) fn missing() -> Option<String> {
@@ -122,6 +122,12 @@ fn previous_site(steps: &[&str]) -> Res<(Site, String)> {
     Ok((site, files))
 }
 
+fn wait_ready(endpoints: &[String]) -> Res<()> {
+    endpoints.iter().try_for_each(|endpoint| {
+        until("the node is ready", SWARM_WITHIN, || Target::at(endpoint).succeeds(&["healthcheck"]).map(drop))
+    })
+}
+
 pub(crate) fn three_hosts() -> Res<()> {
     let (site, _) = previous_site(&[])?;
     let build = arguments_to_build("kvnode")?;
@@ -132,7 +138,7 @@ pub(crate) fn three_hosts() -> Res<()> {
         for machine in &site.machines {
             machine.run(&["sh", "-c", "docker stop kvnode && docker rm kvnode"])?;
             site.host_with(machine, variables, &["node"])?;
-            until("the node is ready", UPDATES_WITHIN, || {
+            until("the node is ready", SWARM_WITHIN, || {
                 machine.run(&["docker", "exec", "kvnode", "/kvnode", "healthcheck"])
             })?;
         }
@@ -141,7 +147,12 @@ pub(crate) fn three_hosts() -> Res<()> {
     let steps = Steps {
         upgrade: &|| recreate_each(&["DATA_DIR="]),
         add_disks: &|| recreate_each(&[]),
-        restart_all_at_once: &|| site.borrow_mut().power_cycle(),
+        restart_all_at_once: &|| {
+            let mut site = site.borrow_mut();
+            site.power_cycle()?;
+            site.machines.iter().try_for_each(|machine| site.host_with(machine, &[], &[]))?;
+            wait_ready(&endpoints)
+        },
     };
     follow(&endpoints, &steps)
 }
@@ -161,13 +172,13 @@ pub(crate) fn stack() -> Res<()> {
         add_disks: &|| {
             site.borrow().deploy(&[&file("stack.yml")], &["IMAGE=kvnode:next"])?;
             endpoints.iter().try_for_each(|endpoint| {
-                until("the node is durable", UPDATES_WITHIN, || {
+                until("the node is durable", SWARM_WITHIN, || {
                     let status = Target::at(endpoint).status()?;
                     ensure(status["durability"]["kind"] == "durable", || format!("its status is {status}"))
                 })
             })
         },
-        restart_all_at_once: &|| site.borrow_mut().power_cycle(),
+        restart_all_at_once: &|| site.borrow_mut().power_cycle().and_then(|()| wait_ready(&endpoints)),
     };
     follow(&endpoints, &steps)
 }
