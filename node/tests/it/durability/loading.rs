@@ -33,8 +33,8 @@ fn a_loading_node_reports_progress_under_the_tls_rules_of_a_running_one() {
         let page = required.page(path, &[]);
         assert!(page.contains("KV-TLS-007") && !page.contains("data directory"), "{path}: {page}");
     }
-    let (code, said) = required.cli(&["get", "k"]);
-    assert!(code == Some(7) && said.contains("KV-TLS-007"), "{said}");
+    let (code, printed) = required.cli(&["get", "k"]);
+    assert!(code == Some(7) && printed.contains("KV-TLS-007"), "{printed}");
     required.terminate();
     assert!(required.exits_with(0).contains("stopped while starting"));
 }
