@@ -17,10 +17,10 @@ const BALLOT: Ballot = Ballot { round: 7, node: NodeId(0x0123_4567_89ab_cdef) };
 
 /// A write on its way to the leader.
 fn attempt(i: u32) -> Message {
-    let Command::Execute { seq: ticket, action } = put(key(i), u64::from(i) + 1) else {
+    let Command::Execute { seq, action } = put(key(i), u64::from(i) + 1) else {
         unreachable!("a put is a session command");
     };
-    let work = PartitionOp::Execute(ticket, action);
+    let work = PartitionOp::Execute(seq, action);
     Message::Attempt {
         partition: PartitionId(i),
         operation: u64::from(i),

@@ -10,13 +10,13 @@ fn partitions() -> Partitions {
         .expect("the defaults of a ring are allowed")
 }
 
-fn circle(partitions: &Partitions, n: u64) -> HashRing {
-    let mut circle = HashRing::new();
+fn hash_ring_of(partitions: &Partitions, n: u64) -> HashRing {
+    let mut hash_ring = HashRing::new();
     for i in 1..=n {
         let node = NodeRef { id: NodeId(i), addr: ([127, 0, 0, 1], 1).into() };
-        circle.insert(choose_position(&circle, partitions, node.id, i), node);
+        hash_ring.insert(choose_position(&hash_ring, partitions, node.id, i), node);
     }
-    circle
+    hash_ring
 }
 
 fn locate(c: &mut Criterion) {
@@ -35,12 +35,12 @@ fn placement(c: &mut Criterion) {
     for (name, sizes) in [("wanted", [3u64, 100, 1000]), ("choose-position", [3, 100, 1000])] {
         let mut group = c.benchmark_group(name);
         for n in sizes {
-            let circle = circle(&partitions, n);
+            let hash_ring = hash_ring_of(&partitions, n);
             group.bench_function(BenchmarkId::from_parameter(n), |b| {
                 if name == "wanted" {
-                    b.iter(|| compute_placement(&partitions, black_box(PartitionId(77)), &circle));
+                    b.iter(|| compute_placement(&partitions, black_box(PartitionId(77)), &hash_ring));
                 } else {
-                    b.iter(|| choose_position(&circle, &partitions, black_box(NodeId(0)), 1));
+                    b.iter(|| choose_position(&hash_ring, &partitions, black_box(NodeId(0)), 1));
                 }
             });
         }

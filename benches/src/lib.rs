@@ -34,6 +34,6 @@ pub fn value() -> Value {
 /// A command that writes a key, with sequence number `number` in the client session opened at log index 1.
 pub fn put(key: Key, number: u64) -> Command {
     let change = Change::Put { value: value(), condition: Condition::Always };
-    let ticket = SessionSeq { session: 1, seq: number, acked_up_to: number.saturating_sub(1) };
-    Command::Execute { seq: ticket, action: Action::Change { key, change, value_bytes_max: 1 << 20 } }
+    let seq = SessionSeq { session: 1, seq: number, acked_up_to: number.saturating_sub(1) };
+    Command::Execute { seq, action: Action::Change { key, change, value_bytes_max: 1 << 20 } }
 }

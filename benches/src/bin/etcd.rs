@@ -187,10 +187,10 @@ impl EtcdTarget {
     /// event, and the servers' CPU time per write, both in microseconds.
     async fn measure_watch_fanout(&self, streams: usize, events: u32, clock: CpuClock) -> Res<(f64, f64)> {
         let key = format!("watched-by-{streams}");
-        let (hears, mut heard) = mpsc::unbounded_channel();
+        let (sender, mut received) = mpsc::unbounded_channel();
         let mut watching = tokio::task::JoinSet::new();
         for channel in self.channels.iter().cycle().take(streams) {
-            watching.spawn(watch(channel.clone(), key.clone(), WATCHERS / streams, hears.clone()));
+            watching.spawn(watch(channel.clone(), key.clone(), WATCHERS / streams, sender.clone()));
         }
         let mut kv = KvClient::new(self.channels.first().ok_or("there are no connections")?.clone());
         let mut times = Vec::new();
@@ -202,7 +202,7 @@ impl EtcdTarget {
                 kv.put(put(key.clone())).await.map_err(text)?;
             }
             for _ in 0..WATCHERS {
-                let one = tokio::time::timeout(STARTS_WITHIN, heard.recv()).await;
+                let one = tokio::time::timeout(STARTS_WITHIN, received.recv()).await;
                 one.map_err(|_| format!("{}: a watcher received no event", self.name))?;
             }
             if round == 0 {
@@ -217,7 +217,7 @@ impl EtcdTarget {
 }
 
 /// Opens a stream with `watchers` watches on a key, and signals each creation and each event.
-async fn watch(channel: Channel, key: String, watchers: usize, hears: mpsc::UnboundedSender<()>) -> Res<()> {
+async fn watch(channel: Channel, key: String, watchers: usize, sender: mpsc::UnboundedSender<()>) -> Res<()> {
     let (asks, asked) = mpsc::channel(watchers);
     for _ in 0..watchers {
         let create = WatchCreateRequest { key: key.clone().into(), ..Default::default() };
@@ -228,7 +228,7 @@ async fn watch(channel: Channel, key: String, watchers: usize, hears: mpsc::Unbo
     let mut answers = answers.map_err(text)?.into_inner();
     while let Some(answer) = answers.message().await.map_err(text)? {
         for _ in 0..answer.events.len() + usize::from(answer.created) {
-            hears.send(()).map_err(text)?;
+            sender.send(()).map_err(text)?;
         }
     }
     drop(asks);
@@ -377,19 +377,19 @@ async fn compare(settings: Settings, members: &EtcdCluster, nodes: &[Node]) -> R
         }
         costs.push((name, both));
     }
-    let mut told = Vec::new();
+    let mut watch_results = Vec::new();
     for streams in STREAMS {
         let (mut times, mut costs) = ([f64::NAN; 2], [f64::NAN; 2]);
         for (i, side) in sides.iter().enumerate() {
             (times[i], costs[i]) = side.measure_watch_fanout(streams, settings.events, clock).await?;
         }
-        told.push((streams, times, costs));
+        watch_results.push((streams, times, costs));
     }
     println!("\n| | etcd | kvnode | kvnode / etcd |\n|---|---|---|---|");
     for (name, both) in costs {
         print_row(name, "µs", both);
     }
-    for (streams, times, costs) in told {
+    for (streams, times, costs) in watch_results {
         print_row(&format!("an event to {WATCHERS} watchers on {streams} streams"), "µs", costs);
         print_row("latency to the last watcher", "µs", times);
     }

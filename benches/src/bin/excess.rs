@@ -164,10 +164,10 @@ async fn publish_and_receive(
     for _ in 0..EVENTS {
         all.put("watched", &Value::string("now")).await.map_err(text)?;
         for stream in &mut *streams {
-            let mut heard = 0;
-            while heard < watchers {
+            let mut received = 0;
+            while received < watchers {
                 let answer = stream.message().await.map_err(text)?.ok_or("a stream has ended")?;
-                heard += u32::try_from(answer.events.len()).map_err(text)?;
+                received += u32::try_from(answer.events.len()).map_err(text)?;
             }
         }
     }
@@ -204,8 +204,8 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
             |r| format!("{} keys", r.into_inner().kvs.len()),
         ))
     };
-    let said = other.during("a range of everything", asked).await?;
-    println!("|   … which is answered: {said} | | | | |");
+    let outcome = other.during("a range of everything", asked).await?;
+    println!("|   … which is answered: {outcome} | | | | |");
     let counted = async { Ok(all.range(Range::of(Span::all()).count_only()).await.map_err(text)?.count) };
     let count = other.during("counting them", counted).await?;
     let seen = other.during("reading them by pages of 10000", read_all(&all)).await?;

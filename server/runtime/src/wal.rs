@@ -213,7 +213,7 @@ impl Writer {
             let fix = "free space on that volume, enlarge it, delete keys, or add nodes";
             warn!(%dir, used_bytes, free_bytes, reserve_bytes, fix, "the disk is nearly full: refusing writes that add data");
         } else {
-            info!(%dir, used_bytes, free_bytes, "the disk has room again: accepting all writes");
+            info!(%dir, used_bytes, free_bytes, "the disk has free space again: accepting all writes");
         }
         Ok(())
     }

@@ -251,7 +251,7 @@ impl Campaign {
             | ChaosFault::OneWay
             | ChaosFault::Partial
             | ChaosFault::Packets
-            | ChaosFault::Home
+            | ChaosFault::Rejoin
             | ChaosFault::Stall
             | ChaosFault::Rolling
             | ChaosFault::Upgrade
@@ -268,7 +268,7 @@ impl Campaign {
                 self.partition(fault, load)
             }
             ChaosFault::Packets => self.packets(load),
-            ChaosFault::Home => self.restart_first_node(load),
+            ChaosFault::Rejoin => self.restart_first_node(load),
             ChaosFault::Stall => self.stall(),
             ChaosFault::Outage(outage) => self.outage(outage),
             ChaosFault::Rolling

@@ -215,7 +215,7 @@ impl Campaign {
             | ChaosFault::Restart
             | ChaosFault::Packets
             | ChaosFault::All
-            | ChaosFault::Home
+            | ChaosFault::Rejoin
             | ChaosFault::Stall
             | ChaosFault::Rolling
             | ChaosFault::Upgrade
@@ -238,7 +238,7 @@ impl Campaign {
                 std::thread::sleep(after);
                 let mut client = Grpc::new(&endpoint)?;
                 let began = Instant::now();
-                let said = if change {
+                let outcome = if change {
                     match client.put(&format!("{key}-lonely-{}", after.as_millis()), "x") {
                         WriteOutcome::Done => "done".to_owned(),
                         WriteOutcome::NotDone(e) | WriteOutcome::Unknown(e) => e,
@@ -246,7 +246,7 @@ impl Campaign {
                 } else {
                     client.get(&key).map_or_else(|e| e, |v| format!("answered {v:?}"))
                 };
-                Ok((said, began.elapsed()))
+                Ok((outcome, began.elapsed()))
             })
         };
         let questions = [
@@ -255,12 +255,12 @@ impl Campaign {
             ("late write", asked(true, ISOLATION_DETECTED_AFTER)),
         ];
         for (what, thread) in questions {
-            let (said, took) = thread.join().map_err(|_| "a request thread panicked".to_owned())??;
-            let is_refused = said.contains("Unavailable");
+            let (outcome, took) = thread.join().map_err(|_| "a request thread panicked".to_owned())??;
+            let is_refused = outcome.contains("Unavailable");
             // A write sent before the node detects its isolation may already be on its way to the peers.
-            let is_unknown = what == "early write" && said.contains("DeadlineExceeded");
+            let is_unknown = what == "early write" && outcome.contains("DeadlineExceeded");
             if !(is_refused || is_unknown) || took > ANSWER_LIMIT {
-                return Err(format!("{what} at isolated node {slot}, after {took:?}: {said}"));
+                return Err(format!("{what} at isolated node {slot}, after {took:?}: {outcome}"));
             }
             let word = if is_refused { "unavailable" } else { "unknown" };
             self.tally.count(&format!("{what}s at an isolated node answered {word}"), 1);

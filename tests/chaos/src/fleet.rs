@@ -391,7 +391,7 @@ impl Fleet {
         let mut out = String::new();
         for slot in self.running() {
             let node = self.node_endpoint(slot);
-            let said = self.runtime.block_on(async {
+            let state = self.runtime.block_on(async {
                 let kv = node?.status_client().await.map_err(|e| e.to_string())?;
                 let status = kv.status().await.map_err(|e| e.to_string())?;
                 let members = kv.members().await.map_err(|e| e.to_string())?;
@@ -399,7 +399,7 @@ impl Fleet {
                 Ok::<String, String>(format!("{status:#?}\n{members:#?}\n{ring:#?}"))
             });
             out.push_str(
-                &format!("== node {slot} at {}\n{said:?}\n", self.address(slot)).replace("\\n", "\n"),
+                &format!("== node {slot} at {}\n{state:?}\n", self.address(slot)).replace("\\n", "\n"),
             );
         }
         out

@@ -13,7 +13,7 @@ pub(crate) const USAGE: &str =
                        packets          an MTU black hole at one node; it must be reported, then no call may fail
                        all              one of the above, at random
                      or a campaign of its own:
-                       home             kill -9 of the first node, restarted with itself as the only seed
+                       rejoin           kill -9 of the first node, restarted with itself as the only seed
                        stall            all nodes paused at once, or all links down, for --stall
                        rolling          every node in turn stopped and started; no call may fail
                        upgrade          the same, from the last release to this one and back; if durable, then on to disks and kill-ring
@@ -52,7 +52,7 @@ pub(crate) enum ChaosFault {
     Partial,
     Packets,
     All,
-    Home,
+    Rejoin,
     Stall,
     Rolling,
     Upgrade,
@@ -99,7 +99,7 @@ const NAMES: [(&str, ChaosFault); 20] = [
     ("partition-partial", ChaosFault::Partial),
     ("packets", ChaosFault::Packets),
     ("all", ChaosFault::All),
-    ("home", ChaosFault::Home),
+    ("rejoin", ChaosFault::Rejoin),
     ("stall", ChaosFault::Stall),
     ("rolling", ChaosFault::Rolling),
     ("upgrade", ChaosFault::Upgrade),

@@ -10,7 +10,7 @@ const RUNS: &[(&str, &str)] = &[
     ("chaos::a_crash_loses_nothing_and_heals", "--fault kill --rounds 2 --limit 60"),
     ("chaos::a_partition_loses_nothing_and_heals", "--fault partition-one --rounds 1 --limit 60"),
     ("chaos::small_packets_are_enough_and_are_named", "--fault packets --rounds 1 --nodes 3 --limit 60"),
-    ("chaos::the_first_node_comes_home", "--fault home --rounds 1 --nodes 3 --limit 60"),
+    ("chaos::the_first_node_rejoins", "--fault rejoin --rounds 1 --nodes 3 --limit 60"),
     ("chaos::a_rolling_restart_is_not_noticed", "--fault rolling --rounds 1 --nodes 3 --limit 60"),
     ("chaos::money_stays_the_same", "--fault bank --rounds 1 --limit 60"),
     ("chaos::a_killed_ring_returns_with_all_data", "--fault kill-ring --rounds 3 --nodes 5 --limit 90"),
@@ -51,14 +51,14 @@ fn run(args: &str, reports: &[&str]) -> Result<(), Failed> {
         .env("WIRE_TEST_BINARY", node)
         .output()
         .map_err(|e| format!("cannot run {PROGRAM}: {e}"))?;
-    let (said, complained) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-    if let Some(report) = reports.iter().find(|report| !said.contains(**report)) {
-        return Err(format!("{PROGRAM} {args} did not report {report:?}:\n{said}{complained}").into());
+    let (stdout, stderr) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    if let Some(report) = reports.iter().find(|report| !stdout.contains(**report)) {
+        return Err(format!("{PROGRAM} {args} did not report {report:?}:\n{stdout}{stderr}").into());
     }
     if out.status.code() == Some(i32::from(!reports.is_empty())) {
         return Ok(());
     }
-    Err(format!("{PROGRAM} {args} ended with {}:\n{said}{complained}", out.status).into())
+    Err(format!("{PROGRAM} {args} ended with {}:\n{stdout}{stderr}", out.status).into())
 }
 
 /// Why a run with these arguments is not possible here.

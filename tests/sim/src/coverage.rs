@@ -67,7 +67,7 @@ pub const EXPECTED_DURABLE: &[&str] = &[
     "restart with undecided entries",
     "segment deleted",
     "stored replica removed",
-    "write without room",
+    "write to a full disk",
 ];
 
 /// How often each point was reached.

@@ -51,31 +51,29 @@ impl ReplicationHealth {
                 out.spare_min = -1;
                 continue;
             };
-            let is_there = |n: &NodeId| !without.contains(n);
+            let is_up = |n: &NodeId| !without.contains(n);
             let has = |n: NodeId| all.iter().any(|(of, p)| *of == n && p.log.members().index == newest.index);
-            let there = newest.nodes.iter().filter(|n| is_there(&n.id) && has(n.id)).count();
-            let leads = |(n, p): &&(NodeId, &Partition)| is_there(n) && p.log.is_serving();
+            let up = newest.nodes.iter().filter(|n| is_up(&n.id) && has(n.id)).count();
+            let leads = |(n, p): &&(NodeId, &Partition)| is_up(n) && p.log.is_serving();
             let leaders = all.iter().filter(leads).count();
-            if there < members || newest.nodes.len() != there {
-                out.gap = Some(format!("{id} has {there} of {members} members, {newest:?}"));
+            if up < members || newest.nodes.len() != up {
+                out.gap = Some(format!("{id} has {up} of {members} members, {newest:?}"));
             } else if leaders == 0 {
                 // More than one is fine: a deposed leader may not know yet that it was deposed.
                 out.gap = Some(format!("{id} has no leader"));
             }
-            if all.iter().any(|(_, p)| p.log.members().index != newest.index) || there < newest.nodes.len() {
+            if all.iter().any(|(_, p)| p.log.members().index != newest.index) || up < newest.nodes.len() {
                 out.mixed = Some(format!("{id}: not every replica has {newest:?}"));
             }
-            let spare = i64::try_from(there).unwrap_or(0) - i64::try_from(newest.quorum()).unwrap_or(0);
-            let is_gone = |n: &NodeId| !is_there(n) || nodes.iter().all(|(of, _)| of != n);
-            let filled = all.iter().flat_map(|(_, p)| p.log.ready_learners()).map(|n| n.id);
-            let gone: BTreeSet<NodeId> =
-                filled.filter(|n| there < newest.nodes.len() && is_gone(n)).collect();
+            let spare = i64::try_from(up).unwrap_or(0) - i64::try_from(newest.quorum()).unwrap_or(0);
+            let is_gone = |n: &NodeId| !is_up(n) || nodes.iter().all(|(of, _)| of != n);
+            let learners = all.iter().flat_map(|(_, p)| p.log.ready_learners()).map(|n| n.id);
+            let gone: BTreeSet<NodeId> = learners.filter(|n| up < newest.nodes.len() && is_gone(n)).collect();
             out.spare_min = out.spare_min.min(spare - i64::try_from(gone.len()).unwrap_or(0));
             for next in all.iter().flat_map(|(_, p)| proposed(p)) {
-                let there =
-                    next.nodes.iter().filter(|n| is_there(&n.id) && all.iter().any(|(of, _)| *of == n.id));
+                let up = next.nodes.iter().filter(|n| is_up(&n.id) && all.iter().any(|(of, _)| *of == n.id));
                 let spare =
-                    i64::try_from(there.count()).unwrap_or(0) - i64::try_from(next.quorum()).unwrap_or(0);
+                    i64::try_from(up.count()).unwrap_or(0) - i64::try_from(next.quorum()).unwrap_or(0);
                 out.spare_min = out.spare_min.min(spare);
             }
         }

@@ -170,9 +170,9 @@ fn state_hash(p: &Partition) -> u64 {
         add(key.as_bytes());
         add(&lock.version.to_be_bytes());
     }
-    for (index, table) in p.records.sessions().iter() {
+    for (index, session) in p.records.sessions().iter() {
         add(&index.to_be_bytes());
-        add(&table.acked_up_to.to_be_bytes());
+        add(&session.acked_up_to.to_be_bytes());
     }
     for (key, (version, _)) in p.records.expiring() {
         add(key.as_bytes());

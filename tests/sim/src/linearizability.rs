@@ -64,9 +64,9 @@ enum Found {
 /// Drops operations that cannot affect the verdict: void ones, and puts of unknown outcome whose value was
 /// never observed. Those puts stay if a delete, or a condition on an unobserved version, may depend on them.
 fn prune(ops: &[Op]) -> Vec<Op> {
-    let told: BTreeSet<u64> = ops.iter().filter_map(|o| o.outcome.version()).collect();
+    let observed: BTreeSet<u64> = ops.iter().filter_map(|o| o.outcome.version()).collect();
     let is_guess = |o: &Op| match &o.action {
-        ClientAction::Change(c) => asked_version(c).is_some_and(|v| !told.contains(&v)),
+        ClientAction::Change(c) => asked_version(c).is_some_and(|v| !observed.contains(&v)),
         ClientAction::Get => false,
     };
     let has_guess = ops.iter().any(is_guess);

@@ -182,15 +182,15 @@ impl Running {
 
     /// The watchdog: reports each slow run once. Runs until the process exits.
     fn watch(&self) {
-        let mut told: Vec<String> = Vec::new();
+        let mut reported: Vec<String> = Vec::new();
         loop {
             std::thread::sleep(Duration::from_secs(5));
             let Ok(all) = self.0.lock() else { return };
-            told.retain(|t| all.iter().any(|r| r.0 == *t));
+            reported.retain(|t| all.iter().any(|r| r.0 == *t));
             for (command, began) in all.iter().filter(|r| r.1.elapsed() >= SLOW_RUN_THRESHOLD) {
-                if !told.contains(command) {
+                if !reported.contains(command) {
                     eprintln!("still running after {} s\n  {command}", began.elapsed().as_secs());
-                    told.push(command.clone());
+                    reported.push(command.clone());
                 }
             }
         }

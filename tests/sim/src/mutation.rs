@@ -111,10 +111,10 @@ impl MutantNode {
                 }
             }
             Message::SnapshotChunk { partition, transfer, chunk: part, .. } => match self.rule {
-                Rule::FillingWhole => {
+                Rule::SnapshotWhole => {
                     part.records.pop();
                 }
-                Rule::FillingChanges => {
+                Rule::SnapshotChanges => {
                     let seen = self.snapshot_keys.entry((*partition, *transfer)).or_default();
                     part.records.retain(|(key, _)| seen.insert(key.clone()));
                 }
@@ -251,8 +251,8 @@ impl MutantNode {
             Message::IdentityProbe { nonce }
                 if self.rule == Rule::ProofOfDeath && to.addr != self.me.addr =>
             {
-                let somebody = NodeRef { id: NodeId(*nonce), addr: to.addr };
-                self.injected_inbound.push_back((somebody, Message::IdentityReply { nonce: *nonce }));
+                let impostor = NodeRef { id: NodeId(*nonce), addr: to.addr };
+                self.injected_inbound.push_back((impostor, Message::IdentityReply { nonce: *nonce }));
                 return None;
             }
             Message::AttemptReply { result: outcome, .. } => match (self.rule, &outcome) {
@@ -393,8 +393,8 @@ impl Machine for MutantNode {
     }
     fn poll_effect(&mut self) -> Option<Effect> {
         loop {
-            if let Some(said) = self.injected_outbound.pop_front() {
-                return Some(said);
+            if let Some(effect) = self.injected_outbound.pop_front() {
+                return Some(effect);
             }
             match self.node.poll_effect() {
                 Some(Effect::Send { to, message, trace }) => {

@@ -33,8 +33,8 @@ impl<T> Queue<T> {
                 self.events.len() - 1
             }
         };
-        if let Some(room) = self.events.get_mut(place) {
-            *room = Some(event);
+        if let Some(slot) = self.events.get_mut(place) {
+            *slot = Some(event);
         }
         self.heap.push(Reverse((at, number, place)));
     }

@@ -267,8 +267,8 @@ impl<M: Machine> Run<M> {
         {
             return Some(why);
         }
-        let strength = self.cluster.replication_health(&BTreeSet::new());
-        strength.gap.or(strength.mixed)
+        let health = self.cluster.replication_health(&BTreeSet::new());
+        health.gap.or(health.mixed)
     }
 
     /// Runs until `is_done`. Exceeding `limit` is a liveness violation.

@@ -147,8 +147,8 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
     let suspect_after = own(base.suspect_after).max(ping_interval * 3);
     let (tend_interval, election_wait_max) = (own(base.leader_tick_interval), own(base.election_wait_max));
     let (move_interval, settle_time) = (own(base.rebalance_interval), own(base.rebalance_delay));
-    let (lock_age_max, filling_timeout) = (own(base.lock_age_max), own(base.snapshot_timeout));
-    let (lock_patience, transaction_patience) =
+    let (lock_age_max, snapshot_timeout) = (own(base.lock_age_max), own(base.snapshot_timeout));
+    let (lock_wait_timeout, transaction_retry_timeout) =
         (own(base.lock_wait_timeout), own(base.transaction_retry_timeout));
     let replication_factor = d.pick(&[3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 5, 4, 4, 1, 7]).unwrap_or(3);
     // Some rings route by Chord alone.
@@ -163,9 +163,9 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
         commit_id_retention: base.commit_id_retention * stretch.max(1000) / 1000,
         attempt_timeout,
         lock_age_max,
-        lock_wait_timeout: lock_patience,
-        transaction_retry_timeout: transaction_patience,
-        snapshot_timeout: filling_timeout,
+        lock_wait_timeout,
+        transaction_retry_timeout,
+        snapshot_timeout,
         ping_interval,
         suspect_after,
         dead_after: suspect_after * 9 / 5,

@@ -172,7 +172,7 @@ impl<M: Machine> Cluster<M> {
                     self.disk_draw.heavy_tailed(disk.sync_latency)
                 }
                 Err(storage::Error::Full { .. }) => {
-                    self.coverage.count("write without room");
+                    self.coverage.count("write to a full disk");
                     FULL_RETRY_DELAY
                 }
                 Err(error) => return self.exit(node, error.into()),

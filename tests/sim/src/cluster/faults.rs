@@ -75,8 +75,8 @@ impl<M: Machine> Cluster<M> {
 
     /// Cancels the pending crash of the process at this address.
     pub fn cancel_pending_crash(&mut self, at: SocketAddr) {
-        let is_there = |f: &PendingCrash| self.processes.get(&f.node).is_some_and(|p| p.me.addr != at);
-        self.pending_crash = self.pending_crash.take().filter(is_there);
+        let is_elsewhere = |f: &PendingCrash| self.processes.get(&f.node).is_some_and(|p| p.me.addr != at);
+        self.pending_crash = self.pending_crash.take().filter(is_elsewhere);
     }
 
     /// Counts one outgoing message or reply. Returns true if the process crashed before sending it.

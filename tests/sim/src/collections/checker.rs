@@ -102,13 +102,13 @@ type History = BTreeMap<u64, RevisionEvents>;
 
 fn merge_watches(seen: &CollectionHistory) -> Result<History, String> {
     let mut all = History::new();
-    for told in &seen.watches {
-        let mut last = told.after;
-        for revision in &told.revisions {
-            if revision.revision <= last || revision.revision > told.up_to {
+    for watch in &seen.watches {
+        let mut last = watch.after;
+        for revision in &watch.revisions {
+            if revision.revision <= last || revision.revision > watch.up_to {
                 return Err(format!(
                     "revision {} came after {last}, up to {}",
-                    revision.revision, told.up_to
+                    revision.revision, watch.up_to
                 ));
             }
             last = revision.revision;
@@ -118,15 +118,15 @@ fn merge_watches(seen: &CollectionHistory) -> Result<History, String> {
             }
         }
     }
-    for told in &seen.watches {
+    for watch in &seen.watches {
         let there =
-            all.range(told.after + 1..=told.up_to.max(told.after + 1)).filter(|(r, _)| **r <= told.up_to);
+            all.range(watch.after + 1..=watch.up_to.max(watch.after + 1)).filter(|(r, _)| **r <= watch.up_to);
         let wanted: Vec<u64> = there.map(|(r, _)| *r).collect();
-        let got: Vec<u64> = told.revisions.iter().map(|r| r.revision).collect();
+        let got: Vec<u64> = watch.revisions.iter().map(|r| r.revision).collect();
         if wanted != got {
             return Err(format!(
                 "after {} up to {} {got:?} was delivered, expected {wanted:?}",
-                told.after, told.up_to
+                watch.after, watch.up_to
             ));
         }
     }
@@ -135,10 +135,10 @@ fn merge_watches(seen: &CollectionHistory) -> Result<History, String> {
 
 /// The revision after which the watch responses have no gaps.
 fn known_after(seen: &CollectionHistory) -> u64 {
-    let mut told: Vec<(u64, u64)> = seen.watches.iter().map(|t| (t.after, t.up_to)).collect();
-    told.sort_unstable();
+    let mut spans: Vec<(u64, u64)> = seen.watches.iter().map(|t| (t.after, t.up_to)).collect();
+    spans.sort_unstable();
     let (mut from, mut end) = (0, 0);
-    for (after, up_to) in told {
+    for (after, up_to) in spans {
         if after > end {
             from = after;
         }

@@ -227,10 +227,10 @@ impl CollectionClients {
         &mut self,
         open: &PendingCollectionCall,
         reply: Option<Reply>,
-        told: (u64, Time),
+        completed: (u64, Time),
     ) -> bool {
         let seen = self.seen.entry(open.name).or_default();
-        let (asked, answered) = (open.invoked.0, told.0);
+        let (asked, answered) = (open.invoked.0, completed.0);
         match (&open.call, reply) {
             (CollectionCall::Write { numbers, lease }, Some(Reply::Edited(edited))) => {
                 let Ok(edited) = *edited else {
@@ -245,7 +245,7 @@ impl CollectionClients {
                 } else {
                     seen.not_applied.extend(numbers);
                 }
-                seen.note_revision(asked, answered, edited.revision, told.1);
+                seen.note_revision(asked, answered, edited.revision, completed.1);
                 if let (Some(_), Some(held)) = (lease, self.held.get_mut(&open.client)) {
                     held.has_key = true;
                 }
@@ -258,7 +258,7 @@ impl CollectionClients {
             }
             (CollectionCall::Delete, Some(Reply::Edited(edited))) => {
                 if let Ok(edited) = *edited {
-                    seen.note_revision(asked, answered, edited.revision, told.1);
+                    seen.note_revision(asked, answered, edited.revision, completed.1);
                 }
             }
             (CollectionCall::Grant(lease, ttl_s), Some(Reply::Edited(_))) => {
@@ -271,7 +271,7 @@ impl CollectionClients {
                 Some(Reply::Queried(looked)),
             ) => match *looked {
                 Ok(looked) => {
-                    seen.note_revision(asked, answered, looked.revision, told.1);
+                    seen.note_revision(asked, answered, looked.revision, completed.1);
                     self.on_view(open, looked.data);
                 }
                 Err(StoreError::Compacted(first)) => {
@@ -296,8 +296,8 @@ impl CollectionClients {
                 seen.ranges.push(SeenRange { revision: page.revision, items: page.items });
             }
             (CollectionCall::Renew(lease), QueryData::Renewed(renewed)) => {
-                let is_there = renewed.first().is_some_and(|r| r.1.is_some());
-                match self.held.get(&open.client).filter(|h| h.lease == *lease && is_there) {
+                let is_alive = renewed.first().is_some_and(|r| r.1.is_some());
+                match self.held.get(&open.client).filter(|h| h.lease == *lease && is_alive) {
                     Some(held) => {
                         let ttl = Duration::from_secs(held.ttl_s);
                         seen.renewals.push(Renewal { lease: *lease, asked: open.invoked.1, ttl });

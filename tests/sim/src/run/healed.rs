@@ -98,9 +98,9 @@ impl<M: Machine> Run<M> {
         action: impl Fn(&mut Workload, &Key) -> ClientAction,
     ) -> Result<(), Violation> {
         let mut todo: Vec<Key> = keys.to_vec();
-        let patience = self.cluster.now() + self.settings.config.operation_deadline;
+        let deadline = self.cluster.now() + self.settings.config.operation_deadline;
         let mut tries = 0;
-        while tries < TRIES_MAX || self.cluster.now() < patience {
+        while tries < TRIES_MAX || self.cluster.now() < deadline {
             tries += 1;
             let first = self.history.len();
             for key in &todo {

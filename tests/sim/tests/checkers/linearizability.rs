@@ -239,9 +239,9 @@ fn real(choices: &[(u8, u8, u8, u8)], kind: u8) -> Vec<Line> {
             }
             ClientAction::Change(c) => match c.apply(&record, usize::MAX) {
                 Effect::Write(value) => {
-                    let told = value.clone().filter(|_| c.returns_value());
+                    let returned = value.clone().filter(|_| c.returns_value());
                     record = Record { version: n, value };
-                    ClientOutcome::Changed { version: n, value: told }
+                    ClientOutcome::Changed { version: n, value: returned }
                 }
                 Effect::Unchanged => ClientOutcome::Changed { version: record.version, value: None },
                 Effect::Refused(refusal) => {

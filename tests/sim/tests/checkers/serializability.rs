@@ -148,7 +148,7 @@ fn a_write_that_was_done_twice_is_named() {
 }
 
 #[test]
-fn an_unknown_transaction_counts_once_somebody_saw_it() {
+fn an_unknown_transaction_counts_once_a_client_saw_it() {
     let unknown = with(TxnFate::Unknown, txn(1, 2, &[], &[("x", 1, 0), ("y", 2, 0)]));
     let unseen = [unknown.clone(), txn(3, 4, &[("x", 0, 0), ("y", 0, 0)], &[])];
     assert_eq!(check(&unseen), Ok(()));

@@ -65,7 +65,7 @@ fn leader(h: &Hosts) -> u16 {
     let leads = |p: &&sim::process::Process<dht::DhtNode>| {
         p.machine.partitions().any(|p| p.id == id && p.log.is_leader())
     };
-    let addr = h.cluster.processes().find(leads).expect("somebody leads").me.addr;
+    let addr = h.cluster.processes().find(leads).expect("a node leads").me.addr;
     (1..=9).find(|host| sim::cluster::address(*host) == addr).expect("a host of this ring")
 }
 
@@ -88,8 +88,8 @@ fn a_renewed_lease_survives_failover_and_then_expires_with_its_keys() {
     }
     h.advance_ms(2800);
     assert_eq!(keys(&mut h, stays), 2, "not before its time");
-    let (told, _) = changes(&mut h, stays, last);
-    assert_eq!(told.iter().map(|r| r.events.len()).collect::<Vec<_>>(), [2], "both in one revision");
+    let (delivered, _) = changes(&mut h, stays, last);
+    assert_eq!(delivered.iter().map(|r| r.events.len()).collect::<Vec<_>>(), [2], "both in one revision");
     assert_eq!(keys(&mut h, stays), 0);
 }
 
@@ -124,13 +124,13 @@ fn a_watch_delivers_each_change_once_across_failover() {
         }
     }
     seen.extend(changes(&mut h, stays, after - 1).0.into_iter().filter(|r| r.revision > after));
-    let told: Vec<String> = seen
+    let delivered: Vec<String> = seen
         .iter()
         .flat_map(|r| &r.events)
         .map(|e| String::from_utf8_lossy(e.current.key.as_bytes()).into_owned())
         .collect();
     let written: Vec<String> = (0..20).map(|i| format!("{i:02}")).collect();
-    assert_eq!(told, written);
+    assert_eq!(delivered, written);
 }
 
 #[test]
@@ -140,14 +140,14 @@ fn a_key_with_a_time_to_live_goes_within_a_second_after_it() {
     let change = store::Change::PutFor { value: Value::int(1), condition, ttl_ms: 2000 };
     let id = h.ask(1, Request::Change { key: key.clone(), change });
     assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
-    let is_there = |h: &mut Hosts| {
+    let exists = |h: &mut Hosts| {
         let id = h.ask(2, Request::Get { key: key.clone() });
         matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. }))
     };
     h.advance_ms(1900);
-    assert!(is_there(&mut h));
+    assert!(exists(&mut h));
     h.advance_ms(1100);
-    assert!(!is_there(&mut h));
+    assert!(!exists(&mut h));
 }
 
 /// The old leader's proposals lie beyond the end of the others' logs, and the next election recovers them.

@@ -74,7 +74,7 @@ impl Run {
     }
 
     /// The outcome reported to the client: committed, not applied, or `None` for unknown.
-    fn told(&mut self, id: RequestId) -> (Option<bool>, TxLog) {
+    fn await_outcome(&mut self, id: RequestId) -> (Option<bool>, TxLog) {
         match self.hosts.reply(id) {
             Some(Reply::Transacted(t)) => match t.outcome {
                 TxOutcome::Open => (None, t.log),
@@ -97,17 +97,17 @@ impl Run {
             Shape::Logged => TxRequest { steps: vec![get("a"), get("b"), get("c")], ..TxRequest::default() },
         };
         let id = self.begin(5, asked);
-        let (told, log) = self.told(id);
-        if shape != Shape::Logged || told.is_some() || log.entries.is_empty() {
-            return told;
+        let (reported, log) = self.await_outcome(id);
+        if shape != Shape::Logged || reported.is_some() || log.entries.is_empty() {
+            return reported;
         }
         let op = Some(CommitId { session: CommitSessionId(77), seq: 1 });
         let steps = vec![put("a", 1), put("b", 1)];
         let commit = TxRequest { log, steps, commit: true, op, ..TxRequest::default() };
         let id = self.begin(5, commit.clone());
-        let told = self.told(id).0;
-        if told.is_some() {
-            return told;
+        let reported = self.await_outcome(id).0;
+        if reported.is_some() {
+            return reported;
         }
         let id = self.begin(2, TxRequest { is_retry: true, ..commit });
         // A failure of the retry says nothing about the first request.
@@ -132,7 +132,7 @@ fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
     let mut run = Run::new(seed, effects.is_multiple_of(2));
     let node = run.hosts.at(victim);
     run.hosts.cluster.crash_after(node, effects, false);
-    let told = run.carry_out(shape);
+    let reported = run.carry_out(shape);
     // Read immediately, to run into any leftover locks.
     let first = run.values(1);
     run.hosts.until(&format!("{what}: it came to rest"), |h| {
@@ -144,9 +144,9 @@ fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
     let of = |n: i64| Some(Value::int(n));
     let is_done = last == [of(1), of(1), of(0)];
     assert!(is_done || last == [of(0), of(0), of(0)], "{what}: done in part: {last:?}");
-    assert!(told.is_none_or(|t| t == is_done), "{what}: told {told:?}, and it shows {last:?}");
+    assert!(reported.is_none_or(|t| t == is_done), "{what}: reported {reported:?}, and it shows {last:?}");
     assert!(
-        first == last || told.is_none() && first == [of(0), of(0), of(0)],
+        first == last || reported.is_none() && first == [of(0), of(0), of(0)],
         "{what}: {first:?}, then {last:?}"
     );
     run.transact(3, whole(vec![put("a", 3), put("b", 3)]));

@@ -27,8 +27,8 @@ fn probes_of_a_paused_node_are_rate_limited() {
     h.cluster.pause(node);
     h.advance_ms(3000);
     let after = asked(&mut h);
-    let (knocks, questions) = (after.0 - before.0, after.1 - before.1);
+    let (probes, questions) = (after.0 - before.0, after.1 - before.1);
     // Some node must always be probing; otherwise the node could bootstrap a second ring on restart.
-    assert!((20..200).contains(&knocks), "{knocks}");
+    assert!((20..200).contains(&probes), "{probes}");
     assert!((20..800).contains(&questions), "{questions}");
 }

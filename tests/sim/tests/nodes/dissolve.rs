@@ -53,10 +53,10 @@ fn status(h: &mut Hosts, host: u16) -> messages::api::NodeStatus {
 fn members_of_a_dissolved_ring_join_the_other_ring() {
     for seed in 1..20 {
         let mut h = two_rings(seed);
-        let told = dissolve(&mut h, 4, true);
-        assert_eq!((told.members, told.keys), (2, 1), "seed {seed}: {told:?}");
-        let (other, at) = told.other.expect("the first ring is reachable");
-        assert_ne!(Some(other), told.ring);
+        let report = dissolve(&mut h, 4, true);
+        assert_eq!((report.members, report.keys), (2, 1), "seed {seed}: {report:?}");
+        let (other, at) = report.other.expect("the first ring is reachable");
+        assert_ne!(Some(other), report.ring);
         h.advance_ms(2000);
         assert_eq!(sizes(&h), [3, 2], "a dry run changes nothing");
 

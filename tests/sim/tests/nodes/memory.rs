@@ -110,9 +110,9 @@ fn a_burst_of_rewrites_waits_for_compaction_instead_of_failing() {
 #[test]
 fn history_is_kept_while_a_quarter_of_the_memory_is_free() {
     let mut h = ring(3);
-    let first = write(&mut h, put_in("c", "state", VALUE_BYTES)).expect("there is room");
+    let first = write(&mut h, put_in("c", "state", VALUE_BYTES)).expect("the write fits");
     for _ in 0..40 {
-        write(&mut h, put_in("c", "state", VALUE_BYTES)).expect("there is room");
+        write(&mut h, put_in("c", "state", VALUE_BYTES)).expect("the write fits");
     }
     h.advance_ms(5000);
     assert!(is_readable(&mut h, "c", first));
@@ -135,7 +135,7 @@ fn the_largest_history_is_compacted_first_and_keeps_its_recent_revisions() {
 fn idle_history_gives_way_to_plain_keys() {
     let mut h = ring(3);
     for i in 0..40 {
-        write(&mut h, put_in(&format!("c{}", i % 2), "state", VALUE_BYTES)).expect("there is room");
+        write(&mut h, put_in(&format!("c{}", i % 2), "state", VALUE_BYTES)).expect("the write fits");
     }
     let written = fill(&mut h, |i| put_plain(&format!("k{i}")));
     assert!((58..62).contains(&written), "{written}");
@@ -172,12 +172,12 @@ fn the_log_kept_for_a_paused_follower_gives_way_and_the_follower_catches_up() {
 
 /// The deleted values are history of the collection's latest revision, which no compaction can pass.
 #[test]
-fn one_range_delete_on_a_full_node_makes_room() {
+fn one_range_delete_on_a_full_node_frees_memory() {
     for (nodes, bytes, end) in
         [(1, VALUE_BYTES, "k"), (3, VALUE_BYTES, "k"), (3, VALUE_BYTES, "z"), (1, 1, "k")]
     {
         let mut h = ring(nodes);
-        write(&mut h, put_in("c", "other", 1)).expect("there is room");
+        write(&mut h, put_in("c", "other", 1)).expect("the write fits");
         let written = fill(&mut h, |i| put_in("c", &format!("a{i}"), bytes));
         write(&mut h, delete_below("c", end, false)).expect("a delete is served");
         h.advance_ms(3000);
@@ -204,7 +204,7 @@ fn refused_writes_are_reported_for_a_minute() {
 fn large_responses_do_not_stay_in_idle_client_sessions() {
     let mut h = ring(3);
     for i in 0..20 {
-        write(&mut h, put_in(&format!("c{i}"), "k", VALUE_BYTES)).expect("there is room");
+        write(&mut h, put_in(&format!("c{i}"), "k", VALUE_BYTES)).expect("the write fits");
     }
     for i in 0..20 {
         write(&mut h, delete_below(&format!("c{i}"), "z", true)).expect("a delete is served");

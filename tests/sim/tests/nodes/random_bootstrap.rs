@@ -76,7 +76,7 @@ fn random_bootstrap_loses_no_write_and_strands_no_node() {
         for p in h.cluster.processes() {
             *sizes.entry(p.ring).or_default() += 1;
         }
-        assert!(!sizes.contains_key(&None), "seed {seed}: somebody is in no ring: {sizes:?}");
+        assert!(!sizes.contains_key(&None), "seed {seed}: a node is in no ring: {sizes:?}");
         let has_data = |ring: &Option<RingId>| acknowledged.iter().any(|(_, r)| r == ring);
         let is_left = |(ring, size): (&Option<RingId>, &usize)| *size == 1 && !has_data(ring);
         assert!(

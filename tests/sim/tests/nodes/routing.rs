@@ -52,7 +52,7 @@ fn a_ring_works_without_table_and_cache() {
 }
 
 #[test]
-fn no_replica_is_given_up_for_a_lookup_that_missed_a_newcomer() {
+fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
     for seed in 0..20 {
         let mut h = Hosts::with(seed, chord_alone());
         (1..=3).for_each(|host| {
@@ -159,7 +159,7 @@ fn messages_per_operation_do_not_grow_with_the_ring() {
 /// A node that has promised other ballots since its last leadership check reply confirms a read with a vote.
 /// Once that read is answered, the leader must stop asking for votes.
 #[test]
-fn nobody_is_asked_for_votes_once_a_read_is_answered() {
+fn no_node_is_asked_for_votes_once_a_read_is_answered() {
     for seed in 0..5 {
         let mut h = Hosts::ring(seed, 3);
         let keys: Vec<String> = (0..20).map(|i| format!("key-{i}")).collect();

@@ -175,7 +175,7 @@ fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
 
 /// Two of four nodes have no leader and reject a write until it is reported as not applied. The partition then
 /// heals, and one of the two becomes leader.
-fn a_write_that_nobody_took<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
+fn a_write_that_no_leader_accepted<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 4)?;
     let usual = s.next_leader(0)?;
     let cuts = s.isolate(usual);
@@ -261,13 +261,13 @@ fn a_read_at_a_removed_member<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viol
 
 /// Runs a schedule with correct nodes, which must pass, and with mutated nodes, which must fail.
 macro_rules! is_noticed {
-    ($rule:literal, $config:expr, $story:ident) => {
+    ($rule:literal, $config:expr, $schedule:ident) => {
         let (rule, config) = (find($rule).expect("there is such a rule"), $config);
         for seed in 1..=2 {
-            let told = $story(Hosts::with(seed, config.clone()));
-            assert!(told.is_ok(), "seed {seed}: {told:?}");
-            let told = $story(Hosts::with_mutation(seed, config.clone(), rule));
-            assert!(told.is_err(), "seed {seed}: the mutation {} was not detected", $rule);
+            let result = $schedule(Hosts::with(seed, config.clone()));
+            assert!(result.is_ok(), "seed {seed}: {result:?}");
+            let result = $schedule(Hosts::with_mutation(seed, config.clone(), rule));
+            assert!(result.is_err(), "seed {seed}: the mutation {} was not detected", $rule);
         }
     };
 }
@@ -291,7 +291,7 @@ fn the_entry_with_the_highest_ballot_is_kept() {
 fn an_attempt_comes_once() {
     let deadline = core::time::Duration::from_secs(1);
     let config = Config { replication_factor: 4, operation_deadline: deadline, ..one_partition() };
-    is_noticed!("attempt-once", config, a_write_that_nobody_took);
+    is_noticed!("attempt-once", config, a_write_that_no_leader_accepted);
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn a_member_votes_once_it_has_all_entries() {
 #[test]
 fn a_removed_member_serves_no_stale_read() {
     for seed in 1..=20 {
-        let told = a_read_at_a_removed_member(Hosts::with(seed, one_partition()));
-        assert!(told.is_ok(), "seed {seed}: {told:?}");
+        let result = a_read_at_a_removed_member(Hosts::with(seed, one_partition()));
+        assert!(result.is_ok(), "seed {seed}: {result:?}");
     }
 }

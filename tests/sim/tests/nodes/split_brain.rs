@@ -97,7 +97,7 @@ fn peers_restart_while_the_last_replica_is_paused() {
         let is_denied = matches!(had, Some(Some(Reply::Value { value: None, .. })));
         assert!(were_together || !is_denied, "seed {seed}: an unreachable key was reported as absent");
         let are_home = h.cluster.processes().all(|p| p.ring == Some(ring));
-        assert!(were_together || are_home, "seed {seed}: a second ring, though somebody knew the first");
+        assert!(were_together || are_home, "seed {seed}: a second ring, though a node knew the first");
         h.cluster.resume(last).expect("no invariant is violated");
         h.advance_ms(5000);
         if h.rings() == BTreeSet::from([Some(ring)]) {

@@ -200,7 +200,7 @@ fn a_founder_that_is_cut_off_while_a_third_node_is_named_founds_no_second_ring()
 }
 
 #[test]
-fn a_newcomer_that_is_cut_off_from_an_empty_ring_founds_no_second_one() {
+fn a_new_node_that_is_cut_off_from_an_empty_ring_creates_no_second_one() {
     let mut h = Hosts::ring(1, 3);
     h.start(4, &[1], false);
     while h.cluster.serving().len() < 4 {
