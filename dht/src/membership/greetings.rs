@@ -216,6 +216,8 @@ pub(crate) fn retire(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) {
     ctx.peers.revision += 1;
     ctx.barrier();
     ctx.members.retire(ctx.now, id);
+    // An absent member may have lost its place on the hash ring, and still be in partitions for lack of a replacement.
+    ctx.recheck_placement();
     if ctx.process.prove_dead(id) {
         ctx.announce(Event::MemberRetired(id));
         replicas.on_node_lost(ctx, id);
