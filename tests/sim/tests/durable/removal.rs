@@ -33,6 +33,16 @@ fn a_ring_of_two_is_unavailable_until_its_absent_node_is_removed() {
 }
 
 #[test]
+fn a_member_that_is_removed_long_after_it_failed_is_dropped_from_its_partitions() {
+    let mut h = ring(hosts(), 3);
+    let removed = h.at(3);
+    h.cut_power(3);
+    h.advance_ms(2 * u64::try_from(config().replace_after.as_millis()).expect("it is short"));
+    remove_when_absent(&mut h, 1, removed);
+    h.until("the partition drops it", |h| h.is_fully_replicated(2));
+}
+
+#[test]
 fn absent_and_removed_nodes_are_remembered_for_longer_than_gossip_is() {
     let mut h = ring(hosts(), 3);
     let (absent, removed) = (h.at(2), h.at(3));
