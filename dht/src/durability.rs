@@ -40,6 +40,7 @@ pub(crate) struct WalWriter {
     /// The last batch that changed a replica.
     last_vote: u64,
     slow_until: Option<Time>,
+    pub(crate) are_checkpoints_paused: bool,
 }
 
 impl WalWriter {
@@ -72,8 +73,10 @@ impl WalWriter {
                 self.last_vote = number;
             }
         }
-        let written_bytes = journal.records.iter().map(record_bytes).sum();
-        checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
+        if !self.are_checkpoints_paused {
+            let written_bytes = journal.records.iter().map(record_bytes).sum();
+            checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
+        }
         let journal = ctx.journal.as_mut()?;
         // Only a batch can release what an aborted transfer has pinned, so an idle node writes an empty one.
         let is_pin_moved = core::mem::replace(&mut self.incoming, incoming) != incoming;

@@ -114,6 +114,12 @@ impl DhtNode {
         self.ctx.is_disk_full = is_full;
     }
 
+    /// Sets whether only the WAL's preallocated space is left. Checkpoints then pause, because they could use it up
+    /// before they free anything, and elections and deletes need it.
+    pub fn set_space_exhausted(&mut self, is_exhausted: bool) {
+        self.wal.are_checkpoints_paused = is_exhausted;
+    }
+
     /// Whether this node lists `node` as a durable member that is declared dead.
     pub fn is_absent(&self, node: NodeId) -> bool {
         self.ctx.members.get(node).is_some_and(Member::is_absent)

@@ -120,7 +120,7 @@ impl Loader {
         let config = Config { wal_slack_bytes, ..self.config.clone() };
         let (node, clock, summary) = (NodeRef { id, addr: self.addr }, Clock::start(), replay.summary());
         let path = dir.path().display();
-        let core = match DhtNode::durable(
+        let mut core = match DhtNode::durable(
             config,
             node,
             Some(self.client_addr),
@@ -153,6 +153,8 @@ impl Loader {
         } else {
             dir.create(id, sizes.segment_bytes)?
         };
+        // The first batch may be issued before the writer has reported.
+        core.set_space_exhausted(wal.is_space_exhausted(wal.free_bytes()?));
         let disk = Arc::new(DiskStats::new(dir.path().to_owned(), began.elapsed()));
         let wal = wal::start(wal, sizes, Arc::clone(&disk)).map_err(RunError::internal)?;
         let is_restored = summary.node.is_some_and(|node| node.ring.is_some());

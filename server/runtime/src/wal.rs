@@ -40,13 +40,15 @@ pub(crate) enum WalInput {
     Synced(u64),
     /// The disk has become nearly full, or has space again.
     DiskFull(bool),
+    /// Only the preallocated space is left, or there is more again.
+    SpaceExhausted(bool),
 }
 
 /// The event loop's connection to the writer, which ends when this is dropped.
 #[derive(Debug)]
 pub struct WalPort {
     pub(crate) sender: BatchSender,
-    /// Bounded by the protocol: one batch is in flight, and the flag changes at most once per space check.
+    /// Bounded by the protocol: one batch is in flight, and each flag changes at most once per space check.
     pub(crate) inputs: mpsc::UnboundedReceiver<WalInput>,
 }
 
@@ -104,6 +106,7 @@ pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(Wa
         to_loop,
         wake_maintenance,
         peak_bytes: Arc::clone(&peak_bytes),
+        is_space_exhausted: None,
     };
     spawn("kvnode-wal", failed.clone(), move || writer.run(&queue))?;
     spawn("kvnode-wal-gc", failed, move || maintain(&maintenance, &wakeups))?;
@@ -143,6 +146,7 @@ struct Writer {
     wake_maintenance: SyncSender<()>,
     peak_bytes: Arc<AtomicU64>,
     position: u64,
+    is_space_exhausted: Option<bool>,
 }
 
 impl Writer {
@@ -198,12 +202,16 @@ impl Writer {
         }
     }
 
-    fn check_space(&self, is_exhausted: bool) -> Result<(), Error> {
+    fn check_space(&mut self, is_blocked: bool) -> Result<(), Error> {
         let (used_bytes, free_bytes) = (self.wal.used_bytes(), self.wal.free_bytes()?);
         let (was_full, peak_bytes) = (self.stats.is_full(), self.peak_bytes.load(Ordering::Relaxed));
         let reserve_bytes = self.sizes.reserve_bytes(used_bytes, peak_bytes, was_full);
-        let is_full = is_exhausted || free_bytes < reserve_bytes;
+        let is_full = is_blocked || free_bytes < reserve_bytes;
         self.stats.set_space(used_bytes, free_bytes, is_full);
+        let is_exhausted = self.wal.is_space_exhausted(free_bytes);
+        if self.is_space_exhausted.replace(is_exhausted) != Some(is_exhausted) {
+            self.notify(WalInput::SpaceExhausted(is_exhausted));
+        }
         if is_full == was_full {
             return Ok(());
         }

@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. Segments are deleted oldest first, each durably before the next, so a crash leaves no gap.
 //! 2. No IO happens under the mutex that the writer takes.
+//! 3. The next segment is allocated as early as possible. It is the space that other programs cannot take.
 
 use crate::disk::DiskLock;
 use crate::error::Error;
@@ -33,7 +34,6 @@ struct Shared {
 struct State {
     sealed: VecDeque<Segment>,
     retain_from: u64,
-    wants_spare: bool,
     /// While this is true, the spare file belongs to the writer.
     has_spare: bool,
     is_poisoned: bool,
@@ -42,10 +42,6 @@ struct State {
 impl State {
     fn oldest_obsolete(&self) -> Option<Segment> {
         self.sealed.front().copied().filter(|segment| segment.last_batch < self.retain_from)
-    }
-
-    fn needs_spare(&self) -> bool {
-        self.wants_spare && !self.has_spare
     }
 }
 
@@ -63,7 +59,7 @@ impl Maintenance {
     /// Whether [`Maintenance::run`] has work to do. It does no IO.
     pub fn is_due(&self) -> bool {
         let state = self.0.state.lock();
-        !state.is_poisoned && (state.needs_spare() || state.oldest_obsolete().is_some())
+        !state.is_poisoned && (!state.has_spare || state.oldest_obsolete().is_some())
     }
 
     /// Does the work that is due. Every error except [`Error::Full`] poisons the log.
@@ -84,7 +80,7 @@ impl Maintenance {
     }
 
     fn prepare_spare(&self) -> Result<(), Error> {
-        if !self.0.state.lock().needs_spare() {
+        if self.has_spare() {
             return Ok(());
         }
         self.0.folder.create_zeroed(SPARE_SEGMENT, self.0.segment_bytes)?.sync()?;
@@ -96,16 +92,12 @@ impl Maintenance {
         self.0.segment_bytes
     }
 
-    pub(crate) fn update(&self, retain_from: u64, wants_spare: bool) {
-        let mut state = self.0.state.lock();
-        state.retain_from = retain_from;
-        state.wants_spare = wants_spare;
+    pub(crate) fn set_retain_from(&self, retain_from: u64) {
+        self.0.state.lock().retain_from = retain_from;
     }
 
     pub(crate) fn add_sealed(&self, segment: Segment) {
-        let mut state = self.0.state.lock();
-        state.sealed.push_back(segment);
-        state.wants_spare = false;
+        self.0.state.lock().sealed.push_back(segment);
     }
 
     pub(crate) fn has_spare(&self) -> bool {

@@ -146,9 +146,15 @@ impl Wal {
         self.folder.free_bytes()
     }
 
+    /// Whether `free_bytes` leaves space for no segment after the next one.
+    pub fn is_space_exhausted(&self, free_bytes: u64) -> bool {
+        let unallocated_segments = if self.maintenance.has_spare() { 1 } else { 2 };
+        free_bytes < unallocated_segments * self.maintenance.segment_bytes()
+    }
+
     fn update_maintenance(&self) {
         let retain_from = self.last_header.retain_from.min(self.last_header.number);
-        self.maintenance.update(retain_from, self.offset >= self.active.bytes / 2);
+        self.maintenance.set_retain_from(retain_from);
     }
 
     fn write_frame(&mut self, batch: &WriteBatch) -> Result<(), Error> {

@@ -52,6 +52,11 @@ impl Hosts {
         Hosts::of(seed, config, DiskSettings { sync_latency, ..DiskSettings::default() }, None)
     }
 
+    /// Like `with`, with WAL segments of this size.
+    pub fn with_segment_bytes(seed: u64, config: Config, segment_bytes: u64) -> Hosts {
+        Hosts::of(seed, config, DiskSettings { segment_bytes, ..DiskSettings::default() }, None)
+    }
+
     /// Creates a fully replicated ring of hosts 1 to `count`, all joined through host 1.
     pub fn ring(seed: u64, count: u16) -> Hosts {
         Hosts::new(seed).formed(count)

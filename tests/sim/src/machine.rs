@@ -38,6 +38,9 @@ pub trait Machine: Sized {
     fn handle_synced(&mut self, _now: Time, _end_position: u64) {}
     /// Whether the disk is nearly full.
     fn set_disk_full(&mut self, _is_full: bool) {}
+
+    /// Sets whether only the WAL's preallocated space is left.
+    fn set_space_exhausted(&mut self, _is_exhausted: bool) {}
     /// A handshake with `peer` has negotiated this protocol.
     fn handle_peer_protocol(&mut self, _peer: NodeRef, _protocol: u32) {}
     /// Whether the node accepts this message from a member of `ring`.
@@ -96,6 +99,10 @@ impl Machine for DhtNode {
     }
     fn set_disk_full(&mut self, is_full: bool) {
         DhtNode::set_disk_full(self, is_full);
+    }
+
+    fn set_space_exhausted(&mut self, is_exhausted: bool) {
+        DhtNode::set_space_exhausted(self, is_exhausted);
     }
     fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
         DhtNode::handle_peer_protocol(self, peer, protocol);

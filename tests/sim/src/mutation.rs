@@ -362,6 +362,10 @@ impl Machine for MutantNode {
     fn set_disk_full(&mut self, is_full: bool) {
         self.node.set_disk_full(is_full);
     }
+
+    fn set_space_exhausted(&mut self, is_exhausted: bool) {
+        self.node.set_space_exhausted(is_exhausted);
+    }
     fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
         self.node.handle_peer_protocol(peer, protocol);
     }

@@ -153,6 +153,12 @@ impl Volume {
         self.wal.is_some()
     }
 
+    /// Whether only the WAL's preallocated space is left.
+    pub(crate) fn is_space_exhausted(&self) -> bool {
+        let is_exhausted = |wal: &Wal| wal.free_bytes().is_ok_and(|free| wal.is_space_exhausted(free));
+        self.is_nearly_full && self.wal.as_ref().is_some_and(is_exhausted)
+    }
+
     /// The batch in flight, and whether it is written and only awaits its sync.
     pub fn batch_in_flight(&self) -> Option<(&WriteBatch, bool)> {
         self.in_flight.as_ref().map(|f| (&f.batch, f.is_written))

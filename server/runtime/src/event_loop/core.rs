@@ -36,6 +36,9 @@ pub trait Core {
     /// Sets whether the disk is nearly full.
     fn set_disk_full(&mut self, _is_full: bool) {}
 
+    /// Sets whether only the WAL's preallocated space is left.
+    fn set_space_exhausted(&mut self, _is_exhausted: bool) {}
+
     /// How long the WAL can get with the current data.
     fn wal_peak_bytes(&self) -> u64 {
         0
@@ -108,6 +111,10 @@ impl Core for DhtNode {
 
     fn set_disk_full(&mut self, is_full: bool) {
         DhtNode::set_disk_full(self, is_full);
+    }
+
+    fn set_space_exhausted(&mut self, is_exhausted: bool) {
+        DhtNode::set_space_exhausted(self, is_exhausted);
     }
 
     fn wal_peak_bytes(&self) -> u64 {

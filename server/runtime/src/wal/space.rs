@@ -5,12 +5,14 @@
 
 use storage::SEGMENT_BYTES_DEFAULT;
 
-const SEGMENT_BYTES_MIN: u64 = 128 << 10;
+/// On a disk that another program has filled, one segment has to hold several elections in every partition.
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// A segment takes at most this share of a small volume.
 const SEGMENTS_PER_VOLUME: u64 = 64;
 /// Space beyond the records: the partly obsolete oldest segment, the unused part of the active one, the preallocated next
-/// one, and one for the writes that are admitted before all nodes know that the disk is full.
-const RESERVE_SEGMENTS: u64 = 4;
+/// one, the free one without which checkpoints pause, and one for the writes that are admitted before all nodes know that
+/// the disk is full.
+const RESERVE_SEGMENTS: u64 = 5;
 
 /// The sizes with which a WAL is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_small_volume_keeps_most_of_its_space_for_data() {
-        for capacity in [16 * MIB, 100 * MIB, 1024 * MIB, u64::MAX] {
+        for capacity in [64 * MIB, 100 * MIB, 1024 * MIB, u64::MAX] {
             let sizes = WalSizes::for_capacity(capacity);
             let slack = u64::try_from(sizes.slack_bytes(32 << 20)).unwrap();
             assert!(sizes.reserve_bytes(0, slack, true) < capacity / 6, "{capacity}");
@@ -61,8 +63,8 @@ mod tests {
         let sizes = WalSizes { segment_bytes: MIB };
         // Whether the data fits does not depend on how much of the WAL is obsolete.
         for used in [10 * MIB, 50 * MIB, 90 * MIB] {
-            assert_eq!(used + sizes.reserve_bytes(used, 90 * MIB, false), 94 * MIB);
-            assert_eq!(used + sizes.reserve_bytes(used, 90 * MIB, true), 95 * MIB);
+            assert_eq!(used + sizes.reserve_bytes(used, 90 * MIB, false), 95 * MIB);
+            assert_eq!(used + sizes.reserve_bytes(used, 90 * MIB, true), 96 * MIB);
         }
         assert_eq!(sizes.reserve_bytes(90 * MIB, MIB, false), 2 * MIB);
     }

@@ -136,7 +136,10 @@ impl<M: Machine> Cluster<M> {
         if self.volume(id).in_flight.is_some() {
             return;
         }
-        let Some(batch) = self.processes.get_mut(&node).and_then(|p| p.machine.poll_write()) else { return };
+        let is_exhausted = self.volume(id).is_space_exhausted();
+        let Some(p) = self.processes.get_mut(&node) else { return };
+        p.machine.set_space_exhausted(is_exhausted);
+        let Some(batch) = p.machine.poll_write() else { return };
         self.transcript.line(self.now, format_args!("{node} writes {batch:?}"));
         self.volume(id).in_flight = Some(InFlight { batch, is_written: false });
         let delay = self.disk_draw.heavy_tailed(self.settings.disk.sync_latency / 4);

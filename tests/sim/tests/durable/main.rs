@@ -7,6 +7,7 @@
 mod bootstrap;
 mod checkpoints;
 mod damage;
+mod full_disks;
 mod leaving;
 mod mixed_rings;
 mod power_cuts;

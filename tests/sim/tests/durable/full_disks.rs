@@ -1,0 +1,48 @@
+//! Disks that another program fills to the last byte.
+
+use crate::support::{ALL, config, ring, segments, write_keys};
+use sim::hosts::Hosts;
+
+const SEGMENT_BYTES: u64 = 16 << 10;
+
+fn fill_disks(h: &mut Hosts) {
+    for volume in ALL {
+        h.cluster.set_nearly_full(volume, true);
+        let disk = h.volume(volume).disk();
+        disk.set_capacity(Some(disk.used_bytes()));
+    }
+}
+
+#[test]
+fn a_ring_restarts_and_serves_reads_wherever_the_log_stood_when_the_disks_were_filled() {
+    // The data takes several segments, and the steps cover all of a segment and all of a checkpoint.
+    let prefix = "k".repeat(900);
+    for overwrites in (0..90).step_by(3) {
+        let mut h = ring(Hosts::with_segment_bytes(1, config(), SEGMENT_BYTES), 3);
+        let keys = write_keys(&mut h, 1, &prefix, 60);
+        (0..overwrites).for_each(|_| h.write(1, &keys[0]));
+        fill_disks(&mut h);
+        h.cut_all_power();
+        h.restart(&ALL);
+        h.advance_ms(3000);
+        assert!(h.are_disks_idle(), "after {overwrites} overwrites, a batch waits for space");
+        assert!(h.has(2, &keys[59]));
+    }
+}
+
+#[test]
+fn checkpoints_resume_when_there_is_space_again() {
+    let mut h = ring(Hosts::with_segment_bytes(1, config(), SEGMENT_BYTES), 3);
+    fill_disks(&mut h);
+    h.cut_all_power();
+    h.restart(&ALL);
+    h.advance_ms(3000);
+    let old_segments = segments(&mut h, 1);
+    for volume in ALL {
+        h.volume(volume).disk().set_capacity(None);
+        h.cluster.set_nearly_full(volume, false);
+    }
+    h.advance_ms(3000);
+    write_keys(&mut h, 1, "key", 150);
+    assert!(segments(&mut h, 1).iter().all(|s| !old_segments.contains(s)));
+}
