@@ -145,6 +145,8 @@ impl Volume {
     /// Replaces the contents with a copy from [`MemoryDisk::fork`]. No process may run on the volume.
     pub fn restore(&mut self, copy: MemoryDisk) {
         assert!(self.wal.is_none(), "a volume in use cannot be restored");
+        // The copy may be from a time when another program had filled the disk.
+        copy.set_capacity(None);
         (self.disk, self.is_tampered) = (copy, true);
     }
 
