@@ -86,6 +86,7 @@ struct ReplayedStream {
 /// The state of a node after the batches read so far.
 #[derive(Debug, Default)]
 pub struct Replay {
+    pub(crate) predecessor: Option<NodeId>,
     pub(crate) node: Option<NodeRecord>,
     pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
     streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
@@ -96,6 +97,12 @@ pub struct Replay {
 }
 
 impl Replay {
+    /// The empty WAL of a new node whose directory belonged to `predecessor` until [`RestoreError::HasLeft`]. The
+    /// new node tells its ring that the predecessor is retired, since the ring may still be waiting for it.
+    pub fn succeeding(predecessor: NodeId) -> Replay {
+        Replay { predecessor: Some(predecessor), ..Replay::default() }
+    }
+
     /// Applies the next batch, which ends at `end_position`.
     ///
     /// # Errors

@@ -238,8 +238,9 @@ impl Joining {
             return false;
         } else if self.bootstrap.was_founder_of(info.ring) {
             let has_asked = ctx.phase == Phase::Joining || self.join_pending_until > ctx.now;
-            if ctx.ring != Some(info.ring) && has_asked {
+            if ctx.ring != Some(info.ring) && has_asked && knows_no_data(ctx, replicas) {
                 // This node must not vote there under its old id, so the process restarts it with a new one.
+                ctx.boots.has_left = true;
                 ctx.halt(Event::RestartRequired { at: by });
             }
             return false;
@@ -279,6 +280,8 @@ impl Joining {
         ctx.members.set_has_data(info.has_data);
         ctx.members.merge(now, members);
         self.learned_seeds.clear();
+        // Other rings may still accept the same request.
+        self.join_pending_until = now;
         self.bootstrap.add_replaced(&info.replaced);
         self.become_member(ctx, false);
         self.bootstrap.enter_ring(ctx, replicas, founders);

@@ -33,7 +33,8 @@ impl DhtNode {
         if replay.node.is_none() && replay.last.batch > 0 {
             return Err(RestoreError::Inconsistent);
         }
-        let stored = replay.node.take().unwrap_or(NodeRecord { id: me.id, ..NodeRecord::default() });
+        let retired = replay.predecessor.into_iter().collect();
+        let stored = replay.node.take().unwrap_or(NodeRecord { id: me.id, retired, ..NodeRecord::default() });
         check(&stored, me)?;
         let mut node = DhtNode::new(config, me, client_addr, seed, now);
         node.wal = WalWriter::new(stored.clone(), replay.last.batch, replay.retain_from);

@@ -25,7 +25,7 @@ impl NodeProcess {
             }
             Event::RestartRequired { at } => {
                 info!(at = %at, "restarting as a new node to rejoin a ring that it left while that ring was empty");
-                self.restart = Some(Restart { join_at: Some(at), directory: Disposal::Reset });
+                self.restart = Some(Restart { join_at: Some(at), directory: Disposal::Keep });
             }
             Event::EmptyRingAbandoned { ring } => {
                 self.joined.send_replace(false);

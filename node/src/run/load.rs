@@ -73,7 +73,7 @@ pub(super) async fn load(
         }
     };
     tokio::select! {
-        loaded = tokio::task::spawn_blocking(move || loader.read(&dir)) => loaded.map_err(RunError::internal)?,
+        loaded = tokio::task::spawn_blocking(move || loader.read(&dir, Replay::default())) => loaded.map_err(RunError::internal)?,
         never = pages => match never {},
         never = log => never,
     }
@@ -97,9 +97,8 @@ impl Loader {
         Ok(Loaded { repair: Some(repair), ..self.without_wal(NodeKind::Gateway)? })
     }
 
-    fn read(&self, dir: &DataDir) -> Result<Loaded, RunError> {
+    fn read(&self, dir: &DataDir, mut replay: Replay) -> Result<Loaded, RunError> {
         let began = Instant::now();
-        let mut replay = Replay::default();
         let apply = |batch, end_position, Progress { read_bytes, total_bytes }| {
             self.percent.send_replace(100 * read_bytes / total_bytes.max(1));
             replay.apply(batch, end_position)
@@ -132,7 +131,7 @@ impl Loader {
             Err(RestoreError::HasLeft) => {
                 info!(dir = %path, former = %id, "the node of this data directory has left its ring: starting as a new node");
                 dir.reset()?;
-                return self.read(dir);
+                return self.read(dir, Replay::succeeding(id));
             }
             Err(RestoreError::Outdated) => return self.gateway(Repair::outdated(dir, id, summary.node)),
             Err(RestoreError::Removed) => return Err(removed(id, Some(dir.path()))),

@@ -47,8 +47,6 @@ pub(super) enum Disposal {
     Keep,
     /// Its contents are moved to a subfolder.
     SetAside,
-    /// It is emptied, since it holds no data.
-    Reset,
 }
 
 impl NodeProcess {
@@ -72,7 +70,6 @@ impl NodeProcess {
         }
         match (&self.dir, restart.directory) {
             (None, _) | (_, Disposal::Keep) => {}
-            (Some(dir), Disposal::Reset) => dir.reset()?,
             (Some(dir), Disposal::SetAside) => {
                 if let Some(to) = dir.set_aside()? {
                     let fix = "delete that folder once it is no longer needed";

@@ -119,7 +119,7 @@ enum Reaction {
     /// It gives up its ring, and joins the one at this address as a new node.
     Rejoin {
         at: SocketAddr,
-        keeps_contents: bool,
+        sets_aside: bool,
     },
 }
 
@@ -515,10 +515,10 @@ impl<M: Machine> Cluster<M> {
                 self.remove(node, Exit::Left);
             }
             (Reaction::Exit(exit), _) => self.exit(node, exit)?,
-            (Reaction::Rejoin { at, keeps_contents }, ProcessKind::Durable(volume)) => {
+            (Reaction::Rejoin { at, sets_aside }, ProcessKind::Durable(volume)) => {
                 self.coverage.count("ring given up");
                 self.remove(node, Exit::Killed);
-                match self.volume(volume).clear(keeps_contents) {
+                match if sets_aside { self.volume(volume).set_aside() } else { Ok(()) } {
                     Ok(()) => drop(self.boot(me.addr, volume, vec![at], false)?),
                     Err(exit) => self.volume(volume).release(exit),
                 }
@@ -594,8 +594,8 @@ impl<M: Machine> Cluster<M> {
         match event {
             Event::Joined { ring, .. } | Event::Rebootstrapped { ring, .. } => p.ring = Some(ring),
             Event::EmptyRingAbandoned { .. } => p.ring = None,
-            Event::RingDissolved { at, .. } => return Some(Reaction::Rejoin { at, keeps_contents: true }),
-            Event::RestartRequired { at } => return Some(Reaction::Rejoin { at, keeps_contents: false }),
+            Event::RingDissolved { at, .. } => return Some(Reaction::Rejoin { at, sets_aside: true }),
+            Event::RestartRequired { at } => return Some(Reaction::Rejoin { at, sets_aside: false }),
             Event::Replaced { .. } if node.is_durable() => return Some(Reaction::Exit(Exit::Replaced)),
             Event::Retired => return Some(Reaction::Exit(Exit::Retired)),
             Event::Outdated { .. } => return Some(Reaction::Exit(Exit::Outdated)),

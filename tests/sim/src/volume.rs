@@ -196,6 +196,7 @@ impl Volume {
         let is_lazy = Arc::new(AtomicBool::new(false));
         let disk = Lazy { inner: self.disk.clone(), is_lazy: Arc::clone(&is_lazy) };
         let dir = DataDir::open(Arc::new(disk), Path::new(DATA_DIR))?;
+        let mut empty = Replay::default();
         if let Some(id) = dir.node_id()? {
             self.node = Some(id);
             let mut replay = Replay::default();
@@ -210,23 +211,19 @@ impl Volume {
                 Err(RestoreError::HasLeft) => {
                     drop(replayed);
                     dir.reset()?;
+                    empty = Replay::succeeding(id);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
         self.node = Some(fresh);
         self.wal = Some(dir.create(fresh, segment_bytes)?);
-        Ok((fresh, restore(fresh, Replay::default())?))
+        Ok((fresh, restore(fresh, empty)?))
     }
 
-    /// Empties the directory, or sets its contents aside, so that the next start makes a new node.
-    pub(crate) fn clear(&mut self, keeps_contents: bool) -> Result<(), Exit> {
-        let dir = DataDir::open(Arc::new(self.disk.clone()), Path::new(DATA_DIR))?;
-        if keeps_contents {
-            dir.set_aside()?;
-        } else {
-            dir.reset()?;
-        }
+    /// Sets the directory's contents aside, so that the next start makes a new node.
+    pub(crate) fn set_aside(&mut self) -> Result<(), Exit> {
+        DataDir::open(Arc::new(self.disk.clone()), Path::new(DATA_DIR))?.set_aside()?;
         Ok(())
     }
 

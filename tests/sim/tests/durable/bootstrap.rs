@@ -178,3 +178,36 @@ fn a_founder_does_not_leave_its_ring_for_the_one_that_it_replaced() {
     }
     assert!(older_wins > 0, "the replaced ring never had the lower id");
 }
+
+/// Hosts 1 to 3 form an empty ring, and hosts 4 and 5 another.
+fn two_empty_rings(seed: u64) -> Hosts {
+    let mut h = Hosts::with(seed, config()).formed_durable(3);
+    [4, 5].into_iter().for_each(|host| _ = h.start_durable(host, &[4]));
+    h.advance_ms(5000);
+    assert_eq!(h.rings().len(), 2);
+    h
+}
+
+#[test]
+fn a_founder_that_returns_as_a_new_node_retires_its_old_id() {
+    let mut returns = 0;
+    for seed in 1..=6 {
+        let mut h = two_empty_rings(seed);
+        let (old_id, first_ring) = (h.at(2), h.status(1).ring);
+        let cut = h.separate(&[1, 3], &[2, 4, 5]);
+        h.call(2, Request::Seeds(vec![address(4)]));
+        h.advance_ms(3000);
+        // Of two empty rings, the one with the higher id gives way.
+        if h.status(2).ring == first_ring {
+            continue;
+        }
+        returns += 1;
+        h.write(1, "key");
+        h.reconnect(cut);
+        h.advance_ms(10_000);
+        assert_ne!(h.at(2), old_id);
+        assert_eq!(h.status(2).ring, first_ring);
+        assert_eq!(h.status(1).durability.absent, [], "seed {seed}");
+    }
+    assert!(returns > 0, "the founder never left");
+}
