@@ -12,10 +12,10 @@
 mod collections;
 mod keys;
 mod leases;
-mod listing;
+pub(crate) mod listing;
 mod progress;
-mod reader;
-mod writer;
+pub(crate) mod reader;
+pub(crate) mod writer;
 
 use super::client_error::diagnose;
 use super::output::{Output, rows};

@@ -11,9 +11,11 @@ mod confirm;
 mod copy;
 mod data;
 mod dissolve;
+mod export;
 mod flags;
 mod healthcheck;
 mod http_client;
+mod import;
 mod kv;
 mod local;
 mod local_node;
@@ -25,6 +27,8 @@ mod remove;
 mod salvage;
 mod services;
 mod show;
+#[doc(hidden)]
+pub mod transfer;
 mod txn;
 mod upgrade;
 mod user;
@@ -243,6 +247,10 @@ enum Command {
     Dissolve(dissolve::Dissolve),
     /// Copy all data from one ring to another while both are online
     Copy(copy::Copy),
+    /// Write keys to a file, as JSON Lines or CSV
+    Export(export::Export),
+    /// Write the keys of a JSON Lines, CSV or Consul file to the ring
+    Import(import::Import),
     /// Benchmark a running ring
     Bench(bench::Bench),
     /// Create a CA, and issue node and client certificates
@@ -326,6 +334,8 @@ fn run(
         Command::Version => show::version(),
         Command::Certs(c) => c.run()?,
         Command::Copy(c) => block_on(true, c.run(&target, format != Format::Json))??,
+        Command::Export(c) => block_on(false, c.run(&target, format))??,
+        Command::Import(c) => block_on(true, c.run(&target))??,
         Command::Bench(c) => block_on(true, c.run(&target))??,
         Command::Healthcheck(c) => block_on(false, c.run(&target))??,
         Command::Get(c) => block_on(false, c.run(&target))??,

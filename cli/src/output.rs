@@ -38,6 +38,8 @@ pub(super) struct Output {
     pub(super) exit: Exit,
     /// Whether the command changed state, and so has succeeded even if its output cannot be printed.
     pub(super) has_changed: bool,
+    /// Whether the command has printed its result itself.
+    pub(super) is_silent: bool,
 }
 
 /// Writes a line to stderr, ignoring errors.
@@ -60,11 +62,15 @@ impl Output {
             notes: Vec::new(),
             exit: Exit::Done,
             has_changed: false,
+            is_silent: false,
         }
     }
 
     /// Prints the result and returns the exit code.
     pub(super) fn print(&self, format: Format) -> io::Result<Exit> {
+        if self.is_silent {
+            return Ok(self.exit);
+        }
         let mut out = io::stdout().lock();
         match format {
             Format::Plain if out.is_terminal() => {

@@ -65,7 +65,7 @@ pub fn prepare() {
 }
 
 /// All fuzz targets, by name.
-pub const ALL: [(&str, Decoder); 12] = [
+pub const ALL: [(&str, Decoder); 13] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
     ("json", dashboard_json),
@@ -78,6 +78,7 @@ pub const ALL: [(&str, Decoder); 12] = [
     ("users", users),
     ("dns", dns::fuzz),
     ("wal", wal_records),
+    ("import", cli::transfer::fuzz),
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.

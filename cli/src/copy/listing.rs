@@ -6,7 +6,7 @@
 use super::super::ClientOptions;
 use super::super::client_error::diagnose;
 use client::v1::member::State;
-use client::v1::{HeldRequest, Member};
+use client::v1::{HeldRequest, HeldResponse, Member};
 use client::{Client, Error};
 use errors::Diagnostic;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Expiry {
+pub(crate) enum Expiry {
     At(Instant),
     Never,
     /// The nodes that have the key are too old to report TTLs.
@@ -31,21 +31,21 @@ pub(super) enum Expiry {
 
 /// A key's metadata, merged across its replicas.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ListedKey {
+pub(crate) struct ListedKey {
     /// The highest version that a replica has.
-    pub(super) version: u64,
-    pub(super) bytes: u64,
-    pub(super) expiry: Expiry,
+    pub(crate) version: u64,
+    pub(crate) bytes: u64,
+    pub(crate) expiry: Expiry,
 }
 
 /// The result of one scan.
 #[derive(Debug, Default)]
-pub(super) struct Listing {
-    pub(super) keys: BTreeMap<String, ListedKey>,
+pub(crate) struct Listing {
+    pub(crate) keys: BTreeMap<String, ListedKey>,
 }
 
 impl Listing {
-    fn add(&mut self, key: String, held: ListedKey) {
+    pub(crate) fn add(&mut self, key: String, held: ListedKey) {
         let known = self.keys.entry(key).or_insert(held);
         if held.version > known.version {
             *known = held;
@@ -58,19 +58,19 @@ impl Listing {
 
 /// Lists the keys of one ring.
 #[derive(Debug)]
-pub(super) struct KeyScanner {
+pub(crate) struct KeyScanner {
     client: Client,
     given: Vec<String>,
     target: ClientOptions,
 }
 
 impl KeyScanner {
-    pub(super) fn new(client: Client, given: &[String], target: ClientOptions) -> KeyScanner {
+    pub(crate) fn new(client: Client, given: &[String], target: ClientOptions) -> KeyScanner {
         KeyScanner { client, given: given.to_vec(), target }
     }
 
     /// All keys, from a scan during which no replica moved.
-    pub(super) async fn list(&self) -> Result<Listing, Diagnostic> {
+    pub(crate) async fn list(&self) -> Result<Listing, Diagnostic> {
         for _ in 0..TRIES_MAX {
             let before = self.client.ring().await.map_err(diagnose)?;
             let listing = self.scan().await;
@@ -88,7 +88,7 @@ impl KeyScanner {
     }
 
     /// All keys, though some may be missing while replicas move.
-    pub(super) async fn scan(&self) -> Result<Listing, Diagnostic> {
+    pub(crate) async fn scan(&self) -> Result<Listing, Diagnostic> {
         let mut reading = JoinSet::new();
         for node in self.nodes().await? {
             reading.spawn(scan_node(node));
@@ -111,7 +111,7 @@ impl KeyScanner {
     }
 
     /// A client for each live node, at a given endpoint or else at the node's advertised client address.
-    async fn nodes(&self) -> Result<Vec<Client>, Diagnostic> {
+    pub(crate) async fn nodes(&self) -> Result<Vec<Client>, Diagnostic> {
         let members = self.client.members().await.map_err(diagnose)?;
         let mut given = BTreeMap::new();
         for endpoint in &self.given {
@@ -174,16 +174,21 @@ async fn scan_node(node: Client) -> Result<Vec<(String, ListedKey)>, Error> {
             keys_max: PAGE_KEYS,
         };
         let page = node.held(request).await?;
-        let now = Instant::now();
-        for key in page.keys {
-            let expiry = match key.ttl_milliseconds {
-                Some(ttl) => now.checked_add(Duration::from_millis(ttl)).map_or(Expiry::Never, Expiry::At),
-                None if page.reports_ttls => Expiry::Never,
-                None => Expiry::Unknown,
-            };
-            all.push((key.key, ListedKey { version: key.version, bytes: key.value_bytes, expiry }));
-        }
-        first_position = page.next_position;
+        first_position = page.next_position.clone();
+        all.extend(listed_keys(page));
     }
     Ok(all)
+}
+
+/// The keys of a page that has just been received.
+pub(crate) fn listed_keys(page: HeldResponse) -> impl Iterator<Item = (String, ListedKey)> {
+    let now = Instant::now();
+    page.keys.into_iter().map(move |key| {
+        let expiry = match key.ttl_milliseconds {
+            Some(ttl) => now.checked_add(Duration::from_millis(ttl)).map_or(Expiry::Never, Expiry::At),
+            None if page.reports_ttls => Expiry::Never,
+            None => Expiry::Unknown,
+        };
+        (key.key, ListedKey { version: key.version, bytes: key.value_bytes, expiry })
+    })
 }

@@ -18,12 +18,12 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// A key of a collection.
 #[derive(Clone, Debug)]
-pub(super) struct Item {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Value,
-    pub(super) lease: i64,
-    pub(super) created: u64,
-    pub(super) changed: u64,
+pub(crate) struct Item {
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Value,
+    pub(crate) lease: i64,
+    pub(crate) created: u64,
+    pub(crate) changed: u64,
 }
 
 impl Item {
@@ -32,7 +32,7 @@ impl Item {
         Some(Item { key: key.into_bytes(), value: value?, lease, created, changed })
     }
 
-    fn etcd(kv: &KeyValue) -> Item {
+    pub(crate) fn etcd(kv: &KeyValue) -> Item {
         Item {
             key: kv.key.to_vec(),
             value: str::from_utf8(&kv.value).map_or_else(|_| Value::bytes(&kv.value), Value::string),
@@ -43,17 +43,17 @@ impl Item {
     }
 
     /// The key, if it is UTF-8.
-    pub(super) fn text_key(&self) -> Option<&str> {
+    pub(crate) fn text_key(&self) -> Option<&str> {
         str::from_utf8(&self.key).ok()
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.key.len() + self.value.as_bytes().len()
     }
 }
 
 /// A cursor over a collection. Each page shows the collection as it is when that page is read.
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     client: &'a Client,
     name: &'a str,
     page: VecDeque<Item>,
@@ -64,13 +64,18 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(client: &'a Client, name: &'a str) -> Reader<'a> {
-        let (page, next) = (VecDeque::new(), Some(Vec::new()));
+    pub(crate) fn new(client: &'a Client, name: &'a str) -> Reader<'a> {
+        Reader::starting_at(client, name, b"")
+    }
+
+    /// A cursor before the first key that is not less than `key`.
+    pub(crate) fn starting_at(client: &'a Client, name: &'a str, key: &[u8]) -> Reader<'a> {
+        let (page, next) = (VecDeque::new(), Some(key.to_vec()));
         Reader { client, name, page, next, page_keys: FIRST_PAGE_KEYS, has_binary_keys: false }
     }
 
     /// The key of the next item.
-    pub(super) async fn peek(&mut self) -> Result<Option<&[u8]>, Diagnostic> {
+    pub(crate) async fn peek(&mut self) -> Result<Option<&[u8]>, Diagnostic> {
         while self.page.is_empty()
             && let Some(from) = self.next.clone()
         {
@@ -87,7 +92,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The item that [`Reader::peek`] has shown.
-    pub(super) fn take(&mut self) -> Option<Item> {
+    pub(crate) fn take(&mut self) -> Option<Item> {
         self.page.pop_front()
     }
 
@@ -165,11 +170,11 @@ fn is_too_large(e: &Error) -> bool {
 }
 
 /// Binary keys in a collection that etcd's API does not reach.
-pub(super) fn not_served_to_etcd(name: &str) -> Diagnostic {
+pub(crate) fn not_served_to_etcd(name: &str) -> Diagnostic {
     Diagnostic::new(
         errors::USAGE,
         format!("the collection \"{}\" has keys that are not UTF-8", errors::key_text(name)),
-        "only etcd's API carries such keys, and one of the rings serves another collection there",
-        "start the nodes of both rings with this collection as --etcd-collection",
+        "only etcd's API carries such keys, and a ring serves another collection there",
+        "start the nodes of each ring with this collection as --etcd-collection",
     )
 }

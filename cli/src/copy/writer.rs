@@ -15,28 +15,28 @@ const PROBE_TTL: Duration = Duration::from_secs(60);
 
 /// A change of one key.
 #[derive(Debug)]
-pub(super) struct Write {
-    pub(super) item: Item,
-    pub(super) is_delete: bool,
+pub(crate) struct Write {
+    pub(crate) item: Item,
+    pub(crate) is_delete: bool,
     /// The revision that last changed the key at the destination; 0 if it is absent. Nothing is written if it has changed since.
-    pub(super) expected: u64,
+    pub(crate) expected: u64,
 }
 
 /// Writes to one collection.
-pub(super) struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     client: &'a Client,
     name: &'a str,
     is_served_to_etcd: bool,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(client: &'a Client, name: &'a str) -> Writer<'a> {
+    pub(crate) fn new(client: &'a Client, name: &'a str) -> Writer<'a> {
         Writer { client, name, is_served_to_etcd: false }
     }
 
     /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they conflicted with a
     /// concurrent change or their outcome is unknown: the next pass finds what is left.
-    pub(super) async fn apply(&mut self, writes: &[Write]) -> Result<Option<u64>, Diagnostic> {
+    pub(crate) async fn apply(&mut self, writes: &[Write]) -> Result<Option<u64>, Diagnostic> {
         let applied = if writes.iter().all(|w| w.item.text_key().is_some()) {
             self.by_edit(writes).await
         } else if self.is_served_to_etcd().await.map_err(diagnose)? {

@@ -136,6 +136,22 @@ fn wal_records_allocate_within_the_bound() {
     }
 }
 
+#[test]
+fn imported_files_allocate_within_the_bound() {
+    for bytes in BYTES {
+        for (before, part, after) in [
+            (r#"{"key":"k","value":["#, r#"{"":{"":{"":0}}},"#, "0]}"),
+            (r#"{"key":"k","value":"#, "[", ""),
+            ("key,value,type\nk,\"[", "[[[[0]]]],", "0]\",list"),
+            ("key,value\n", ",", ""),
+            ("key,value\nk,", "\u{1}", ""),
+        ] {
+            let file = format!("\0{before}{}{after}", part.repeat(bytes / part.len()));
+            check("import", part, file.as_bytes());
+        }
+    }
+}
+
 /// A message that ends in `txn`, without the head that it has in a frame.
 fn attempt(txn: Txn) -> Vec<u8> {
     let action = store::Action::Edit { collection: store::Key::new(b"c"), edit: store::Edit::Txn(txn) };

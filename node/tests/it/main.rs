@@ -18,6 +18,7 @@ mod encryption;
 mod encryption_with_users;
 mod etcd;
 mod event_loop;
+mod export_import;
 mod grpc;
 mod locks;
 mod misbehaving_clients;

@@ -152,8 +152,8 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingErro
     }
 }
 
-/// Western text in UTF-16 has a zero in every other byte.
-fn detect_utf_16(bytes: &[u8]) -> Option<&'static str> {
+/// Recognizes `UTF-16LE` or `UTF-16BE` without a byte order mark: Western text has a zero in every other byte.
+pub fn detect_utf_16(bytes: &[u8]) -> Option<&'static str> {
     let (pairs, _) = bytes.get(..bytes.len().min(512))?.as_chunks::<2>();
     let half = pairs.len() / 2;
     let zeros = |at: usize| pairs.iter().filter(|p| p.get(at) == Some(&0)).count();

@@ -1,0 +1,89 @@
+//! Where an export goes: a file that appears only when it is complete, a device or pipe, or stdout.
+
+use crate::transfer::{CSV_HEADER, Record, format_record};
+use errors::Diagnostic;
+use errors::text::escape_for_terminal;
+use std::fs::File;
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use tempfile::TempPath;
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+pub(super) struct Sink {
+    path: PathBuf,
+    out: BufWriter<File>,
+    /// The file that is being written, and the path that it gets at the end. Only its owner can read it.
+    temporary: Option<(TempPath, PathBuf)>,
+    is_csv: bool,
+    is_terminal: bool,
+    is_closed: bool,
+}
+
+impl Sink {
+    pub(super) fn open(path: &Path, is_csv: bool) -> Result<Sink, Diagnostic> {
+        let (file, temporary) = create(path).map_err(|e| unwritable(path, &e))?;
+        let is_terminal = file.is_terminal();
+        let out = BufWriter::with_capacity(BUFFER_BYTES, file);
+        let mut sink = Sink { path: path.to_owned(), out, temporary, is_csv, is_terminal, is_closed: false };
+        if is_csv {
+            sink.write_text(CSV_HEADER)?;
+        }
+        Ok(sink)
+    }
+
+    pub(super) fn is_stdout(&self) -> bool {
+        ["-", "/dev/stdout"].iter().any(|name| self.path.as_os_str() == *name)
+    }
+
+    pub(super) fn is_temporary(&self) -> bool {
+        self.temporary.is_some()
+    }
+
+    /// Whether a write has failed because the reader closed the pipe.
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    pub(super) fn write(&mut self, record: &Record) -> Result<(), Diagnostic> {
+        let line = format_record(record, self.is_csv);
+        self.write_text(&if self.is_terminal { escape_for_terminal(line.as_bytes()) } else { line })
+    }
+
+    fn write_text(&mut self, text: &str) -> Result<(), Diagnostic> {
+        self.out.write_all(text.as_bytes()).map_err(|e| self.failed(&e))
+    }
+
+    pub(super) fn finish(&mut self) -> Result<(), Diagnostic> {
+        self.out.flush().map_err(|e| self.failed(&e))?;
+        let Some((temporary, path)) = self.temporary.take() else { return Ok(()) };
+        self.out.get_ref().sync_all().and_then(|()| Ok(temporary.persist(path)?)).map_err(|e| self.failed(&e))
+    }
+
+    fn failed(&mut self, e: &io::Error) -> Diagnostic {
+        self.is_closed = e.kind() == io::ErrorKind::BrokenPipe;
+        unwritable(&self.path, e)
+    }
+}
+
+fn create(path: &Path) -> io::Result<(File, Option<(TempPath, PathBuf)>)> {
+    if path.as_os_str() == "-" || path.as_os_str() == "/dev/stdout" {
+        return Ok((io::stdout().as_fd().try_clone_to_owned()?.into(), None));
+    }
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return Ok((File::options().write(true).open(path)?, None));
+    }
+    // A symbolic link stays one.
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let folder = path.parent().unwrap_or(&path);
+    let (file, temporary) =
+        tempfile::Builder::new().prefix(".kvnode-export-").tempfile_in(folder)?.into_parts();
+    Ok((file, Some((temporary, path))))
+}
+
+fn unwritable(path: &Path, e: &io::Error) -> Diagnostic {
+    let name = if path.as_os_str() == "-" { "to stdout".to_owned() } else { path.display().to_string() };
+    let fix = "pass a file in a writable directory with enough free space";
+    Diagnostic::new(errors::FILE_UNREADABLE, format!("cannot write {name}"), e.to_string(), fix)
+}

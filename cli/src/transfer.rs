@@ -1,0 +1,162 @@
+//! The file formats of `kvnode export` and `kvnode import`: JSON Lines, CSV, and Consul's export.
+//!
+//! Invariants:
+//! 1. Reading what was written gives the same records, whatever their keys and values.
+//! 2. A reader holds one record at a time, and refuses an oversized or deeply nested one before parsing it.
+//! 3. Input is never guessed at or repaired. An error names the line and the cause.
+
+mod csv;
+mod json;
+mod text;
+mod value;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::Value;
+use std::io::{self, Read};
+use std::time::Duration;
+use text::Text;
+
+/// The longest record in a file. The largest value that a node can accept has 40 MiB in base64.
+const RECORD_BYTES_MAX: usize = 64 << 20;
+/// The highest `--value-bytes-max` of a node.
+const VALUE_BYTES_MAX: usize = 30 << 20;
+
+/// A key and its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Record {
+    /// `None` for a plain key.
+    pub(crate) collection: Option<String>,
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Value,
+    /// The time until the key expires.
+    pub(crate) ttl: Option<Duration>,
+}
+
+impl Record {
+    fn ttl_ms(&self) -> Option<u128> {
+        self.ttl.map(|ttl| ttl.as_millis().max(1))
+    }
+}
+
+/// The format of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum FileFormat {
+    /// JSON Lines: one object per key
+    Jsonl,
+    /// A header, and one row per key
+    Csv,
+    /// The output of 'consul kv export'
+    Consul,
+}
+
+/// Why a file cannot be imported.
+#[derive(Debug)]
+pub(crate) struct ReadError {
+    /// The line number, starting at 1.
+    pub(crate) line: u64,
+    pub(crate) cause: String,
+    pub(crate) fix: &'static str,
+}
+
+impl ReadError {
+    fn new(line: u64, cause: impl Into<String>, fix: &'static str) -> ReadError {
+        ReadError { line, cause: cause.into(), fix }
+    }
+
+    fn too_long(line: u64) -> ReadError {
+        let cause = format!("the record that starts here is longer than {} MiB", RECORD_BYTES_MAX >> 20);
+        ReadError::new(line, cause, "check it for a missing closing quote or bracket")
+    }
+}
+
+/// Reads the records of a file.
+pub(crate) struct RecordReader<R> {
+    text: Text<R>,
+    parser: Parser,
+}
+
+enum Parser {
+    Csv(csv::Parser),
+    Json(json::Parser),
+}
+
+impl<R: Read> RecordReader<R> {
+    /// Without a format, input that starts like JSON is JSON Lines or Consul's export, and anything else is CSV.
+    pub(crate) fn new(input: R, format: Option<FileFormat>) -> Result<RecordReader<R>, ReadError> {
+        let mut text = Text::new(input)?;
+        let is_json = match format {
+            Some(format) => format != FileFormat::Csv,
+            None => json::starts_like_json(text.peek()?),
+        };
+        let parser = match is_json {
+            true => Parser::Json(json::Parser::new(format)),
+            false => Parser::Csv(csv::Parser::new(&mut text)?),
+        };
+        Ok(RecordReader { text, parser })
+    }
+
+    /// The next record, and the line on which it starts.
+    pub(crate) fn read(&mut self) -> Result<Option<(u64, Record)>, ReadError> {
+        let next = match &mut self.parser {
+            Parser::Csv(parser) => parser.read(&mut self.text)?,
+            Parser::Json(parser) => parser.read(&mut self.text)?,
+        };
+        if let Some((line, record)) = &next
+            && record.value.as_bytes().len() > VALUE_BYTES_MAX
+        {
+            let cause = format!("the value is larger than {} MiB", VALUE_BYTES_MAX >> 20);
+            return Err(ReadError::new(*line, cause, "split the value over several keys"));
+        }
+        Ok(next)
+    }
+
+    /// Describes what the input had so far that records cannot carry.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        match &self.parser {
+            Parser::Csv(parser) => parser.warnings(),
+            Parser::Json(parser) => parser.warnings(),
+        }
+    }
+}
+
+/// What a CSV file starts with.
+pub(crate) const CSV_HEADER: &str = csv::HEADER;
+
+/// A record as a row of CSV or a line of JSON, with its line end.
+pub(crate) fn format_record(record: &Record, is_csv: bool) -> String {
+    if is_csv { csv::format(record) } else { json::format(record) }
+}
+
+fn from_base64(what: &str, text: &str) -> Result<Vec<u8>, String> {
+    STANDARD.decode(text.trim()).map_err(|e| format!("{what} is not base64: {e}"))
+}
+
+fn ttl_from_ms(ms: u64) -> Result<Duration, String> {
+    /// The longest TTL of a lease.
+    const TTL_MAX: Duration = Duration::from_secs(0xffff_ffff);
+    Some(Duration::from_millis(ms))
+        .filter(|ttl| !ttl.is_zero() && *ttl <= TTL_MAX)
+        .ok_or_else(|| format!("ttl_ms is {ms}, but must be between 1 and {}", TTL_MAX.as_millis()))
+}
+
+/// The fuzz target: a file, preceded by a byte that selects its format. Each record must survive both formats.
+///
+/// # Panics
+///
+/// If a record changes when it is written and read again.
+pub fn fuzz(bytes: &[u8]) {
+    const FORMATS: [Option<FileFormat>; 4] =
+        [None, Some(FileFormat::Jsonl), Some(FileFormat::Csv), Some(FileFormat::Consul)];
+    let Some((selector, file)) = bytes.split_first() else { return };
+    let Ok(mut reader) = RecordReader::new(file, FORMATS[usize::from(*selector) % FORMATS.len()]) else {
+        return;
+    };
+    while let Ok(Some((_, record))) = reader.read() {
+        for (header, is_csv) in [("", false), (CSV_HEADER, true)] {
+            let written = format!("{header}{}", format_record(&record, is_csv));
+            let again = RecordReader::new(io::Cursor::new(&written), None).and_then(|mut r| r.read());
+            assert_eq!(again.ok().flatten().map(|(_, r)| r).as_ref(), Some(&record), "{written}");
+        }
+    }
+}

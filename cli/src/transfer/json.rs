@@ -1,0 +1,213 @@
+//! Records as JSON objects: JSON Lines, and the array that `consul kv export` writes.
+//!
+//! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
+
+use super::text::Text;
+use super::value::{self, DEPTH_MAX};
+use super::{FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::Value;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value as Json;
+use std::io::Read;
+
+const FIX: &str = r#"correct the record; the shortest one is {"key": "greeting", "value": "hello"}"#;
+
+/// A line of JSON Lines.
+pub(super) fn format(record: &Record) -> String {
+    let key = match str::from_utf8(&record.key) {
+        Ok(key) => format!("\"key\":{}", Json::from(key)),
+        Err(_) => format!("\"key_base64\":\"{}\"", STANDARD.encode(&record.key)),
+    };
+    let collection = record.collection.as_deref().map(|name| format!("\"collection\":{},", Json::from(name)));
+    let ttl = record.ttl_ms().map(|ms| format!(",\"ttl_ms\":{ms}"));
+    format!(
+        "{{{}{key},\"type\":\"{}\",\"value\":{}{}}}\n",
+        collection.unwrap_or_default(),
+        record.value.type_name(),
+        value::to_text(&record.value),
+        ttl.unwrap_or_default()
+    )
+}
+
+/// Whether a file starts with an object or an array of objects, and not with a title such as `[draft]`.
+pub(super) fn starts_like_json(text: &str) -> bool {
+    let text = text.trim_start();
+    let is_array = |rest: &str| rest.trim_start().chars().next().is_none_or(|c| "{[]".contains(c));
+    text.starts_with('{') || text.strip_prefix('[').is_some_and(is_array)
+}
+
+/// The members of a record in either format.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields {
+    key: Option<String>,
+    key_base64: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    value: Option<Json>,
+    #[serde(rename = "type")]
+    type_name: Option<String>,
+    ttl_ms: Option<u64>,
+    collection: Option<String>,
+    /// `kvnode get -o json` has it.
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
+    /// Only Consul has it.
+    flags: Option<u64>,
+}
+
+/// Tells a null from a missing member.
+fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Json>, D::Error> {
+    Json::deserialize(from).map(Some)
+}
+
+/// Where the parser is between two objects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    TopLevel,
+    BeforeElement,
+    AfterElement,
+}
+
+pub(super) struct Parser {
+    format: Option<FileFormat>,
+    position: Position,
+    /// The number of Consul's keys with non-zero flags.
+    flagged: u64,
+}
+
+impl Parser {
+    pub(super) fn new(format: Option<FileFormat>) -> Parser {
+        Parser { format, position: Position::TopLevel, flagged: 0 }
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let warning = format!("Consul's flags are not imported; keys that have flags: {}", self.flagged);
+        (self.flagged > 0).then_some(warning).into_iter().collect()
+    }
+
+    pub(super) fn read(&mut self, text: &mut Text<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
+        if !self.skip_to_object(text)? {
+            return Ok(None);
+        }
+        let line = text.line();
+        let fields: Fields = value::parse_json(&take_object(text)?)
+            .map_err(|e| ReadError::new(line + e.lines_before, e.cause, FIX))?;
+        let is_consul = match self.format {
+            Some(format) => format == FileFormat::Consul,
+            None if fields.flags.is_some() => true,
+            None if self.position == Position::TopLevel || fields.type_name.is_some() => false,
+            None => {
+                let cause = "a record in an array has neither Consul's \"flags\" nor a \"type\", so its value may or may not be base64";
+                let fix = "pass --format consul if the values are base64, and --format jsonl if not";
+                return Err(ReadError::new(line, cause, fix));
+            }
+        };
+        self.flagged += u64::from(fields.flags.is_some_and(|flags| flags != 0));
+        fields.into_record(is_consul).map(|r| Some((line, r))).map_err(|e| ReadError::new(line, e, FIX))
+    }
+
+    /// Returns false at the end of the input.
+    fn skip_to_object(&mut self, text: &mut Text<impl Read>) -> Result<bool, ReadError> {
+        loop {
+            let Some(next) = text.peek()?.chars().next() else {
+                if self.position == Position::TopLevel {
+                    return Ok(false);
+                }
+                let cause = "the file ends inside an array";
+                return Err(ReadError::new(text.line(), cause, "the file is truncated; export it again"));
+            };
+            self.position = match (self.position, next) {
+                // Files that were concatenated have a byte order mark in the middle.
+                (position, ' ' | '\t' | '\r' | '\n' | '\u{feff}') => position,
+                (Position::TopLevel, '{') => return Ok(true),
+                (Position::BeforeElement, '{') => {
+                    self.position = Position::AfterElement;
+                    return Ok(true);
+                }
+                (Position::TopLevel, '[') | (Position::AfterElement, ',') => Position::BeforeElement,
+                (Position::BeforeElement | Position::AfterElement, ']') => Position::TopLevel,
+                (position, _) => {
+                    let expected = if position == Position::AfterElement { "',' or ']'" } else { "'{'" };
+                    return Err(ReadError::new(
+                        text.line(),
+                        format!("expected {expected}, found {next:?}"),
+                        FIX,
+                    ));
+                }
+            };
+            text.consume(next.len_utf8());
+        }
+    }
+}
+
+/// The text up to the bracket that closes the next one. It ends early where it cannot be JSON, and the JSON parser says why.
+fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
+    let line = text.line();
+    let mut object = String::new();
+    let (mut depth, mut is_in_string, mut is_escaped, mut previous) = (0, false, false, b',');
+    loop {
+        let rest = text.peek()?;
+        let end = rest.bytes().position(|byte| {
+            if is_in_string {
+                is_in_string = is_escaped || byte != b'"';
+                is_escaped = !is_escaped && byte == b'\\';
+                return byte == b'\n';
+            }
+            // A record that lacks its closing bracket ends where the next one starts.
+            let is_misplaced = byte == b'{' && !b",:[".contains(&previous);
+            match byte {
+                b' ' | b'\t' | b'\r' | b'\n' => return false,
+                b'"' => is_in_string = true,
+                b'{' | b'[' => depth += 1,
+                b'}' | b']' => depth -= 1,
+                _ => {}
+            }
+            previous = byte;
+            depth == 0 || depth > DEPTH_MAX || is_misplaced
+        });
+        let bytes = end.map_or(rest.len(), |at| at + 1);
+        if object.len() + bytes > RECORD_BYTES_MAX {
+            return Err(ReadError::too_long(line));
+        }
+        if depth > DEPTH_MAX {
+            return Err(ReadError::new(line, value::too_deep(), "store the value as a string"));
+        }
+        object.push_str(&rest[..bytes]);
+        text.consume(bytes);
+        if end.is_some() || bytes == 0 {
+            if depth > 0 && !is_in_string && bytes > 0 {
+                return Err(ReadError::new(line, "the record that starts here lacks a '}' or a ','", FIX));
+            }
+            // The JSON parser would report a line end in a string on the following line.
+            object.truncate(object.trim_end().len());
+            return Ok(object);
+        }
+    }
+}
+
+impl Fields {
+    fn into_record(self, is_consul: bool) -> Result<Record, String> {
+        let key = match (self.key, self.key_base64) {
+            (Some(key), None) => key.into_bytes(),
+            (None, Some(key)) => from_base64("key_base64", &key)?,
+            (None, None) => return Err("the record has no \"key\"".to_owned()),
+            (Some(_), Some(_)) => return Err("the record has both \"key\" and \"key_base64\"".to_owned()),
+        };
+        let value = match (self.value.ok_or("the record has no \"value\"")?, self.type_name) {
+            (Json::String(text), None) if is_consul => {
+                let bytes = from_base64("the value", &text)?;
+                str::from_utf8(&bytes).map_or_else(|_| Value::bytes(&bytes), Value::string)
+            }
+            (Json::Null, None) if is_consul => Value::string(""),
+            _ if is_consul => return Err("a record of Consul has a value in base64, and no type".to_owned()),
+            _ if self.flags.is_some() => return Err("only --format consul has \"flags\"".to_owned()),
+            (json, Some(type_name)) => value::from_typed_json(json, &type_name.to_ascii_lowercase())?,
+            (json, None) => value::from_json(json)?,
+        };
+        let collection = self.collection.filter(|name| !name.is_empty());
+        Ok(Record { collection, key, value, ttl: self.ttl_ms.map(ttl_from_ms).transpose()? })
+    }
+}

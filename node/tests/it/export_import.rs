@@ -1,0 +1,292 @@
+//! `kvnode export` and `kvnode import`, against real nodes.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::processes::{Node, kvnode, wait};
+use client::{Client, Condition, Data, Edit, Span, Value};
+use proptest::prelude::*;
+use proto::etcd::etcdserverpb::request_op::Request;
+use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use serde_json::{Value as Json, json};
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[derive(Debug)]
+struct Ran {
+    code: i32,
+    out: String,
+    err: String,
+}
+
+impl Ran {
+    /// An import's exit code, and its counts: created, overwritten, unchanged and kept.
+    fn counts(&self) -> (i32, [u64; 4]) {
+        let json: Json = serde_json::from_str(&self.out).unwrap_or_else(|_| panic!("{self:?}"));
+        let counts = ["created", "overwritten", "unchanged", "kept"].map(|name| json[name].as_u64().unwrap());
+        assert_eq!(json["read"], counts.iter().sum::<u64>());
+        (self.code, counts)
+    }
+}
+
+fn run(node: &Node, args: &[&str], input: &[u8]) -> Ran {
+    let mut command = kvnode();
+    command.args(args).args(["--endpoint", &node.ip.to_string()]);
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // The command stops reading at the first error.
+    let _ = child.stdin.take().unwrap().write_all(input);
+    let output = child.wait_with_output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    Ran { code: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
+}
+
+fn import(node: &Node, flags: &[&str], input: impl AsRef<[u8]>) -> Ran {
+    run(node, &[&["import", "-", "-o", "json"], flags].concat(), input.as_ref())
+}
+
+async fn connect(node: &Node) -> Client {
+    Client::connect([format!("{}:8000", node.ip)]).await.unwrap()
+}
+
+fn scratch(name: &str) -> PathBuf {
+    let folder =
+        PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("export-{name}-{}", std::process::id()));
+    std::fs::create_dir_all(&folder).unwrap();
+    folder
+}
+
+fn awkward_values() -> Vec<Value> {
+    let object = |name: &str| Data::Object([(name.to_owned(), Data::String("AA==".into()))].into());
+    let mut all = vec![Data::Null, Data::Bool(true), Data::Bytes(vec![]), Data::Bytes((0..=255).collect())];
+    all.extend([1.0, -0.0, 1e300, 5e-324, f64::NAN, f64::NEG_INFINITY].map(Data::Double));
+    all.extend([Data::Int((-5).into()), Data::Int("9".repeat(80).parse().unwrap())]);
+    let strings =
+        ["", " a ", "007", "=1+1", "'=1", "'a", "\t@x", "a\"b,c;d\ne", "a\r\nb\0\u{1b}", "Köln 東京"];
+    all.extend(strings.map(|s| Data::String(s.to_owned())));
+    all.extend(["$bytes", "$encoded", "$serde_json::private::Number", "plain"].map(object));
+    all.push(Data::List(all.clone()));
+    all.push(Data::List(vec![Data::Double(f64::INFINITY), Data::Bytes(vec![1])]));
+    all.push((0..128).fold(Data::Null, |inner, _| Data::List(vec![inner])));
+    all.iter().map(Value::encode).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_type_and_key_survives_both_formats() {
+    let [source, jsonl, csv] =
+        [80, 81, 82].map(|last| Node::spawn(last, crate::processes::address(last).to_string(), "", &[]));
+    wait("the nodes are ready", || [&source, &jsonl, &csv].iter().all(|node| node.is_ready()));
+    let kv = connect(&source).await;
+    let awkward_keys = ["", "=cmd", "a,\"b\"\n", "nul\0", " pad "].map(str::to_owned);
+    let keys = awkward_keys.into_iter().chain((0..).map(|n| format!("k/{n}")));
+    let pairs: Vec<(String, Value)> = keys.zip(awkward_values()).collect();
+    for (key, value) in &pairs {
+        kv.put(key, value.clone()).await.unwrap();
+        kv.collection("-c").put(&format!("c{key}"), value).await.unwrap();
+    }
+    kv.put_for("expiring", Value::int(1), Condition::Always, HOUR).await.unwrap();
+    let lease = kv.collection("etcd").grant(HOUR).await.unwrap();
+    kv.collection("etcd").edit(Edit::new().put_with("leased", &Value::int(2), lease)).await.unwrap();
+    let binary = PutRequest { key: vec![0xff, 0].into(), value: vec![0xfe].into(), ..PutRequest::default() };
+    let success = vec![RequestOp { request: Some(Request::RequestPut(binary.clone())) }];
+    kv.etcd_txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+    let total = u64::try_from(2 * pairs.len() + 3).unwrap();
+
+    let folder = scratch("types");
+    for (name, node) in [("all.jsonl", &jsonl), ("all.CSV", &csv)] {
+        let path = folder.join(name).display().to_string();
+        let exported = run(&source, &["export", &path, "-o", "json"], b"");
+        assert_eq!(serde_json::from_str::<Json>(&exported.out).unwrap()["exported"], total, "{exported:?}");
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(run(node, &["import", &path, "-o", "json"], b"").counts(), (0, [total, 0, 0, 0]));
+        assert_eq!(run(node, &["import", &path, "-o", "json"], b"").counts(), (0, [0, 0, total, 0]));
+        let kv = connect(node).await;
+        for (key, value) in &pairs {
+            assert_eq!(&kv.get(key).await.unwrap().unwrap().value, value, "{name}: {key:?}");
+            let item = kv.collection("-c").get(&format!("c{key}")).await.unwrap().unwrap();
+            assert_eq!(item.value.as_ref(), Some(value), "{name}: {key:?}");
+        }
+        let found = kv.etcd_range(RangeRequest { key: binary.key.clone(), ..RangeRequest::default() }).await;
+        assert_eq!(found.unwrap().kvs[0].value, binary.value);
+        for prefix in ["expiring", "leased"] {
+            let record: Json =
+                serde_json::from_str(&run(node, &["export", "--prefix", prefix], b"").out).unwrap();
+            assert!((3_000_000..=3_600_000).contains(&record["ttl_ms"].as_u64().unwrap()), "{record}");
+        }
+    }
+    let sheet = std::fs::read_to_string(folder.join("all.CSV")).unwrap();
+    assert!(sheet.contains("\n\"'=cmd\",true,bool,") && sheet.contains(",\"'=1+1\",string,"), "{sheet}");
+    assert!(sheet.contains(",\"''=1\",") && sheet.contains(",-5,integer,"), "{sheet}");
+    let one = run(&source, &["export", "--collection", "etcd", "--prefix", "l"], b"");
+    assert_eq!((one.out.lines().count(), one.err.as_str()), (1, "exported 1: 0 plain, 1 in collections\n"));
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_are_read_as_people_save_them() {
+    let node = Node::start(83, 83, "");
+    let utf_16 =
+        |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+    let consul = "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"S8O2bG4=\"\n\t},\n\t{\"key\":\"b\",\"flags\":0,\"value\":\"eCx5\"}\n]\n";
+    let files: [Vec<u8>; 12] = [
+        "key,value\na,Köln\nb,\"x,y\"".into(),
+        "\u{feff}Key;VALUE\r\na;Köln\r\n;\r\n\r\nb;x,y\r\n".into(),
+        "sep=;\nSettings, \"March\n\nvalue;key;\nKöln;a;\nx,y;b;\n".into(),
+        "[draft]\rkey\tvalue\ra\tKöln\rb\tx,y\r".into(),
+        "key, value, Type\na , Köln, String\nkey, value, Type\nb, \"x,y\"\n".into(),
+        utf_16("\u{feff}key\tvalue\r\na\tKöln\r\nb\tx,y\r\n", u16::to_le_bytes),
+        utf_16("\u{feff}key,value\na,Köln\nb,\"x,y\"\n", u16::to_be_bytes),
+        utf_16("key,value\na,Köln\nb,\"x,y\"\n", u16::to_le_bytes),
+        "\u{feff}{\"key\":\"a\",\"value\":\"Köln\"}\r\n\r\n{\n \"key\": \"b\",\n \"value\": \"x,y\"\n}".into(),
+        r#"[{"key":"a","type":"string","value":"Köln","version":3},{"key":"b","type":"string","value":"x,y"}]"#.into(),
+        consul.into(),
+        utf_16(&format!("\u{feff}{consul}"), u16::to_le_bytes),
+    ];
+    let kv = connect(&node).await;
+    for (number, file) in files.iter().enumerate() {
+        let name = format!("file{number}");
+        assert_eq!(import(&node, &["--collection", &name], file).counts(), (0, [2, 0, 0, 0]), "{name}");
+        let items = kv.collection(&name).list(Span::all()).await.unwrap().items;
+        let found: Vec<_> =
+            items.iter().map(|i| (i.key.as_str(), i.value.as_ref().and_then(Value::as_str))).collect();
+        assert_eq!(found, [("a", Some("Köln")), ("b", Some("x,y"))], "{name}");
+    }
+    // Characters of every length cross the boundaries of the decoder's chunks.
+    let long = "aö東😀".repeat(20_000);
+    let text = format!("\u{feff}key,value\nlong,{long}\n");
+    assert_eq!(import(&node, &[], &text).counts(), (0, [1, 0, 0, 0]));
+    assert_eq!(import(&node, &[], utf_16(&text, u16::to_be_bytes)).counts(), (0, [0, 0, 1, 0]));
+    assert_eq!(kv.get("long").await.unwrap().unwrap().value, Value::string(&long));
+
+    let flagged =
+        import(&node, &[], r#"[{"key":"f","flags":42,"value":"/w=="},{"key":"dir/","flags":0,"value":""}]"#);
+    assert!(flagged.counts() == (8, [2, 0, 0, 0]) && flagged.out.contains("flags"), "{flagged:?}");
+    assert_eq!(kv.get("f").await.unwrap().unwrap().value, Value::bytes(&[0xff]));
+    let empty = import(&node, &[], "");
+    assert!(empty.counts() == (8, [0; 4]) && empty.out.contains("no records"), "{empty:?}");
+    let misspelt = import(&node, &["--dry-run"], "key,value,ttl\nt,1,5\n");
+    assert!(misspelt.code == 8 && misspelt.out.contains(r#"\"ttl\" is not imported"#), "{misspelt:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
+    let node = Node::start(84, 84, "");
+    let good = "{\"key\":\"a\",\"value\":1}\n";
+    let json =
+        |rest: &str| format!("{good}{rest}\n{}", good.replace('a', "z").replace("vzl", "val")).into_bytes();
+    let csv = |rest: &str| format!("key,value,type\r\na,\"1\n\",\r\n{rest}\r\n").into_bytes();
+    let cases: [(Vec<u8>, u64, &str); 22] = [
+        (json(r#"{"key":"b","value":1"#), 2, "lacks a '}'"),
+        (json(r#"{"key":"b","value":"x"#), 2, "string"),
+        (json(r#"{"key":"b"}"#), 2, "no \"value\""),
+        (json(r#"{"key":"b","value":1,"ttl":5}"#), 2, "unknown field `ttl`"),
+        (json(r#"{"key":"b","value":1,"ttl_ms":0}"#), 2, "between 1 and"),
+        (json(r#"{"key":"b","value":"1","type":"integer"}"#), 2, "of type string"),
+        (json("{\"key\":\"b\",\n“value”:1}"), 3, "U+201C"),
+        (json(r#"{"key_base64":"/w==","value":"x"}"#), 2, "not UTF-8"),
+        (json(r#"{"key":"a","value":2}"#), 2, "same key as line 1"),
+        (json(&format!(r#"{{"key":"b","value":{}"#, "[".repeat(1 << 20))), 2, "nested deeper"),
+        (json(&format!(r#"{{"key":"b","value":[{}0]}}"#, r#"{"":0},"#.repeat(300_000))), 2, "256 MiB"),
+        (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"\"},\n".to_vec(), 2, "ends inside an array"),
+        (br#"[{"key":"a","value":"abcd"}]"#.to_vec(), 1, "may or may not be base64"),
+        (csv("b,\"x\r\nc,\"y\""), 4, "follows the closing quote"),
+        (csv("b,\"x"), 4, "never closed"),
+        (csv("b,1,string,extra"), 4, "has no column"),
+        (csv("b,\"1,5\",double"), 4, "\"1,5\" is not a number"),
+        (csv("b,1.23E+20,integer"), 4, "not a whole number"),
+        (csv(&format!("b,{},list", "[".repeat(1 << 20))), 4, "nested deeper"),
+        (b"key,value\na,1\nb,K\xf6ln\n".to_vec(), 3, "0xF6"),
+        (b"\na,1\nb,2\n".to_vec(), 2, "no header"),
+        (b"PK\x03\x04".to_vec(), 1, "workbook"),
+    ];
+    for (file, line, cause) in cases {
+        let ran = import(&node, &[], file);
+        let error =
+            &serde_json::from_str::<Json>(&ran.err).unwrap_or_else(|_| panic!("{cause}: {ran:?}"))["error"];
+        let text = error["cause"].as_str().unwrap();
+        assert!(
+            ran.code == 2 && text.starts_with(&format!("line {line}: ")) && text.contains(cause),
+            "{cause}: {ran:?}"
+        );
+    }
+    // The input is endless, and the address space is capped.
+    let script = "ulimit -v 1000000; { echo key,value; yes aaaaaaaa | tr -d '\\n'; } | \"$0\" import - --endpoint \"$1\"";
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell
+        .args(["-c", script, env!("CARGO_BIN_EXE_kvnode"), &node.ip.to_string()])
+        .env("TOKIO_WORKER_THREADS", "1");
+    let endless = String::from_utf8(shell.output().unwrap().stderr).unwrap();
+    assert!(endless.contains("line 2: the record that starts here is longer than 64 MiB"), "{endless}");
+    assert_eq!(run(&node, &["export"], b"").out, "");
+
+    let refused = import(&node, &[], format!("key,value\na,1\n{},2\n", "k".repeat(70_000)));
+    let error = &serde_json::from_str::<Json>(&refused.err).unwrap()["error"];
+    let facts = (&error["code"], &error["facts"]["line"]);
+    assert_eq!(facts, (&json!("KV-KEY-002"), &json!("3")), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_keys_are_kept_unless_overwritten_and_a_dry_run_counts_the_same() {
+    let node = Node::start(85, 85, "");
+    let kv = connect(&node).await;
+    for space in [&[][..], &["--collection", "c"]] {
+        let run = |flags: &[&str], file: &str| import(&node, &[space, flags].concat(), file);
+        let value = async || match space {
+            [] => kv.get("b").await.unwrap().unwrap().value,
+            _ => kv.collection("c").get("b").await.unwrap().unwrap().value.unwrap(),
+        };
+        assert_eq!(run(&[], "key,value\na,1\nb,old\n").counts(), (0, [2, 0, 0, 0]));
+        let file = "key,value\na,1\nb,new\nc,3\n";
+        assert_eq!(run(&["--dry-run", "--overwrite"], file).counts(), (0, [1, 1, 1, 0]));
+        assert_eq!(run(&["--dry-run"], file).counts(), (8, [1, 0, 1, 1]));
+        let kept = run(&[], file);
+        assert!(kept.counts() == (8, [1, 0, 1, 1]) && kept.out.contains("on line 3"), "{kept:?}");
+        assert_eq!(value().await, Value::string("old"));
+        assert_eq!(run(&["--overwrite"], file).counts(), (0, [0, 1, 2, 0]));
+        assert_eq!(value().await, Value::string("new"));
+    }
+}
+
+#[test]
+fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
+    const KEYS: u64 = 2500;
+    let mut nodes = vec![Node::start(86, 86, ""), Node::start(87, 86, ""), Node::start(88, 86, "")];
+    wait("the ring is replicated", || {
+        let status =
+            serde_json::from_str::<Json>(&run(&nodes[0], &["status", "-o", "json"], b"").out).unwrap();
+        status["fully_replicated"] == true && status["tolerated_failures"] == 1
+    });
+    let rows: String = (0..KEYS).map(|n| format!("k{n},{n}\n")).collect();
+    assert_eq!(import(&nodes[0], &[], format!("key,value\n{rows}")).counts(), (0, [KEYS, 0, 0, 0]));
+    nodes.pop();
+    let folder = scratch("ring");
+    let path = folder.join("keys.csv").display().to_string();
+    // The list of collections may be incomplete while the node is being missed, which is exit code 8.
+    let exported = run(&nodes[0], &["export", &path], b"");
+    assert!(matches!(exported.code, 0 | 8), "{exported:?}");
+    let file = std::fs::read_to_string(&path).unwrap();
+    let expected: BTreeSet<String> = (0..KEYS).map(|n| format!("\"k{n}\",\"{n}\",string,,,")).collect();
+    assert_eq!(file.lines().count(), expected.len() + 1);
+    assert_eq!(file.lines().skip(1).map(str::to_owned).collect::<BTreeSet<_>>(), expected);
+
+    nodes.pop();
+    let failed = run(&nodes[0], &["export", &path, "--timeout", "200ms"], b"");
+    assert!(matches!(failed.code, 5 | 6), "{failed:?}");
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), file);
+    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1);
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+proptest! {
+    #[test]
+    fn whatever_is_imported_survives_both_formats(key in "[ a'=\"\\\\,;\r\n\0\u{a0}-]{0,5}", text in "(?s).{0,8}") {
+        for (key, text) in [(&key, &text), (&text, &key)] {
+            cli::transfer::fuzz(format!("\0{}", json!({ "key": key, "collection": text, "value": key })).as_bytes());
+            cli::transfer::fuzz(format!("\0key,value\n{key},{text}").as_bytes());
+        }
+    }
+}
