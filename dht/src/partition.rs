@@ -186,10 +186,10 @@ impl Partition {
 
     /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        let is_asked = |c: &paxos::EntryPayload<Command>| {
+        let is_client_command = |c: &paxos::EntryPayload<Command>| {
             matches!(c, paxos::EntryPayload::Apply(Command::Execute { .. }))
         };
-        !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_asked(&e.command))
+        !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_client_command(&e.command))
     }
 
     /// The replica's current keys and memory usage.
@@ -204,12 +204,12 @@ impl Partition {
 
     /// The approximate size of the retained log entries.
     fn log_bytes(&mut self) -> usize {
-        let kept = self.log.retained_entries();
-        let cut = self.log.last() - kept;
+        let retained = self.log.retained_entries();
+        let cut = self.log.last() - retained;
         while self.large_entries.front().is_some_and(|(index, _)| *index <= cut) {
             self.large_entries.pop_front();
         }
-        let short = usize::try_from(kept).unwrap_or(0).saturating_mul(self.entry_bytes);
+        let short = usize::try_from(retained).unwrap_or(0).saturating_mul(self.entry_bytes);
         self.large_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 

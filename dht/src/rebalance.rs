@@ -9,7 +9,7 @@
 //! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
 //! 3. Leadership moves to the preferred leader if that node is caught up, responsive and not degraded.
 //!
-//! Source: Glendenning et al. 2011 (Scatter); `docs/protocol.md`, "Members change by an entry".
+//! Source: Glendenning et al. 2011 (Scatter); `docs/protocol.md`, "Reconfiguration".
 
 pub(crate) mod snapshot_transfer;
 

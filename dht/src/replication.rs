@@ -237,10 +237,10 @@ impl Replicas {
         id: PartitionId,
         tx: store::TxId,
         status: store::TxnStatus,
-        asked: Time,
+        checked_at: Time,
     ) {
         let Some(p) = self.all.get_mut(id) else { return };
-        p.on_txn_status(ctx, tx, status, asked);
+        p.on_txn_status(ctx, tx, status, checked_at);
         self.flush_queue.enqueue(p);
     }
 

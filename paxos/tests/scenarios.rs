@@ -112,12 +112,12 @@ fn a_follower_read_confirms_the_leader_and_waits_for_sent_entries() {
     let mut s = ScriptedGroup::new(3, 3);
     s.elect(A);
     s.write(A, "x");
-    let asks = |s: &ScriptedGroup, n: usize| {
+    let is_confirmed = |s: &ScriptedGroup, n: usize| {
         let number = s.processes[n].promise_count(node(A).id);
         s.replicas[A].is_confirmed_by(&s.processes[A], node(n).id, number)
     };
-    assert!(asks(&s, B) && asks(&s, C));
-    assert!(!asks(&s, A), "a leader alone is no quorum");
+    assert!(is_confirmed(&s, B) && is_confirmed(&s, C));
+    assert!(!is_confirmed(&s, A), "a leader alone is no quorum");
     s.propose(A, "y");
     let index = s.replicas[A].last();
     s.run_dropping(|body| matches!(body, PaxosBody::Accepted { .. }));
@@ -131,7 +131,7 @@ fn a_follower_read_confirms_the_leader_and_waits_for_sent_entries() {
     // A is isolated and C is elected. B and C no longer confirm A.
     s.isolated = vec![A];
     s.elect(C);
-    assert!(!asks(&s, B) && !asks(&s, C));
+    assert!(!is_confirmed(&s, B) && !is_confirmed(&s, C));
 }
 
 #[test]

@@ -82,11 +82,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn logs_round_trip(entries in proptest::collection::btree_map(".{0,6}", entry(), 0..6), failed in proptest::option::of(".{1,4}"), is_of_one_moment: bool) {
+        fn logs_round_trip(entries in proptest::collection::btree_map(".{0,6}", entry(), 0..6), failed in proptest::option::of(".{1,4}"), is_snapshot: bool) {
             let key = |k: String| Key::new(k.as_bytes());
             let entries: BTreeMap<Key, TxLogEntry> = entries.into_iter().map(|(k, e)| (key(k), e)).collect();
-            let is_of_one_moment = is_of_one_moment && !entries.is_empty();
-            let log = TxLog { entries, failed: failed.map(key), is_consistent_snapshot: is_of_one_moment };
+            let is_snapshot = is_snapshot && !entries.is_empty();
+            let log = TxLog { entries, failed: failed.map(key), is_consistent_snapshot: is_snapshot };
             prop_assert_eq!(keys(&encode(&log)), log.entries.len());
             prop_assert_eq!(decode(&encode(&log)), Ok(log));
         }

@@ -78,8 +78,8 @@ impl HashRing {
 
 impl FromIterator<(Position, NodeRef)> for HashRing {
     fn from_iter<I: IntoIterator<Item = (Position, NodeRef)>>(nodes: I) -> HashRing {
-        let once: BTreeMap<NodeId, (Position, NodeRef)> = nodes.into_iter().map(|n| (n.1.id, n)).collect();
-        let mut nodes: Vec<_> = once.into_values().collect();
+        let by_id: BTreeMap<NodeId, (Position, NodeRef)> = nodes.into_iter().map(|n| (n.1.id, n)).collect();
+        let mut nodes: Vec<_> = by_id.into_values().collect();
         nodes.sort_unstable_by_key(|(position, node)| (*position, node.id));
         HashRing { nodes }
     }
@@ -202,8 +202,8 @@ mod tests {
             held.entry(pick_preferred_leader(partition, &targets).expect("a leader").id).or_default().1 += 1;
         }
         let n = u64::try_from(hash_ring.len()).expect("small");
-        let ratio = |of: fn(&(u64, u64)) -> u64| {
-            held.values().map(of).max().unwrap_or(0) * n * 1000 / held.values().map(of).sum::<u64>()
+        let ratio = |field: fn(&(u64, u64)) -> u64| {
+            held.values().map(field).max().unwrap_or(0) * n * 1000 / held.values().map(field).sum::<u64>()
         };
         (ratio(|h| h.0), ratio(|h| h.1))
     }
@@ -216,12 +216,12 @@ mod tests {
         for seed in 0..8 {
             let mut hash_ring = HashRing::new();
             let mut id = seed << 32;
-            let mut come = |hash_ring: &mut HashRing| {
+            let mut add_node = |hash_ring: &mut HashRing| {
                 id += 1;
                 join(hash_ring, &p, id, id);
             };
             for _ in 0..20 {
-                come(&mut hash_ring);
+                add_node(&mut hash_ring);
                 let (held, led) = imbalance(&hash_ring, &p);
                 let w = worst.entry(hash_ring.len()).or_default();
                 (w[0], w[1]) = (w[0].max(held), w[1].max(led));
@@ -234,7 +234,7 @@ mod tests {
                     let gone = hash_ring.iter().nth(nth).expect("it is there").1.id;
                     hash_ring.remove(gone);
                 } else {
-                    come(&mut hash_ring);
+                    add_node(&mut hash_ring);
                 }
                 let (held, led) = imbalance(&hash_ring, &p);
                 let w = worst.entry(hash_ring.len()).or_default();

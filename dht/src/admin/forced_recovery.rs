@@ -185,7 +185,7 @@ fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
 /// Whether a quorum of these members has reported a replica in this membership.
 fn has_quorum(members: &Membership, held: &[(NodeRef, ReplicaSummary)]) -> bool {
     let has_reported =
-        |n: &&NodeRef| held.iter().any(|(of, h)| of.id == n.id && h.members.index == members.index);
+        |n: &&NodeRef| held.iter().any(|(holder, h)| holder.id == n.id && h.members.index == members.index);
     members.nodes.iter().filter(has_reported).count() >= members.quorum()
 }
 

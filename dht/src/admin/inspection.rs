@@ -52,20 +52,20 @@ impl Inspections {
         };
         let own = local_key_state(ctx, replicas, key);
         let mut seen: Vec<InspectedReplica> = Vec::new();
-        let mut asked: Vec<NodeRef> = Vec::new();
+        let mut targets: Vec<NodeRef> = Vec::new();
         for (slot, node) in (0..Slot::MAX).zip(members) {
             let is_me = node.id == ctx.me.id;
             if !is_me && ctx.is_live(node.id) {
-                asked.push(node);
+                targets.push(node);
             }
             let state = if is_me { own } else { ReplicaKeyState::NoResponse };
             seen.push(InspectedReplica { slot, owner: Some(node), state });
         }
-        if asked.is_empty() || self.open.len() >= OPEN_MAX {
+        if targets.is_empty() || self.open.len() >= OPEN_MAX {
             return ctx.reply(id, Reply::Inspected(seen));
         }
         let inspection = ctx.next_id();
-        for node in asked {
+        for node in targets {
             ctx.send(node, Message::Inspect { inspection, key: key.clone() });
         }
         self.open.insert(inspection, Inspection { id, deadline: ctx.now + REPLY_TIMEOUT, replicas: seen });

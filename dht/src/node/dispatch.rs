@@ -270,8 +270,8 @@ impl DhtNode {
     }
 
     fn on_member_event(&mut self, event: MemberEvent) {
-        type Tell = fn(NodeRef) -> Event;
-        let (id, make_event): (NodeId, Option<Tell>) = match event {
+        type MakeEvent = fn(NodeRef) -> Event;
+        let (id, make_event): (NodeId, Option<MakeEvent>) = match event {
             MemberEvent::Up(id) => (id, Some(Event::MemberUp)),
             MemberEvent::Refuted(id) => (id, Some(Event::MemberUp)),
             MemberEvent::Updated(id) => (id, None),

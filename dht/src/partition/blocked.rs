@@ -17,11 +17,11 @@ impl Partition {
         if self.records.has_no_locks() {
             return None;
         }
-        let of = |key: &Key| self.records.lookup(key).lock.map(|l| l.tx);
+        let lock_holder = |key: &Key| self.records.lookup(key).lock.map(|l| l.tx);
         match action {
-            Action::Change { key, .. } => of(key),
-            Action::Commit { keys, .. } => keys.iter().find_map(|(k, _, _)| of(k)),
-            Action::Lock { tx, keys } => keys.iter().find_map(|(k, _, _)| of(k).filter(|l| l != tx)),
+            Action::Change { key, .. } => lock_holder(key),
+            Action::Commit { keys, .. } => keys.iter().find_map(|(k, _, _)| lock_holder(k)),
+            Action::Lock { tx, keys } => keys.iter().find_map(|(k, _, _)| lock_holder(k).filter(|l| l != tx)),
             Action::Edit { .. } | Action::Decide { .. } | Action::Abort { .. } | Action::Resolve { .. } => {
                 None
             }
@@ -39,10 +39,10 @@ impl Partition {
     }
 
     /// Handles the result of a transaction status check, and answers the reads that arrived before the check.
-    pub(crate) fn on_txn_status(&mut self, ctx: &mut Context, tx: TxId, status: TxnStatus, asked: Time) {
+    pub(crate) fn on_txn_status(&mut self, ctx: &mut Context, tx: TxId, status: TxnStatus, checked_at: Time) {
         let is_read = |b: &mut BlockedRequest| {
             let is_answerable = status != TxnStatus::Pending || !b.caller.waits_for_locks;
-            b.tx == tx && matches!(b.op, BlockedOp::Read(_)) && b.since < asked && is_answerable
+            b.tx == tx && matches!(b.op, BlockedOp::Read(_)) && b.since < checked_at && is_answerable
         };
         let reads: Vec<BlockedRequest> = self.pending.blocked.extract_if(.., is_read).collect();
         for b in reads {

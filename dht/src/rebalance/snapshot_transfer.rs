@@ -9,7 +9,7 @@
 //! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
 //! 3. A durable receiver writes each chunk to its WAL, and acknowledges it when that is synced.
 //!
-//! Source: `docs/protocol.md`, "Members change by an entry".
+//! Source: `docs/protocol.md`, "Reconfiguration".
 
 use crate::context::Context;
 use crate::context::journal::{Stream, StreamKind, WalPin};
@@ -209,8 +209,8 @@ impl SnapshotTransfers {
     ) {
         let ack =
             |chunks, installed_at| Message::SnapshotAck { partition: id, transfer, chunks, installed_at };
-        if let Some((of, chunks, index)) = self.completed.get(&id)
-            && *of == transfer
+        if let Some((completed_transfer, chunks, index)) = self.completed.get(&id)
+            && *completed_transfer == transfer
         {
             return send_ack(ctx, from, ack(*chunks, Some(*index)));
         }

@@ -110,8 +110,8 @@ impl Replicas {
 
     /// Rechecks the partitions of a member that was proved dead, because fewer votes may now suffice.
     pub(crate) fn on_proved_dead(&mut self, ctx: &mut Context, node: NodeId) {
-        let of = |p: &&Partition| p.log.members().contains(node);
-        let ids: Vec<PartitionId> = self.iter().filter(of).map(|p| p.id).collect();
+        let has_member = |p: &&Partition| p.log.members().contains(node);
+        let ids: Vec<PartitionId> = self.iter().filter(has_member).map(|p| p.id).collect();
         for id in ids {
             let Some(p) = self.all.get_mut(id) else { continue };
             if p.log.is_leader() {
@@ -135,9 +135,9 @@ fn is_first(ctx: &Context, p: &Partition) -> bool {
 /// Asks the known members and the target members for newer decided entries, or for a removal notice.
 fn request_catch_up(ctx: &Context, p: &Partition, out: &mut Outbox<Command>) {
     let known = p.log.members().nodes.iter().copied();
-    let asked: BTreeSet<NodeRef> =
+    let targets: BTreeSet<NodeRef> =
         known.chain(ctx.target_members(p.id)).filter(|n| n.id != ctx.me.id).collect();
-    for node in asked {
+    for node in targets {
         p.log.request_catch_up(node, out);
     }
 }

@@ -336,11 +336,11 @@ impl Coordinator {
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { .. })) => {
                 self.is_committed = true;
-                let of = |p: &Participant| {
+                let written_versions = |p: &Participant| {
                     let written = p.keys.iter().filter(|(_, _, i)| *i != Intent::Keep);
                     written.map(|(k, _, _)| (k.clone(), p.version)).collect::<Vec<_>>()
                 };
-                let versions = self.participants.iter().flat_map(of).collect();
+                let versions = self.participants.iter().flat_map(written_versions).collect();
                 self.committed(versions)
             }
             // An earlier attempt of this commit succeeded, under another transaction id.
@@ -455,10 +455,10 @@ impl Coordinator {
 
     /// Fills in the version of each write, and replies that the transaction has committed.
     fn committed(&mut self, versions: Vec<(Key, u64)>) -> Vec<CoordinatorOutput> {
-        let of: BTreeMap<&Key, u64> = versions.iter().map(|(k, v)| (k, *v)).collect();
+        let version_by_key: BTreeMap<&Key, u64> = versions.iter().map(|(k, v)| (k, *v)).collect();
         for (step, result) in self.request.steps.iter().zip(&mut self.results) {
             if let Reply::Changed { version, .. } = result {
-                *version = of.get(&step.key).copied().unwrap_or(*version);
+                *version = version_by_key.get(&step.key).copied().unwrap_or(*version);
             }
         }
         self.reply(TxOutcome::Committed(versions))

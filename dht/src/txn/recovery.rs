@@ -106,7 +106,7 @@ impl TxnRecovery {
         id: PartitionId,
     ) -> bool {
         let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else {
-            self.tracked.retain(|(of, _), _| *of != id);
+            self.tracked.retain(|(partition, _), _| *partition != id);
             self.commit_id_expiry.remove(&id);
             return false;
         };
@@ -122,7 +122,7 @@ impl TxnRecovery {
         );
         let blocking = p.blocking_txns();
         let locks: BTreeSet<TxId> = p.records.locks().map(|(_, l)| l.tx).collect();
-        self.tracked.retain(|(of, tx), _| *of != id || locks.contains(tx));
+        self.tracked.retain(|(partition, tx), _| *partition != id || locks.contains(tx));
         for tx in &locks {
             let now = ctx.now;
             let fresh = || TrackedTxn {
@@ -195,7 +195,7 @@ impl TxnRecovery {
         result: &OperationResult,
     ) {
         let Some(m) = self.tracked.get_mut(&(id, tx)) else { return };
-        let Some(asked) = m.checked_at.take() else { return };
+        let Some(checked_at) = m.checked_at.take() else { return };
         m.backoff = (m.backoff * 2).min(STATUS_CHECK_BACKOFF_MAX);
         m.next = ctx.now + m.backoff;
         let at = m.next;
@@ -212,7 +212,7 @@ impl TxnRecovery {
             | OperationResult::Rejected(_)
             | OperationResult::Unknown(_) => return,
         };
-        replicas.on_txn_status(ctx, id, tx, status, asked);
+        replicas.on_txn_status(ctx, id, tx, status, checked_at);
     }
 
     /// Handles the result of finishing an orphan in one of its participants.

@@ -113,14 +113,14 @@ impl TxLog {
     /// [`Failure::TooMuchEdited`]. The log must be discarded after that.
     pub fn execute(&mut self, steps: &[Step], value_bytes_max: usize) -> Result<Vec<Reply>, Failure> {
         let mut edited_bytes = 0;
-        let go = |s: &Step| {
+        let run_step = |s: &Step| {
             edited_bytes += s.change.as_ref().map_or(0, |c| c.edited_bytes(self.value_of(&s.key)));
             if edited_bytes > EDITED_BYTES_MAX {
                 return Err(Failure::TooMuchEdited { edited_bytes_max: EDITED_BYTES_MAX });
             }
             Ok(self.step(s, value_bytes_max))
         };
-        steps.iter().map(go).collect()
+        steps.iter().map(run_step).collect()
     }
 
     /// The value of a key as the next step sees it.

@@ -65,8 +65,8 @@ impl Context {
     }
 
     pub fn is_up(&self, process: usize) -> bool {
-        let life = &self.processes[process];
-        life.is_alive && life.stalls_until <= self.now
+        let status = &self.processes[process];
+        status.is_alive && status.stalls_until <= self.now
     }
 
     /// Whether `me` currently receives nothing from `other`.

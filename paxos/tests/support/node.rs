@@ -411,9 +411,10 @@ impl Node {
         }
         // A large membership tolerates adding a node that has just died. A small one would lose its quorum.
         let is_small = r.members().nodes.len() < 3 || cx.target_members[p].len() < 3;
-        let lives = &cx.processes;
-        let is_present =
-            |id| !is_small || lives[process_index(id)].is_alive && !lives[process_index(id)].is_replaced;
+        let statuses = &cx.processes;
+        let is_present = |id| {
+            !is_small || statuses[process_index(id)].is_alive && !statuses[process_index(id)].is_replaced
+        };
         let answers =
             |id| skips_checks || is_present(id) && last_contact.get(&id).is_some_and(|at| now < at + 60);
         let target = cx.target_members(p);

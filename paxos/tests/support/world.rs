@@ -178,12 +178,12 @@ impl World {
 
     fn deliver(&mut self, from: NodeRef, to: NodeRef, payload: TestMessage) {
         let process = process_index(to.id);
-        let life = &self.cx.processes[process];
-        if life.stalls_until > self.cx.now {
-            let after = life.stalls_until - self.cx.now;
+        let status = &self.cx.processes[process];
+        if status.stalls_until > self.cx.now {
+            let after = status.stalls_until - self.cx.now;
             return self.schedule(after, ScheduledEvent::Arrives(from, to, payload));
         }
-        if !life.is_alive {
+        if !status.is_alive {
             return;
         }
         self.stats.messages += 1;

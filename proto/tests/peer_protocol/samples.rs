@@ -253,7 +253,7 @@ fn replication_messages() -> Vec<Message> {
 }
 
 fn admin_messages() -> Vec<Message> {
-    let inspected = |sight| Message::InspectReply { inspection: 2, state: sight };
+    let inspected = |state| Message::InspectReply { inspection: 2, state };
     let summary = CollectionSummary { name: key("c"), revision: 6, keys: 7, leases: 8, bytes: 9 };
     let holding =
         ReplicaSummary { partition: PARTITION, members: membership(), recency: (ballot(12), 13), keys: 14 };

@@ -46,7 +46,7 @@ mod tests {
 
     /// The indexes of the degraded members, given each member's delay and packet size limit.
     fn degraded_of(all: &[(u16, u16)]) -> Vec<(u64, Degradation)> {
-        let of = |(i, (late_ms, packet_bytes)): (u64, &(u16, u16))| MemberInfo {
+        let member_info = |(i, (late_ms, packet_bytes)): (u64, &(u16, u16))| MemberInfo {
             node: NodeRef { id: NodeId(i), addr: ([127, 0, 0, 1], 1).into() },
             client_addr: None,
             incarnation: 1,
@@ -59,7 +59,7 @@ mod tests {
             scheduling_delay_ms: *late_ms,
             packet_bytes_max: *packet_bytes,
         };
-        let all: Vec<MemberInfo> = (0..).zip(all).map(of).collect();
+        let all: Vec<MemberInfo> = (0..).zip(all).map(member_info).collect();
         find_degraded(all.iter()).into_iter().map(|(n, why)| (n.id.0, why)).collect()
     }
 

@@ -39,8 +39,8 @@ fn contents_at(c: &Collection, revision: Index) -> Result<Vec<(String, String)>,
     Ok(page.items.iter().map(text).collect())
 }
 
-fn pairs(of: &[(&str, &str)]) -> Vec<(String, String)> {
-    of.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
+fn pairs(items: &[(&str, &str)]) -> Vec<(String, String)> {
+    items.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
 }
 
 #[test]

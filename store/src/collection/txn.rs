@@ -228,7 +228,7 @@ pub struct TxnResult {
 impl TxnResult {
     /// Approximate size of the returned keys and values.
     pub fn size_bytes(&self) -> usize {
-        let of = |done: &TxnOpResult| match done {
+        let result_bytes = |done: &TxnOpResult| match done {
             TxnOpResult::Range(r) => r.items.iter().map(CollectionItem::size_bytes).sum(),
             TxnOpResult::Put { previous: before } => before.as_ref().map_or(0, CollectionItem::size_bytes),
             TxnOpResult::Deleted { previous: before, .. } => {
@@ -236,7 +236,7 @@ impl TxnResult {
             }
             TxnOpResult::Txn(t) => t.size_bytes(),
         };
-        self.results.iter().map(of).sum()
+        self.results.iter().map(result_bytes).sum()
     }
 }
 
@@ -271,12 +271,12 @@ impl Collection {
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let of = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let holds = |v: Option<&super::KeyVersion>| {
             let order = match &compare.target {
                 CompareOperand::Version(n) => v.map_or(0, |v| i64::from(v.version)).cmp(n),
-                CompareOperand::CreateRevision(n) => v.map_or(0, |v| of(v.create_revision)).cmp(n),
-                CompareOperand::ModRevision(n) => v.map_or(0, |v| of(v.mod_revision)).cmp(n),
+                CompareOperand::CreateRevision(n) => v.map_or(0, |v| signed(v.create_revision)).cmp(n),
+                CompareOperand::ModRevision(n) => v.map_or(0, |v| signed(v.mod_revision)).cmp(n),
                 CompareOperand::Lease(n) => v.map_or(0, |v| v.lease.0).cmp(n),
                 CompareOperand::Value(value) => match v.and_then(|v| v.value.as_ref()) {
                     Some(v) => comparable_bytes(v).cmp(comparable_bytes(value)),

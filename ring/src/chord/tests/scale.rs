@@ -6,7 +6,7 @@ use super::net::Net;
 use crate::chord::ChordConfig;
 use core::time::Duration;
 
-struct Figures {
+struct Measurements {
     converged_after: Duration,
     hops: f64,
     hops_max: u32,
@@ -15,7 +15,7 @@ struct Figures {
     sent_max: u64,
 }
 
-fn measure(nodes: usize) -> Figures {
+fn measure(nodes: usize) -> Measurements {
     let mut net = Net::new(7, ChordConfig::default());
     let position = net.random_position();
     net.start(position);
@@ -42,10 +42,10 @@ fn measure(nodes: usize) -> Figures {
         let first = order.iter().min_by_key(|p| p.rank_from(*position));
         assert_eq!(successors.first(), first);
     }
-    let mean = |sum: u64, of: usize| {
-        f64::from(u32::try_from(sum).expect("small")) / f64::from(u32::try_from(of).expect("small"))
+    let mean = |sum: u64, count: usize| {
+        f64::from(u32::try_from(sum).expect("small")) / f64::from(u32::try_from(count).expect("small"))
     };
-    Figures {
+    Measurements {
         converged_after,
         hops: mean(net.found.iter().map(|f| u64::from(f.3)).sum(), net.found.len()),
         hops_max: net.found.iter().map(|f| f.3).max().expect("some"),

@@ -273,9 +273,9 @@ fn frequent_load_updates_spread_with_few_messages() {
     for n in [3, 8, 40] {
         let mut net = Net::new(n, n);
         net.run(Duration::from_secs(10));
-        let at_rest = sent_while(&mut net, |_| {});
+        let idle = sent_while(&mut net, |_| {});
         let loaded = sent_while(&mut net, |m| m.keys += 1);
-        assert!(loaded <= at_rest + 10, "{n} nodes: {loaded} messages a second, {at_rest} when idle");
+        assert!(loaded <= idle + 10, "{n} nodes: {loaded} messages a second, {idle} when idle");
         net.run(Duration::from_secs(n / 10));
         assert!(net.nodes.values().flat_map(Members::live_infos).all(|m| m.keys == 11), "{n} nodes");
     }

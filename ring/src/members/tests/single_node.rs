@@ -36,7 +36,7 @@ fn a_local_stall_does_not_count_as_silence() {
     let late = Time::from_millis(6400);
     m.handle_timeout(late);
     let events = run_alone(&mut m, late + Duration::from_secs(2), |_, _| ());
-    let first = events.iter().find(|e| is_alarm(&e.1)).expect("they are silent still");
+    let first = events.iter().find(|e| is_alarm(&e.1)).expect("they are still silent");
     assert!(first.0.since(late) >= Duration::from_millis(500), "{first:?}");
     assert_eq!(events.iter().filter(|e| is_death(&e.1)).count(), 3);
 }
@@ -270,10 +270,10 @@ fn the_hash_ring_is_rebuilt_for_membership_changes_but_not_for_load() {
         m.poll_hash_ring(Time(0), 3, core::time::Duration::ZERO)
             .map(|ring| ring.iter().map(|(_, n)| n.id).collect::<BTreeSet<_>>())
     };
-    let of = |all: &[u64]| Some(all.iter().map(|i| node(*i).id).collect());
-    assert_eq!(after(info(4, 1, MemberState::Alive)), of(&[1, 2, 3, 4]));
+    let ids = |all: &[u64]| Some(all.iter().map(|i| node(*i).id).collect());
+    assert_eq!(after(info(4, 1, MemberState::Alive)), ids(&[1, 2, 3, 4]));
     assert_eq!(after(info(4, 2, MemberState::Alive)), None);
-    assert_eq!(after(info(4, 3, MemberState::Leaving)), of(&[1, 2, 3]));
+    assert_eq!(after(info(4, 3, MemberState::Leaving)), ids(&[1, 2, 3]));
     let restarted = NodeRef { addr: node(2).addr, ..node(5) };
-    assert_eq!(after(MemberInfo { node: restarted, ..info(5, 1, MemberState::Alive) }), of(&[1, 3, 5]));
+    assert_eq!(after(MemberInfo { node: restarted, ..info(5, 1, MemberState::Alive) }), ids(&[1, 3, 5]));
 }
