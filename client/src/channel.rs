@@ -30,8 +30,8 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(who) = &self.authorization {
-            request.headers_mut().insert(AUTHORIZATION, who.clone());
+        if let Some(authorization) = &self.authorization {
+            request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
         self.inner.call(request)
     }

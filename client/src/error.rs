@@ -348,7 +348,7 @@ mod tests {
     use core::time::Duration;
 
     #[tokio::test]
-    async fn nothing_was_sent_where_no_connection_was_made_in_time() {
+    async fn a_connect_timeout_is_reported_as_not_applied() {
         const ETIMEDOUT: i32 = 110;
         let waited = tokio::time::timeout(Duration::ZERO, core::future::pending::<()>()).await;
         let late = io::Error::new(io::ErrorKind::TimedOut, waited.expect_err("it never comes"));

@@ -303,7 +303,7 @@ fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) ->
         memory_budget: Arc::clone(peers.memory_budget()),
         peers: Some(Arc::clone(peers)),
         is_tracing: settings.traces.is_some(),
-        settings: settings.shown.clone(),
+        settings: settings.effective.clone(),
         log: settings.log.clone(),
         allows_bench: settings.allows_bench,
         connections_max: settings.connections_max,

@@ -262,16 +262,16 @@ mod tests {
     }
 
     #[test]
-    fn hosts_have_names_or_addresses_and_perhaps_a_port() {
-        let shown = |t: &str| t.parse::<HostPort>().map(|h| h.to_string());
-        assert_eq!(shown("10.2.1.3"), Ok("10.2.1.3:14195".to_owned()));
-        assert_eq!(shown("10.2.1.3:99"), Ok("10.2.1.3:99".to_owned()));
-        assert_eq!(shown("node-1.example:99"), Ok("node-1.example:99".to_owned()));
-        assert_eq!(shown("::1"), Ok("[::1]:14195".to_owned()));
-        assert_eq!(shown("[::1]"), Ok("[::1]:14195".to_owned()));
-        assert_eq!(shown("[::1]:99"), Ok("[::1]:99".to_owned()));
+    fn hosts_are_names_or_addresses_with_an_optional_port() {
+        let displayed = |t: &str| t.parse::<HostPort>().map(|h| h.to_string());
+        assert_eq!(displayed("10.2.1.3"), Ok("10.2.1.3:14195".to_owned()));
+        assert_eq!(displayed("10.2.1.3:99"), Ok("10.2.1.3:99".to_owned()));
+        assert_eq!(displayed("node-1.example:99"), Ok("node-1.example:99".to_owned()));
+        assert_eq!(displayed("::1"), Ok("[::1]:14195".to_owned()));
+        assert_eq!(displayed("[::1]"), Ok("[::1]:14195".to_owned()));
+        assert_eq!(displayed("[::1]:99"), Ok("[::1]:99".to_owned()));
         for bad in ["", ":99", "a b", "host:port", "host:0", "http://host", "1:2:3:zz"] {
-            assert!(shown(bad).is_err(), "{bad}");
+            assert!(displayed(bad).is_err(), "{bad}");
         }
     }
 }

@@ -68,7 +68,7 @@ fn raise_and_check_limits() -> Result<(), Diagnostic> {
 
 /// Runs the server until it is told to stop. Does not return after a clean end: the process exits at once,
 /// without waiting for tasks that are left.
-pub fn serve(settings: Settings, shown: Vec<EffectiveSetting>) -> Result<(), Diagnostic> {
+pub fn serve(settings: Settings, effective: Vec<EffectiveSetting>) -> Result<(), Diagnostic> {
     raise_and_check_limits()?;
     let (log, written) = logging::init(LogFormat::Auto, &settings.log).map_err(|e| {
         Diagnostic::new(
@@ -78,7 +78,7 @@ pub fn serve(settings: Settings, shown: Vec<EffectiveSetting>) -> Result<(), Dia
             "set --log to a level, such as info",
         )
     })?;
-    let mut settings = RunSettings { shown, log, ..process_settings(settings)? };
+    let mut settings = RunSettings { effective, log, ..process_settings(settings)? };
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {

@@ -69,7 +69,7 @@ pub struct RunSettings {
     /// Where spans go, if operations are traced.
     pub traces: Option<TraceSettings>,
     /// The settings as displayed to users.
-    pub shown: Vec<EffectiveSetting>,
+    pub effective: Vec<EffectiveSetting>,
     /// The latest lines of the log.
     pub log: LogTail,
     /// Whether the dashboard may start benchmarks.
@@ -99,7 +99,7 @@ impl Default for RunSettings {
             join_timeout: Some(Duration::from_secs(60)),
             leave_timeout: Duration::from_secs(9),
             traces: None,
-            shown: Vec::new(),
+            effective: Vec::new(),
             log: LogTail::default(),
             allows_bench: false,
         }

@@ -58,7 +58,7 @@ impl Certificate {
     }
 
     /// Why no verifier accepts it from a node or a client, whoever issued it.
-    pub(crate) fn defect(&self, whose: &str) -> Option<Error> {
+    pub(crate) fn defect(&self, description: &str) -> Option<Error> {
         let (why, fix) = if !self.is_version_3 {
             (
                 "is not an X.509 version 3 certificate",
@@ -72,7 +72,7 @@ impl Certificate {
         } else {
             return None;
         };
-        Some(Error::Unsupported { whose: whose.to_owned(), why, fix })
+        Some(Error::Unsupported { description: description.to_owned(), why, fix })
     }
 
     /// Its names, separated by commas.

@@ -37,8 +37,8 @@ pub(crate) fn diagnose(
     let (rustls::Error::InvalidCertificate(cause), Ok(leaf)) = (e, Certificate::read(end_entity)) else {
         return from_rustls(e, || None, owner);
     };
-    let whose = format!("{owner}, which is for {},", leaf.names_text());
-    if let Some(defect) = leaf.defect(&whose) {
+    let description = format!("{owner}, which is for {},", leaf.names_text());
+    if let Some(defect) = leaf.defect(&description) {
         return defect;
     }
     let intermediates: Vec<_> = intermediates.iter().filter_map(|c| Certificate::read(c).ok()).collect();
@@ -49,25 +49,25 @@ pub(crate) fn diagnose(
     }
     let issuer = issuer.clone();
     if *cause == CertificateError::UnknownIssuer {
-        return Error::UnknownAuthority { whose, issuer, trusted: trusted.join("\", \"") };
+        return Error::UnknownAuthority { description, issuer, trusted: trusted.join("\", \"") };
     }
     if *cause == CertificateError::BadSignature {
-        return Error::AuthorityKeyMismatch { whose, issuer };
+        return Error::AuthorityKeyMismatch { description, issuer };
     }
-    let mut error = from_rustls(e, || None, &whose);
+    let mut error = from_rustls(e, || None, &description);
     let intermediate = |is_it: &dyn Fn(&Certificate) -> bool| {
         let found = intermediates.iter().find(|c| !is_it(&leaf) && is_it(c));
-        found.map(|c| format!("the intermediate CA \"{}\" of {whose}", c.subject))
+        found.map(|c| format!("the intermediate CA \"{}\" of {description}", c.subject))
     };
-    if let Error::Expired { whose, not_after, .. } = &mut error
+    if let Error::Expired { description, not_after, .. } = &mut error
         && let Some(name) = intermediate(&|c| c.not_after == *not_after)
     {
-        *whose = name;
+        *description = name;
     }
-    if let Error::NotYetValid { whose, not_before, .. } = &mut error
+    if let Error::NotYetValid { description, not_before, .. } = &mut error
         && let Some(name) = intermediate(&|c| c.not_before == *not_before)
     {
-        *whose = name;
+        *description = name;
     }
     error
 }

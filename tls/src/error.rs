@@ -66,10 +66,10 @@ pub enum Error {
         path: PathBuf,
     },
     /// A certificate that rustls rejects regardless of its issuer.
-    #[error("{whose} {why}")]
+    #[error("{description} {why}")]
     Unsupported {
         /// Names the certificate.
-        whose: String,
+        description: String,
         /// What is wrong with it.
         why: &'static str,
         /// How to issue one that works.
@@ -77,12 +77,12 @@ pub enum Error {
     },
     /// The other side finds a certificate out of date that is valid by the local clock.
     #[error(
-        "it rejects {whose} as expired or not yet valid, but that is valid from {} to {}, and the clock here says {}",
+        "it rejects {description} as expired or not yet valid, but that is valid from {} to {}, and the clock here says {}",
         date(*not_before), date(*not_after), date(*now)
     )]
     ClockSkew {
         /// Names the certificate.
-        whose: String,
+        description: String,
         /// The start of its validity.
         not_before: i64,
         /// The end of its validity.
@@ -91,20 +91,20 @@ pub enum Error {
         now: i64,
     },
     /// A certificate has expired.
-    #[error("{whose} expired on {}; the clock here says {}", date(*not_after), date(*now))]
+    #[error("{description} expired on {}; the clock here says {}", date(*not_after), date(*now))]
     Expired {
         /// Names the certificate.
-        whose: String,
+        description: String,
         /// The end of its validity.
         not_after: i64,
         /// The local time.
         now: i64,
     },
     /// A certificate is not yet valid.
-    #[error("{whose} is only valid from {}; the clock here says {}", date(*not_before), date(*now))]
+    #[error("{description} is only valid from {}; the clock here says {}", date(*not_before), date(*now))]
     NotYetValid {
         /// Names the certificate.
-        whose: String,
+        description: String,
         /// The start of its validity.
         not_before: i64,
         /// The local time.
@@ -119,10 +119,10 @@ pub enum Error {
         presented: String,
     },
     /// The certificate was issued by an untrusted CA.
-    #[error("{whose} chains to \"{issuer}\", but only \"{trusted}\" is trusted")]
+    #[error("{description} chains to \"{issuer}\", but only \"{trusted}\" is trusted")]
     UnknownAuthority {
         /// Names the certificate.
-        whose: String,
+        description: String,
         /// The issuer at the end of its chain.
         issuer: String,
         /// The subjects of the trusted CAs.
@@ -130,28 +130,30 @@ pub enum Error {
     },
     /// The issuer has the name of a trusted CA, but another key.
     #[error(
-        "{whose} was issued by a CA named \"{issuer}\", but the trusted CA of that name has a different key"
+        "{description} was issued by a CA named \"{issuer}\", but the trusted CA of that name has a different key"
     )]
     AuthorityKeyMismatch {
         /// Names the certificate.
-        whose: String,
+        description: String,
         /// The name that both CAs have.
         issuer: String,
     },
     /// A client presented a certificate that is not for clients.
-    #[error("{whose} lacks the extended key usage clientAuth")]
+    #[error("{description} lacks the extended key usage clientAuth")]
     NotForClients {
         /// Names the certificate.
-        whose: String,
+        description: String,
     },
     /// The other side had to present a certificate, and did not.
     #[error("it presented no certificate")]
     NoCertificate,
     /// A client certificate was used where a node's is required.
-    #[error("{whose} lacks the extended key usage serverAuth: a client certificate cannot identify a node")]
+    #[error(
+        "{description} lacks the extended key usage serverAuth: a client certificate cannot identify a node"
+    )]
     NotForNodes {
         /// Names the certificate.
-        whose: String,
+        description: String,
     },
     /// The other side responded with something other than TLS.
     #[error("it does not speak TLS on that port")]
@@ -163,10 +165,10 @@ pub enum Error {
     #[error("it requires a client certificate, and none was presented")]
     CertificateRequired,
     /// The other side rejected the certificate that was presented.
-    #[error("it rejects {whose}: {why}")]
+    #[error("it rejects {description}: {why}")]
     Refused {
         /// Names the certificate.
-        whose: String,
+        description: String,
         /// The reason, derived from the TLS alert.
         why: String,
         /// What to change.
@@ -285,13 +287,13 @@ pub(crate) fn from_rustls(
 #[allow(clippy::wildcard_enum_match_arm, reason = "an enum of another crate, which may grow")]
 fn from_certificate_error(e: &CertificateError, theirs: &str) -> Error {
     let seconds = |t: &rustls::pki_types::UnixTime| i64::try_from(t.as_secs()).unwrap_or(i64::MAX);
-    let whose = theirs.to_owned();
+    let description = theirs.to_owned();
     match e {
         CertificateError::ExpiredContext { time, not_after } => {
-            Error::Expired { whose, not_after: seconds(not_after), now: seconds(time) }
+            Error::Expired { description, not_after: seconds(not_after), now: seconds(time) }
         }
         CertificateError::NotValidYetContext { time, not_before } => {
-            Error::NotYetValid { whose, not_before: seconds(not_before), now: seconds(time) }
+            Error::NotYetValid { description, not_before: seconds(not_before), now: seconds(time) }
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names: Vec<String> = presented.iter().map(|n| strip_name_type(n)).collect();
@@ -302,14 +304,14 @@ fn from_certificate_error(e: &CertificateError, theirs: &str) -> Error {
             Error::NameMismatch { expected: expected.to_str().into_owned(), presented }
         }
         CertificateError::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {
-            Error::NotForClients { whose }
+            Error::NotForClients { description }
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            Error::NotForNodes { whose }
+            Error::NotForNodes { description }
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Error::Unsupported {
-            whose,
+            description,
             why: "is signed with an unsupported algorithm, such as SHA-1 or P-521",
             fix: "sign it with SHA-256 or stronger, by a CA with an RSA, P-256, P-384 or Ed25519 key",
         },
@@ -342,23 +344,27 @@ fn from_alert(alert: AlertDescription, own: Option<&Certificate>) -> Error {
     let Some(own) = own.filter(|_| is_of_certificate) else {
         return Error::Other(format!("the other side ended the handshake: {alert:?}"));
     };
-    let whose = format!("this certificate, which is for {},", own.names_text());
-    if let Some(defect) = own.defect(&whose) {
+    let description = format!("this certificate, which is for {},", own.names_text());
+    if let Some(defect) = own.defect(&description) {
         return defect;
     }
     let (not_before, not_after, now) = (own.not_before, own.not_after, now());
     let (why, fix) = match alert {
         AlertDescription::CertificateExpired if now < not_before => {
-            return Error::NotYetValid { whose, not_before, now };
+            return Error::NotYetValid { description, not_before, now };
         }
         AlertDescription::CertificateExpired if now > not_after => {
-            return Error::Expired { whose, not_after, now };
+            return Error::Expired { description, not_after, now };
         }
         AlertDescription::CertificateExpired => {
-            return Error::ClockSkew { whose, not_before, not_after, now };
+            return Error::ClockSkew { description, not_before, not_after, now };
         }
-        AlertDescription::UnsupportedCertificate if !own.is_client => return Error::NotForClients { whose },
-        AlertDescription::UnsupportedCertificate if !own.is_node => return Error::NotForNodes { whose },
+        AlertDescription::UnsupportedCertificate if !own.is_client => {
+            return Error::NotForClients { description };
+        }
+        AlertDescription::UnsupportedCertificate if !own.is_node => {
+            return Error::NotForNodes { description };
+        }
         AlertDescription::UnknownCA => {
             (format!("it does not trust the issuer \"{}\"", own.issuer), TRUST_FIX)
         }
@@ -374,5 +380,5 @@ fn from_alert(alert: AlertDescription, own: Option<&Certificate>) -> Error {
             "see the error of the other side; the usual causes are a host name that is not in the certificate, and an untrusted CA",
         ),
     };
-    Error::Refused { whose: whose.trim_end_matches(',').to_owned(), why, fix }
+    Error::Refused { description: description.trim_end_matches(',').to_owned(), why, fix }
 }

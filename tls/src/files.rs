@@ -107,12 +107,12 @@ fn is_encrypted(pem: &[u8]) -> bool {
 }
 
 fn check_dates(path: &Path, parsed: &Certificate) -> Result<(), Error> {
-    let (now, whose) = (now(), format!("the certificate in {}", path.display()));
+    let (now, description) = (now(), format!("the certificate in {}", path.display()));
     if parsed.not_after < now {
-        return Err(Error::Expired { whose, not_after: parsed.not_after, now });
+        return Err(Error::Expired { description, not_after: parsed.not_after, now });
     }
     if parsed.not_before > now {
-        return Err(Error::NotYetValid { whose, not_before: parsed.not_before, now });
+        return Err(Error::NotYetValid { description, not_before: parsed.not_before, now });
     }
     Ok(())
 }

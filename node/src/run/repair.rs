@@ -37,7 +37,7 @@ const READS_IN_FLIGHT_MAX: usize = 256;
 /// Time for the other members to learn that the old id is retired, before the gateway leaves.
 const ANNOUNCE_TIME: Duration = Duration::from_millis(500);
 
-/// A data directory that must not be used, and what it still tells.
+/// A data directory that must not be used, and what can still be read from it.
 #[derive(Clone, Debug)]
 pub(super) struct Repair {
     /// The error with which the process exits if it has no node to ask.
@@ -109,7 +109,7 @@ impl Repair {
         Ok(())
     }
 
-    /// Completes when the directory may be set aside. Meanwhile `waiting_for` says what stands in the way.
+    /// Completes when the directory may be set aside. Until then, `waiting_for` gives the reason.
     pub(super) async fn run(
         self,
         handle: NodeHandle,

@@ -327,11 +327,11 @@ fn renewed_certificates_are_used_without_a_restart() {
     let folder = Folder::of_ring("renewed", &[address(22)]);
     let node = Node::start(&folder, 22, 22, Some("required"));
     wait_members(&folder, &node, 1, "https://");
-    let shown = || {
+    let presented = || {
         let (_, text) = curl(&folder, &["-v", &format!("https://{}/livez", node.endpoint())]);
         text.lines().find(|l| l.contains("subject:")).unwrap_or(&text).to_owned()
     };
-    assert!(shown().contains(&format!("CN={}", address(22))), "{}", shown());
+    assert!(presented().contains(&format!("CN={}", address(22))), "{}", presented());
     // An invalid certificate file is ignored.
     fs::write(folder.path("node.pem"), "no certificate").unwrap();
     wait("the error is logged", || match node.read_log() {
@@ -340,7 +340,7 @@ fn renewed_certificates_are_used_without_a_restart() {
     });
     assert_eq!(folder.alice(&node.endpoint(), &["put", "k", "v"]).0, Some(0));
     folder.makes(&["node", "renewed.example", &address(22), "--force"]);
-    wait("the new one is shown", || match shown() {
+    wait("the new one is shown", || match presented() {
         line if line.contains("CN=renewed.example") => Ok(()),
         line => Err(line),
     });

@@ -122,10 +122,10 @@ impl Ring {
         let bearer = format!("Authorization: Bearer {}", self.root);
         let by_token = ["-H", &bearer];
         let by_certificate = ["--cert", "alice.pem", "--key", "alice-key.pem"];
-        for who in [&by_token[..], &by_certificate] {
+        for credentials in [&by_token[..], &by_certificate] {
             let read = r#"{"method":"range_read","params":[0,0],"id":1}"#;
-            let answer = self.curl("/api/dht_raw.yaws", &[who, &["-d", read]].concat());
-            assert!(answer.contains(r#""status":"ok""#), "{who:?}: {answer}");
+            let answer = self.curl("/api/dht_raw.yaws", &[credentials, &["-d", read]].concat());
+            assert!(answer.contains(r#""status":"ok""#), "{credentials:?}: {answer}");
             assert!(answer.matches("\"as_is\"").count() >= 6, "three replicas of each key: {answer}");
         }
         let write = r#"{"method":"write","params":["x",{"type":"as_is","value":1}],"id":1}"#;

@@ -82,7 +82,7 @@ impl Node {
             if let PeerInput::Messages { messages, .. } = self.input().await {
                 seen.extend(messages.iter().map(|m| match m {
                     Message::IdentityProbe { nonce } => *nonce,
-                    other => panic!("not a question: {other:?}"),
+                    other => panic!("not a probe: {other:?}"),
                 }));
             }
         }

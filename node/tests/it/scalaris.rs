@@ -269,9 +269,9 @@ async fn each_failure_maps_to_its_response() {
             check("add_on_nr", r#"["k",1]"#, write);
             check("add_del_on_list", r#"["k",[],[]]"#, write);
             check("test_and_set", &format!(r#"["k",{value},{value}]"#), write);
-            let committed = |results: String, of: &str| match of.starts_with('{') {
+            let committed = |results: String, request: &str| match request.starts_with('{') {
                 true => format!(r#"{{"tlog":"AQ==","results":[{results}]}}"#),
-                false => of.to_owned(),
+                false => request.to_owned(),
             };
             let one = committed(format!("{OK},{write}"), write);
             check("req_list", r#"[[{"add_on_nr":{"k":1}},{"commit":""}]]"#, &one);

@@ -106,8 +106,8 @@ impl SplitMix64 {
         match self.below(8) {
             0 => drop(text.drain(from..to.min(from + 9))),
             1 => {
-                let again = text[from..to.min(from + 40)].to_vec();
-                drop(text.splice(at..at, again));
+                let repeated = text[from..to.min(from + 40)].to_vec();
+                drop(text.splice(at..at, repeated));
             }
             2 if at < text.len() => text[at] ^= 1 << self.below(8),
             3 => text.truncate(at),
@@ -143,8 +143,9 @@ impl Socket {
         loop {
             if let Some(end) = received.windows(4).position(|w| w == b"\r\n\r\n") {
                 let head = String::from_utf8_lossy(&received[..end]).into_owned();
-                let of = |l: &str| l.strip_prefix("Content-Length: ").and_then(|n| n.parse::<usize>().ok());
-                let n = *length.get_or_insert(head.lines().find_map(of).unwrap_or(0));
+                let content_length =
+                    |l: &str| l.strip_prefix("Content-Length: ").and_then(|n| n.parse::<usize>().ok());
+                let n = *length.get_or_insert(head.lines().find_map(content_length).unwrap_or(0));
                 if received.len() >= end + 4 + n {
                     return Ok((
                         head.lines().next().unwrap_or_default().to_owned(),

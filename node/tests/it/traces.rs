@@ -84,7 +84,7 @@ fn put(key: &str) -> v1::PutRequest {
     v1::PutRequest { key: key.into(), value, ..Default::default() }
 }
 
-fn of(spans: &Spans, trace: u8) -> Vec<(String, Span)> {
+fn spans_of_trace(spans: &Spans, trace: u8) -> Vec<(String, Span)> {
     let id = u128::from(trace).to_be_bytes().to_vec();
     spans.lock().unwrap().iter().filter(|(_, s)| s.trace_id == id).cloned().collect()
 }
@@ -101,7 +101,7 @@ async fn whole(
 ) -> Vec<(String, Span)> {
     let until = Instant::now() + Duration::from_secs(20);
     loop {
-        let all = of(spans, trace);
+        let all = spans_of_trace(spans, trace);
         if is_complete(&all) {
             let ids: BTreeSet<Vec<u8>> = all.iter().map(|(_, s)| s.span_id.clone()).collect();
             assert_eq!(ids.len(), all.len(), "a span was exported twice: {all:?}");
@@ -174,7 +174,7 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
         assert!(Instant::now() < until, "an operation without a parent was not traced");
         sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(of(&spans, 102), Vec::new());
+    assert_eq!(spans_of_trace(&spans, 102), Vec::new());
     assert!(!format!("{:?}", spans.lock().unwrap()).contains("secret"), "a span holds a key");
 }
 

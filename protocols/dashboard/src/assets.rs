@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_assets_are_small_refer_to_nothing_outside_and_hold_no_inline_script() {
+    fn assets_are_small_self_contained_and_have_no_inline_script() {
         let size: usize = ASSETS.iter().map(|a| a.text.len()).sum();
         assert!(size <= 150 << 10, "{size} bytes even before compression");
         for a in ASSETS {

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_are_read_and_wrong_ones_refused_with_their_reason() {
+    fn operations_are_parsed_and_invalid_ones_rejected_with_a_reason() {
         let value = json!({ "type": "integer", "text": "-5" });
         let (name, add) = step(&json!({ "do": "add", "key": "a", "value": value })).expect("an operation");
         assert!(name == "a" && matches!(add.change, Some(Change::AddOnNumber { .. })), "{add:?}");

@@ -164,14 +164,14 @@ mod tests {
 
     #[test]
     fn nested_transactions_share_the_operation_limit() {
-        let of = |success: Vec<RequestOp>| TxnRequest { success, ..Default::default() };
+        let txn_with = |success: Vec<RequestOp>| TxnRequest { success, ..Default::default() };
         let nested = |outer: usize, inner: usize| {
-            let txn = RequestOp { request: Some(Request::RequestTxn(of(vec![put(); inner]))) };
-            txn_of(&of([vec![txn], vec![put(); outer - 1]].concat()))
+            let txn = RequestOp { request: Some(Request::RequestTxn(txn_with(vec![put(); inner]))) };
+            txn_of(&txn_with([vec![txn], vec![put(); outer - 1]].concat()))
         };
         let refused = Err(TOO_MANY_OPERATIONS.to_owned());
-        assert_eq!(txn_of(&of(vec![put(); OPERATIONS_MAX])), Ok(()));
-        assert_eq!(txn_of(&of(vec![put(); OPERATIONS_MAX + 1])), refused);
+        assert_eq!(txn_of(&txn_with(vec![put(); OPERATIONS_MAX])), Ok(()));
+        assert_eq!(txn_of(&txn_with(vec![put(); OPERATIONS_MAX + 1])), refused);
         assert_eq!((nested(28, 100), nested(28, 101)), (Ok(()), refused));
     }
 }

@@ -79,12 +79,15 @@ pub(super) fn deleted(
 
 /// The header of each operation's response has only a revision. That of a nested transaction is empty.
 pub(super) fn txn(header: Option<ResponseHeader>, revision: u64, done: &TxnResult) -> TxnResponse {
-    let of = |revision| Some(ResponseHeader { revision: to_i64(revision), ..ResponseHeader::default() });
+    let header_at =
+        |revision| Some(ResponseHeader { revision: to_i64(revision), ..ResponseHeader::default() });
     let part = |done: &TxnOpResult| match done {
-        TxnOpResult::Range(r) => Response::ResponseRange(range(of(r.revision), r)),
-        TxnOpResult::Put { previous: before } => Response::ResponsePut(put(of(revision), before.as_ref())),
+        TxnOpResult::Range(r) => Response::ResponseRange(range(header_at(r.revision), r)),
+        TxnOpResult::Put { previous: before } => {
+            Response::ResponsePut(put(header_at(revision), before.as_ref()))
+        }
         TxnOpResult::Deleted { count, previous: before } => {
-            Response::ResponseDeleteRange(deleted(of(revision), *count, before))
+            Response::ResponseDeleteRange(deleted(header_at(revision), *count, before))
         }
         TxnOpResult::Txn(t) => Response::ResponseTxn(txn(Some(ResponseHeader::default()), revision, t)),
     };

@@ -145,13 +145,13 @@ impl Protocol for GrpcEndpoint {
 /// Keeps the gRPC health status of each service current. The empty name stands for the whole server, and says whether
 /// keys can be read and written. `kvnode.v1.Cluster` is available even while the node is not ready.
 async fn publish_health(mut health: watch::Receiver<Health>, reporter: HealthReporter) {
-    let of = |serves| if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+    let serving_status = |serves| if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
     loop {
         let Health { is_ready, is_live } = *health.borrow_and_update();
         for service in ["", "kvnode.v1.Kv", "kvnode.v1.Transactions"] {
-            reporter.set_service_status(service, of(is_ready)).await;
+            reporter.set_service_status(service, serving_status(is_ready)).await;
         }
-        reporter.set_service_status("kvnode.v1.Cluster", of(is_live)).await;
+        reporter.set_service_status("kvnode.v1.Cluster", serving_status(is_live)).await;
         if health.changed().await.is_err() {
             return;
         }

@@ -84,10 +84,10 @@ impl Users {
         self.by_credential.get(&hash_of(token))
     }
 
-    pub(super) fn by_certificate(&self, shown: &CertificateNames) -> Option<&Arc<User>> {
+    pub(super) fn by_certificate(&self, presented: &CertificateNames) -> Option<&Arc<User>> {
         // A certificate can carry any name, so one that looks like a token hash must not match.
-        let named = shown.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n));
-        named.or_else(|| self.nodes.as_ref().filter(|_| shown.is_node))
+        let named = presented.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n));
+        named.or_else(|| self.nodes.as_ref().filter(|_| presented.is_node))
     }
 
     pub(super) fn anonymous(&self) -> Option<&Arc<User>> {
@@ -143,8 +143,8 @@ mod tests {
     #[test]
     fn a_certificate_cannot_pose_as_a_token() {
         let all = users(&[("a", &["a"], "")], &Users::default());
-        let shown = |name: String, is_node| CertificateNames { names: [name].into(), is_node };
-        assert!(all.by_certificate(&shown(hash_of("a"), false)).is_none());
-        assert_eq!(all.by_certificate(&shown("n1".into(), true)).map(|u| u.name.as_str()), Some(NODES));
+        let presented = |name: String, is_node| CertificateNames { names: [name].into(), is_node };
+        assert!(all.by_certificate(&presented(hash_of("a"), false)).is_none());
+        assert_eq!(all.by_certificate(&presented("n1".into(), true)).map(|u| u.name.as_str()), Some(NODES));
     }
 }

@@ -364,11 +364,11 @@ pub fn size_text(bytes: u64) -> String {
 
 /// Formats text for a message: on one line, truncated to 80 characters.
 pub fn abbreviate(text: &str) -> String {
-    let mut shown = escape_controls(&text.chars().take(80).collect::<String>());
+    let mut excerpt = escape_controls(&text.chars().take(80).collect::<String>());
     if text.chars().nth(80).is_some() {
-        shown.push('…');
+        excerpt.push('…');
     }
-    shown
+    excerpt
 }
 
 /// Formats a key for a message: escaped, and truncated to 80 characters.

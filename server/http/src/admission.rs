@@ -150,15 +150,15 @@ impl ConnectionAdmission {
         quota: &ConnectionQuota,
         closing: &CancellationToken,
     ) -> Option<ConnectionPermit> {
-        let of = |s: &Arc<Semaphore>| Arc::clone(s).try_acquire_owned().ok();
-        let mut permit = of(&self.slots);
+        let try_acquire = |s: &Arc<Semaphore>| Arc::clone(s).try_acquire_owned().ok();
+        let mut permit = try_acquire(&self.slots);
         if permit.is_none() && self.served.lock().evict_idle() {
             let place =
                 timeout(EVICTION_TIMEOUT + EVICTION_SCAN_INTERVAL, Arc::clone(&self.slots).acquire_owned());
             permit = place.await.ok().and_then(Result::ok);
         }
         let is_served = permit.is_some();
-        let permit = permit.or_else(|| of(&self.refusals))?;
+        let permit = permit.or_else(|| try_acquire(&self.refusals))?;
         let mut served = self.served.lock();
         served.last += 1;
         let number = served.last;

@@ -95,10 +95,10 @@ pub(super) fn error_response(report: &Diagnostic) -> Response<Body> {
 
 /// The error for an unknown path.
 fn unknown_path(path: &str) -> Diagnostic {
-    let shown: String = path.chars().take(200).collect();
+    let excerpt: String = path.chars().take(200).collect();
     Diagnostic::new(
         errors::PATH_UNKNOWN,
-        format!("nothing is served at {shown}"),
+        format!("nothing is served at {excerpt}"),
         "this port serves gRPC (kvnode.v1.Kv, kvnode.v1.Transactions, kvnode.v1.Collections, kvnode.v1.Cluster, grpc.health.v1.Health, \
          reflection), Scalaris' JSON-RPC (/jsonrpc.yaws, /api/tx.yaws and others) and the pages /, /metrics, /livez \
          and /readyz",

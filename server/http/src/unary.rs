@@ -138,11 +138,11 @@ impl Responder {
     pub fn send_parts<const N: usize>(mut self, mut parts: [Bytes; N]) {
         if let Some(longest) = parts.iter_mut().max_by_key(|p| p.len()) {
             let bytes = core::mem::take(longest);
-            let kept = match self.reservation.take() {
+            let accounted = match self.reservation.take() {
                 Some(reservation) => Ok(reservation.attach_to(bytes)),
                 None => self.quota.account(bytes),
             };
-            match kept {
+            match accounted {
                 Ok(bytes) => *longest = bytes,
                 Err(report) => return self.refuse(report),
             }

@@ -29,8 +29,13 @@ pub struct MemoryBudget {
 
 impl Default for MemoryBudget {
     fn default() -> MemoryBudget {
-        let of = AtomicUsize::new;
-        MemoryBudget { limit: of(usize::MAX), client_reserve: of(0), data: of(0), held: of(0) }
+        let atomic = AtomicUsize::new;
+        MemoryBudget {
+            limit: atomic(usize::MAX),
+            client_reserve: atomic(0),
+            data: atomic(0),
+            held: atomic(0),
+        }
     }
 }
 
@@ -258,19 +263,22 @@ mod tests {
     #[test]
     fn every_connection_gets_memory_and_all_is_released() {
         let budget = budget_of(1 << 20, 0);
-        let shares: Vec<ConnectionQuota> = (0..5).map(|_| ConnectionQuota::new(&budget)).collect();
-        let mut kept = Vec::new();
-        for quota in &shares {
-            let before = kept.len();
+        let quotas: Vec<ConnectionQuota> = (0..5).map(|_| ConnectionQuota::new(&budget)).collect();
+        let mut buffers = Vec::new();
+        for quota in &quotas {
+            let before = buffers.len();
             while let Ok(bytes) = quota.account(Bytes::from(vec![7; 2048])) {
-                kept.push(bytes);
+                buffers.push(bytes);
             }
-            assert!(kept.len() > before, "there is something left for each");
+            assert!(buffers.len() > before, "every connection gets some memory");
         }
-        assert!(budget.held() <= 1 << 20 && kept.iter().all(|b| b[..] == [7; 2048]));
-        drop(kept);
+        assert!(budget.held() <= 1 << 20 && buffers.iter().all(|b| b[..] == [7; 2048]));
+        drop(buffers);
         assert_eq!(budget.held(), 0);
-        assert!(shares[0].account(Bytes::from(vec![0; 1 << 20])).is_ok(), "one may have it all");
+        assert!(
+            quotas[0].account(Bytes::from(vec![0; 1 << 20])).is_ok(),
+            "a single connection may use the whole budget"
+        );
     }
 
     #[test]

@@ -111,13 +111,14 @@ pub async fn charge_repeated(n: usize) {
 /// The bytes of a core reply that need converting.
 pub fn conversion_bytes(reply: &Reply) -> usize {
     // Strings and bytes are copied without conversion.
-    let of = |v: &Value| if matches!(v.type_name(), "string" | "bytes") { 0 } else { v.as_bytes().len() };
+    let structured_bytes =
+        |v: &Value| if matches!(v.type_name(), "string" | "bytes") { 0 } else { v.as_bytes().len() };
     match reply {
         Reply::Value { value, .. } | Reply::Changed { value, .. } | Reply::Refused { value, .. } => {
-            value.as_ref().map_or(0, of)
+            value.as_ref().map_or(0, structured_bytes)
         }
         Reply::Transacted(done) => done.results.iter().map(conversion_bytes).sum(),
-        Reply::Scanned { keys: held, .. } => held.iter().map(|h| of(&h.value)).sum(),
+        Reply::Scanned { keys: held, .. } => held.iter().map(|h| structured_bytes(&h.value)).sum(),
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
         Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         Reply::Ok

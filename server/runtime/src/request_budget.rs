@@ -112,13 +112,13 @@ pub fn revision_tree_bytes(revision: &RevisionEvents) -> usize {
 }
 
 fn txn_tree_bytes(txn: &TxnResult) -> usize {
-    let of = |done: &TxnOpResult| match done {
+    let result_bytes = |done: &TxnOpResult| match done {
         TxnOpResult::Range(ranged) => items_tree_bytes(&ranged.items),
         TxnOpResult::Put { previous: before } => items_tree_bytes(before),
         TxnOpResult::Deleted { previous: before, .. } => items_tree_bytes(before),
         TxnOpResult::Txn(nested) => txn_tree_bytes(nested),
     };
-    txn.results.iter().map(of).sum()
+    txn.results.iter().map(result_bytes).sum()
 }
 
 fn items_tree_bytes<'a>(items: impl IntoIterator<Item = &'a CollectionItem>) -> usize {

@@ -31,7 +31,7 @@ pub enum StopSignal {
     /// SIGALRM: a timer set by the parent has expired.
     Alarm,
     /// SIGXCPU: the soft limit on CPU time was reached.
-    ProcessorTime,
+    CpuLimit,
     /// SIGPWR: power failure.
     Power,
     /// Any other signal that terminates the process by default.
@@ -45,7 +45,7 @@ const NAMED: [(StopSignal, i32); 7] = [
     (StopSignal::Hangup, 1),
     (StopSignal::Quit, 3),
     (StopSignal::Alarm, 14),
-    (StopSignal::ProcessorTime, 24),
+    (StopSignal::CpuLimit, 24),
     (StopSignal::Power, 30),
 ];
 /// SIGSTKFLT, SIGVTALRM and SIGPROF.

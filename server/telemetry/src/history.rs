@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_add_up_over_nodes_and_the_slowest_counts() {
+    fn rates_are_summed_over_nodes_and_latency_is_the_maximum() {
         let h = MetricsHistory::default();
         let now = Moment::now();
         h.add(&node("a"), [sample(now, 50, Some(100))]);

@@ -38,11 +38,11 @@ pub(crate) const DEAD_KEY: &str = "dead";
 /// A transaction holds this key.
 pub(crate) const LOCKED_KEY: &str = "locked";
 /// This key is deleted just before any write that is conditional on its version.
-pub(crate) const VANISHING_KEY: &str = "fleeting";
+pub(crate) const VANISHING_KEY: &str = "vanishing";
 /// Operations on this key are never answered.
 pub(crate) const SILENT_KEY: &str = "silent";
 /// Operations on this key find no quorum the first two times.
-pub(crate) const FLAKY_KEY: &str = "shaky";
+pub(crate) const FLAKY_KEY: &str = "flaky";
 
 pub(crate) struct FakeNode {
     pub(crate) addr: SocketAddr,
@@ -60,7 +60,7 @@ struct Map {
     client: SocketAddr,
     records: BTreeMap<Key, Record>,
     n: u64,
-    shaky: u32,
+    flaky_failures_left: u32,
     phase: Arc<Mutex<Phase>>,
     changes: Arc<AtomicU64>,
     effects: VecDeque<Effect>,
@@ -200,7 +200,7 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
         client: addr,
         records: BTreeMap::new(),
         n: 0,
-        shaky: 2,
+        flaky_failures_left: 2,
         phase: Arc::clone(&phase),
         changes: Arc::clone(&changes),
         effects: VecDeque::new(),
@@ -249,8 +249,8 @@ impl Map {
         if key == Key::new(DEAD_KEY.as_bytes()) {
             return Some(Reply::Failed(Failure::Unavailable { waited }));
         }
-        if key == Key::new(FLAKY_KEY.as_bytes()) && self.shaky > 0 {
-            self.shaky -= 1;
+        if key == Key::new(FLAKY_KEY.as_bytes()) && self.flaky_failures_left > 0 {
+            self.flaky_failures_left -= 1;
             return Some(Reply::Failed(Failure::Unavailable { waited }));
         }
         if key == Key::new(LOCKED_KEY.as_bytes()) {

@@ -96,7 +96,7 @@ async fn a_node_that_has_left_sends_its_clients_elsewhere() {
     // This is the one error on which clientv3 retries a write.
     let refused = kv(node).put(PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
     assert_unavailable(&refused, "there is no connection available");
-    // A client that knows no other node must not retry in silence for ever.
+    // A client that knows no other node must not retry silently forever.
     let deadline = Instant::now() + TIMEOUT;
     while Watch::open(node, watch_everything(), HAS_LEADER).await.err().unwrap().message() != NO_LEADER {
         assert!(Instant::now() < deadline, "the node never reports that it has no leader");

@@ -346,7 +346,7 @@ socket_tests! {
         }
     }
 
-    fn a_benchmark_runs_and_has_its_figures(t) {
+    fn a_benchmark_runs_and_reports_its_results(t) {
         for method in ["run_benchmark_incr", "run_benchmark_read"] {
             let figures = t.result("/jsonrpc.yaws", method, "[]");
             let figures: serde_json::Value = serde_json::from_str(&figures).unwrap();

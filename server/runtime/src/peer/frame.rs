@@ -128,7 +128,7 @@ mod tests {
     use bytes::Buf;
 
     #[test]
-    fn the_memory_of_a_long_frame_is_given_back_once_it_is_written() {
+    fn the_buffer_of_a_large_frame_is_freed_once_it_is_written() {
         for (bytes, is_kept) in [(100 << 10, true), (8 << 20, false)] {
             let mut frames = FrameBuffer::default();
             frames.reserve(bytes);
