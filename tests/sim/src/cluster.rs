@@ -63,7 +63,7 @@ enum Queued {
         input: Input,
     },
     /// A slow process handles its next queued input.
-    Turn(NodeId),
+    SlowInput(NodeId),
     /// The disk of this process writes or syncs its batch.
     Disk {
         node: NodeId,
@@ -177,7 +177,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Timestamps a client event: its global sequence number and the simulated time.
-    pub fn moment(&mut self) -> (u64, Time) {
+    pub fn timestamp(&mut self) -> (u64, Time) {
         self.order += 1;
         (self.order, self.now)
     }
@@ -332,8 +332,8 @@ impl<M: Machine> Cluster<M> {
         self.order += 1;
         match queued {
             Queued::Note(note) => Ok(Some(note)),
-            Queued::Turn(node) => {
-                self.take_turn(node)?;
+            Queued::SlowInput(node) => {
+                self.handle_slow_input(node)?;
                 Ok(None)
             }
             Queued::Disk { node, serial } => {
@@ -389,15 +389,15 @@ impl<M: Machine> Cluster<M> {
         let is_due = is_timeout && p.wake.is_some_and(|w| w <= self.now);
         if let Some(each) = p.slowness.filter(|_| !p.is_paused) {
             // `wake` stays set while a timeout is queued, so that no second one is scheduled.
-            let is_kept = match &input {
+            let is_queued = match &input {
                 Input::Timeout => is_due,
                 Input::Request { .. } | Input::Connected { .. } | Input::Synced { .. } => true,
                 Input::Message { .. } | Input::Lost { .. } => p.waiting.len() < WAITING_MAX,
             };
-            if is_kept {
+            if is_queued {
                 p.waiting.push_back(input);
                 if p.waiting.len() == 1 {
-                    self.queue_at(self.now + each, Queued::Turn(to.id));
+                    self.queue_at(self.now + each, Queued::SlowInput(to.id));
                 }
             }
             return Ok(());

@@ -52,7 +52,9 @@ impl ReplicationHealth {
                 continue;
             };
             let is_up = |n: &NodeId| !without.contains(n);
-            let has = |n: NodeId| all.iter().any(|(of, p)| *of == n && p.log.members().index == newest.index);
+            let has = |n: NodeId| {
+                all.iter().any(|(holder, p)| *holder == n && p.log.members().index == newest.index)
+            };
             let up = newest.nodes.iter().filter(|n| is_up(&n.id) && has(n.id)).count();
             let leads = |(n, p): &&(NodeId, &Partition)| is_up(n) && p.log.is_serving();
             let leaders = all.iter().filter(leads).count();
@@ -66,12 +68,15 @@ impl ReplicationHealth {
                 out.mixed = Some(format!("{id}: not every replica has {newest:?}"));
             }
             let spare = i64::try_from(up).unwrap_or(0) - i64::try_from(newest.quorum()).unwrap_or(0);
-            let is_gone = |n: &NodeId| !is_up(n) || nodes.iter().all(|(of, _)| of != n);
+            let is_gone = |n: &NodeId| !is_up(n) || nodes.iter().all(|(holder, _)| holder != n);
             let learners = all.iter().flat_map(|(_, p)| p.log.ready_learners()).map(|n| n.id);
             let gone: BTreeSet<NodeId> = learners.filter(|n| up < newest.nodes.len() && is_gone(n)).collect();
             out.spare_min = out.spare_min.min(spare - i64::try_from(gone.len()).unwrap_or(0));
             for next in all.iter().flat_map(|(_, p)| proposed(p)) {
-                let up = next.nodes.iter().filter(|n| is_up(&n.id) && all.iter().any(|(of, _)| *of == n.id));
+                let up = next
+                    .nodes
+                    .iter()
+                    .filter(|n| is_up(&n.id) && all.iter().any(|(holder, _)| *holder == n.id));
                 let spare =
                     i64::try_from(up.count()).unwrap_or(0) - i64::try_from(next.quorum()).unwrap_or(0);
                 out.spare_min = out.spare_min.min(spare);

@@ -134,7 +134,7 @@ pub struct Op {
 
 impl Op {
     /// The latest point at which it can take effect; unbounded if the outcome is unknown.
-    pub fn last_moment(&self) -> u64 {
+    pub fn latest_effect(&self) -> u64 {
         match (&self.outcome, self.completed) {
             (ClientOutcome::Unknown, _) | (_, None) => u64::MAX,
             (_, Some(at)) => at,

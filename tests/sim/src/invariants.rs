@@ -77,8 +77,8 @@ impl InvariantChecker {
             self.seen.remove(&node);
             return Ok(());
         };
-        let (of, seen_before) = self.seen.entry(node).or_insert((ring, Vec::new()));
-        if core::mem::replace(of, ring) != ring {
+        let (last_ring, seen_before) = self.seen.entry(node).or_insert((ring, Vec::new()));
+        if core::mem::replace(last_ring, ring) != ring {
             seen_before.clear();
         }
         if partitions.clone().map(|p| (p.id, ReplicaProgress::of(p))).eq(seen_before.iter().copied()) {

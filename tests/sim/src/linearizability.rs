@@ -66,7 +66,7 @@ enum Found {
 fn prune(ops: &[Op]) -> Vec<Op> {
     let observed: BTreeSet<u64> = ops.iter().filter_map(|o| o.outcome.version()).collect();
     let is_guess = |o: &Op| match &o.action {
-        ClientAction::Change(c) => asked_version(c).is_some_and(|v| !observed.contains(&v)),
+        ClientAction::Change(c) => expected_version(c).is_some_and(|v| !observed.contains(&v)),
         ClientAction::Get => false,
     };
     let has_guess = ops.iter().any(is_guess);
@@ -89,17 +89,17 @@ fn prune(ops: &[Op]) -> Vec<Op> {
 }
 
 fn search(ops: &[Op]) -> Found {
-    let mut moments: BTreeMap<(u64, bool), usize> = BTreeMap::new();
+    let mut events: BTreeMap<(u64, bool), usize> = BTreeMap::new();
     for (i, op) in ops.iter().enumerate() {
-        moments.insert((op.invoked, false), i);
-        if op.last_moment() < u64::MAX {
-            moments.insert((op.last_moment(), true), i);
+        events.insert((op.invoked, false), i);
+        if op.latest_effect() < u64::MAX {
+            events.insert((op.latest_effect(), true), i);
         }
     }
     let start = State { value: None, version: 0, is_exact: true };
     let mut pairs: BTreeSet<Pair> = BTreeSet::from([(start, Vec::new())]);
     let mut open: BTreeSet<usize> = BTreeSet::new();
-    for ((_, is_completion), i) in moments {
+    for ((_, is_completion), i) in events {
         if !is_completion {
             open.insert(i);
             continue;
@@ -148,15 +148,18 @@ fn push_successors(ops: &[Op], (state, taken): &Pair, open: &BTreeSet<usize>, wo
     };
     let left =
         || open.iter().filter(|j| taken.binary_search(j).is_err()).filter_map(|j| Some((*j, ops.get(*j)?)));
-    let is_told = |op: &Op| op.last_moment() < u64::MAX;
-    let lowest = left().filter(|(_, op)| is_told(op)).filter_map(|(_, op)| op.outcome.version()).min();
+    let has_known_outcome = |op: &Op| op.latest_effect() < u64::MAX;
+    let lowest =
+        left().filter(|(_, op)| has_known_outcome(op)).filter_map(|(_, op)| op.outcome.version()).min();
     let next: Vec<(usize, &Op)> = left()
-        .filter(|(_, op)| !is_told(op) || op.outcome.version().is_none_or(|v| lowest.is_none_or(|l| v <= l)))
+        .filter(|(_, op)| {
+            !has_known_outcome(op) || op.outcome.version().is_none_or(|v| lowest.is_none_or(|l| v <= l))
+        })
         .collect();
     let from = work.len();
     let mut unknown: Vec<&ClientAction> = Vec::new();
     for (j, op) in next {
-        if !is_told(op) {
+        if !has_known_outcome(op) {
             // Identical unknown operations are interchangeable, so only the earliest is tried.
             if unknown.contains(&&op.action) {
                 continue;
@@ -164,7 +167,7 @@ fn push_successors(ops: &[Op], (state, taken): &Pair, open: &BTreeSet<usize>, wo
             unknown.push(&op.action);
         }
         let Some(after) = step(state, op) else { continue };
-        if is_told(op) && after == *state {
+        if has_known_outcome(op) && after == *state {
             work.truncate(from);
             work.push((after, with(j)));
             return;
@@ -178,14 +181,14 @@ fn without_dominated(ops: &[Op], pairs: BTreeSet<Pair>) -> BTreeSet<Pair> {
     if pairs.len() < 2 || pairs.len() > 2000 {
         return pairs;
     }
-    let is_for_ever = |j: &usize| ops.get(*j).is_some_and(|o| o.last_moment() == u64::MAX);
+    let is_unknown = |j: &usize| ops.get(*j).is_some_and(|o| o.latest_effect() == u64::MAX);
     let all: Vec<Pair> = pairs.into_iter().collect();
     let is_dominated = |p: &Pair| {
         all.iter().any(|q| {
             q.0 == p.0
                 && q.1.len() < p.1.len()
                 && q.1.iter().all(|j| p.1.binary_search(j).is_ok())
-                && p.1.iter().filter(|j| q.1.binary_search(j).is_err()).all(is_for_ever)
+                && p.1.iter().filter(|j| q.1.binary_search(j).is_err()).all(is_unknown)
         })
     };
     let keep: Vec<bool> = all.iter().map(|p| !is_dominated(p)).collect();
@@ -199,8 +202,8 @@ fn step(state: &State, op: &Op) -> Option<State> {
         (ClientAction::Change(change), ClientOutcome::Changed { version, value }) => {
             match change.apply(&record_for(state, change), usize::MAX) {
                 Effect::Write(new) => {
-                    let is_told = value.is_none() || *value == new || !change.returns_value();
-                    let is_legal = is_told && *version > state.version;
+                    let is_value_consistent = value.is_none() || *value == new || !change.returns_value();
+                    let is_legal = is_value_consistent && *version > state.version;
                     is_legal.then_some(State { value: new, version: *version, is_exact: true })
                 }
                 Effect::Unchanged => observe(state, &state.value, *version),
@@ -229,7 +232,7 @@ fn step(state: &State, op: &Op) -> Option<State> {
 }
 
 /// The version that a change is conditional on.
-fn asked_version(change: &Change) -> Option<u64> {
+fn expected_version(change: &Change) -> Option<u64> {
     match change {
         Change::Put { condition: Condition::Version(v), .. }
         | Change::PutFor { condition: Condition::Version(v), .. }
@@ -245,7 +248,7 @@ fn asked_version(change: &Change) -> Option<u64> {
 
 /// The record to apply `change` to. An unobserved version is assumed to be the one that it expects.
 fn record_for(state: &State, change: &Change) -> Record {
-    let version = match asked_version(change) {
+    let version = match expected_version(change) {
         Some(v) if !state.is_exact && v > state.version => v,
         Some(_) | None => state.version,
     };
@@ -269,15 +272,17 @@ fn observe(state: &State, value: &Option<Value>, version: u64) -> Option<State> 
 /// not needed for the failure.
 fn describe(ops: &[Op], at: usize, states: &[State]) -> String {
     let Some(stuck) = ops.get(at) else { return String::new() };
-    let mut shown: Vec<Op> = ops.iter().filter(|o| o.invoked <= stuck.last_moment()).cloned().collect();
-    if shown.len() <= 300 {
+    let mut counterexample: Vec<Op> =
+        ops.iter().filter(|o| o.invoked <= stuck.latest_effect()).cloned().collect();
+    if counterexample.len() <= 300 {
         let mut i = 0;
-        while i < shown.len() {
-            let can_go = shown.get(i).is_some_and(|o| o.outcome.observed_state().is_some() && o != stuck);
-            let gone = can_go.then(|| shown.remove(i));
+        while i < counterexample.len() {
+            let is_removable =
+                counterexample.get(i).is_some_and(|o| o.outcome.observed_state().is_some() && o != stuck);
+            let gone = is_removable.then(|| counterexample.remove(i));
             match gone {
-                Some(op) if !matches!(search(&shown), Found::Stuck { .. }) => {
-                    shown.insert(i, op);
+                Some(op) if !matches!(search(&counterexample), Found::Stuck { .. }) => {
+                    counterexample.insert(i, op);
                     i += 1;
                 }
                 Some(_) => {}
@@ -286,11 +291,11 @@ fn describe(ops: &[Op], at: usize, states: &[State]) -> String {
         }
     }
     let mut text = String::new();
-    let skip = shown.len().saturating_sub(40);
+    let skip = counterexample.len().saturating_sub(40);
     if skip > 0 {
         let _ = writeln!(text, "  ({skip} earlier operations left out)");
     }
-    for op in shown.iter().skip(skip) {
+    for op in counterexample.iter().skip(skip) {
         let mark = if op == stuck { "=>" } else { "  " };
         let _ = writeln!(text, "{mark}{op}");
     }

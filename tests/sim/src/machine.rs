@@ -62,7 +62,7 @@ pub trait Machine: Sized {
     /// The partitions of which it has a replica.
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone;
     /// Falsely suspects a live member.
-    fn suspect_wrongly(&mut self, _now: Time, _dice: u64) {}
+    fn suspect_wrongly(&mut self, _now: Time, _random: u64) {}
     /// Whether the node has no unfinished transaction work.
     fn has_no_transactions(&self) -> bool {
         true
@@ -131,8 +131,8 @@ impl Machine for DhtNode {
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {
         DhtNode::partitions(self)
     }
-    fn suspect_wrongly(&mut self, now: Time, dice: u64) {
-        self.suspect_for_tests(now, dice);
+    fn suspect_wrongly(&mut self, now: Time, random: u64) {
+        self.suspect_for_tests(now, random);
     }
     fn has_no_transactions(&self) -> bool {
         DhtNode::has_no_transactions(self)

@@ -168,13 +168,13 @@ struct Running(Mutex<Vec<(String, Instant)>>);
 impl Running {
     // Wall-clock time is used only for reporting and never reaches a run.
     #[allow(clippy::disallowed_methods, reason = "wall-clock time is only reported")]
-    fn begins(&self, command: &str) {
+    fn insert(&self, command: &str) {
         if let Ok(mut all) = self.0.lock() {
             all.push((command.to_owned(), Instant::now()));
         }
     }
 
-    fn ends(&self, command: &str) {
+    fn remove(&self, command: &str) {
         if let Ok(mut all) = self.0.lock() {
             all.retain(|r| r.0 != command);
         }
@@ -245,14 +245,14 @@ fn main() -> ExitCode {
             let settings = settings(seed);
             let command = settings.replay_command();
             CURRENT_RUN.set(command.clone());
-            running.begins(&command);
+            running.insert(&command);
             let outcome = run_nodes(&settings, options.is_traced && options.seeds == 1);
-            running.ends(&command);
+            running.remove(&command);
             let Ok(mut totals) = totals.lock() else { return };
             totals.add(&outcome);
             if options.prints_digests {
                 let SimOutcome { digest, events, ops, transactions, .. } = &outcome;
-                say(format_args!("digest {seed} {digest:016x} {events} {ops:?} {transactions:?}"));
+                print_line(format_args!("digest {seed} {digest:016x} {events} {ops:?} {transactions:?}"));
             }
             print_failure(&outcome);
             if totals.failed() >= options.failures_max {
@@ -266,7 +266,7 @@ fn main() -> ExitCode {
         }
     });
     let Ok(totals) = totals.into_inner() else { return ExitCode::FAILURE };
-    say(format_args!("{totals}\nwall time: {} s", began.elapsed().as_secs()));
+    print_line(format_args!("{totals}\nwall time: {} s", began.elapsed().as_secs()));
     if totals.failed() > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
@@ -277,7 +277,7 @@ fn say(text: std::fmt::Arguments<'_>) {
 
 fn print_failure(outcome: &SimOutcome) {
     if let Some(v) = &outcome.violation {
-        say(format_args!(
+        print_line(format_args!(
             "seed {} failed: {v}\n  {}",
             outcome.settings.seed,
             outcome.settings.replay_command()

@@ -414,14 +414,14 @@ impl Machine for MutantNode {
         }
     }
     fn next_timeout(&self) -> Option<Time> {
-        let again = self.replays.front().map(|a| a.0);
-        self.node.next_timeout().into_iter().chain(again).min()
+        let next_replay = self.replays.front().map(|a| a.0);
+        self.node.next_timeout().into_iter().chain(next_replay).min()
     }
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {
         self.node.partitions()
     }
-    fn suspect_wrongly(&mut self, now: Time, dice: u64) {
-        self.node.suspect_for_tests(now, dice);
+    fn suspect_wrongly(&mut self, now: Time, random: u64) {
+        self.node.suspect_for_tests(now, random);
     }
     fn has_no_transactions(&self) -> bool {
         self.node.has_no_transactions()

@@ -82,7 +82,7 @@ pub struct Nemesis {
     is_lossless: bool,
     quiet_until: Time,
     /// Until this time some node's clock is frozen, so its timers do not fire.
-    clocks_stand_until: Time,
+    clocks_frozen_until: Time,
     nodes: u8,
     replicas: u8,
     fault_next: u64,
@@ -106,7 +106,7 @@ impl Nemesis {
             // Rejoining depends on timing: a founder with a fast clock bootstraps a second ring.
             is_lossless: settings.network.loss_per_mille == 0 && settings.clock_drift_per_mille <= 80,
             quiet_until: Time(0),
-            clocks_stand_until: Time(0),
+            clocks_frozen_until: Time(0),
             draw,
             profile: settings.profile,
             losses_max: settings.losses_max(),
@@ -213,7 +213,7 @@ impl Nemesis {
                     return Ok(());
                 }
                 let is_alone = host == 1 && self.is_lossless && self.draw.chance(600);
-                if is_alone && (self.disturbances() > 0 || cluster.now() < self.clocks_stand_until) {
+                if is_alone && (self.disturbances() > 0 || cluster.now() < self.clocks_frozen_until) {
                     self.active.insert(fault, ActiveFault::Down(host));
                     cluster.schedule(Duration::from_secs(1), SimTimer::FaultEnds(fault));
                     return Ok(());
@@ -302,11 +302,11 @@ impl Nemesis {
         *self.tally.entry(what).or_default() += 1;
     }
 
-    fn begin<M: Machine>(&mut self, cluster: &mut Cluster<M>, under: ActiveFault, lasts: Duration) {
+    fn begin<M: Machine>(&mut self, cluster: &mut Cluster<M>, under: ActiveFault, duration: Duration) {
         self.fault_next += 1;
         self.active.insert(self.fault_next, under);
         self.outages.push((cluster.now(), None, self.fault_next));
-        cluster.schedule(lasts, SimTimer::FaultEnds(self.fault_next));
+        cluster.schedule(duration, SimTimer::FaultEnds(self.fault_next));
     }
 
     fn seeds<M: Machine>(&mut self, cluster: &Cluster<M>, without: u16) -> Vec<u16> {
@@ -318,8 +318,8 @@ impl Nemesis {
 
     /// A random fault duration in this range, scaled for a swarm run.
     fn fault_duration(&mut self, low_millis: u64, high_millis: u64) -> Duration {
-        let usual = self.draw.millis(low_millis, high_millis);
-        usual * self.swarm.as_ref().map_or(1000, |s| s.stretch_per_mille) / 1000
+        let unscaled = self.draw.millis(low_millis, high_millis);
+        unscaled * self.swarm.as_ref().map_or(1000, |s| s.stretch_per_mille) / 1000
     }
 
     fn is_at_fault_limit(&self) -> bool {
@@ -374,7 +374,7 @@ impl Nemesis {
         } else {
             cluster.network().cut(links)
         };
-        let lasts = self.fault_duration(100, 8000);
-        self.begin(cluster, ActiveFault::Network(id), lasts);
+        let duration = self.fault_duration(100, 8000);
+        self.begin(cluster, ActiveFault::Network(id), duration);
     }
 }

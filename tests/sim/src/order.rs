@@ -190,11 +190,11 @@ pub fn list_keeps_all(ops: &[Op]) -> Result<(), String> {
         line.push(((list.len(), true), op.invoked, op));
     }
     line.sort_by_key(|l| (l.0, l.1));
-    let mut begun: Option<&Op> = None;
+    let mut last_invoked: Option<&Op> = None;
     let mut version = 0;
     for (_, _, op) in line {
-        if let Some(b) = begun
-            && op.last_moment() < b.invoked
+        if let Some(b) = last_invoked
+            && op.latest_effect() < b.invoked
         {
             return Err(format!(
                 "the first ended before the second began, but came after it:\n=>{op}\n  {b}"
@@ -206,8 +206,8 @@ pub fn list_keeps_all(ops: &[Op]) -> Result<(), String> {
             }
             version = v;
         }
-        if begun.is_none_or(|b| b.invoked < op.invoked) {
-            begun = Some(op);
+        if last_invoked.is_none_or(|b| b.invoked < op.invoked) {
+            last_invoked = Some(op);
         }
     }
     Ok(())

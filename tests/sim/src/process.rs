@@ -106,8 +106,8 @@ pub struct Clock {
 impl Clock {
     /// The clock's reading at simulated time `now`.
     pub fn local(&self, now: Time) -> Time {
-        let shown = self.offset.saturating_add(now.0.saturating_mul(self.rate_per_mille) / 1000);
-        Time(shown).max(self.reached)
+        let reading = self.offset.saturating_add(now.0.saturating_mul(self.rate_per_mille) / 1000);
+        Time(reading).max(self.reached)
     }
 
     /// Whether the clock is frozen.
@@ -213,8 +213,8 @@ mod tests {
     fn a_backward_jump_freezes_the_clock() {
         let mut c = Clock { offset: 100_000, rate_per_mille: 1000, reached: Time(0) };
         c.jump(Time(50_000), Duration::from_millis(30), false);
-        let shown: Vec<u64> = [50_000, 79_999, 80_000, 80_001].map(|t| c.local(Time(t)).0).to_vec();
-        assert_eq!(shown, [150_000, 150_000, 150_000, 150_001]);
+        let readings: Vec<u64> = [50_000, 79_999, 80_000, 80_001].map(|t| c.local(Time(t)).0).to_vec();
+        assert_eq!(readings, [150_000, 150_000, 150_000, 150_001]);
         assert_eq!(c.global(Time(150_001)), Time(80_001));
         c.jump(Time(90_000), Duration::from_millis(30), true);
         assert_eq!(c.local(Time(90_000)), Time(190_000));
@@ -226,8 +226,8 @@ mod tests {
         for at in [0, 10_000, 20_000] {
             c.jump(Time(at), Duration::from_millis(30), false);
         }
-        let shown: Vec<u64> = [20_000, 50_000, 50_001].map(|t| c.local(Time(t)).0).to_vec();
-        assert_eq!(shown, [100_000, 100_000, 100_001]);
+        let readings: Vec<u64> = [20_000, 50_000, 50_001].map(|t| c.local(Time(t)).0).to_vec();
+        assert_eq!(readings, [100_000, 100_000, 100_001]);
         assert_eq!([20_000, 49_999, 50_000].map(|t| c.is_frozen(Time(t))), [true, true, false]);
         c.jump(Time(60_000), Duration::from_millis(30), false);
         c.jump(Time(70_000), Duration::from_millis(5), true);

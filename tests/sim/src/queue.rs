@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_out_by_time_and_then_in_the_order_in_which_they_came_in() {
+    fn events_are_ordered_by_time_and_then_by_insertion() {
         let mut q = Queue::default();
         for (number, at) in [(1, 5), (2, 3), (3, 5), (4, 1)] {
             q.push(Time(at), number, number);

@@ -383,7 +383,7 @@ impl<M: Machine> Run<M> {
         SimOutcome {
             violation,
             ops,
-            transactions: self.clients.fates,
+            transactions: self.clients.outcome_counts,
             undisturbed: self.undisturbed(),
             faults,
             network: self.cluster.network().tally(),

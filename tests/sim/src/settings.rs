@@ -71,11 +71,11 @@ pub struct Settings {
     /// Whether `--harsh` was given: see [`Settings::with_harshness`].
     pub is_harsh: bool,
     /// The requested replication factor, which overrides the random one.
-    pub replicas_asked: Option<u8>,
+    pub requested_replicas: Option<u8>,
     /// Which faults; never [`Profile::All`].
     pub profile: Profile,
     /// The profile that was asked for, for the replay command.
-    pub profile_asked: Profile,
+    pub requested_profile: Profile,
     /// The workload and script.
     pub scenario: Scenario,
     /// How many nodes there are at first.
@@ -112,9 +112,9 @@ pub struct Settings {
 
 impl Settings {
     /// Generates the settings for a seed.
-    pub fn draw(seed: u64, asked: Profile, scenario: Scenario, nodes: u8, ops: usize) -> Settings {
+    pub fn draw(seed: u64, requested: Profile, scenario: Scenario, nodes: u8, ops: usize) -> Settings {
         let mut d = SimRng::new(seed, RngStream::Settings);
-        let profile = match asked {
+        let profile = match requested {
             Profile::All => d
                 .pick(&[
                     Profile::Steady,
@@ -127,16 +127,18 @@ impl Settings {
                     Profile::Crash,
                 ])
                 .unwrap_or(Profile::Crash),
-            Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::Swarm => asked,
+            Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::Swarm => {
+                requested
+            }
         };
         let is_dense = matches!(scenario, Scenario::Transactions | Scenario::Hot);
         let delay = Duration::from_micros(d.pick(&[100, 300, 1000, 3000, 8000]).unwrap_or(300));
         let mut s = Settings {
             seed,
             is_harsh: false,
-            replicas_asked: None,
+            requested_replicas: None,
             profile,
-            profile_asked: asked,
+            requested_profile: requested,
             scenario,
             nodes: nodes.max(1),
             ops,
@@ -170,7 +172,7 @@ impl Settings {
 
     /// Overrides the replication factor.
     pub fn with_replicas(mut self, replicas: Option<u8>) -> Settings {
-        self.replicas_asked = replicas;
+        self.requested_replicas = replicas;
         self.config.replication_factor = replicas.unwrap_or(self.config.replication_factor);
         self
     }
@@ -223,7 +225,7 @@ impl Settings {
             Scenario::Transactions => " --scenario transactions",
             Scenario::Collections => " --scenario collections",
         };
-        let replicas = self.replicas_asked.map(|r| format!(" --replicas {r}")).unwrap_or_default();
+        let replicas = self.requested_replicas.map(|r| format!(" --replicas {r}")).unwrap_or_default();
         let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();
         let storage =
             self.plan.as_ref().map(|p| format!(" --storage {}", p.storage.name())).unwrap_or_default();
@@ -231,7 +233,7 @@ impl Settings {
         format!(
             "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{broken} --trace",
             self.seed,
-            self.profile_asked.name(),
+            self.requested_profile.name(),
             self.nodes,
             self.ops
         )
@@ -272,8 +274,9 @@ fn draw_network(d: &mut SimRng, profile: Profile, delay: Duration) -> NetworkCon
         Profile::Crash | Profile::Swarm | Profile::All => (150, 1),
     };
     // Each fault is disabled in some runs, so that it cannot mask a bug that another would expose.
-    let mut some = |max: u64| if d.chance(400) { 0 } else { d.between(0, max / rough) };
-    let (loss_per_mille, duplicate_per_mille, replay_per_mille) = (some(loss_max), some(200), some(20));
+    let mut draw_rate = |max: u64| if d.chance(400) { 0 } else { d.between(0, max / rough) };
+    let (loss_per_mille, duplicate_per_mille, replay_per_mille) =
+        (draw_rate(loss_max), draw_rate(200), draw_rate(20));
     NetworkConditions {
         delay,
         loss_per_mille,

@@ -95,8 +95,8 @@ pub fn apply(s: &mut Settings) {
     let has = |k: Kind| kinds.contains(&k);
     let stretch = d.pick(&[500, 700, 1000, 1000, 1500, 2500, 4000, 8000]).unwrap_or(1000);
     s.config = config(&mut d, stretch);
-    let weather = draw_network(&mut d, &has);
-    s.network = weather;
+    let network = draw_network(&mut d, &has);
+    s.network = network;
     s.clock_drift_per_mille = if has(Kind::Drift) { d.between(5, 250) } else { 0 };
     s.has_faults_at_start = d.chance(250);
     let mut faults: Vec<Fault> =
@@ -116,13 +116,13 @@ pub fn apply(s: &mut Settings) {
 
 fn draw_network(d: &mut SimRng, has: &impl Fn(Kind) -> bool) -> NetworkConditions {
     let delay = Duration::from_micros(d.pick(&[100, 300, 1000, 3000, 8000]).unwrap_or(300));
-    let mut of = |kind: Kind, low: u64, high: u64| {
+    let mut rate_if_enabled = |kind: Kind, low: u64, high: u64| {
         let n = d.between(low, high);
         if has(kind) { n } else { 0 }
     };
-    let loss_per_mille = of(Kind::Loss, 10, 300);
-    let duplicate_per_mille = of(Kind::Duplication, 10, 300);
-    let replay_per_mille = of(Kind::Replay, 1, 40);
+    let loss_per_mille = rate_if_enabled(Kind::Loss, 10, 300);
+    let duplicate_per_mille = rate_if_enabled(Kind::Duplication, 10, 300);
+    let replay_per_mille = rate_if_enabled(Kind::Replay, 1, 40);
     NetworkConditions {
         delay,
         loss_per_mille,
@@ -145,7 +145,8 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
     let attempt_timeout = own(base.attempt_timeout);
     let ping_interval = own(base.ping_interval);
     let suspect_after = own(base.suspect_after).max(ping_interval * 3);
-    let (tend_interval, election_wait_max) = (own(base.leader_tick_interval), own(base.election_wait_max));
+    let (leader_tick_interval, election_wait_max) =
+        (own(base.leader_tick_interval), own(base.election_wait_max));
     let (move_interval, settle_time) = (own(base.rebalance_interval), own(base.rebalance_delay));
     let (lock_age_max, snapshot_timeout) = (own(base.lock_age_max), own(base.snapshot_timeout));
     let (lock_wait_timeout, transaction_retry_timeout) =
@@ -171,7 +172,7 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
         dead_after: suspect_after * 9 / 5,
         probation: all(base.probation),
         rejoin_probe_interval: all(base.rejoin_probe_interval),
-        leader_tick_interval: tend_interval,
+        leader_tick_interval,
         election_wait_max,
         rebalance_interval: move_interval,
         rebalance_delay: settle_time,

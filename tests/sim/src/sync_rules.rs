@@ -186,7 +186,7 @@ impl SyncChecker {
         if value <= max.1 {
             return violated(
                 "boot counters",
-                format!("{node} sent {message:?}, and as much before it restarted"),
+                format!("{node} sent {message:?}, but had reached that counter before it restarted"),
             );
         }
         Ok(())

@@ -26,7 +26,7 @@ pub struct Workload {
     /// Whether keys are never replaced.
     keeps_keys: bool,
     written: u64,
-    asked: u64,
+    issued: u64,
     /// The value and version that each client last observed for each key.
     seen: BTreeMap<(usize, Key), (Option<Value>, u64)>,
 }
@@ -34,7 +34,7 @@ pub struct Workload {
 impl Workload {
     /// Creates a workload with `cold_keys` cold keys.
     pub fn new(draw: SimRng, cold_keys: u64, is_hot: bool) -> Workload {
-        Workload { draw, cold_keys, is_hot, keeps_keys: false, written: 0, asked: 0, seen: BTreeMap::new() }
+        Workload { draw, cold_keys, is_hot, keeps_keys: false, written: 0, issued: 0, seen: BTreeMap::new() }
     }
 
     /// Disables key replacement, so that a growing ring keeps moving the same data.
@@ -55,8 +55,8 @@ impl Workload {
             5 => ('l', LISTS),
             _ => ('k', self.cold_keys),
         };
-        let generation = if self.keeps_keys { 0 } else { self.asked / OPS_PER_GENERATION };
-        self.asked += 1;
+        let generation = if self.keeps_keys { 0 } else { self.issued / OPS_PER_GENERATION };
+        self.issued += 1;
         let name = format!("{kind}{}", generation * count + self.draw.below(count));
         let key = Key::new(name.as_bytes());
         let reads = if name.starts_with('k') { 400 } else { 350 };
@@ -85,7 +85,7 @@ impl Workload {
 
     /// Records what a client observed, for use in its later conditional writes.
     pub fn saw(&mut self, client: usize, key: &Key, action: &ClientAction, outcome: &ClientOutcome) {
-        let sight = match (outcome, action) {
+        let observed = match (outcome, action) {
             (ClientOutcome::Value { value, version } | ClientOutcome::Refused { value, version, .. }, _) => {
                 (value.clone(), *version)
             }
@@ -98,7 +98,7 @@ impl Workload {
             ) => (Some(new.clone()), *version),
             (ClientOutcome::Changed { .. } | ClientOutcome::Failed(_) | ClientOutcome::Unknown, _) => return,
         };
-        self.seen.insert((client, key.clone()), sight);
+        self.seen.insert((client, key.clone()), observed);
     }
 
     fn register(&mut self, client: usize, key: &Key) -> Change {

@@ -102,9 +102,9 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Makes a process falsely suspect a live member.
-    pub fn suspect_wrongly(&mut self, node: NodeId, dice: u64) -> Result<(), Violation> {
+    pub fn suspect_wrongly(&mut self, node: NodeId, random: u64) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node).filter(|p| !p.is_paused) else { return Ok(()) };
-        p.machine.suspect_wrongly(p.clock.local(self.now), dice);
+        p.machine.suspect_wrongly(p.clock.local(self.now), random);
         self.transcript.note(self.now, "wrong suspicion", &[node.0]);
         self.drain_effects(node)
     }
@@ -163,7 +163,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Lets a slow process handle its oldest queued input.
-    pub(super) fn take_turn(&mut self, node: NodeId) -> Result<(), Violation> {
+    pub(super) fn handle_slow_input(&mut self, node: NodeId) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node).filter(|p| !p.is_paused) else { return Ok(()) };
         let Some(each) = p.slowness else { return Ok(()) };
         let Some(input) = p.waiting.pop_front() else { return Ok(()) };
@@ -172,7 +172,7 @@ impl<M: Machine> Cluster<M> {
             p.wake = None;
         }
         if !p.waiting.is_empty() {
-            self.queue_at(self.now + each, Queued::Turn(node));
+            self.queue_at(self.now + each, Queued::SlowInput(node));
         }
         self.handle(me, input)
     }

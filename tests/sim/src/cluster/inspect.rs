@@ -41,7 +41,7 @@ impl<M: Machine> Cluster<M> {
         let is_running = |n: &NodeId| self.processes.get(n).is_some_and(|p| !p.is_paused);
         self.requests
             .iter()
-            .find(|(_, (node, asked))| self.now.since(*asked) > deadline && is_running(node))
+            .find(|(_, (node, submitted_at))| self.now.since(*submitted_at) > deadline && is_running(node))
             .map(|(id, (node, _))| (*id, *node))
     }
 

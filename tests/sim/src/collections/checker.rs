@@ -51,7 +51,7 @@ pub struct Renewal {
     /// The lease.
     pub lease: LeaseId,
     /// When the request was sent.
-    pub asked: Time,
+    pub sent_at: Time,
     /// The minimum lifetime of the lease from then on.
     pub ttl: Duration,
 }
@@ -81,8 +81,8 @@ impl CollectionHistory {
     }
 
     /// Records that a response carried this revision.
-    pub fn note_revision(&mut self, asked: u64, answered: u64, revision: u64, at: Time) {
-        self.observed_revisions.push((asked, answered, revision, at));
+    pub fn note_revision(&mut self, invoked: u64, completed: u64, revision: u64, at: Time) {
+        self.observed_revisions.push((invoked, completed, revision, at));
     }
 }
 
@@ -119,13 +119,13 @@ fn merge_watches(seen: &CollectionHistory) -> Result<History, String> {
         }
     }
     for watch in &seen.watches {
-        let there =
+        let in_range =
             all.range(watch.after + 1..=watch.up_to.max(watch.after + 1)).filter(|(r, _)| **r <= watch.up_to);
-        let wanted: Vec<u64> = there.map(|(r, _)| *r).collect();
+        let expected: Vec<u64> = in_range.map(|(r, _)| *r).collect();
         let got: Vec<u64> = watch.revisions.iter().map(|r| r.revision).collect();
-        if wanted != got {
+        if expected != got {
             return Err(format!(
-                "after {} up to {} {got:?} was delivered, expected {wanted:?}",
+                "after {} up to {} {got:?} was delivered, expected {expected:?}",
                 watch.after, watch.up_to
             ));
         }
@@ -149,8 +149,8 @@ fn known_after(seen: &CollectionHistory) -> u64 {
 
 fn check_writes(seen: &CollectionHistory, history: &History, known_after: u64) -> Result<(), String> {
     let mut written: BTreeMap<u64, u64> = BTreeMap::new();
-    for (revision, of) in history {
-        for value in of.events.iter().filter_map(|e| e.current.value.as_ref()) {
+    for (revision, changes) in history {
+        for value in changes.events.iter().filter_map(|e| e.current.value.as_ref()) {
             if let Some(before) = written.insert(number(value), *revision) {
                 return Err(format!("{} was written by {before} and by {revision}", number(value)));
             }
@@ -198,13 +198,13 @@ fn check_ranges(seen: &CollectionHistory, history: &History, known_after: u64) -
 }
 
 fn check_monotonic_revisions(seen: &CollectionHistory) -> Result<(), String> {
-    let mut by_answer = seen.observed_revisions.clone();
-    by_answer.sort_by_key(|s| s.1);
-    let mut by_question = seen.observed_revisions.clone();
-    by_question.sort_by_key(|s| s.0);
-    let (mut highest, mut answers) = (0, by_answer.iter().peekable());
-    for (asked, _, revision, _) in by_question {
-        while let Some((_, _, before, _)) = answers.next_if(|a| a.1 < asked) {
+    let mut by_completion = seen.observed_revisions.clone();
+    by_completion.sort_by_key(|s| s.1);
+    let mut by_invocation = seen.observed_revisions.clone();
+    by_invocation.sort_by_key(|s| s.0);
+    let (mut highest, mut answers) = (0, by_completion.iter().peekable());
+    for (invoked, _, revision, _) in by_invocation {
+        while let Some((_, _, before, _)) = answers.next_if(|a| a.1 < invoked) {
             highest = highest.max(*before);
         }
         if revision < highest {
@@ -227,8 +227,8 @@ fn check_leases(
         *first = (*first).min(*at);
     }
     let mut bound: BTreeMap<Key, LeaseId> = BTreeMap::new();
-    for (revision, of) in history {
-        for event in &of.events {
+    for (revision, changes) in history {
+        for event in &changes.events {
             let before = bound.remove(&event.current.key);
             if event.current.value.is_some() {
                 if event.current.lease != LeaseId::NONE {
@@ -242,7 +242,7 @@ fn check_leases(
             let last = seen.renewals.iter().filter(|r| r.lease == lease).map(|r| {
                 let ttl = r.ttl.as_micros() * u128::from(1000 - drift_per_mille.min(1000)) / 1000;
                 let ttl = Duration::from_micros(u64::try_from(ttl).unwrap_or(0));
-                r.asked + ttl.saturating_sub(jump)
+                r.sent_at + ttl.saturating_sub(jump)
             });
             if let Some(last) = last.max().filter(|last| gone < *last) {
                 return Err(format!(

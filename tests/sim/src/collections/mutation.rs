@@ -13,7 +13,7 @@ use store::{Action, Edit, Key};
 #[derive(Debug, Default)]
 pub(crate) struct CollectionMutator {
     /// The collection of each pending range read, by gateway and operation.
-    asked: BTreeMap<(NodeId, u64), Key>,
+    pending_ranges: BTreeMap<(NodeId, u64), Key>,
     pages: BTreeMap<Key, Vec<CollectionItem>>,
 }
 
@@ -21,7 +21,7 @@ impl CollectionMutator {
     /// Records an inbound range read.
     pub(crate) fn observe_inbound(&mut self, from: NodeRef, message: &Message) {
         if let Message::Attempt { operation, op: PartitionOp::Query(name, Query::Page(..)), .. } = message {
-            self.asked.insert((from.id, *operation), name.clone());
+            self.pending_ranges.insert((from.id, *operation), name.clone());
         }
     }
 
@@ -31,14 +31,14 @@ impl CollectionMutator {
             && let (Rule::LeasesLast, Edit::Grant { ttl_s, .. }) = (rule, edit)
         {
             *ttl_s = 1;
-        } else if let Message::AttemptReply { operation, result: AttemptResult::Queried(looked), .. } =
+        } else if let Message::AttemptReply { operation, result: AttemptResult::Queried(queried), .. } =
             message
-            && let Ok(looked) = &mut **looked
+            && let Ok(result) = &mut **queried
         {
-            if let QueryData::Changes { revisions, .. } = &mut looked.data {
+            if let QueryData::Changes { revisions, .. } = &mut result.data {
                 misorder(rule, revisions);
-            } else if let QueryData::Page(page) = &mut looked.data
-                && let Some(name) = self.asked.remove(&(to.id, *operation))
+            } else if let QueryData::Page(page) = &mut result.data
+                && let Some(name) = self.pending_ranges.remove(&(to.id, *operation))
                 && rule == Rule::RangesOneMoment
             {
                 self.mix(name, page);

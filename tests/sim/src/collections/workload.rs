@@ -106,13 +106,13 @@ impl CollectionClients {
     }
 
     /// Generates a client's next request.
-    pub fn begin(&mut self, client: usize, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
-        let of = self.draw.below(COLLECTIONS);
+    pub fn begin(&mut self, client: usize, invoked: (u64, Time)) -> (PendingCollectionCall, Request) {
+        let collection = self.draw.below(COLLECTIONS);
         match client % 4 {
-            0 => self.watch(client, of, asked),
-            1 => self.use_lease(client, asked),
+            0 => self.watch(client, collection, invoked),
+            1 => self.use_lease(client, invoked),
             _ => match self.draw.below(10) {
-                0..=2 => self.read(client, of, asked),
+                0..=2 => self.read(client, collection, invoked),
                 3 => {
                     let span = if self.draw.chance(200) {
                         KeyRange::prefix(b"k")
@@ -123,14 +123,14 @@ impl CollectionClients {
                     (
                         PendingCollectionCall {
                             client,
-                            name: of,
-                            invoked: asked,
+                            name: collection,
+                            invoked,
                             call: CollectionCall::Delete,
                         },
-                        edit_of(of, edit),
+                        edit_of(collection, edit),
                     )
                 }
-                _ => self.write(client, of, asked),
+                _ => self.write(client, collection, invoked),
             },
         }
     }
@@ -139,7 +139,12 @@ impl CollectionClients {
         Key::new(format!("k{}", self.draw.below(KEYS)).as_bytes())
     }
 
-    fn write(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
+    fn write(
+        &mut self,
+        client: usize,
+        collection: u64,
+        invoked: (u64, Time),
+    ) -> (PendingCollectionCall, Request) {
         let first = self.draw.below(KEYS);
         let count = self.draw.between(1, 3);
         let numbers: Vec<u64> = (0..count).map(|_| self.number()).collect();
@@ -156,69 +161,81 @@ impl CollectionClients {
         (
             PendingCollectionCall {
                 client,
-                name: of,
-                invoked: asked,
+                name: collection,
+                invoked,
                 call: CollectionCall::Write { numbers, lease: None },
             },
-            edit_of(of, edit),
+            edit_of(collection, edit),
         )
     }
 
-    fn read(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
+    fn read(
+        &mut self,
+        client: usize,
+        collection: u64,
+        invoked: (u64, Time),
+    ) -> (PendingCollectionCall, Request) {
         let query = Query::Page(RangeQuery::of(KeyRange::all()), WHOLE);
         (
-            PendingCollectionCall { client, name: of, invoked: asked, call: CollectionCall::Range },
-            query_of(of, query),
+            PendingCollectionCall { client, name: collection, invoked, call: CollectionCall::Range },
+            query_of(collection, query),
         )
     }
 
-    fn watch(&mut self, client: usize, of: u64, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
-        let after = self.followed.get(&(client, of)).copied().unwrap_or(0);
+    fn watch(
+        &mut self,
+        client: usize,
+        collection: u64,
+        invoked: (u64, Time),
+    ) -> (PendingCollectionCall, Request) {
+        let after = self.followed.get(&(client, collection)).copied().unwrap_or(0);
         let query = Query::Changes { after, include_previous: false };
         (
             PendingCollectionCall {
                 client,
-                name: of,
-                invoked: asked,
+                name: collection,
+                invoked,
                 call: CollectionCall::Changes { after },
             },
-            query_of(of, query),
+            query_of(collection, query),
         )
     }
 
     /// Grants a lease, attaches a key, renews the lease for a while, then lets it expire.
-    fn use_lease(&mut self, client: usize, asked: (u64, Time)) -> (PendingCollectionCall, Request) {
-        let of = u64::try_from(client).unwrap_or(0) / 4 % COLLECTIONS;
+    fn use_lease(&mut self, client: usize, invoked: (u64, Time)) -> (PendingCollectionCall, Request) {
+        let collection = u64::try_from(client).unwrap_or(0) / 4 % COLLECTIONS;
         if self.draw.chance(60) {
             self.held.remove(&client);
         }
-        let (ask, request) = match self.held.get(&client).copied() {
+        let (call, request) = match self.held.get(&client).copied() {
             None => {
                 self.last_lease += 1;
                 let (lease, ttl_s) = (LeaseId(self.last_lease), self.draw.between(TTLS_S.0, TTLS_S.1));
-                (CollectionCall::Grant(lease, ttl_s), edit_of(of, Edit::Grant { lease, ttl_s }))
+                (CollectionCall::Grant(lease, ttl_s), edit_of(collection, Edit::Grant { lease, ttl_s }))
             }
             Some(HeldLease { lease, has_key: false, .. }) => {
                 let number = self.number();
                 let op = put(format!("l{}", lease.0), number, lease);
-                let ask = CollectionCall::Write { numbers: vec![number], lease: Some(lease) };
-                (ask, edit_of(of, Edit::Txn(Txn::unconditional(op))))
+                let call = CollectionCall::Write { numbers: vec![number], lease: Some(lease) };
+                (call, edit_of(collection, Edit::Txn(Txn::unconditional(op))))
             }
             Some(HeldLease { lease, .. }) => {
-                (CollectionCall::Renew(lease), query_of(of, Query::Renew(vec![lease])))
+                (CollectionCall::Renew(lease), query_of(collection, Query::Renew(vec![lease])))
             }
         };
-        (PendingCollectionCall { client, name: of, invoked: asked, call: ask }, request)
+        (PendingCollectionCall { client, name: collection, invoked, call }, request)
     }
 
     /// The final requests for each collection: all retained changes, and a read of all keys.
     pub fn final_reads(
         &mut self,
         client: usize,
-        asked: (u64, Time),
+        invoked: (u64, Time),
     ) -> Vec<(PendingCollectionCall, Request)> {
         (0..COLLECTIONS)
-            .flat_map(|of| [self.watch(client, of, asked), self.read(client, of, asked)])
+            .flat_map(|collection| {
+                [self.watch(client, collection, invoked), self.read(client, collection, invoked)]
+            })
             .collect()
     }
 
@@ -230,7 +247,7 @@ impl CollectionClients {
         completed: (u64, Time),
     ) -> bool {
         let seen = self.seen.entry(open.name).or_default();
-        let (asked, answered) = (open.invoked.0, completed.0);
+        let (invoked, answered) = (open.invoked.0, completed.0);
         match (&open.call, reply) {
             (CollectionCall::Write { numbers, lease }, Some(Reply::Edited(edited))) => {
                 let Ok(edited) = *edited else {
@@ -245,7 +262,7 @@ impl CollectionClients {
                 } else {
                     seen.not_applied.extend(numbers);
                 }
-                seen.note_revision(asked, answered, edited.revision, completed.1);
+                seen.note_revision(invoked, answered, edited.revision, completed.1);
                 if let (Some(_), Some(held)) = (lease, self.held.get_mut(&open.client)) {
                     held.has_key = true;
                 }
@@ -258,21 +275,25 @@ impl CollectionClients {
             }
             (CollectionCall::Delete, Some(Reply::Edited(edited))) => {
                 if let Ok(edited) = *edited {
-                    seen.note_revision(asked, answered, edited.revision, completed.1);
+                    seen.note_revision(invoked, answered, edited.revision, completed.1);
                 }
             }
             (CollectionCall::Grant(lease, ttl_s), Some(Reply::Edited(_))) => {
                 let (lease, ttl_s) = (*lease, *ttl_s);
                 self.held.insert(open.client, HeldLease { lease, ttl_s, has_key: false });
-                seen.renewals.push(Renewal { lease, asked: open.invoked.1, ttl: Duration::from_secs(ttl_s) });
+                seen.renewals.push(Renewal {
+                    lease,
+                    sent_at: open.invoked.1,
+                    ttl: Duration::from_secs(ttl_s),
+                });
             }
             (
                 CollectionCall::Range | CollectionCall::Changes { .. } | CollectionCall::Renew(_),
-                Some(Reply::Queried(looked)),
-            ) => match *looked {
-                Ok(looked) => {
-                    seen.note_revision(asked, answered, looked.revision, completed.1);
-                    self.on_view(open, looked.data);
+                Some(Reply::Queried(result)),
+            ) => match *result {
+                Ok(result) => {
+                    seen.note_revision(invoked, answered, result.revision, completed.1);
+                    self.on_view(open, result.data);
                 }
                 Err(StoreError::Compacted(first)) => {
                     self.followed.insert((open.client, open.name), first.saturating_sub(1));
@@ -300,7 +321,7 @@ impl CollectionClients {
                 match self.held.get(&open.client).filter(|h| h.lease == *lease && is_alive) {
                     Some(held) => {
                         let ttl = Duration::from_secs(held.ttl_s);
-                        seen.renewals.push(Renewal { lease: *lease, asked: open.invoked.1, ttl });
+                        seen.renewals.push(Renewal { lease: *lease, sent_at: open.invoked.1, ttl });
                     }
                     None => {
                         self.held.remove(&open.client);
@@ -317,10 +338,10 @@ impl CollectionClients {
     }
 }
 
-fn edit_of(of: u64, edit: Edit) -> Request {
-    Request::Edit { collection: name(of), edit }
+fn edit_of(collection: u64, edit: Edit) -> Request {
+    Request::Edit { collection: name(collection), edit }
 }
 
-fn query_of(of: u64, query: Query) -> Request {
-    Request::Query { collection: name(of), query }
+fn query_of(collection: u64, query: Query) -> Request {
+    Request::Query { collection: name(collection), query }
 }

@@ -138,9 +138,9 @@ impl<M: Machine> Hosts<M> {
     }
 
     /// Runs single events until the condition holds, for a fault that must hit between two of them.
-    pub fn step_until(&mut self, what: &str, is_so: impl Fn(&mut Hosts<M>) -> bool) {
+    pub fn step_until(&mut self, what: &str, condition: impl Fn(&mut Hosts<M>) -> bool) {
         let end = self.cluster.now() + super::LIMIT;
-        while !is_so(self) {
+        while !condition(self) {
             assert!(self.cluster.now() < end, "{what}: not within {:?}", super::LIMIT);
             self.step();
         }

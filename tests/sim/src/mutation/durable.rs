@@ -6,7 +6,7 @@ use messages::storage::{WalRecord, WriteBatch};
 use paxos::{PaxosBody, PaxosMessage};
 use ring::NodeRef;
 
-/// The state of a node that takes its batches for synced as soon as it issues them.
+/// The state of a node that treats its batches as synced as soon as it issues them.
 #[derive(Debug, Default)]
 pub(super) struct EarlySync {
     is_in_flight: bool,

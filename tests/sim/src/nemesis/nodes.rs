@@ -17,12 +17,12 @@ impl Nemesis {
         if running.is_empty() || self.is_at_fault_limit() {
             return;
         }
-        let lasts = self.fault_duration(50, 8000);
-        let some = if all_at_once { running } else { self.draw.pick(&running).into_iter().collect() };
-        for node in some {
+        let duration = self.fault_duration(50, 8000);
+        let victims = if all_at_once { running } else { self.draw.pick(&running).into_iter().collect() };
+        for node in victims {
             self.count(cluster, "pause");
             cluster.pause(node);
-            self.begin(cluster, ActiveFault::Paused(node), lasts);
+            self.begin(cluster, ActiveFault::Paused(node), duration);
         }
     }
 
@@ -33,8 +33,8 @@ impl Nemesis {
         let each = Duration::from_micros(self.draw.between(500, 30_000));
         self.count(cluster, "slow node");
         if cluster.slow_down(node, Some(each)).is_ok() {
-            let lasts = self.fault_duration(100, 8000);
-            self.begin(cluster, ActiveFault::Slow(node), lasts);
+            let duration = self.fault_duration(100, 8000);
+            self.begin(cluster, ActiveFault::Slow(node), duration);
         }
     }
 
@@ -52,7 +52,7 @@ impl Nemesis {
             self.outages.push((cluster.now(), Some(cluster.now() + by), self.fault_next));
             if !is_forward {
                 // The clock may be frozen already.
-                self.clocks_stand_until = self.clocks_stand_until.max(cluster.now()) + by;
+                self.clocks_frozen_until = self.clocks_frozen_until.max(cluster.now()) + by;
             }
             cluster.jump_clock(node, by, is_forward)?;
         }
@@ -62,13 +62,13 @@ impl Nemesis {
     /// Makes one node, or all nodes, falsely suspect a live member.
     pub(super) fn suspect_wrongly<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let mut nodes = cluster.serving();
-        let dice = self.draw.bits();
+        let random = self.draw.bits();
         if self.draw.chance(500) {
             nodes = self.draw.pick(&nodes).into_iter().collect();
         }
         for node in nodes {
             self.count(cluster, "wrong suspicion");
-            cluster.suspect_wrongly(node.id, dice)?;
+            cluster.suspect_wrongly(node.id, random)?;
         }
         Ok(())
     }
@@ -115,14 +115,14 @@ impl Nemesis {
         if self.losses_max == 0 || !is_ready || cluster.has_pending_crash() {
             return Ok(());
         }
-        let wanted = self.draw.index(self.losses_max) + 1;
+        let victim_count = self.draw.index(self.losses_max) + 1;
         let mut victims: BTreeSet<NodeId> = BTreeSet::new();
         let is_founder_meant = self.draw.chance(250);
         let mut all: Vec<NodeId> = cluster.processes().map(|p| p.me.id).collect();
         if let Some(p) = cluster.processes().find(|p| is_founder_meant && p.me.addr == address(1)) {
             all = vec![p.me.id];
         }
-        while victims.len() < wanted
+        while victims.len() < victim_count
             && let Some(node) = self.draw.pick(&all)
             && victims.insert(node)
         {
@@ -146,16 +146,16 @@ impl Nemesis {
                 self.count(cluster, "crash");
                 cluster.crash(node);
             }
-            let lasts = match self.draw.below(3) {
+            let duration = match self.draw.below(3) {
                 0 if !cluster.has_pending_crash() => self.draw.millis(1, 50),
                 1 => self.fault_duration(200, 2000),
                 _ => self.fault_duration(2000, 15_000),
             };
-            if lasts <= Duration::from_millis(50) {
+            if duration <= Duration::from_millis(50) {
                 self.count(cluster, "restart at once");
             }
             if let Some(host) = host {
-                self.begin(cluster, ActiveFault::Down(host), lasts);
+                self.begin(cluster, ActiveFault::Down(host), duration);
             }
         }
         Ok(())

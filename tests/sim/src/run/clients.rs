@@ -40,12 +40,12 @@ impl<M: Machine> Run<M> {
             self.issued += 1;
         }
         if self.settings.scenario == Scenario::Transactions {
-            let at = self.cluster.moment().0;
+            let at = self.cluster.timestamp().0;
             let (open, request) = self.clients.begin(client, at);
             return self.issue_txn(open, request, node.id);
         }
         if self.settings.scenario == Scenario::Collections {
-            let (open, request) = self.collections.begin(client, self.cluster.moment());
+            let (open, request) = self.collections.begin(client, self.cluster.timestamp());
             let id = self.cluster.request(node.id, request)?;
             self.open_collection_calls.insert(id, open);
             return Ok(());
@@ -76,7 +76,7 @@ impl<M: Machine> Run<M> {
             ClientAction::Get => Request::Get { key: key.clone() },
             ClientAction::Change(change) => Request::Change { key: key.clone(), change: change.clone() },
         };
-        let at = self.cluster.moment();
+        let at = self.cluster.timestamp();
         let op = self.history.invoke(client, key.clone(), action.clone(), at);
         let id = self.cluster.request(node, request)?;
         self.open.insert(id, (op, client, key, action));
@@ -129,7 +129,7 @@ impl<M: Machine> Run<M> {
     }
 
     pub(super) fn complete_txn(&mut self, open: PendingTxn, reply: Option<messages::Reply>) {
-        let at = self.cluster.moment().0;
+        let at = self.cluster.timestamp().0;
         let client = open.client();
         match self.clients.on_reply(open, reply, at) {
             Some(next) => self.next_calls.push(next),
@@ -151,7 +151,7 @@ impl<M: Machine> Run<M> {
                 self.complete_txn(open, done.reply);
                 continue;
             }
-            let at = self.cluster.moment();
+            let at = self.cluster.timestamp();
             if let Some(open) = self.open_collection_calls.remove(&done.id) {
                 self.are_queries_answered &= self.collections.on_reply(&open, done.reply, at);
                 if open.client() < self.settings.clients && self.is_loading {

@@ -17,19 +17,19 @@ impl<M: Machine> Run<M> {
             return Ok(());
         }
         for _ in 0..TRIES_MAX {
-            let before = self.clients.fates;
-            let asked = self.clients.keys().into_iter().map(|k| vec![k]).chain([self.clients.accounts()]);
-            let mut wanted = 0;
-            for keys in asked {
-                let at = self.cluster.moment().0;
+            let before = self.clients.outcome_counts;
+            let key_sets = self.clients.keys().into_iter().map(|k| vec![k]).chain([self.clients.accounts()]);
+            let mut issued = 0;
+            for keys in key_sets {
+                let at = self.cluster.timestamp().0;
                 let next = self.clients.final_read(self.settings.clients, keys, at);
                 self.next_calls.push(next);
-                wanted += 1;
+                issued += 1;
             }
             self.issue_next_calls()?;
             let limit = self.settings.config.operation_deadline * 6;
             self.until(limit, "a transaction was never answered", Run::<M>::is_answered_now)?;
-            if self.clients.fates[0] - before[0] == wanted {
+            if self.clients.outcome_counts[0] - before[0] == issued {
                 return Ok(());
             }
         }
@@ -45,7 +45,7 @@ impl<M: Machine> Run<M> {
             // Wait in every round, because a new leader restarts the lease timers.
             self.run_for(self.collections.lease_expiry_wait())?;
             self.are_queries_answered = true;
-            let at = self.cluster.moment();
+            let at = self.cluster.timestamp();
             for (open, request) in self.collections.final_reads(self.settings.clients, at) {
                 let serving = self.cluster.serving();
                 let Some(node) = self.workload.draw().pick(&serving) else { break };
@@ -149,8 +149,9 @@ impl<M: Machine> Run<M> {
 
     pub(super) fn check_availability(&self) -> Result<(), Violation> {
         let (all, answered) = self.undisturbed();
-        let wanted = if self.settings.profile == Profile::Steady && !self.settings.is_harsh { 9 } else { 5 };
-        if all >= 20 && answered * 10 < all * wanted {
+        let required_tenths =
+            if self.settings.profile == Profile::Steady && !self.settings.is_harsh { 9 } else { 5 };
+        if all >= 20 && answered * 10 < all * required_tenths {
             return violated(
                 "progress",
                 format!("{answered} of {all} operations outside of outages succeeded"),

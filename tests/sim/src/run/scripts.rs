@@ -17,19 +17,23 @@ impl<M: Machine> Run<M> {
         for nodes in 2..=usize::from(self.settings.nodes) {
             let host = u16::try_from(nodes).unwrap_or(u16::MAX);
             self.cluster.start(host, &[1], false)?;
-            self.until_calm("the ring did not grow", |r| r.cluster.serving().len() == nodes)?;
+            self.until_with_heal_fallback("the ring did not grow", |r| r.cluster.serving().len() == nodes)?;
             if self.workload.draw().chance(700) {
-                self.until_calm("the ring did not settle", |r| r.why_not_converged().is_none())?;
+                self.until_with_heal_fallback("the ring did not settle", |r| {
+                    r.why_not_converged().is_none()
+                })?;
             }
         }
-        self.until_calm("the grown ring did not settle", |r| r.why_not_converged().is_none())?;
+        self.until_with_heal_fallback("the grown ring did not settle", |r| r.why_not_converged().is_none())?;
         for nodes in (1..self.settings.nodes).rev() {
             let serving = self.cluster.serving();
             let Some(node) = self.workload.draw().pick(&serving) else { break };
             self.cluster.request(node.id, Request::Leave)?;
-            self.until_calm("a node did not leave", |r| r.cluster.processes().count() == usize::from(nodes))?;
+            self.until_with_heal_fallback("a node did not leave", |r| {
+                r.cluster.processes().count() == usize::from(nodes)
+            })?;
         }
-        self.until_calm("the shrunk ring did not settle", |r| r.why_not_converged().is_none())?;
+        self.until_with_heal_fallback("the shrunk ring did not settle", |r| r.why_not_converged().is_none())?;
         // Verify that the last node holds all data, before healing grows the ring again.
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
         self.is_loading = false;
@@ -39,7 +43,7 @@ impl<M: Machine> Run<M> {
 
     /// Runs until `is_done`, first under faults and then, if necessary, without them. In a ring of two every
     /// fault affects both nodes, so faults can block convergence or a leave indefinitely.
-    fn until_calm(
+    fn until_with_heal_fallback(
         &mut self,
         otherwise: &str,
         is_done: impl Fn(&mut Run<M>) -> bool + Copy,
@@ -89,20 +93,20 @@ impl<M: Machine> Run<M> {
         let Some(node) = self.workload.draw().pick(&serving) else {
             return violated("I6", "no node is serving after the loss".to_owned());
         };
-        let would = self.salvage(node.id, true)?;
-        if failed == 0 && would.partitions == 0 {
+        let dry_run = self.salvage(node.id, true)?;
+        if failed == 0 && dry_run.partitions == 0 {
             // No partition lost its quorum.
             return Ok(());
         }
         let report = self.salvage(node.id, false)?;
         let expected =
-            RecoveryReport { keys: report.keys, recovery_epoch: report.recovery_epoch, ..would.clone() };
+            RecoveryReport { keys: report.keys, recovery_epoch: report.recovery_epoch, ..dry_run.clone() };
         if report != expected
             || report.recovery_epoch != 1
             || report.partitions == 0
             || report.sources_lost > 0
         {
-            return violated("salvage", format!("the dry run reported {would:?}, the real run {report:?}"));
+            return violated("salvage", format!("the dry run reported {dry_run:?}, the real run {report:?}"));
         }
         let nodes = u16::from(self.settings.nodes);
         let hosts: Vec<u16> = (1..=nodes).collect();

@@ -11,7 +11,7 @@
 //! real-time order uses one barrier node per completion, which keeps the number of edges linear.
 
 use super::graph::{Edge, Graph};
-use super::history::{Txn, TxnFate};
+use super::history::{Txn, TxnOutcome};
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
@@ -37,39 +37,39 @@ fn anomaly<T>(name: &str, text: String) -> Result<T, Anomaly> {
 
 /// A write's transaction and, if known, its version.
 #[derive(Clone, Debug)]
-struct Known {
+struct WriteInfo {
     txn: usize,
     version: Option<u64>,
     is_overwritten: bool,
 }
 
-struct Facts<'a> {
+struct Observations<'a> {
     txns: &'a [Txn],
-    writes: BTreeMap<(Key, u64), Known>,
+    writes: BTreeMap<(Key, u64), WriteInfo>,
     /// Transactions that took effect.
     live: BTreeSet<usize>,
 }
 
 /// Checks all transactions of a run.
 pub fn check(txns: &[Txn]) -> Result<(), Anomaly> {
-    let mut facts = Facts { txns, writes: BTreeMap::new(), live: BTreeSet::new() };
-    facts.gather()?;
-    facts.take_reads()?;
-    facts.lists_keep_all()?;
-    let order = facts.order()?;
-    let graph = facts.dependencies(&order);
+    let mut observations = Observations { txns, writes: BTreeMap::new(), live: BTreeSet::new() };
+    observations.gather()?;
+    observations.take_reads()?;
+    observations.lists_keep_all()?;
+    let order = observations.order()?;
+    let graph = observations.dependencies(&order);
     report(txns, &graph)?;
-    report(txns, &facts.with_real_time(graph))
+    report(txns, &observations.with_real_time(graph))
 }
 
-impl Facts<'_> {
+impl Observations<'_> {
     fn gather(&mut self) -> Result<(), Anomaly> {
         for (i, t) in self.txns.iter().enumerate() {
-            if t.fate == TxnFate::Committed {
+            if t.outcome == TxnOutcome::Committed {
                 self.live.insert(i);
             }
             for w in &t.writes {
-                let known = Known { txn: i, version: w.version, is_overwritten: w.is_overwritten };
+                let known = WriteInfo { txn: i, version: w.version, is_overwritten: w.is_overwritten };
                 if self.writes.insert((w.key.clone(), w.write), known).is_some() {
                     return anomaly("a write number was used twice", t.to_string());
                 }
@@ -83,13 +83,13 @@ impl Facts<'_> {
             for r in &t.reads {
                 let Some(w) = r.write else { continue };
                 let Some(known) = self.writes.get_mut(&(r.key.clone(), w)) else {
-                    return anomaly("garbage read", format!("  nobody wrote #{w}\n=>{t}"));
+                    return anomaly("garbage read", format!("  no transaction wrote #{w}\n=>{t}"));
                 };
                 let Some(writer) = self.txns.get(known.txn) else { continue };
                 if known.is_overwritten {
                     return anomaly("G1b (intermediate read)", format!("  {writer}\n=>{t}"));
                 }
-                if writer.fate == TxnFate::Aborted {
+                if writer.outcome == TxnOutcome::Aborted {
                     return anomaly("G1a (aborted read)", format!("  {writer}\n=>{t}"));
                 }
                 if *known.version.get_or_insert(r.version) != r.version {
@@ -132,12 +132,12 @@ impl Facts<'_> {
             let Some(t) = self.txns.get(*i) else { continue };
             for w in t.writes.iter().filter(|w| w.is_append) {
                 let Some((list, reader)) = longest.get(&w.key) else { continue };
-                if t.fate == TxnFate::Aborted && list.contains(&w.write) {
+                if t.outcome == TxnOutcome::Aborted && list.contains(&w.write) {
                     return anomaly("G1a (aborted read)", format!("  {t}\n=>{reader}"));
                 }
                 let has_ended = t.completed.is_some_and(|c| c < reader.invoked);
                 if !list.contains(&w.write)
-                    && (has_ended || t.fate == TxnFate::Unknown && is_last(self.txns, reader))
+                    && (has_ended || t.outcome == TxnOutcome::Unknown && is_last(self.txns, reader))
                 {
                     return anomaly(
                         "a transaction took effect in part, or was lost",
@@ -179,7 +179,7 @@ impl Facts<'_> {
             .txns
             .iter()
             .enumerate()
-            .filter(|(i, t)| t.fate == TxnFate::Committed || self.live.contains(i))
+            .filter(|(i, t)| t.outcome == TxnOutcome::Committed || self.live.contains(i))
         {
             for r in &t.reads {
                 let Some(line) = order.get(&r.key) else { continue };

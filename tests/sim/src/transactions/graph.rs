@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 /// Why one transaction comes before another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Edge {
-    /// It wrote the version before the other's.
+    /// Write-write dependency: it wrote the version before the other's.
     WriteWrite,
-    /// The other read what it wrote.
+    /// Write-read dependency: the other read what it wrote.
     WriteRead,
-    /// It read what the other overwrote.
+    /// Anti-dependency: it read what the other overwrote.
     ReadWrite,
-    /// It ended before the other began.
+    /// Real-time order: it ended before the other began.
     RealTime,
 }
 
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cycle_is_found_and_a_line_is_none() {
+    fn a_cycle_is_found_and_a_path_is_not_a_cycle() {
         let mut g = Graph::new(5);
         g.add(0, 1, Edge::WriteWrite);
         g.add(1, 2, Edge::WriteRead);

@@ -12,7 +12,7 @@ use store::Key;
 
 /// The outcome of a transaction, as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TxnFate {
+pub enum TxnOutcome {
     /// Reported as committed.
     Committed,
     /// Reported as not applied.
@@ -59,17 +59,17 @@ pub struct Txn {
     /// The sequence number of its completion; `None` if the outcome is unknown.
     pub completed: Option<u64>,
     /// The outcome.
-    pub fate: TxnFate,
-    /// What it saw.
+    pub outcome: TxnOutcome,
+    /// Its external reads.
     pub reads: Vec<Read>,
-    /// What it wrote.
+    /// Its writes.
     pub writes: Vec<Write>,
 }
 
 impl fmt::Display for Txn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let end = self.completed.map_or("never".to_owned(), |c| c.to_string());
-        write!(f, "[{:>6} .. {end:>6}] client {} {:?}", self.invoked, self.client, self.fate)?;
+        write!(f, "[{:>6} .. {end:>6}] client {} {:?}", self.invoked, self.client, self.outcome)?;
         for r in &self.reads {
             match r.write {
                 Some(w) => write!(f, ", read {:?} = #{w} v{}", r.key, r.version)?,

@@ -6,4 +6,4 @@ pub mod history;
 pub mod workload;
 
 pub use anomalies::{Anomaly, check};
-pub use history::{Read, Txn, TxnFate, Write};
+pub use history::{Read, Txn, TxnOutcome, Write};

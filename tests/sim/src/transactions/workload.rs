@@ -8,7 +8,7 @@
 //! 1. Every write has a unique id that is stored in its value.
 //! 2. Transfers preserve the total of all accounts.
 
-use super::history::{Read, Txn, TxnFate, Write};
+use super::history::{Read, Txn, TxnOutcome, Write};
 use crate::rng::SimRng;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{Step, TxLog};
@@ -95,10 +95,10 @@ pub struct TxnClients {
     draw: SimRng,
     accounts: u64,
     last_write: u64,
-    begun: u64,
+    started: u64,
     txns: Vec<Txn>,
     /// By outcome: committed, aborted, unknown.
-    pub fates: [u64; 3],
+    pub outcome_counts: [u64; 3],
     /// The number of bank totals checked, and the first wrong one.
     pub totals: (u64, Option<String>),
 }
@@ -145,7 +145,15 @@ impl TxnClients {
     pub fn new(draw: SimRng) -> TxnClients {
         let accounts = ACCOUNTS[usize::from(draw.clone().chance(250))];
         let txns = Vec::new();
-        TxnClients { draw, accounts, last_write: 0, begun: 0, txns, fates: [0; 3], totals: (0, None) }
+        TxnClients {
+            draw,
+            accounts,
+            last_write: 0,
+            started: 0,
+            txns,
+            outcome_counts: [0; 3],
+            totals: (0, None),
+        }
     }
 
     /// All finished transactions.
@@ -155,7 +163,7 @@ impl TxnClients {
 
     /// The first number of the lists that are used now.
     fn lists_from(&self) -> u64 {
-        self.begun / TXNS_PER_GENERATION * LISTS
+        self.started / TXNS_PER_GENERATION * LISTS
     }
 
     /// Every key that was used or may be.
@@ -176,12 +184,12 @@ impl TxnClients {
         (0..self.accounts).map(|i| key('b', i)).collect()
     }
 
-    fn some(&mut self, kind: char, of: u64, least: u64, most: u64) -> Vec<Key> {
+    fn some(&mut self, kind: char, key_count: u64, least: u64, most: u64) -> Vec<Key> {
         let from = if kind == 'l' { self.lists_from() } else { 0 };
-        let n = self.draw.between(least, most.min(of));
+        let n = self.draw.between(least, most.min(key_count));
         let mut out = BTreeSet::new();
         while u64::try_from(out.len()).unwrap_or(n) < n {
-            out.insert(self.draw.below(of));
+            out.insert(self.draw.below(key_count));
         }
         out.into_iter().map(|i| key(kind, from + i)).collect()
     }
@@ -200,7 +208,7 @@ impl TxnClients {
             _ => TxnKind::Put,
         };
         let present = self.present_keys();
-        self.begun += 1;
+        self.started += 1;
         let keys = match plan {
             TxnKind::Append => self.some('l', LISTS, 1, 3),
             TxnKind::Skew => self.some('r', REGISTERS, 1, 3),
@@ -237,13 +245,13 @@ impl TxnClients {
             client,
             invoked: at,
             completed: None,
-            fate: TxnFate::Unknown,
+            outcome: TxnOutcome::Unknown,
             reads: Vec::new(),
             writes: Vec::new(),
         };
         let op = CommitId { session: CommitSessionId(self.draw.bits()), seq: 1 };
         let log = TxLog::default();
-        let (is_committing, is_doubtful, can_ask) = (false, false, false);
+        let (is_committing, is_in_doubt, is_retryable) = (false, false, false);
         let mut open = PendingTxn {
             txn,
             plan,
@@ -254,8 +262,8 @@ impl TxnClients {
             is_committing,
             conflicts,
             commit_retries: 0,
-            is_in_doubt: is_doubtful,
-            is_retryable: can_ask,
+            is_in_doubt,
+            is_retryable,
             seen: BTreeMap::new(),
         };
         let gets = |keys: &[Key]| keys.iter().map(|k| Step { key: k.clone(), change: None }).collect();
@@ -343,8 +351,8 @@ impl TxnClients {
             TxnKind::Transfer => {
                 let amount = i64::try_from(self.draw.between(1, 30)).unwrap_or(1);
                 let [from, to] = keys.as_slice() else { return Vec::new() };
-                let of = |k: &Key| seen.get(k).copied().unwrap_or(BALANCE);
-                let (a, b) = (of(from) - amount, of(to) + amount);
+                let balance = |k: &Key| seen.get(k).copied().unwrap_or(BALANCE);
+                let (a, b) = (balance(from) - amount, balance(to) + amount);
                 vec![self.write(open, from.clone(), Some(a)), self.write(open, to.clone(), Some(b))]
             }
             TxnKind::Append => {
@@ -386,13 +394,13 @@ impl TxnClients {
                 if value.is_some() || !is_deletable(&key) {
                     open.txn.reads.push(read_of(&key, value.as_ref(), version));
                 }
-                self.end(open, TxnFate::Committed, at)
+                self.end(open, TxnOutcome::Committed, at)
             }
             Some(Reply::Changed { version, .. }) => {
                 if let Some(w) = open.txn.writes.first_mut() {
                     w.version = Some(version);
                 }
-                self.end(open, TxnFate::Committed, at)
+                self.end(open, TxnOutcome::Committed, at)
             }
             Some(Reply::Transacted(t)) => match t.outcome {
                 TxOutcome::Open => {
@@ -410,31 +418,31 @@ impl TxnClients {
                         w.version = versions.iter().find(|v| v.0 == w.key).map(|v| v.1);
                     }
                     self.add_up(&open, &seen);
-                    self.end(open, TxnFate::Committed, at)
+                    self.end(open, TxnOutcome::Committed, at)
                 }
-                TxOutcome::Failed(_) => self.end(open, TxnFate::Aborted, at),
+                TxOutcome::Failed(_) => self.end(open, TxnOutcome::Aborted, at),
                 TxOutcome::Conflict(_) => {
                     let (client, plan, keys) = (open.txn.client, open.plan, open.keys.clone());
                     let conflicts = open.conflicts + 1;
-                    self.end(open, TxnFate::Aborted, at);
+                    self.end(open, TxnOutcome::Aborted, at);
                     (conflicts < CONFLICTS_MAX).then(|| self.attempt(client, plan, keys, conflicts, at))
                 }
             },
-            Some(Reply::Refused { .. }) => self.end(open, TxnFate::Aborted, at),
+            Some(Reply::Refused { .. }) => self.end(open, TxnOutcome::Aborted, at),
             Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) && !open.is_in_doubt => {
-                self.end(open, TxnFate::Aborted, at)
+                self.end(open, TxnOutcome::Aborted, at)
             }
             // A retried commit also reports the outcome of the first request.
             Some(Reply::Failed(_)) | None if open.is_committing && open.is_retryable => {
                 open.commit_retries += 1;
                 open.is_in_doubt = true;
                 if open.commit_retries > COMMIT_RETRIES_MAX || self.draw.chance(300) {
-                    return self.end(open, TxnFate::Unknown, at);
+                    return self.end(open, TxnOutcome::Unknown, at);
                 }
                 let request = self.call(&mut open, true);
                 Some((open, request))
             }
-            _ => self.end(open, TxnFate::Unknown, at),
+            _ => self.end(open, TxnOutcome::Unknown, at),
         }
     }
 
@@ -446,8 +454,8 @@ impl TxnClients {
             if let Some(v) = value {
                 seen.insert(step.key.clone(), decode_writes(&step.key, v).1);
             }
-            let says_something = value.is_some() || !is_deletable(&step.key);
-            if says_something && !open.txn.reads.iter().any(|r| r.key == step.key) {
+            let identifies_write = value.is_some() || !is_deletable(&step.key);
+            if identifies_write && !open.txn.reads.iter().any(|r| r.key == step.key) {
                 open.txn.reads.push(read_of(&step.key, value.as_ref(), *version));
             }
         }
@@ -461,27 +469,27 @@ impl TxnClients {
         }
         let total: i64 = open.keys.iter().map(|k| seen.get(k).copied().unwrap_or(BALANCE)).sum();
         self.totals.0 += 1;
-        let wanted = BALANCE * i64::try_from(self.accounts).unwrap_or(0);
-        if total != wanted && self.totals.1.is_none() {
-            self.totals.1 = Some(format!("accounts add up to {total}, not {wanted}: {}", open.txn));
+        let expected = BALANCE * i64::try_from(self.accounts).unwrap_or(0);
+        if total != expected && self.totals.1.is_none() {
+            self.totals.1 = Some(format!("accounts add up to {total}, not {expected}: {}", open.txn));
         }
     }
 
-    fn end(&mut self, mut open: PendingTxn, fate: TxnFate, at: u64) -> Option<(PendingTxn, Request)> {
-        let [committed, aborted, unknown] = &mut self.fates;
-        *match fate {
-            TxnFate::Committed => committed,
-            TxnFate::Aborted => aborted,
-            TxnFate::Unknown => unknown,
+    fn end(&mut self, mut open: PendingTxn, outcome: TxnOutcome, at: u64) -> Option<(PendingTxn, Request)> {
+        let [committed, aborted, unknown] = &mut self.outcome_counts;
+        *match outcome {
+            TxnOutcome::Committed => committed,
+            TxnOutcome::Aborted => aborted,
+            TxnOutcome::Unknown => unknown,
         } += 1;
-        open.txn.fate = fate;
-        open.txn.completed = (fate != TxnFate::Unknown).then_some(at);
+        open.txn.outcome = outcome;
+        open.txn.completed = (outcome != TxnOutcome::Unknown).then_some(at);
         self.txns.push(open.txn);
         None
     }
 
     /// Records a transaction as unknown because it will never be answered.
     pub fn give_up(&mut self, open: PendingTxn) {
-        self.end(open, TxnFate::Unknown, 0);
+        self.end(open, TxnOutcome::Unknown, 0);
     }
 }

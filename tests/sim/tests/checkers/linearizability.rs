@@ -101,7 +101,7 @@ fn a_double_increment_is_rejected() {
         (3, 4, add_one(), sum(2, 2)),
         (5, 6, ClientAction::Get, saw_int(3, 3)),
     ]);
-    // An unknown one may have been done once, not twice.
+    // An increment of unknown outcome may have been applied once, but not twice.
     rejected(&[(1, 0, add_one(), ClientOutcome::Unknown), (5, 6, ClientAction::Get, saw_int(3, 2))]);
 }
 
@@ -143,7 +143,7 @@ fn versions_that_go_back_are_rejected() {
 }
 
 #[test]
-fn a_refusal_that_no_state_gives_is_rejected() {
+fn an_impossible_refusal_is_rejected() {
     let absent_only = ClientAction::Change(Change::Put { value: text("x"), condition: Condition::Absent });
     let exists =
         ClientOutcome::Refused { refusal: ChangeRefusal::Exists, version: 1, value: Some(text("a")) };
@@ -152,7 +152,7 @@ fn a_refusal_that_no_state_gives_is_rejected() {
 }
 
 #[test]
-fn an_element_twice_is_rejected() {
+fn a_duplicate_element_is_rejected() {
     rejected(&[(1, 2, append("a"), done(1)), (3, 4, ClientAction::Get, saw_list(2, &["a", "a"]))]);
 }
 
@@ -206,12 +206,13 @@ fn many_unknown_increments_keep_the_search_tractable() {
 fn real(choices: &[(u8, u8, u8, u8)], kind: u8) -> Vec<Line> {
     let mut record = Record::default();
     let mut lines: Vec<Line> = Vec::new();
-    for (i, (what, before, after, fate)) in choices.iter().enumerate() {
+    for (i, (what, before, after, roll)) in choices.iter().enumerate() {
         let n = u64::try_from(i).expect("small") + 1;
-        let moment = n * 100;
+        let effect_time = n * 100;
         // Distinct even and odd offsets keep all timestamps unique.
-        let from = (moment - u64::from(*before).min(99 + moment - 100)).saturating_mul(1000) + n * 2;
-        let to = (moment + u64::from(*after)) * 1000 + n * 2 + 1;
+        let from =
+            (effect_time - u64::from(*before).min(99 + effect_time - 100)).saturating_mul(1000) + n * 2;
+        let to = (effect_time + u64::from(*after)) * 1000 + n * 2 + 1;
         let action = match (kind, what % 8) {
             (_, 0..=2) => ClientAction::Get,
             (0, _) => add_one(),
@@ -231,7 +232,7 @@ fn real(choices: &[(u8, u8, u8, u8)], kind: u8) -> Vec<Line> {
             }),
             (_, _) => put(&format!("v{i}")),
         };
-        let is_failed = fate % 16 == 1 && action != ClientAction::Get;
+        let is_failed = roll % 16 == 1 && action != ClientAction::Get;
         let outcome = match &action {
             _ if is_failed => failed(),
             ClientAction::Get => {
@@ -249,7 +250,7 @@ fn real(choices: &[(u8, u8, u8, u8)], kind: u8) -> Vec<Line> {
                 }
             },
         };
-        if fate % 8 == 0 {
+        if roll % 8 == 0 {
             lines.push((from, 0, action, ClientOutcome::Unknown));
         } else {
             lines.push((from, to, action, outcome));
@@ -261,7 +262,7 @@ fn real(choices: &[(u8, u8, u8, u8)], kind: u8) -> Vec<Line> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn what_a_real_register_does_is_accepted(
+    fn histories_of_a_real_register_are_accepted(
         choices in prop::collection::vec(any::<(u8, u8, u8, u8)>(), 1..60), kind in 0u8..3,
     ) {
         let h = history(&real(&choices, kind));
@@ -269,7 +270,7 @@ proptest! {
     }
 
     #[test]
-    fn a_read_of_what_was_overwritten_is_rejected(
+    fn a_read_of_an_overwritten_value_is_rejected(
         choices in prop::collection::vec(any::<(u8, u8, u8, u8)>(), 5..40), kind in 0u8..3,
     ) {
         let mut lines = real(&choices, kind);

@@ -1,6 +1,6 @@
 //! Tests the serializability checker with histories that are known to be valid or invalid.
 
-use sim::transactions::{Read, Txn, TxnFate, Write, check};
+use sim::transactions::{Read, Txn, TxnOutcome, Write, check};
 use store::Key;
 
 fn key(name: &str) -> Key {
@@ -26,15 +26,15 @@ fn txn(from: u64, to: u64, reads: &[(&str, u64, u64)], writes: &[(&str, u64, u64
         client: 0,
         invoked: from,
         completed: Some(to),
-        fate: TxnFate::Committed,
+        outcome: TxnOutcome::Committed,
         reads: reads.iter().map(read).collect(),
         writes: writes.iter().map(write).collect(),
     }
 }
 
-fn with(fate: TxnFate, t: Txn) -> Txn {
-    let completed = t.completed.filter(|_| fate != TxnFate::Unknown);
-    Txn { fate, completed, ..t }
+fn with(outcome: TxnOutcome, t: Txn) -> Txn {
+    let completed = t.completed.filter(|_| outcome != TxnOutcome::Unknown);
+    Txn { outcome, completed, ..t }
 }
 
 fn list(from: u64, seen: &[u64]) -> Txn {
@@ -55,7 +55,7 @@ fn found(txns: &[Txn]) -> String {
 }
 
 #[test]
-fn transactions_one_after_the_other_are_fine() {
+fn serial_transactions_are_accepted() {
     let all = [
         txn(1, 2, &[], &[("x", 1, 10), ("y", 2, 11)]),
         txn(3, 4, &[("x", 1, 10), ("y", 2, 11)], &[("x", 3, 20)]),
@@ -65,7 +65,7 @@ fn transactions_one_after_the_other_are_fine() {
 }
 
 #[test]
-fn transactions_at_the_same_time_may_have_any_order() {
+fn concurrent_transactions_may_have_any_order() {
     let all = [
         txn(1, 9, &[], &[("x", 1, 10)]),
         txn(2, 8, &[("x", 0, 0)], &[("y", 2, 5)]),
@@ -119,7 +119,7 @@ fn circular_flow_and_write_cycles_are_named() {
 }
 
 #[test]
-fn what_is_serializable_but_against_real_time_is_named_so() {
+fn a_real_time_order_violation_is_named() {
     let stale = [txn(1, 2, &[], &[("x", 1, 10)]), txn(5, 6, &[("x", 0, 0)], &[])];
     assert_eq!(found(&stale), "G-single (read skew or lost update)-realtime");
     // The counterexample of the pending lock: T validates x, W writes x, a read sees the old y, T commits y.
@@ -133,7 +133,7 @@ fn what_is_serializable_but_against_real_time_is_named_so() {
 
 #[test]
 fn aborted_and_intermediate_reads_are_named() {
-    let aborted = with(TxnFate::Aborted, txn(1, 2, &[], &[("x", 1, 0)]));
+    let aborted = with(TxnOutcome::Aborted, txn(1, 2, &[], &[("x", 1, 0)]));
     assert_eq!(found(&[aborted, txn(3, 4, &[("x", 1, 10)], &[])]), "G1a (aborted read)");
     let mut twice = txn(1, 2, &[], &[("x", 1, 0), ("x", 2, 10)]);
     twice.writes[0].is_overwritten = true;
@@ -141,7 +141,7 @@ fn aborted_and_intermediate_reads_are_named() {
 }
 
 #[test]
-fn a_write_that_was_done_twice_is_named() {
+fn a_write_that_was_applied_twice_is_named() {
     let all =
         [txn(1, 2, &[], &[("x", 1, 10)]), txn(3, 4, &[], &[("x", 2, 20)]), txn(5, 6, &[("x", 1, 30)], &[])];
     assert_eq!(found(&all), "a write has two versions");
@@ -149,7 +149,7 @@ fn a_write_that_was_done_twice_is_named() {
 
 #[test]
 fn an_unknown_transaction_counts_once_a_client_saw_it() {
-    let unknown = with(TxnFate::Unknown, txn(1, 2, &[], &[("x", 1, 0), ("y", 2, 0)]));
+    let unknown = with(TxnOutcome::Unknown, txn(1, 2, &[], &[("x", 1, 0), ("y", 2, 0)]));
     let unseen = [unknown.clone(), txn(3, 4, &[("x", 0, 0), ("y", 0, 0)], &[])];
     assert_eq!(check(&unseen), Ok(()));
     let torn = [
@@ -174,7 +174,7 @@ fn lists_lose_nothing_and_show_nothing_twice() {
 
 #[test]
 fn an_unknown_addition_is_in_all_of_its_lists_or_in_none() {
-    let mut both = with(TxnFate::Unknown, append(1, 1));
+    let mut both = with(TxnOutcome::Unknown, append(1, 1));
     both.writes[0].version = None;
     both.writes.push(Write { key: key("m"), write: 2, ..both.writes[0].clone() });
     let m = |seen: &[u64]| {

@@ -15,7 +15,7 @@ struct Open {
     id: RequestId,
     work: PartitionOp,
     attempt: u32,
-    asked: Time,
+    received: Time,
     sent: Time,
 }
 
@@ -166,28 +166,28 @@ impl Machine for Toy {
         }
         self.last += 1;
         self.send(self.last, 1, work.clone());
-        self.open.insert(self.last, Open { id, work, attempt: 1, asked: now, sent: now });
+        self.open.insert(self.last, Open { id, work, attempt: 1, received: now, sent: now });
     }
 
     fn handle_connection_lost(&mut self, _: Time, _: NodeRef) {}
 
     fn handle_timeout(&mut self, now: Time) {
         let mut over = Vec::new();
-        let mut again = Vec::new();
+        let mut retries = Vec::new();
         for (operation, o) in &mut self.open {
-            if now.since(o.asked) >= self.config.operation_deadline {
+            if now.since(o.received) >= self.config.operation_deadline {
                 over.push(*operation);
             } else if now.since(o.sent) >= self.config.attempt_timeout {
                 o.sent = now;
                 o.attempt += 1;
-                again.push((*operation, o.attempt, o.work.clone()));
+                retries.push((*operation, o.attempt, o.work.clone()));
             }
         }
-        for (operation, attempt, work) in again {
+        for (operation, attempt, work) in retries {
             self.send(operation, attempt, work);
         }
         for o in over.iter().filter_map(|s| self.open.remove(s)).collect::<Vec<_>>() {
-            let waited = now.since(o.asked);
+            let waited = now.since(o.received);
             let failure = if Bug::FailsButApplies.is_active() {
                 Failure::Unavailable { waited }
             } else {
@@ -202,8 +202,9 @@ impl Machine for Toy {
     }
 
     fn next_timeout(&self) -> Option<Time> {
-        let deadline =
-            |o: &Open| (o.asked + self.config.operation_deadline).min(o.sent + self.config.attempt_timeout);
+        let deadline = |o: &Open| {
+            (o.received + self.config.operation_deadline).min(o.sent + self.config.attempt_timeout)
+        };
         self.open.values().map(deadline).min()
     }
 

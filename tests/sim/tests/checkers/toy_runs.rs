@@ -5,8 +5,8 @@ use crate::toy::Toy;
 use sim::{Profile, Scenario, Settings, SimOutcome};
 
 fn toys(bug: Option<Bug>, profile: Profile, seeds: u64) -> Vec<SimOutcome> {
-    let of = |seed| Settings::draw(seed, profile, Scenario::Load, 4, 250);
-    (1..=seeds).map(|s| run_with::<Toy>(bug, &of(s))).collect()
+    let settings = |seed| Settings::draw(seed, profile, Scenario::Load, 4, 250);
+    (1..=seeds).map(|s| run_with::<Toy>(bug, &settings(s))).collect()
 }
 
 fn found(outcomes: &[SimOutcome], invariant: &str) -> usize {

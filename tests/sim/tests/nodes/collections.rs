@@ -28,15 +28,15 @@ pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> EditResult {
     let id = h.ask(host, Request::Edit { collection: name(), edit });
     match h.reply(id) {
         Some(Reply::Edited(edited)) => edited.expect("it fits"),
-        other => panic!("{other:?} to an edit"),
+        other => panic!("unexpected reply to an edit: {other:?}"),
     }
 }
 
 fn run_query(h: &mut Hosts, host: u16, query: Query) -> (u64, QueryData) {
     let id = h.ask(host, Request::Query { collection: name(), query });
     match h.reply(id) {
-        Some(Reply::Queried(looked)) => looked.map(|l| (l.revision, l.data)).expect("it is known"),
-        other => panic!("{other:?} to a query"),
+        Some(Reply::Queried(result)) => result.map(|l| (l.revision, l.data)).expect("the query succeeds"),
+        other => panic!("unexpected reply to a query: {other:?}"),
     }
 }
 
@@ -87,7 +87,7 @@ fn a_renewed_lease_survives_failover_and_then_expires_with_its_keys() {
         assert_eq!(keys(&mut h, stays), 2);
     }
     h.advance_ms(2800);
-    assert_eq!(keys(&mut h, stays), 2, "not before its time");
+    assert_eq!(keys(&mut h, stays), 2, "it does not expire early");
     let (delivered, _) = changes(&mut h, stays, last);
     assert_eq!(delivered.iter().map(|r| r.events.len()).collect::<Vec<_>>(), [2], "both in one revision");
     assert_eq!(keys(&mut h, stays), 0);
@@ -102,7 +102,7 @@ fn a_watch_delivers_each_change_once_across_failover() {
     let mut seen = Vec::new();
     for i in 0..20 {
         // Start the watch before there is a change to deliver.
-        let asked = h.ask(
+        let pending = h.ask(
             stays,
             Request::Query { collection: name(), query: Query::Changes { after, include_previous: false } },
         );
@@ -111,16 +111,16 @@ fn a_watch_delivers_each_change_once_across_failover() {
             h.crash(dies);
         }
         edit(&mut h, stays, put(&format!("{i:02}"), 0));
-        match h.reply(asked) {
-            Some(Reply::Queried(looked)) => {
-                let QueryData::Changes { revisions, up_to } = looked.expect("nothing was compacted").data
+        match h.reply(pending) {
+            Some(Reply::Queried(result)) => {
+                let QueryData::Changes { revisions, up_to } = result.expect("nothing was compacted").data
                 else {
                     panic!("expected a list of changes")
                 };
                 after = up_to;
                 seen.extend(revisions);
             }
-            other => panic!("{other:?} to a query"),
+            other => panic!("unexpected reply to a query: {other:?}"),
         }
     }
     seen.extend(changes(&mut h, stays, after - 1).0.into_iter().filter(|r| r.revision > after));
@@ -134,7 +134,7 @@ fn a_watch_delivers_each_change_once_across_failover() {
 }
 
 #[test]
-fn a_key_with_a_time_to_live_goes_within_a_second_after_it() {
+fn a_key_expires_within_a_second_after_its_ttl() {
     let mut h = Hosts::ring(3, 3);
     let (key, condition) = (Key::new(b"k"), store::Condition::Always);
     let change = store::Change::PutFor { value: Value::int(1), condition, ttl_ms: 2000 };

@@ -44,24 +44,24 @@ impl Run {
     fn new(seed: u64, is_hinted: bool) -> Run {
         let mut run = Run { hosts: Hosts::ring(seed, 5) };
         let hint_per_mille = if is_hinted { 1000 } else { 0 };
-        let calm = NetworkConditions::reliable(Duration::from_micros(300));
-        run.hosts.cluster.network().set_conditions(NetworkConditions { hint_per_mille, ..calm });
+        let reliable = NetworkConditions::reliable(Duration::from_micros(300));
+        run.hosts.cluster.network().set_conditions(NetworkConditions { hint_per_mille, ..reliable });
         run.transact(1, whole(vec![put("a", 0), put("b", 0), put("c", 0)]));
-        run.hosts.until("nothing is under way", |h| h.cluster.unfinished().is_none());
+        run.hosts.until("no transaction is in flight", |h| h.cluster.unfinished().is_none());
         run
     }
 
     /// Submits a transaction to `host`, or to the next running host.
-    fn begin(&mut self, host: u16, asked: TxRequest) -> RequestId {
+    fn begin(&mut self, host: u16, request: TxRequest) -> RequestId {
         let runs = |h: &u16| self.hosts.cluster.processes().any(|p| p.me.addr == sim::cluster::address(*h));
         let host = (host..=5).chain(1..host).find(runs).expect("four nodes live");
-        self.hosts.ask(host, Request::Transact(Box::new(asked)))
+        self.hosts.ask(host, Request::Transact(Box::new(request)))
     }
 
     /// Retries a transaction until it commits, and returns its results.
-    fn transact(&mut self, host: u16, asked: TxRequest) -> Vec<Reply> {
+    fn transact(&mut self, host: u16, request: TxRequest) -> Vec<Reply> {
         for _ in 0..20 {
-            let id = self.begin(host, asked.clone());
+            let id = self.begin(host, request.clone());
             if let Some(Reply::Transacted(t)) = self.hosts.reply(id)
                 && matches!(t.outcome, TxOutcome::Committed(_))
             {
@@ -89,14 +89,14 @@ impl Run {
     }
 
     /// Runs the transaction at the last node.
-    fn carry_out(&mut self, shape: Shape) -> Option<bool> {
+    fn execute(&mut self, shape: Shape) -> Option<bool> {
         let writes = vec![put("a", 1), put("b", 1)];
-        let asked = match shape {
+        let request = match shape {
             Shape::Blind => whole(writes),
             Shape::Validating => whole([vec![get("c")], writes].concat()),
             Shape::Logged => TxRequest { steps: vec![get("a"), get("b"), get("c")], ..TxRequest::default() },
         };
-        let id = self.begin(5, asked);
+        let id = self.begin(5, request);
         let (reported, log) = self.await_outcome(id);
         if shape != Shape::Logged || reported.is_some() || log.entries.is_empty() {
             return reported;
@@ -132,21 +132,24 @@ fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
     let mut run = Run::new(seed, effects.is_multiple_of(2));
     let node = run.hosts.at(victim);
     run.hosts.cluster.crash_after(node, effects, false);
-    let reported = run.carry_out(shape);
+    let reported = run.execute(shape);
     // Read immediately, to run into any leftover locks.
     let first = run.values(1);
-    run.hosts.until(&format!("{what}: it came to rest"), |h| {
+    run.hosts.until(&format!("{what}: the ring became idle"), |h| {
         h.cluster.unfinished().is_none() && h.is_fully_replicated(h.cluster.processes().count())
     });
     let was_killed = run.hosts.cluster.processes().all(|p| p.me.id != node);
     run.hosts.cluster.cancel_pending_crash(sim::cluster::address(victim));
     let last = run.values(2);
-    let of = |n: i64| Some(Value::int(n));
-    let is_done = last == [of(1), of(1), of(0)];
-    assert!(is_done || last == [of(0), of(0), of(0)], "{what}: done in part: {last:?}");
-    assert!(reported.is_none_or(|t| t == is_done), "{what}: reported {reported:?}, and it shows {last:?}");
+    let int = |n: i64| Some(Value::int(n));
+    let is_done = last == [int(1), int(1), int(0)];
+    assert!(is_done || last == [int(0), int(0), int(0)], "{what}: partially applied: {last:?}");
     assert!(
-        first == last || reported.is_none() && first == [of(0), of(0), of(0)],
+        reported.is_none_or(|t| t == is_done),
+        "{what}: reported {reported:?}, but the values are {last:?}"
+    );
+    assert!(
+        first == last || reported.is_none() && first == [int(0), int(0), int(0)],
         "{what}: {first:?}, then {last:?}"
     );
     run.transact(3, whole(vec![put("a", 3), put("b", 3)]));

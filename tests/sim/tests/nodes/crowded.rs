@@ -17,18 +17,18 @@ fn a_crowd_of_slow_nodes_forms_a_ring() {
 #[test]
 fn probes_of_a_paused_node_are_rate_limited() {
     let mut h: Hosts = Hosts::ring(2, 40);
-    let asked = |h: &mut Hosts| {
+    let count_probes = |h: &mut Hosts| {
         let reached = h.cluster.coverage().reached();
         let count = |kind: &str| reached.get(kind).copied().unwrap_or_default();
         (count("message RejoinProbe"), count("message IdentityProbe"))
     };
-    let before = asked(&mut h);
+    let before = count_probes(&mut h);
     let node = h.at(40);
     h.cluster.pause(node);
     h.advance_ms(3000);
-    let after = asked(&mut h);
-    let (probes, questions) = (after.0 - before.0, after.1 - before.1);
+    let after = count_probes(&mut h);
+    let (rejoin_probes, identity_probes) = (after.0 - before.0, after.1 - before.1);
     // Some node must always be probing; otherwise the node could bootstrap a second ring on restart.
-    assert!((20..200).contains(&probes), "{probes}");
-    assert!((20..800).contains(&questions), "{questions}");
+    assert!((20..200).contains(&rejoin_probes), "{rejoin_probes}");
+    assert!((20..800).contains(&identity_probes), "{identity_probes}");
 }

@@ -63,7 +63,7 @@ fn members_of_a_dissolved_ring_join_the_other_ring() {
         assert_eq!(dissolve(&mut h, 4, false).other.map(|o| o.0), Some(other), "{at}");
         h.until("one ring of five", |h| h.is_fully_replicated(5));
         for host in 1..=5 {
-            assert!(h.has(host, "first"), "seed {seed}: what the other ring had is at every node");
+            assert!(h.has(host, "first"), "seed {seed}: every node serves the other ring's data");
             assert!(!h.has(host, "second"), "seed {seed}: the dissolved ring's data is gone");
             assert!(status(&mut h, host).is_fully_replicated, "seed {seed}, host {host}");
         }
@@ -79,7 +79,7 @@ fn dissolve_requires_a_reachable_other_ring() {
     h.advance_ms(11_000);
     assert_eq!(dissolve(&mut h, 4, false).other, None);
     h.advance_ms(2000);
-    assert_eq!(sizes(&h), [2], "it goes on as before");
+    assert_eq!(sizes(&h), [2], "the ring keeps serving");
     assert!(h.has(4, "second"));
 }
 
@@ -107,8 +107,8 @@ fn two_salvages_at_once_leave_one_ring() {
         h.crash(4);
         h.crash(5);
         h.advance_ms(5000);
-        let asked = [1, 2].map(|host| h.ask(host, Request::ForceRecovery { is_dry_run: false }));
-        for id in asked {
+        let requests = [1, 2].map(|host| h.ask(host, Request::ForceRecovery { is_dry_run: false }));
+        for id in requests {
             let reply = h.reply(id);
             assert!(matches!(reply, Some(Reply::Recovered(_))), "{reply:?}");
         }

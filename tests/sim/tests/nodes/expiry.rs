@@ -9,27 +9,27 @@ use store::{Change, Condition, Edit, Key, LeaseId, Value};
 
 const TTL: Duration = Duration::from_secs(5);
 
-struct Lone {
+struct SingleNode {
     node: DhtNode,
     clock: Time,
 }
 
-impl Lone {
+impl SingleNode {
     /// A node with one key and one lease, both with the same TTL from now.
-    fn new(config: Config) -> Lone {
+    fn new(config: Config) -> SingleNode {
         let me = NodeRef { id: NodeId(1), addr: address(1) };
         let node = DhtNode::new(Config { partitions: 4, ..config }, me, None, 1, Time(0));
-        let mut lone = Lone { node, clock: Time(0) };
-        lone.ask(Request::Start { seeds: Vec::new(), skip_probation: true, replication_factor: None });
-        lone.run(Duration::from_secs(30));
+        let mut single = SingleNode { node, clock: Time(0) };
+        single.submit(Request::Start { seeds: Vec::new(), skip_probation: true, replication_factor: None });
+        single.run(Duration::from_secs(30));
         let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 5000 };
-        lone.ask(Request::Change { key: Key::new(b"k"), change });
+        single.submit(Request::Change { key: Key::new(b"k"), change });
         let edit = Edit::Grant { lease: LeaseId(7), ttl_s: TTL.as_secs() };
-        lone.ask(Request::Edit { collection: Key::new(b"c"), edit });
-        lone
+        single.submit(Request::Edit { collection: Key::new(b"c"), edit });
+        single
     }
 
-    fn ask(&mut self, request: Request) {
+    fn submit(&mut self, request: Request) {
         self.node.handle_request(self.clock, RequestId(1), request);
         while self.node.poll_effect().is_some() {}
     }
@@ -67,25 +67,25 @@ fn clock_jumps_take_nothing_from_a_ttl_or_a_lease() {
     for (config, jumps, by_s) in
         [(Config::default(), 1, 3600), (Config::default(), 20, 1), (rare_pings, 1, 2)]
     {
-        let mut lone = Lone::new(config);
+        let mut single = SingleNode::new(config);
         let pause = Duration::from_millis(2);
         for _ in 0..jumps {
-            lone.jump(Duration::from_secs(by_s));
-            lone.run(pause);
+            single.jump(Duration::from_secs(by_s));
+            single.run(pause);
         }
-        lone.run(TTL - pause * jumps - Duration::from_millis(1));
-        assert_eq!(lone.keys_and_leases(), (1, 1), "1 ms before the TTL, after {jumps} jumps of {by_s} s");
+        single.run(TTL - pause * jumps - Duration::from_millis(1));
+        assert_eq!(single.keys_and_leases(), (1, 1), "1 ms before the TTL, after {jumps} jumps of {by_s} s");
         // The time between the last call and each jump is not counted.
-        lone.run(pause * jumps);
-        assert_eq!(lone.keys_and_leases(), (0, 0), "just after the TTL, after {jumps} jumps of {by_s} s");
+        single.run(pause * jumps);
+        assert_eq!(single.keys_and_leases(), (0, 0), "just after the TTL, after {jumps} jumps of {by_s} s");
     }
 }
 
 #[test]
 fn keys_and_leases_expire_on_a_node_whose_every_timer_is_late() {
-    let mut lone = Lone::new(Config::default());
+    let mut single = SingleNode::new(Config::default());
     for _ in 0..200 {
-        lone.jump(Duration::from_secs(1));
+        single.jump(Duration::from_secs(1));
     }
-    assert_eq!(lone.keys_and_leases(), (0, 0));
+    assert_eq!(single.keys_and_leases(), (0, 0));
 }

@@ -31,17 +31,17 @@ fn run(next: impl Fn(usize, Option<&TxResponse>) -> TxRequest) -> (usize, i64) {
     let mut open: BTreeMap<RequestId, usize> = BTreeMap::new();
     let mut committed = 0;
     let mut conflicts = [0; CLIENTS];
-    let host = |who: usize| 1 + u16::try_from(who % 3).expect("it is small");
-    for who in 0..CLIENTS {
-        open.insert(h.ask(host(who), Request::Transact(Box::new(next(who, None)))), who);
+    let host = |client: usize| 1 + u16::try_from(client % 3).expect("it is small");
+    for client in 0..CLIENTS {
+        open.insert(h.ask(host(client), Request::Transact(Box::new(next(client, None)))), client);
     }
     let end = h.cluster.now() + Duration::from_secs(5);
     while !open.is_empty() {
         h.step();
-        for (id, who) in core::mem::take(&mut open) {
+        for (id, client) in core::mem::take(&mut open) {
             let before = match h.take(id) {
                 None => {
-                    open.insert(id, who);
+                    open.insert(id, client);
                     continue;
                 }
                 Some(Some(Reply::Transacted(t))) => Some(t),
@@ -50,16 +50,16 @@ fn run(next: impl Fn(usize, Option<&TxResponse>) -> TxRequest) -> (usize, i64) {
             let is_done = before.as_ref().is_some_and(|t| matches!(t.outcome, TxOutcome::Committed(_)));
             committed += usize::from(is_done);
             match before.as_ref().map(|t| &t.outcome) {
-                Some(TxOutcome::Conflict(_)) => conflicts[who] += 1,
+                Some(TxOutcome::Conflict(_)) => conflicts[client] += 1,
                 Some(TxOutcome::Open) => {}
-                _ => conflicts[who] = 0,
+                _ => conflicts[client] = 0,
             }
             if h.cluster.now() < end
                 || !is_done && before.as_ref().is_some_and(|t| t.outcome == TxOutcome::Open)
             {
-                let asked =
-                    TxRequest { conflicts: conflicts[who], ..next(who + committed, before.as_deref()) };
-                open.insert(h.ask(host(who), Request::Transact(Box::new(asked))), who);
+                let request =
+                    TxRequest { conflicts: conflicts[client], ..next(client + committed, before.as_deref()) };
+                open.insert(h.ask(host(client), Request::Transact(Box::new(request))), client);
             }
         }
     }
@@ -72,13 +72,13 @@ fn run(next: impl Fn(usize, Option<&TxResponse>) -> TxRequest) -> (usize, i64) {
 
 #[test]
 fn transfers_between_ten_hot_keys_commit_steadily() {
-    let (committed, sum) = run(|who, _| {
+    let (committed, sum) = run(|client, _| {
         let add = |i, by| Step { key: key(i), change: Some(Change::AddOnNumber { by: Value::int(by) }) };
-        let steps = vec![add(who * 7, 3), add(who * 7 + 1 + who % 8, -2)];
+        let steps = vec![add(client * 7, 3), add(client * 7 + 1 + client % 8, -2)];
         TxRequest { steps, commit: true, ..TxRequest::default() }
     });
     println!("{committed} transfers in 5 s");
-    assert_eq!(i64::try_from(committed).expect("it is small"), sum, "each adds one in all");
+    assert_eq!(i64::try_from(committed).expect("it is small"), sum, "each commit adds 1 to the sum");
     assert!(committed >= 250, "only {committed} transfers in 5 s");
 }
 
@@ -92,7 +92,7 @@ fn clients_that_read_and_write_ten_hot_keys_do_not_starve_each_other() {
         }
         Some(t) => {
             let put = |(i, r): (usize, &Reply)| {
-                let Reply::Value { value, .. } = r else { panic!("{r:?} to a read") };
+                let Reply::Value { value, .. } = r else { panic!("unexpected reply to a read: {r:?}") };
                 let value = Value::int(number(value.as_ref()) + 1);
                 Step { key: key(i), change: Some(Change::Put { value, condition: Condition::Always }) }
             };
@@ -101,6 +101,6 @@ fn clients_that_read_and_write_ten_hot_keys_do_not_starve_each_other() {
         }
     });
     println!("{committed} commits in 5 s");
-    assert_eq!(i64::try_from(committed * KEYS).expect("it is small"), sum, "each adds one to each");
+    assert_eq!(i64::try_from(committed * KEYS).expect("it is small"), sum, "each commit adds 1 to every key");
     assert!(committed >= 40, "only {committed} commits in 5 s");
 }

@@ -60,7 +60,7 @@ fn write(h: &mut Hosts, request: Request) -> Option<u64> {
         Some(Reply::Changed { version, .. }) => Some(version),
         Some(Reply::Edited(edited)) => Some(edited.expect("the edit is valid").revision),
         Some(Reply::Failed(Failure::Full)) => None,
-        other => panic!("{other:?} to a write"),
+        other => panic!("unexpected reply to a write: {other:?}"),
     }
 }
 
@@ -79,8 +79,8 @@ fn is_readable(h: &mut Hosts, collection: &str, revision: u64) -> bool {
         PageBudget { keys_max: 1, bytes_max: 1 },
     );
     let id = h.ask(1, Request::Query { collection: key(collection), query });
-    let Some(Reply::Queried(looked)) = h.reply(id) else { panic!("no page") };
-    looked.is_ok()
+    let Some(Reply::Queried(result)) = h.reply(id) else { panic!("no page") };
+    result.is_ok()
 }
 
 #[test]

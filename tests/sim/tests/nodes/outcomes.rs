@@ -44,7 +44,7 @@ impl Load {
         self.open.insert(id, (client, host));
     }
 
-    fn is_left(&self, host: u16) -> bool {
+    fn has_left(&self, host: u16) -> bool {
         self.ring.cluster.processes().all(|p| p.me.addr != address(host))
     }
 
@@ -62,7 +62,7 @@ impl Load {
                     Some(_) => {}
                     // Only a node that crashed or left may drop a request.
                     None => {
-                        assert!(!self.hosts.contains(&host) || self.is_left(host), "a request was forgotten")
+                        assert!(!self.hosts.contains(&host) || self.has_left(host), "a request was forgotten")
                     }
                 }
                 self.write(client);
@@ -95,8 +95,8 @@ fn an_isolated_node_rejects_writes_and_applies_none() {
     let cuts = [h.cut(&[1], &[2, 3, 4, 5]), h.cut(&[2, 3, 4, 5], &[1])];
     h.advance_ms(2000);
     let keys: Vec<String> = (0..30).map(|i| format!("lonely-{i}")).collect();
-    let asked: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
-    for id in asked {
+    let requests: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
+    for id in requests {
         let reply = h.reply(id);
         assert!(matches!(reply, Some(Reply::Failed(Failure::Unavailable { .. }))), "{reply:?}");
     }
@@ -121,8 +121,8 @@ fn a_gateway_backs_off_while_there_is_no_leader() {
     let attempts =
         |h: &mut Hosts| h.cluster.coverage().reached().get("message Attempt").copied().unwrap_or(0);
     let before = attempts(&mut h);
-    let asked: Vec<RequestId> = (0..KEYS).map(|i| h.put(1, &format!("key-{i}"))).collect();
-    let replies: Vec<_> = asked.into_iter().map(|id| h.reply(id)).collect();
+    let requests: Vec<RequestId> = (0..KEYS).map(|i| h.put(1, &format!("key-{i}"))).collect();
+    let replies: Vec<_> = requests.into_iter().map(|id| h.reply(id)).collect();
     let is_refused = |r: &&Option<Reply>| matches!(r, Some(Reply::Failed(Failure::Unavailable { .. })));
     assert!(replies.iter().filter(is_refused).count() > 3, "{replies:?}");
     let sent = attempts(&mut h) - before;
@@ -132,7 +132,7 @@ fn a_gateway_backs_off_while_there_is_no_leader() {
 }
 
 #[test]
-fn a_node_that_leaves_answers_what_it_was_asked() {
+fn a_leaving_node_answers_its_pending_requests() {
     let mut load = Load::new(3, 60, 60);
     load.run_for(1000);
     let leave = load.ring.ask(1, Request::Leave);
@@ -143,17 +143,17 @@ fn a_node_that_leaves_answers_what_it_was_asked() {
 }
 
 #[test]
-fn a_node_that_leaves_learns_what_became_of_writes_whose_answers_were_lost() {
+fn a_leaving_node_learns_the_outcome_of_writes_whose_replies_were_lost() {
     let mut h: Hosts = Hosts::ring(4, HOSTS);
     let keys: Vec<String> = (0..40).map(|i| format!("key-{i}")).collect();
     keys.iter().for_each(|k| h.write(1, k));
     let links = (2..=HOSTS).map(|from| (address(from), address(1))).collect();
     let mute = h.cluster.network().mute_kind(links, "message AttemptReply");
-    let asked: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
+    let requests: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
     let leave = h.ask(1, Request::Leave);
     h.advance_ms(2000);
     h.cluster.network().end(mute);
-    for id in asked {
+    for id in requests {
         let reply = h.reply(id);
         assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
     }
@@ -169,14 +169,14 @@ fn a_commit_is_remembered_though_clocks_jump() {
     let Some(Reply::Transacted(open)) = h.reply(id) else { panic!("the transaction did not begin") };
     let commit = |h: &mut Hosts, is_repeated| {
         let op = Some(CommitId { session: CommitSessionId(7), seq: 1 });
-        let asked = TxRequest {
+        let request = TxRequest {
             log: open.log.clone(),
             commit: true,
             op,
             is_retry: is_repeated,
             ..TxRequest::default()
         };
-        let id = h.ask(1, Request::Transact(Box::new(asked)));
+        let id = h.ask(1, Request::Transact(Box::new(request)));
         assert!(
             matches!(h.reply(id), Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)))
         );

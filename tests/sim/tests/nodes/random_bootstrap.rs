@@ -23,19 +23,19 @@ fn random_bootstrap_loses_no_write_and_strands_no_node() {
     for seed in 1..=150 {
         let mut h = Hosts::new(seed);
         let mut draw = SimRng::new(seed, RngStream::Nemesis);
-        let calm = NetworkConditions::reliable(draw.millis(1, 60));
+        let reliable = NetworkConditions::reliable(draw.millis(1, 60));
         h.cluster.network().set_conditions(NetworkConditions {
             loss_per_mille: 50,
             duplicate_per_mille: 100,
             replay_per_mille: 50,
             replay_delay_max: Duration::from_secs(3),
             is_ordered: false,
-            ..calm
+            ..reliable
         });
         let mut puts = BTreeMap::new();
         let mut acknowledged = Vec::new();
-        for turn in 0..60 {
-            match turn {
+        for round in 0..60 {
+            match round {
                 host @ 1..=5 => {
                     h.start(host, &[1, 2, 3], draw.chance(200));
                 }
@@ -50,7 +50,7 @@ fn random_bootstrap_loses_no_write_and_strands_no_node() {
                 && draw.chance(50)
                 && let Some(at) = draw.pick(&h.cluster.serving())
             {
-                let key = format!("{seed}-{turn}");
+                let key = format!("{seed}-{round}");
                 let host = host_of(at.addr);
                 puts.insert(h.put(host, &key), (key, at.id));
             }
@@ -105,7 +105,7 @@ enum HostFault {
 /// happens only when the ring is fully replicated and can tolerate it.
 #[test]
 fn single_pauses_crashes_and_leaves_never_split_the_ring() {
-    let (mut written, mut troubles) = (0, [0; 3]);
+    let (mut written, mut fault_counts) = (0, [0; 3]);
     for seed in 1..=80 {
         let mut h = Hosts::new(seed);
         let mut draw = SimRng::new(seed, RngStream::Nemesis);
@@ -125,37 +125,37 @@ fn single_pauses_crashes_and_leaves_never_split_the_ring() {
             h.advance_ms(5);
         }
         let end = h.cluster.now() + draw.millis(500, 20_000);
-        let mut trouble = None;
+        let mut fault = None;
         let (mut puts, mut acknowledged) = (BTreeMap::new(), Vec::new());
-        while trouble.is_some() || h.cluster.now() < end {
+        while fault.is_some() || h.cluster.now() < end {
             let now = h.cluster.now();
-            if trouble.is_none() {
+            if fault.is_none() {
                 let all: Vec<_> = h.cluster.processes().map(|p| p.me).collect();
                 let node = draw.pick(&all).expect("some run");
                 let host = host_of(node.addr);
-                let lasts = draw.heavy_tailed(Duration::from_secs(2)).min(Duration::from_secs(15));
-                let is_whole =
+                let duration = draw.heavy_tailed(Duration::from_secs(2)).min(Duration::from_secs(15));
+                let is_healthy =
                     h.rings().len() == 1 && h.cluster.replication_health(&BTreeSet::new()).is_settled();
                 let others = h.cluster.replication_health(&BTreeSet::from([node.id]));
-                trouble = match draw.below(10) {
+                fault = match draw.below(10) {
                     0..=2 => {
                         h.cluster.pause(node.id);
-                        Some(HostFault::Paused(node.id, now + lasts))
+                        Some(HostFault::Paused(node.id, now + duration))
                     }
-                    3 | 4 if is_whole && others.spare_min >= 0 => {
+                    3 | 4 if is_healthy && others.spare_min >= 0 => {
                         h.cluster.crash(node.id);
-                        Some(HostFault::Down(host, now + lasts * u32::from(draw.chance(600))))
+                        Some(HostFault::Down(host, now + duration * u32::from(draw.chance(600))))
                     }
-                    5 if is_whole => {
+                    5 if is_healthy => {
                         let leave = h.ask(host, Request::Leave);
                         Some(HostFault::Leaves(host, leave))
                     }
                     _ => None,
                 };
-                match trouble {
-                    Some(HostFault::Paused(..)) => troubles[0] += 1,
-                    Some(HostFault::Down(..)) => troubles[1] += 1,
-                    Some(HostFault::Leaves(..)) => troubles[2] += 1,
+                match fault {
+                    Some(HostFault::Paused(..)) => fault_counts[0] += 1,
+                    Some(HostFault::Down(..)) => fault_counts[1] += 1,
+                    Some(HostFault::Leaves(..)) => fault_counts[2] += 1,
                     None => {}
                 }
             }
@@ -166,11 +166,11 @@ fn single_pauses_crashes_and_leaves_never_split_the_ring() {
                 puts.insert(h.put(host_of(at.addr), &key), key);
             }
             h.advance_ms(draw.between(1, 100));
-            if let Some(HostFault::Leaves(host, leave)) = trouble
+            if let Some(HostFault::Leaves(host, leave)) = fault
                 && h.take(leave).is_some()
             {
                 h.start(host, &known, false);
-                trouble = None;
+                fault = None;
             }
             for (id, key) in core::mem::take(&mut puts) {
                 match h.take(id) {
@@ -181,14 +181,14 @@ fn single_pauses_crashes_and_leaves_never_split_the_ring() {
                     Some(_) => {}
                 }
             }
-            match trouble {
+            match fault {
                 Some(HostFault::Paused(node, until)) if until <= h.cluster.now() => {
                     h.cluster.resume(node).expect("no invariant is violated");
-                    trouble = None;
+                    fault = None;
                 }
                 Some(HostFault::Down(host, until)) if until <= h.cluster.now() => {
                     h.start(host, &known, false);
-                    trouble = None;
+                    fault = None;
                 }
                 _ => {}
             }
@@ -199,6 +199,9 @@ fn single_pauses_crashes_and_leaves_never_split_the_ring() {
             assert!(h.has(1, &key), "seed {seed}: {key:?} is lost");
         }
     }
-    println!("{written} writes; {} paused, {} crashed, {} left", troubles[0], troubles[1], troubles[2]);
-    assert!(troubles.iter().all(|t| *t > 10), "{troubles:?}");
+    println!(
+        "{written} writes; {} paused, {} crashed, {} left",
+        fault_counts[0], fault_counts[1], fault_counts[2]
+    );
+    assert!(fault_counts.iter().all(|t| *t > 10), "{fault_counts:?}");
 }

@@ -32,21 +32,21 @@ fn either_of_two_nodes_may_be_restarted() {
 }
 
 #[test]
-fn three_nodes_may_be_restarted_one_after_the_other_again_and_again() {
+fn three_nodes_survive_repeated_rolling_restarts() {
     for seed in 1..=10 {
         let (mut h, keys) = filled(seed, 3);
         for victim in [1, 2, 3, 1, 2, 3] {
             h.start(victim, &[1, 2, 3], false);
             let took = h.time_to_read(victim % 3 + 1, &keys);
             assert!(took <= SOON, "seed {seed}: host {victim} restarted, {took:?}");
-            h.until("it has everything again", |h| h.is_fully_replicated(3));
+            h.until("the ring is fully replicated again", |h| h.is_fully_replicated(3));
         }
     }
 }
 
 /// The second node restarts after the first one's restart was detected, but before the first has any data.
 #[test]
-fn the_third_of_three_goes_on_when_two_are_restarted_in_a_row() {
+fn the_third_node_continues_when_two_are_restarted_in_a_row() {
     for seed in 1..=20 {
         let (mut h, keys) = filled(seed, 3);
         h.start(1, &[1, 2, 3], false);
@@ -64,8 +64,8 @@ fn a_late_message_of_a_dead_partner_does_not_keep_its_death_from_being_proved() 
     let mut h = Hosts::ring(1, 2);
     h.write(1, "key");
     let link = |from, to| [(address(from), address(to))].into();
-    let calm = NetworkConditions::reliable(Duration::from_millis(1));
-    h.cluster.network().set_conditions(NetworkConditions { is_ordered: false, ..calm });
+    let reliable = NetworkConditions::reliable(Duration::from_millis(1));
+    h.cluster.network().set_conditions(NetworkConditions { is_ordered: false, ..reliable });
     let late = h.cluster.network().clog(link(2, 1), Duration::from_secs(5));
     h.advance_ms(300);
     h.crash(2);

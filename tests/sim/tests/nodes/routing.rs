@@ -60,7 +60,7 @@ fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
         });
         let third = [1, 2].map(|host| (sim::cluster::address(3), sim::cluster::address(host)));
         h.cluster.network().mute_kind(third.into(), "message Chord");
-        h.until("the ring is founded", |h| h.cluster.serving().len() == 3);
+        h.until("the ring is bootstrapped", |h| h.cluster.serving().len() == 3);
         for _ in 0..300 {
             h.advance_ms(10);
             let mut replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
@@ -69,7 +69,7 @@ fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
     }
 }
 
-struct Figures {
+struct Measurements {
     /// Time from the last join to full replication.
     converged_after: Duration,
     /// Messages per second that an idle node sends.
@@ -83,34 +83,34 @@ fn at_once(h: &mut Hosts, host: u16, request: Request) -> Reply {
     let id = h.ask(host, request);
     loop {
         match h.take(id) {
-            Some(reply) => return reply.expect("nobody dies"),
+            Some(reply) => return reply.expect("no node dies"),
             None => h.step(),
         }
     }
 }
 
 /// Measures a ring whose nodes all join within one minute.
-fn measure(nodes: u16) -> Figures {
+fn measure(nodes: u16) -> Measurements {
     const OPERATIONS: u16 = 400;
     let f = |n: u64| f64::from(u32::try_from(n).expect("small"));
     // Keep the count low, because every replica is checked after every event.
     let partitions = u32::from(nodes).next_power_of_two().max(PARTITIONS);
     let mut h = Hosts::with(7, Config { partitions, ..Config::default() });
     grow(&mut h, nodes, 60_000 / u64::from(nodes));
-    let came = h.cluster.now();
+    let joined_at = h.cluster.now();
     while !h.is_fully_replicated(usize::from(nodes)) {
         h.advance_ms(500);
         assert!(
-            h.cluster.now().since(came) < Duration::from_secs(60),
+            h.cluster.now().since(joined_at) < Duration::from_secs(60),
             "{:?}",
             h.cluster.replication_health(&BTreeSet::new())
         );
     }
-    let whole_after = h.cluster.now().since(came);
+    let whole_after = h.cluster.now().since(joined_at);
     h.advance_ms(20_000);
     let before = h.cluster.network().tally().sent;
     h.advance_ms(10_000);
-    let at_rest = f(h.cluster.network().tally().sent - before) / 10.0 / f64::from(nodes);
+    let idle = f(h.cluster.network().tally().sent - before) / 10.0 / f64::from(nodes);
     let kinds =
         ["Attempt", "AttemptReply", "Accept", "Accepted", "LeadershipCheck", "LeadershipCheckReply", "Chord"];
     let sent = |h: &mut Hosts| -> u64 {
@@ -133,7 +133,7 @@ fn measure(nodes: u16) -> Figures {
     let before = sent(&mut h);
     work(&mut h);
     let for_each = f(sent(&mut h) - before) / f(2 * u64::from(OPERATIONS));
-    Figures { converged_after: whole_after, idle_messages: at_rest, messages_per_op: for_each }
+    Measurements { converged_after: whole_after, idle_messages: idle, messages_per_op: for_each }
 }
 
 fn print(sizes: &[u16]) {
@@ -184,6 +184,6 @@ fn no_node_is_asked_for_votes_once_a_read_is_answered() {
 
 #[test]
 #[ignore = "takes minutes: docs/simulation.md has the command"]
-fn a_thousand_nodes_come_within_a_minute() {
+fn a_thousand_nodes_join_within_a_minute() {
     print(&[10, 100, 300, 1000]);
 }

@@ -80,8 +80,8 @@ impl<M: Machine> Schedule<M> {
     }
 
     /// Invokes an operation at a host and records it in the history.
-    fn begin_asking(&mut self, host: u16, key: &str, action: ClientAction) -> (usize, RequestId) {
-        let (name, at) = (Key::new(key.as_bytes()), self.hosts.cluster.moment());
+    fn invoke(&mut self, host: u16, key: &str, action: ClientAction) -> (usize, RequestId) {
+        let (name, at) = (Key::new(key.as_bytes()), self.hosts.cluster.timestamp());
         let op = self.seen.invoke(usize::from(host), name.clone(), action.clone(), at);
         let id = match action {
             ClientAction::Get => self.hosts.ask(host, messages::Request::Get { key: name }),
@@ -96,7 +96,7 @@ impl<M: Machine> Schedule<M> {
     fn answer(&mut self, (op, id): (usize, RequestId)) -> Result<ClientOutcome, Violation> {
         loop {
             if let Some(reply) = self.hosts.take(id) {
-                let (outcome, at) = (ClientOutcome::of(reply), self.hosts.cluster.moment());
+                let (outcome, at) = (ClientOutcome::of(reply), self.hosts.cluster.timestamp());
                 self.seen.complete(op, outcome.clone(), at);
                 return Ok(outcome);
             }
@@ -105,8 +105,8 @@ impl<M: Machine> Schedule<M> {
     }
 
     fn ask(&mut self, host: u16, key: &str, action: ClientAction) -> Result<ClientOutcome, Violation> {
-        let asked = self.begin_asking(host, key, action);
-        self.answer(asked)
+        let pending = self.invoke(host, key, action);
+        self.answer(pending)
     }
 
     /// Inspects a host's replica, if it has one.
@@ -115,8 +115,8 @@ impl<M: Machine> Schedule<M> {
         p.machine.partitions().next().map(what)
     }
 
-    fn until(&mut self, is_so: impl Fn(&Schedule<M>) -> bool) -> Result<(), Violation> {
-        while !is_so(self) {
+    fn until(&mut self, condition: impl Fn(&Schedule<M>) -> bool) -> Result<(), Violation> {
+        while !condition(self) {
             self.hosts.try_step()?;
         }
         Ok(())
@@ -177,17 +177,17 @@ fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
 /// heals, and one of the two becomes leader.
 fn a_write_that_no_leader_accepted<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 4)?;
-    let usual = s.next_leader(0)?;
-    let cuts = s.isolate(usual);
-    s.leave_open(usual);
-    let next = s.next_leader(usual)?;
-    let [client, last] = s.others(&[usual, next])[..] else { panic!("there are four") };
-    let away = [s.isolate(next), s.isolate(last)];
+    let first_leader = s.next_leader(0)?;
+    let cuts = s.isolate(first_leader);
+    s.leave_open(first_leader);
+    let next = s.next_leader(first_leader)?;
+    let [client, last] = s.others(&[first_leader, next])[..] else { panic!("there are four") };
+    let isolated = [s.isolate(next), s.isolate(last)];
     s.join(cuts);
     s.pass(1500)?;
     let change = s.put();
     s.ask(client, "k", ClientAction::Change(change))?;
-    away.into_iter().for_each(|cuts| s.join(cuts));
+    isolated.into_iter().for_each(|cuts| s.join(cuts));
     s.pass(4000)?;
     s.ask(last, "k", ClientAction::Get)?;
     order::check(&s.seen)
@@ -199,18 +199,18 @@ fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 4)?;
     let leader = s.next_leader(0)?;
     let [client, one, other] = s.others(&[leader])[..] else { panic!("there are four") };
-    let away = [s.isolate(one), s.isolate(other)];
+    let isolated = [s.isolate(one), s.isolate(other)];
     s.pass(1500)?;
     let last = s.at(client, |p| p.log.last());
     let change = s.put();
-    let asked = s.begin_asking(client, "k", ClientAction::Change(change));
+    let pending = s.invoke(client, "k", ClientAction::Change(change));
     s.until(|s| s.at(client, |p| p.log.last()) > last)?;
     let node = s.hosts.at(client);
-    for dice in [0, 2, 4] {
-        s.hosts.cluster.suspect_wrongly(node, dice)?;
+    for random in [0, 2, 4] {
+        s.hosts.cluster.suspect_wrongly(node, random)?;
     }
-    s.answer(asked)?;
-    away.into_iter().for_each(|cuts| s.join(cuts));
+    s.answer(pending)?;
+    isolated.into_iter().for_each(|cuts| s.join(cuts));
     s.pass(4000)?;
     s.ask(one, "k", ClientAction::Get)?;
     order::check(&s.seen)
@@ -252,10 +252,10 @@ fn a_read_at_a_removed_member<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viol
     let next = s.next_leader(leader)?;
     assert!([stays, standby].contains(&next));
     s.write(next, "k")?;
-    let asked = s.begin_asking(leaves, "k", ClientAction::Get);
+    let pending = s.invoke(leaves, "k", ClientAction::Get);
     s.pass(20)?;
     muted.into_iter().for_each(|m| s.hosts.cluster.network().end(m));
-    s.answer(asked)?;
+    s.answer(pending)?;
     order::check(&s.seen)
 }
 
@@ -288,7 +288,7 @@ fn the_entry_with_the_highest_ballot_is_kept() {
 }
 
 #[test]
-fn an_attempt_comes_once() {
+fn an_attempt_is_delivered_at_most_once() {
     let deadline = core::time::Duration::from_secs(1);
     let config = Config { replication_factor: 4, operation_deadline: deadline, ..one_partition() };
     is_noticed!("attempt-once", config, a_write_that_no_leader_accepted);

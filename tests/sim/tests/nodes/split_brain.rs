@@ -16,7 +16,7 @@ fn written(seed: u64, count: u16) -> (Hosts, RingId) {
 }
 
 /// Advances time and asserts that no second ring appears.
-fn pass_without_another(h: &mut Hosts, ring: RingId, millis: u64, seed: u64) {
+fn advance_expecting_one_ring(h: &mut Hosts, ring: RingId, millis: u64, seed: u64) {
     for _ in 0..millis / 10 {
         h.advance_ms(10);
         assert!(h.rings().iter().flatten().all(|r| *r == ring), "seed {seed}: a second ring");
@@ -25,7 +25,7 @@ fn pass_without_another(h: &mut Hosts, ring: RingId, millis: u64, seed: u64) {
 
 /// Two of three members that restart together were a quorum, and may have acknowledged writes that the third
 /// lacks. Only an operator may decide to continue.
-fn salvage_what_has_no_quorum(h: &mut Hosts) {
+fn salvage_partitions_without_quorum(h: &mut Hosts) {
     let id = h.ask(3, Request::ForceRecovery { is_dry_run: false });
     let reply = h.reply(id);
     assert!(matches!(reply, Some(Reply::Recovered(_))), "{reply:?}");
@@ -43,7 +43,7 @@ fn a_restarted_first_node_rejoins_after_many_nodes_were_lost() {
         }
         h.start(1, &[1], false);
         // It must not serve its own ring even briefly, because it would report existing keys as absent.
-        pass_without_another(&mut h, ring, 5000, seed);
+        advance_expecting_one_ring(&mut h, ring, 5000, seed);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");
     }
 }
@@ -54,7 +54,7 @@ fn founders_that_restart_together_rejoin() {
         let (mut h, ring) = written(seed, 5);
         h.start(1, &[1, 2], false);
         h.start(2, &[1, 2], false);
-        pass_without_another(&mut h, ring, 3000, seed);
+        advance_expecting_one_ring(&mut h, ring, 3000, seed);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");
     }
 }
@@ -96,12 +96,12 @@ fn peers_restart_while_the_last_replica_is_paused() {
         let had = h.take(had);
         let is_denied = matches!(had, Some(Some(Reply::Value { value: None, .. })));
         assert!(were_together || !is_denied, "seed {seed}: an unreachable key was reported as absent");
-        let are_home = h.cluster.processes().all(|p| p.ring == Some(ring));
-        assert!(were_together || are_home, "seed {seed}: a second ring, though a node knew the first");
+        let have_rejoined = h.cluster.processes().all(|p| p.ring == Some(ring));
+        assert!(were_together || have_rejoined, "seed {seed}: a second ring, though a node knew the first");
         h.cluster.resume(last).expect("no invariant is violated");
         h.advance_ms(5000);
         if h.rings() == BTreeSet::from([Some(ring)]) {
-            salvage_what_has_no_quorum(&mut h);
+            salvage_partitions_without_quorum(&mut h);
             assert!(h.has(1, "key"), "seed {seed}");
             continue;
         }
@@ -123,16 +123,16 @@ fn empty_nodes_stay_in_the_ring_while_the_last_replica_is_unreachable() {
         let (mut h, ring) = written(seed, 3);
         h.start(1, &[1], false);
         h.start(2, &[1], false);
-        pass_without_another(&mut h, ring, 3000, seed);
+        advance_expecting_one_ring(&mut h, ring, 3000, seed);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}: they rejoin");
         let cuts = [h.cut(&[3], &[1, 2]), h.cut(&[1, 2], &[3])];
         h.advance_ms([0, 700, 2000][usize::try_from(seed % 3).expect("small")]);
         h.start(1, &[1], false);
-        pass_without_another(&mut h, ring, 3000, seed);
+        advance_expecting_one_ring(&mut h, ring, 3000, seed);
         cuts.into_iter().for_each(|c| h.cluster.network().end(c));
         h.advance_ms(3000);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");
-        salvage_what_has_no_quorum(&mut h);
+        salvage_partitions_without_quorum(&mut h);
         assert!(h.has(1, "key"), "seed {seed}");
     }
 }
@@ -154,7 +154,7 @@ fn a_ring_that_had_keys_is_remembered_longer_than_its_members() {
     cuts.into_iter().for_each(|c| h.cluster.network().end(c));
     h.advance_ms(5000);
     assert_eq!(h.rings(), BTreeSet::from([Some(ring)]));
-    salvage_what_has_no_quorum(&mut h);
+    salvage_partitions_without_quorum(&mut h);
     assert!(h.has(1, "key"));
 }
 
@@ -198,7 +198,7 @@ fn an_unknown_empty_founder_joins_the_ring_that_it_probes() {
         let cuts = [h.cut(&[1], &[4]), h.cut(&[4], &[1])];
         h.start(4, &[4, 1], false);
         h.advance_ms(2000);
-        assert_eq!(h.rings().len(), 2, "seed {seed}: it founded a ring, as nobody answered");
+        assert_eq!(h.rings().len(), 2, "seed {seed}: it bootstrapped a ring, because no node answered");
         cuts.into_iter().for_each(|c| h.cluster.network().end(c));
         h.advance_ms(2000);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");

@@ -1,4 +1,4 @@
-//! Bootstrap: how soon simultaneously started nodes accept a write, and which of them founds the ring.
+//! Bootstrap: how soon simultaneously started nodes accept a write, and which of them bootstraps the ring.
 
 use core::time::Duration;
 use messages::{Reply, Request, RequestId};
@@ -32,7 +32,7 @@ fn three_nodes_started_at_once_take_a_write_within_a_second() {
 }
 
 /// A ring whose joiners were just admitted and may have no replica yet.
-fn just_founded(seed: u64) -> Hosts {
+fn just_bootstrapped(seed: u64) -> Hosts {
     let mut h = Hosts::new(seed);
     (1..=3).for_each(|host| {
         h.start(host, &[1, 2, 3], host == 1);
@@ -49,7 +49,7 @@ fn expect_one_ring(h: &Hosts, seed: u64) {
 
 /// With one join list for all nodes, as the operations manual advises, exactly one ring is bootstrapped.
 #[test]
-fn nodes_that_name_themselves_and_each_other_found_one_ring() {
+fn nodes_that_name_themselves_and_each_other_bootstrap_one_ring() {
     for seed in 1..=60 {
         let mut h = Hosts::new(seed);
         let pause = [0, 1, 30, 200, 450, 890][usize::try_from(seed % 6).expect("it is small")];
@@ -64,7 +64,7 @@ fn nodes_that_name_themselves_and_each_other_found_one_ring() {
         }
         seen.remove(&None);
         assert_eq!(seen.len(), 1, "seed {seed}: there was a second ring for a while");
-        assert_eq!(h.rings(), seen, "seed {seed}: not all are in it soon after the last has started");
+        assert_eq!(h.rings(), seen, "seed {seed}: some nodes have not joined soon after the last start");
     }
 }
 
@@ -123,7 +123,7 @@ fn a_stranded_founder_bootstraps_again() {
 #[test]
 fn an_empty_leaving_node_admits_no_joiner_while_the_founder_is_down() {
     for seed in 1..=20 {
-        let mut h = just_founded(seed);
+        let mut h = just_bootstrapped(seed);
         h.crash(1);
         h.put(2, "a");
         h.advance_ms(300);
@@ -176,7 +176,7 @@ fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
 
 /// The second node may learn of the third's membership before the founder does; those two are then a quorum.
 #[test]
-fn a_founder_that_is_cut_off_while_a_third_node_is_named_founds_no_second_ring() {
+fn a_founder_that_is_cut_off_while_a_third_node_joins_bootstraps_no_second_ring() {
     let members = |h: &Hosts, host: u16| {
         let at = h.cluster.processes().filter(|p| p.me.id == h.at(host));
         at.flat_map(|p| p.machine.partitions()).map(|p| p.log.members().nodes.len()).sum::<usize>()

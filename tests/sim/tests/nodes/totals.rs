@@ -1,4 +1,4 @@
-//! A bank of a thousand accounts in a ring of five: three clients add all of it up again and again while 29 move money.
+//! A bank of a thousand accounts in a ring of five: three clients repeatedly sum all accounts while 29 move money.
 //! Neither side starves the other, and every total is exact.
 
 use core::time::Duration;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use store::{Change, Data, Key, Value};
 
 const ACCOUNTS: u64 = 1000;
-const TELLERS: usize = 29;
+const TRANSFER_CLIENTS: usize = 29;
 const AUDITORS: usize = 3;
 
 fn account(i: u64) -> Key {
@@ -56,30 +56,30 @@ impl Bank {
     }
 
     /// The next transaction of a client.
-    fn begin(&mut self, who: usize) {
-        let steps = if who < TELLERS {
+    fn begin(&mut self, client: usize) {
+        let steps = if client < TRANSFER_CLIENTS {
             let from = self.draw.below(ACCOUNTS);
             let to = (from + 1 + self.draw.below(ACCOUNTS - 1)) % ACCOUNTS;
             vec![add(from, -1), add(to, 1)]
         } else {
             (0..ACCOUNTS).map(|i| Step { key: account(i), change: None }).collect()
         };
-        let asked = TxRequest { steps, commit: true, ..TxRequest::default() };
-        let node = self.nodes[who % self.nodes.len()];
-        let id = self.cluster.request(node, Request::Transact(Box::new(asked)));
-        self.open.insert(id.expect("no invariant is violated"), who);
+        let request = TxRequest { steps, commit: true, ..TxRequest::default() };
+        let node = self.nodes[client % self.nodes.len()];
+        let id = self.cluster.request(node, Request::Transact(Box::new(request)));
+        self.open.insert(id.expect("no invariant is violated"), client);
     }
 
-    fn complete(&mut self, who: usize, reply: Option<Reply>) {
+    fn complete(&mut self, client: usize, reply: Option<Reply>) {
         match reply {
             Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)) => {
-                if who < TELLERS {
+                if client < TRANSFER_CLIENTS {
                     self.transfers += 1;
                     return;
                 }
                 let mut total = BigInt::ZERO;
                 for r in &t.results {
-                    let Reply::Value { value, .. } = r else { panic!("{r:?} to a read") };
+                    let Reply::Value { value, .. } = r else { panic!("unexpected reply to a read: {r:?}") };
                     if let Some(Data::Int(i)) = value.as_ref().map(Value::decode) {
                         total += i;
                     }
@@ -91,16 +91,16 @@ impl Bank {
         }
     }
 
-    fn pass(&mut self, time: Duration, goes_on: bool) {
+    fn pass(&mut self, time: Duration, keeps_issuing: bool) {
         let end = self.cluster.now() + time;
         self.cluster.schedule(time, SimTimer::Poll);
         while self.cluster.now() < end {
             self.cluster.step().expect("no invariant is violated");
             while let Some(done) = self.cluster.poll_completion() {
-                let Some(who) = self.open.remove(&done.id) else { continue };
-                self.complete(who, done.reply);
-                if goes_on {
-                    self.begin(who);
+                let Some(client) = self.open.remove(&done.id) else { continue };
+                self.complete(client, done.reply);
+                if keeps_issuing {
+                    self.begin(client);
                 }
             }
         }
@@ -110,12 +110,12 @@ impl Bank {
 #[test]
 fn totals_commit_steadily_while_money_moves() {
     let mut bank = Bank::new();
-    (0..TELLERS + AUDITORS).for_each(|who| bank.begin(who));
+    (0..TRANSFER_CLIENTS + AUDITORS).for_each(|client| bank.begin(client));
     bank.pass(Duration::from_secs(12), true);
     let (transfers, totals) = (bank.transfers, bank.totals);
     println!("in 12 s: {transfers} transfers, {totals} totals, {} refused", bank.refused);
     assert!(totals >= 12, "only {totals} totals, beside {transfers} transfers");
     assert!(transfers >= 800, "only {transfers} transfers, beside {totals} totals");
     bank.pass(Duration::from_secs(3), false);
-    assert!(bank.open.is_empty() && bank.cluster.unfinished().is_none(), "something is left");
+    assert!(bank.open.is_empty() && bank.cluster.unfinished().is_none(), "a lock or transaction is left");
 }

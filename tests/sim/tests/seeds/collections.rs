@@ -40,7 +40,7 @@ fn gone(key: &str, at: u64) -> RevisionEvents {
 }
 
 /// A valid history: two writes, both delivered to one watcher.
-fn sound() -> CollectionHistory {
+fn valid_history() -> CollectionHistory {
     let revisions = vec![revision(3, item("a", 1, 3, 0)), revision(5, item("b", 2, 5, 7))];
     let mut seen = CollectionHistory::default();
     seen.watches.push(WatchObservation { after: 0, up_to: 5, revisions });
@@ -56,9 +56,9 @@ fn rejects(seen: &CollectionHistory, why: &str) {
 
 #[test]
 fn invalid_histories_are_rejected() {
-    assert_eq!(check(&sound(), 0, Duration::ZERO), Ok(()));
+    assert_eq!(check(&valid_history(), 0, Duration::ZERO), Ok(()));
 
-    let mut seen = sound();
+    let mut seen = valid_history();
     seen.watches.push(WatchObservation {
         after: 0,
         up_to: 5,
@@ -66,26 +66,26 @@ fn invalid_histories_are_rejected() {
     });
     rejects(&seen, "was delivered, expected");
 
-    let mut seen = sound();
+    let mut seen = valid_history();
     seen.not_applied.insert(2);
     rejects(&seen, "rejected, but appears in the history");
 
-    let mut seen = sound();
+    let mut seen = valid_history();
     seen.writes.push(AckedWrite { revision: 4, numbers: vec![9] });
     rejects(&seen, "was written by 4");
 
-    let mut seen = sound();
+    let mut seen = valid_history();
     seen.ranges.push(SeenRange { revision: 5, items: vec![item("a", 1, 3, 0)] });
     rejects(&seen, "revision 5 is");
 
-    let mut seen = sound();
+    let mut seen = valid_history();
     seen.note_revision(1, 2, 5, Time(10));
     seen.note_revision(3, 4, 3, Time(20));
     rejects(&seen, "observed after");
 
-    let mut seen = sound();
+    let mut seen = valid_history();
     seen.watches.push(WatchObservation { after: 5, up_to: 9, revisions: vec![gone("b", 9)] });
-    seen.renewals.push(Renewal { lease: LeaseId(7), asked: Time(0), ttl: Duration::from_secs(1) });
+    seen.renewals.push(Renewal { lease: LeaseId(7), sent_at: Time(0), ttl: Duration::from_secs(1) });
     seen.note_revision(1, 2, 9, Time(900_000));
     rejects(&seen, "lease 7 ended");
 }

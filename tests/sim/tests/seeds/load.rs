@@ -79,7 +79,7 @@ fn a_ring_grows_from_one_to_nine_and_shrinks_to_one() {
 }
 
 #[test]
-fn what_lost_its_quorum_is_unavailable_until_it_is_salvaged() {
+fn partitions_without_quorum_are_unavailable_until_forced_recovery() {
     seeds(Profile::Steady, Scenario::Salvage, 3, 1..9);
     seeds(Profile::Steady, Scenario::Salvage, 5, 1..17);
     seeds(Profile::Churn, Scenario::Salvage, 5, 1..13);
