@@ -42,8 +42,8 @@ fn account(n: u64) -> String {
     format!("account-{n}")
 }
 
-fn receipt(who: usize) -> String {
-    format!("receipt-{who}")
+fn receipt(client_index: usize) -> String {
+    format!("receipt-{client_index}")
 }
 
 fn number(value: Option<&Value>) -> Option<i64> {
@@ -69,7 +69,7 @@ fn expected() -> BigInt {
 
 #[derive(Debug)]
 struct BankClient {
-    who: usize,
+    client_index: usize,
     endpoints: NodeEndpoints,
     stop: Arc<AtomicBool>,
     books: Arc<Mutex<BankLedger>>,
@@ -122,7 +122,7 @@ impl BankClient {
             let to = (from + 1 + self.draw.below(ACCOUNTS - 1)) % ACCOUNTS;
             let amount = i64::try_from(self.draw.between(1, 9)).unwrap_or(1);
             last += 1;
-            let (slip, n) = (receipt(self.who), last);
+            let (slip, n) = (receipt(self.client_index), last);
             let result = kv
                 .transaction(|tx| {
                     transfer_with_receipt(tx, [account(from), account(to)], amount, slip.clone(), n)
@@ -132,7 +132,7 @@ impl BankClient {
                 && let Ok(found) = result
             {
                 let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-                books.wrong.extend(check_receipt(self.who, found, done, &open).err());
+                books.wrong.extend(check_receipt(self.client_index, found, done, &open).err());
                 done = n;
                 open.clear();
                 self.transfers.increment();
@@ -141,13 +141,13 @@ impl BankClient {
             }
         }
         let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-        books.receipts.push((self.who, done, open));
+        books.receipts.push((self.client_index, done, open));
     }
 }
 
-fn check_receipt(who: usize, found: i64, done: i64, open: &BTreeSet<i64>) -> Res<()> {
+fn check_receipt(client_index: usize, found: i64, done: i64, open: &BTreeSet<i64>) -> Res<()> {
     ensure(found == done || open.contains(&found), || {
-        format!("LOST: client {who} has receipt {found}; acknowledged was {done}, unknown {open:?}")
+        format!("LOST: client {client_index} has receipt {found}; acknowledged was {done}, unknown {open:?}")
     })
 }
 
@@ -192,21 +192,24 @@ impl Bank {
         let transfers = campaign.workload_counter("transfers committed");
         let (stop, books) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BankLedger::default())));
         let mut tasks = Vec::new();
-        for who in 0..CLIENTS {
-            let draw_seed =
-                campaign.options.seed.wrapping_mul(7919).wrapping_add(u64::try_from(who).unwrap_or(0));
-            let teller = BankClient {
-                who,
+        for client_index in 0..CLIENTS {
+            let draw_seed = campaign
+                .options
+                .seed
+                .wrapping_mul(7919)
+                .wrapping_add(u64::try_from(client_index).unwrap_or(0));
+            let bank_client = BankClient {
+                client_index,
                 endpoints: endpoints.clone(),
                 stop: Arc::clone(&stop),
                 books: Arc::clone(&books),
                 transfers: transfers.clone(),
                 draw: SimRng::new(draw_seed, RngStream::Transactions),
             };
-            tasks.push(if who < AUDITORS {
-                campaign.runtime.spawn(teller.audit())
+            tasks.push(if client_index < AUDITORS {
+                campaign.runtime.spawn(bank_client.audit())
             } else {
-                campaign.runtime.spawn(teller.transfer())
+                campaign.runtime.spawn(bank_client.transfer())
             });
         }
         Ok(Bank { stop, books, tasks })
@@ -287,10 +290,10 @@ impl Campaign {
         if total != expected() {
             return Err(format!("the accounts hold {total} at the end instead of {}", expected()));
         }
-        for (who, done, open) in &books.receipts {
-            let entry = self.runtime.block_on(kv.get(&receipt(*who))).map_err(|e| e.to_string())?;
+        for (client_index, done, open) in &books.receipts {
+            let entry = self.runtime.block_on(kv.get(&receipt(*client_index))).map_err(|e| e.to_string())?;
             let found = number(entry.as_ref().map(|e| &e.value)).unwrap_or(0);
-            check_receipt(*who, found, *done, open)?;
+            check_receipt(*client_index, found, *done, open)?;
         }
         Ok(())
     }

@@ -199,8 +199,8 @@ impl Campaign {
         // Outages are short, so that a run has many of them.
         let (low_ms, high_ms) = if fault.is_ring_wide() { (100, 300) } else { (300, 900) };
         self.sleep(low_ms, high_ms);
-        let happened = self.inject(fault, &load);
-        let recovered = match happened {
+        let injected = self.inject(fault, &load);
+        let recovered = match injected {
             Ok(()) => self.wait_for_recovery(),
             Err(e) => Err(e),
         };
@@ -227,10 +227,13 @@ impl Campaign {
     /// Waits until the ring is fully replicated after the fault has ended.
     fn wait_for_recovery(&mut self) -> Res<()> {
         let took = self.fleet.wait_fully_replicated(RECOVERY_TIMEOUT)?;
-        let pieces = (0..self.fleet.len()).filter_map(|p| self.fleet.status(p).ok()).map(|s| s.pieces).max();
-        self.log_event(format!("fully replicated after {took:?}, at most {pieces:?} partitions per node"));
+        let replicas_max =
+            (0..self.fleet.len()).filter_map(|p| self.fleet.status(p).ok()).map(|s| s.pieces).max();
+        self.log_event(format!(
+            "fully replicated after {took:?}, at most {replicas_max:?} partitions per node"
+        ));
         let most = self.tally.counts.entry("maximum partitions per node".to_owned()).or_default();
-        *most = (*most).max(u64::from(pieces.unwrap_or(0)));
+        *most = (*most).max(u64::from(replicas_max.unwrap_or(0)));
         self.tally.time("time from the end of the fault to full replication", took);
         if took > HEAL_LIMIT {
             self.tally.count("slow: not healed within 10 s", 1);
@@ -282,14 +285,14 @@ impl Campaign {
     /// Records a failed round and saves its diagnostics.
     pub(crate) fn fail(&mut self, round: u64, why: &str) {
         let state = self.fleet.describe();
-        let story = self.timeline.join("\n");
-        let text = format!("round {round}, {:?}\n{story}\n{why}\n\n{state}", self.options);
+        let timeline = self.timeline.join("\n");
+        let text = format!("round {round}, {:?}\n{timeline}\n{why}\n\n{state}", self.options);
         self.save(&format!("failed-{round}"), &text);
         if let Err(e) = self.fleet.volumes.iter().try_for_each(Volume::save) {
             println!("the data directories were not saved: {e}");
         }
         let short: String = why.chars().take(6000).collect();
-        println!("FAILED: round {round}\n{story}\n{short}");
+        println!("FAILED: round {round}\n{timeline}\n{short}");
         self.tally.failures.push(format!("round {round}: {}", why.lines().next().unwrap_or_default()));
     }
 

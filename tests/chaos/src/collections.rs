@@ -67,9 +67,9 @@ impl Collections {
                     delivered.clone(),
                 )));
             }
-            for who in (0..).take(WRITERS) {
+            for writer_index in (0..).take(WRITERS) {
                 let writer = Writer {
-                    who,
+                    writer_index,
                     subject: Arc::clone(&subject),
                     endpoints: campaign.fleet.node_endpoints.clone(),
                     draw: SimRng::new(campaign.draw.bits(), RngStream::Workload),

@@ -58,14 +58,14 @@ impl NodeEndpoint {
         if let Some(client) = clients.get(&deadline) {
             return Ok(client.clone());
         }
-        let made = Client::builder([self.endpoint.clone()])
+        let client = Client::builder([self.endpoint.clone()])
             .deadline(deadline)
             .connect_timeout(CONNECT_TIMEOUT)
             .routes_to_home(false)
             .connect()
             .await?;
-        clients.insert(deadline, made.clone());
-        Ok(made)
+        clients.insert(deadline, client.clone());
+        Ok(client)
     }
 }
 

@@ -53,12 +53,12 @@ impl Campaign {
                 self.record_write_outage(load, "kill -9 and instant restart", began, Instant::now());
                 self.tally.time("time from kill -9 and instant restart to full replication", began.elapsed());
             }
-            way if self.fleet.is_durable => {
-                self.kill_durable(victim, way == 1)?;
+            variant if self.fleet.is_durable => {
+                self.kill_durable(victim, variant == 1)?;
                 self.fleet.wait_fully_replicated(RECOVERY_TIMEOUT)?;
                 self.record_write_outage(load, "kill -9 and a later start", began, Instant::now());
             }
-            way => {
+            variant => {
                 self.log_event(format!("kill -9 of {victim}"));
                 self.fleet.kill(victim)?;
                 self.fleet.wait_fully_replicated(RECOVERY_TIMEOUT)?;
@@ -66,7 +66,7 @@ impl Campaign {
                 self.record_write_outage(load, "kill -9", began, Instant::now());
                 self.tally.time("time from kill -9 to full replication of the others", began.elapsed());
                 let began = Instant::now();
-                if way == 1 {
+                if variant == 1 {
                     self.fleet.assign_new_address(victim)?;
                 }
                 self.log_event(format!("a node starts at {}", self.fleet.address(victim)));
@@ -232,14 +232,14 @@ impl Campaign {
         // Immediately after the cut, a request may still be answered from earlier state.
         std::thread::sleep(Duration::from_millis(200));
         let endpoint = format!("{}:{}", self.fleet.address(slot), harness::process::CLIENT_PORT);
-        let asked = |change: bool, after: Duration| {
+        let spawn_request = |change: bool, after: Duration| {
             let (endpoint, key) = (endpoint.clone(), key.clone());
             std::thread::spawn(move || -> Res<(String, Duration)> {
                 std::thread::sleep(after);
                 let mut client = Grpc::new(&endpoint)?;
                 let began = Instant::now();
                 let outcome = if change {
-                    match client.put(&format!("{key}-lonely-{}", after.as_millis()), "x") {
+                    match client.put(&format!("{key}-isolated-{}", after.as_millis()), "x") {
                         WriteOutcome::Done => "done".to_owned(),
                         WriteOutcome::NotDone(e) | WriteOutcome::Unknown(e) => e,
                     }
@@ -249,12 +249,12 @@ impl Campaign {
                 Ok((outcome, began.elapsed()))
             })
         };
-        let questions = [
-            ("read", asked(false, Duration::ZERO)),
-            ("early write", asked(true, Duration::ZERO)),
-            ("late write", asked(true, ISOLATION_DETECTED_AFTER)),
+        let requests = [
+            ("read", spawn_request(false, Duration::ZERO)),
+            ("early write", spawn_request(true, Duration::ZERO)),
+            ("late write", spawn_request(true, ISOLATION_DETECTED_AFTER)),
         ];
-        for (what, thread) in questions {
+        for (what, thread) in requests {
             let (outcome, took) = thread.join().map_err(|_| "a request thread panicked".to_owned())??;
             let is_refused = outcome.contains("Unavailable");
             // A write sent before the node detects its isolation may already be on its way to the peers.

@@ -315,8 +315,8 @@ impl Fleet {
         let node = self.node_endpoint(slot)?;
         self.runtime.block_on(async {
             // Many nodes on one machine respond slowly, and quick retries would add to their load.
-            let made = if self.is_large() { node.client().await } else { node.status_client().await };
-            let kv = made.map_err(|e| format!("node {slot}: {e}"))?;
+            let client = if self.is_large() { node.client().await } else { node.status_client().await };
+            let kv = client.map_err(|e| format!("node {slot}: {e}"))?;
             kv.status().await.map_err(|e| format!("node {slot}: {e}"))
         })
     }

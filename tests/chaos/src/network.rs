@@ -75,14 +75,14 @@ impl Network {
         ip(&format!("-n {ns} addr add {address}/16 dev eth0"))
     }
 
-    /// Replaces all filters: drops every packet on `cuts`, and large packets as `narrow` says.
-    pub(crate) fn cut(&self, cuts: &[Cut], narrow: Option<PacketSizeLimit>) -> Res<()> {
+    /// Replaces all filters: drops every packet on `cuts`, and large packets as `size_limit` says.
+    pub(crate) fn cut(&self, cuts: &[Cut], size_limit: Option<PacketSizeLimit>) -> Res<()> {
         let mut rules = String::from("table bridge chaos\ndelete table bridge chaos\ntable bridge chaos {\n");
         rules.push_str("chain forward {\ntype filter hook forward priority 0;\n");
         for (from, to) in cuts {
             let _ = writeln!(rules, "ip saddr {from} ip daddr {to} drop");
         }
-        if let Some(PacketSizeLimit { node, others, size }) = narrow {
+        if let Some(PacketSizeLimit { node, others, size }) = size_limit {
             for other in others {
                 let _ = writeln!(rules, "ip saddr {node} ip daddr {other} ip length > {size} drop");
                 let _ = writeln!(rules, "ip saddr {other} ip daddr {node} ip length > {size} drop");

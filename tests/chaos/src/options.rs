@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_read_and_others_refused() {
+    fn valid_flags_are_parsed_and_invalid_ones_rejected() {
         let parse = |text: &str| {
             let args: Vec<String> = text.split(' ').map(str::to_owned).collect();
             Options::parse(&args)

@@ -4,7 +4,7 @@
 //! 1. An operation is timestamped before it is sent and after its response arrives, so every order in the
 //!    history held in real time.
 
-use client::{Client, Error, Outcome as Fate};
+use client::{Client, Error, Outcome as ErrorOutcome};
 use ring::Time;
 use sim::history::{ClientAction, ClientOutcome, History};
 use std::sync::{Mutex, PoisonError};
@@ -29,11 +29,11 @@ impl Recorder {
         Time::from_micros(u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn invoke(&self, who: usize, key: &str, action: &ClientAction) -> usize {
+    pub(crate) fn invoke(&self, client_index: usize, key: &str, action: &ClientAction) -> usize {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.0 += 1;
         let at = (inner.0, self.now());
-        inner.1.invoke(who, Key::new(key.as_bytes()), action.clone(), at)
+        inner.1.invoke(client_index, Key::new(key.as_bytes()), action.clone(), at)
     }
 
     pub(crate) fn complete(&self, id: usize, outcome: ClientOutcome) {
@@ -43,9 +43,9 @@ impl Recorder {
         inner.1.complete(id, outcome, at);
     }
 
-    /// The operations that started after `moment` and failed or are overdue.
-    pub(crate) fn failed_since(&self, moment: Instant) -> Vec<String> {
-        let began = moment.saturating_duration_since(self.began);
+    /// The operations that started after `since` and failed or are overdue.
+    pub(crate) fn failed_since(&self, since: Instant) -> Vec<String> {
+        let began = since.saturating_duration_since(self.began);
         let began = Time::from_micros(u64::try_from(began.as_micros()).unwrap_or(u64::MAX));
         let (history, now) = (self.history(), self.now());
         let failed = history.iter().filter(|(_, op)| {
@@ -125,8 +125,8 @@ fn refused(e: &Error) -> Option<ClientOutcome> {
 /// Classifies an error as "not applied" or "outcome unknown".
 pub(crate) fn failed(e: &Error) -> ClientOutcome {
     match e.outcome() {
-        Fate::Unknown => ClientOutcome::Unknown,
-        Fate::NotDone => ClientOutcome::Failed(match e.detail() {
+        ErrorOutcome::Unknown => ClientOutcome::Unknown,
+        ErrorOutcome::NotDone => ClientOutcome::Failed(match e.detail() {
             Some(d) => d.code.clone(),
             None => "cannot connect".to_owned(),
         }),

@@ -20,7 +20,7 @@ const READY_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 struct RollingClient {
-    who: usize,
+    client_index: usize,
     prefix: String,
     kv: Client,
     recorder: Arc<Recorder>,
@@ -39,16 +39,16 @@ impl RollingClient {
             let (kind, action) = match self.draw.below(4) {
                 0 => ('c', ClientAction::Change(Change::AddOnNumber { by: Value::int(1) })),
                 1 | 2 => {
-                    let value = Value::string(&format!("{}.{written}", self.who));
+                    let value = Value::string(&format!("{}.{written}", self.client_index));
                     ('r', ClientAction::Change(Change::Put { value, condition: Condition::Always }))
                 }
                 _ => ('r', ClientAction::Get),
             };
             let key = format!("{}-{kind}{n}", self.prefix);
             let began = Instant::now();
-            let id = self.recorder.invoke(self.who, &key, &action);
+            let id = self.recorder.invoke(self.client_index, &key, &action);
             let outcome = attempt(&self.kv, &key, &action).await.unwrap_or_else(|e| {
-                let text = format!("client {} after {:?}: {key}: {e:?}", self.who, began.elapsed());
+                let text = format!("client {} after {:?}: {key}: {e:?}", self.client_index, began.elapsed());
                 self.failures.lock().unwrap_or_else(PoisonError::into_inner).push(text);
                 failed(&e)
             });
@@ -85,18 +85,19 @@ impl Campaign {
         let (recorder, stop) = (Arc::new(Recorder::new()), Arc::new(AtomicBool::new(false)));
         let failures = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = Vec::new();
-        for who in 0..self.options.clients.0 {
+        for client_index in 0..self.options.clients.0 {
             // Half of the clients use only the configured endpoints; the others route to each key's node.
-            let connecting = Client::builder(endpoints.clone()).routes_to_home(who % 2 == 0).connect();
+            let connecting =
+                Client::builder(endpoints.clone()).routes_to_home(client_index % 2 == 0).connect();
             let caller = RollingClient {
-                who,
+                client_index,
                 prefix: format!("{}-{pass}", self.options.seed),
                 kv: self.runtime.block_on(connecting).map_err(|e| e.to_string())?,
                 recorder: Arc::clone(&recorder),
                 stop: Arc::clone(&stop),
                 failures: Arc::clone(&failures),
                 draw: SimRng::new(
-                    pass.wrapping_mul(4099).wrapping_add(u64::try_from(who).unwrap_or(0)),
+                    pass.wrapping_mul(4099).wrapping_add(u64::try_from(client_index).unwrap_or(0)),
                     RngStream::Workload,
                 ),
             };
@@ -119,8 +120,8 @@ impl Campaign {
         match failures.len() {
             0 => Ok(()),
             n => {
-                let shown: Vec<String> = failures.iter().take(10).cloned().collect();
-                Err(format!("{n} calls failed:\n{}", shown.join("\n")))
+                let examples: Vec<String> = failures.iter().take(10).cloned().collect();
+                Err(format!("{n} calls failed:\n{}", examples.join("\n")))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release, the rollback, and the way on to durable nodes, under load.
+//! A rolling upgrade from the last release, the rollback, and the conversion to durable nodes, under load.
 //!
 //! Beside the load of a rolling restart, one client uses everything else that a ring stores. Checked after each pass:
 //! 1. No call failed, and the history of the plain keys is linearizable.

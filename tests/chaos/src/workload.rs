@@ -35,7 +35,7 @@ pub(crate) struct Load {
 
 #[derive(Debug)]
 struct Worker {
-    who: usize,
+    client_index: usize,
     prefix: String,
     endpoints: NodeEndpoints,
     recorder: Arc<Recorder>,
@@ -56,10 +56,10 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let acks = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = Vec::new();
-        for who in 0..writers + mixers {
-            let draw_seed = seed.wrapping_mul(1009).wrapping_add(u64::try_from(who).unwrap_or(0));
+        for client_index in 0..writers + mixers {
+            let draw_seed = seed.wrapping_mul(1009).wrapping_add(u64::try_from(client_index).unwrap_or(0));
             let worker = Worker {
-                who,
+                client_index,
                 prefix: prefix.clone(),
                 endpoints: endpoints.clone(),
                 recorder: Arc::clone(&recorder),
@@ -67,7 +67,7 @@ impl Load {
                 draw: SimRng::new(draw_seed, RngStream::Workload),
                 written: 0,
             };
-            tasks.push(if who < writers {
+            tasks.push(if client_index < writers {
                 runtime.spawn(worker.write_one_key(Arc::clone(&acks)))
             } else {
                 runtime.spawn(worker.mix())
@@ -120,7 +120,7 @@ impl Load {
             .map(|w| {
                 let mut last = from;
                 let mut worst = Duration::ZERO;
-                for (_, at) in acks.iter().filter(|(who, at)| *who == w && *at > from) {
+                for (_, at) in acks.iter().filter(|(client_index, at)| *client_index == w && *at > from) {
                     worst = worst.max(at.saturating_duration_since(last));
                     last = *at;
                     if *at > to {
@@ -134,8 +134,8 @@ impl Load {
     }
 }
 
-fn own_key(prefix: &str, who: usize) -> String {
-    format!("{prefix}-w{who}")
+fn own_key(prefix: &str, client_index: usize) -> String {
+    format!("{prefix}-w{client_index}")
 }
 
 /// Performs one operation through a node, or fails if the node is unreachable.
@@ -154,11 +154,11 @@ impl Worker {
     /// Returns a unique value.
     fn value(&mut self) -> Value {
         self.written += 1;
-        Value::string(&format!("{}.{}", self.who, self.written))
+        Value::string(&format!("{}.{}", self.client_index, self.written))
     }
 
     async fn write_one_key(mut self, acks: Arc<Mutex<Vec<(usize, Instant)>>>) {
-        let key = own_key(&self.prefix, self.who);
+        let key = own_key(&self.prefix, self.client_index);
         // After an interruption the writer reads first. Another write would hide the loss of the last one.
         let mut was_interrupted = false;
         while self.is_running() {
@@ -172,7 +172,7 @@ impl Worker {
             } else {
                 ClientAction::Change(Change::Put { value: self.value(), condition: Condition::Always })
             };
-            let id = self.recorder.invoke(self.who, &key, &action);
+            let id = self.recorder.invoke(self.client_index, &key, &action);
             let outcome = tokio::select! {
                 outcome = perform_via(&node, &key, &action) => outcome,
                 // Stop waiting for a node that is known to be gone.
@@ -181,7 +181,7 @@ impl Worker {
             was_interrupted = !outcome.is_answered();
             if matches!(outcome, ClientOutcome::Changed { .. }) {
                 let mut acks = acks.lock().unwrap_or_else(PoisonError::into_inner);
-                acks.push((self.who, Instant::now()));
+                acks.push((self.client_index, Instant::now()));
             }
             self.recorder.complete(id, outcome);
         }
@@ -196,7 +196,7 @@ impl Worker {
             let endpoints = if is_any { self.endpoints.all() } else { open };
             let Some(node) = self.draw.pick(&endpoints) else { continue };
             let (key, action) = self.plan(&mut seen);
-            let id = self.recorder.invoke(self.who, &key, &action);
+            let id = self.recorder.invoke(self.client_index, &key, &action);
             let outcome = perform_via(&node, &key, &action).await;
             if let Some((Some(value), _)) = outcome.observed_state() {
                 seen = Some(value.clone());

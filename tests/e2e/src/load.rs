@@ -284,8 +284,8 @@ impl Writer {
 mod tests {
     use super::*;
 
-    fn known(sure: u64, open: &[u64]) -> KeyExpectation {
-        KeyExpectation { confirmed: sure, unknown: open.iter().copied().collect() }
+    fn known(confirmed: u64, open: &[u64]) -> KeyExpectation {
+        KeyExpectation { confirmed, unknown: open.iter().copied().collect() }
     }
 
     #[test]
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_show_or_not_but_one_never_made_may_not() {
+    fn a_read_may_return_an_unknown_write_but_not_an_unwritten_value() {
         assert!(known(7, &[8]).check("k", Some("7")).is_ok());
         assert!(known(7, &[8]).check("k", Some("8")).is_ok());
         assert!(known(7, &[8]).check("k", Some("9")).is_err());

@@ -74,7 +74,7 @@ pub(crate) fn nothing_expires_early() -> Res<()> {
     };
 
     let began = Instant::now();
-    let keys: Vec<String> = (0..KEYS).map(|n| format!("mortal/{n}")).collect();
+    let keys: Vec<String> = (0..KEYS).map(|n| format!("expiring/{n}")).collect();
     let ttl = format!("{}s", TTL.as_secs());
     for key in &keys {
         let out = cli::run(&["put", "--endpoint", &at.to_string(), "--ttl", &ttl, key, "v"])?;

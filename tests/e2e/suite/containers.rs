@@ -73,7 +73,7 @@ impl Ring {
     }
 }
 
-fn steady() {
+fn let_load_run() {
     sleep(Duration::from_secs(2));
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn three() -> Res<()> {
     until("the first write", SETTLES_WITHIN, || cli::put(&nodes[2].endpoint(), "first", "write"))?;
     let written = started.elapsed();
     println!("three containers: run returned after {running:?}, first write after {written:?}");
-    // What the engine itself needs is not the node's.
+    // The engine's start-up time does not count against the node.
     ensure(written.saturating_sub(running) <= FIRST_WRITE_WITHIN, || {
         format!("the first write took {written:?}, {running:?} of it the engine's")
     })?;
@@ -117,10 +117,10 @@ pub(crate) fn kill_one() -> Res<()> {
         ring.wait_fully_replicated()?;
         let gone = ring.nodes.remove(victim);
         let load = Load::start("kill", &connect, &ring.endpoints(), WRITERS, KEYS);
-        steady();
+        let_load_run();
         let killed_at = Instant::now();
         gone.kill()?;
-        steady();
+        let_load_run();
         let through = Instant::now();
         // The new node joins through a survivor, since 10.2.1.3 may be the one that was killed.
         let known = if victim == 0 { FIRST + 1 } else { FIRST };
@@ -143,11 +143,11 @@ pub(crate) fn stop_one() -> Res<()> {
     ring.wait_fully_replicated()?;
     let gone = ring.nodes.remove(1);
     let load = Load::start("stop", &connect, &ring.endpoints(), WRITERS, KEYS);
-    steady();
-    let asked = Instant::now();
+    let_load_run();
+    let requested_at = Instant::now();
     let code = gone.stop()?;
-    let took = asked.elapsed();
-    steady();
+    let took = requested_at.elapsed();
+    let_load_run();
     let mut report = load.finish()?;
     println!("stopped in {took:?}; {} writes at the others", report.writes());
     ensure(code == 0, || format!("it ended with {code}; its output:\n{}", gone.log()))?;
@@ -231,7 +231,7 @@ pub(crate) fn composed_with_tls() -> Res<()> {
     nodes[0].succeeds(&["put", "greeting", "hello"])?;
     nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
 
-    let (lost, kept) = (nodes[0].id()?, nodes[1].id()?);
+    let (lost, survivor) = (nodes[0].id()?, nodes[1].id()?);
     ring.run(&["down"])?;
     ring.remove_volume("data1")?;
     ring.run(&["up", "--detach", "--no-build", "node1"])?;
@@ -239,7 +239,7 @@ pub(crate) fn composed_with_tls() -> Res<()> {
     ring.run(&["up", "--detach", "--no-build"])?;
     nodes[1].remove(&lost)?;
     nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
-    ensure(nodes[1].id()? == kept, || "the second node has another id".to_owned())?;
+    ensure(nodes[1].id()? == survivor, || "the second node has another id".to_owned())?;
 
     let out = cli::run(&["--endpoint", "http://10.2.1.3:8000", "get", "greeting"])?;
     ensure(out.code == Some(7) && out.stderr.contains("KV-TLS-007"), || format!("plain text: {out:?}"))?;

@@ -35,13 +35,13 @@ pub(crate) fn build_previous(folder: &Path) -> Res<String> {
 fn build_from(tree: &Path, program: &Path, folder: &Path, version: &str) -> Res<String> {
     let out = Command::new(tree.join("deploy/debian/build"))
         .args([program, folder, Path::new(version)])
-        // To compress it takes longer than all the rest.
+        // Compression would take longer than the rest of the build.
         .env("DPKG_DEB_COMPRESSOR_TYPE", "none")
         .output()
         .map_err(|e| format!("cannot build the package: {e}"))?;
-    let (path, said) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    let (path, stderr) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
     let name = Path::new(path.trim()).file_name().filter(|_| out.status.success());
-    name.map(|n| format!("/srv/{}", n.to_string_lossy())).ok_or_else(|| format!("no package: {said}"))
+    name.map(|n| format!("/srv/{}", n.to_string_lossy())).ok_or_else(|| format!("no package: {stderr}"))
 }
 
 pub(crate) fn install(machine: &Machine, package: &str) -> Res<()> {
@@ -94,8 +94,8 @@ fn on_machines(folder: &Path) -> Res<()> {
     let [first, second, third] = machines.as_slice() else { return Err("there are not three".to_owned()) };
 
     install(first, &old)?;
-    let said = first.run(&["systemd-analyze", "verify", "kvnode.service"])?;
-    ensure(said.is_empty(), || format!("systemd finds in the unit: {said}"))?;
+    let output = first.run(&["systemd-analyze", "verify", "kvnode.service"])?;
+    ensure(output.is_empty(), || format!("systemd-analyze reports: {output}"))?;
     first.run(&["kvnode", "put", "greeting", "hello"])?;
     let before = process(first)?;
     install(first, &new)?;
@@ -143,7 +143,7 @@ fn on_machines(folder: &Path) -> Res<()> {
     })?;
     report.verify(&connect, &all[..2])?;
     let status = cli::json(&["status", "--endpoint", &all[0]])?;
-    ensure(status["members_lost"] == 0, || format!("a node is missed: {status}"))?;
+    ensure(status["members_lost"] == 0, || format!("a node is reported as lost: {status}"))?;
     let left = third.run(&["find", "/etc", "/var/lib", "-name", "kvnode*"])?;
     ensure(left.is_empty(), || format!("the purge has left {left}"))
 }
@@ -155,17 +155,18 @@ pub(crate) fn shell(machine: &Machine, script: &str) -> Res<String> {
 /// Checks that a script fails and leaves the node's process running.
 fn is_refused(machine: &Machine, script: &str, reason: &str) -> Res<()> {
     let before = process(machine)?;
-    let said = shell(machine, script).map_or_else(Ok, |said| Err(format!("{script} succeeded: {said}")))?;
-    ensure(said.contains(reason), || format!("no \"{reason}\" in: {said}"))?;
-    ensure(process(machine)? == before, || format!("{script} stopped the node: {said}"))
+    let output =
+        shell(machine, script).map_or_else(Ok, |output| Err(format!("{script} succeeded: {output}")))?;
+    ensure(output.contains(reason), || format!("no \"{reason}\" in: {output}"))?;
+    ensure(process(machine)? == before, || format!("{script} stopped the node: {output}"))
 }
 
 /// Checks that a script replaces the node's process, and that `read` then prints "hello".
 fn restarts_with_data(machine: &Machine, script: &str, read: &str) -> Res<()> {
     let before = process(machine)?;
-    let said = shell(machine, script)?;
-    ensure(process(machine)? != before, || format!("{script} left the old process running: {said}"))?;
-    let value = shell(machine, read).map_err(|e| format!("{e}; {script} had said: {said}"))?;
+    let output = shell(machine, script)?;
+    ensure(process(machine)? != before, || format!("{script} left the old process running: {output}"))?;
+    let value = shell(machine, read).map_err(|e| format!("{e}; {script} printed: {output}"))?;
     ensure(value == "hello", || format!("after {script}: {value}"))?;
     shell(machine, "! systemctl is-active kvnode-keeper").map(|_| ())
 }

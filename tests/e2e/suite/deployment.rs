@@ -86,7 +86,7 @@ impl Target {
         Ok(())
     }
 
-    /// Removes the member whose data directory was lost, once the ring misses it.
+    /// Removes the member whose data directory was lost, once the ring reports it as absent.
     pub(crate) fn remove(&self, id: &str) -> Res<()> {
         until("the lost node is removed", SETTLES_WITHIN, || self.succeeds(&["remove", id, "--yes"]))
             .map(drop)

@@ -53,7 +53,7 @@ impl Drop for BackgroundCommand {
 }
 
 impl Ctl {
-    fn of(nodes: &[Node]) -> Ctl {
+    fn for_nodes(nodes: &[Node]) -> Ctl {
         Ctl(nodes.iter().map(Node::endpoint).collect::<Vec<_>>().join(","))
     }
 
@@ -63,7 +63,7 @@ impl Ctl {
         command
     }
 
-    fn say(&self, args: &[&str], input: &str) -> Res<String> {
+    fn run_with_input(&self, args: &[&str], input: &str) -> Res<String> {
         let fail = |e: std::io::Error| format!("etcdctl {args:?}: {e}");
         let mut command = self.command(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -78,7 +78,7 @@ impl Ctl {
     }
 
     fn run(&self, args: &[&str]) -> Res<String> {
-        self.say(args, "")
+        self.run_with_input(args, "")
     }
 
     fn expect(&self, args: &[&str], expected: &str) -> Res<()> {
@@ -98,7 +98,7 @@ impl Ctl {
 /// Runs the common `etcdctl` commands against one ring.
 pub(crate) fn commands() -> Res<()> {
     let nodes = start_ring(3)?;
-    let ctl = Ctl::of(&nodes);
+    let ctl = Ctl::for_nodes(&nodes);
     for (key, value) in [("a/1", "one"), ("a/2", "two"), ("b", "three")] {
         ctl.expect(&["put", key, value], "OK\n")?;
     }
@@ -107,7 +107,7 @@ pub(crate) fn commands() -> Res<()> {
     ctl.expect(&["get", "", "--from-key", "--keys-only"], "a/1\n\na/2\n\nb\n\n")?;
     ctl.expect(&["del", "a/1", "--prev-kv"], "1\na/1\none\n")?;
     let txn = "value(\"b\") = \"three\"\n\nput b four\nget b\n\nget a/2\n\n";
-    let done = ctl.say(&["txn"], txn)?;
+    let done = ctl.run_with_input(&["txn"], txn)?;
     ensure(done == "SUCCESS\n\nOK\n\nb\nfour\n", || format!("a transaction printed {done:?}"))?;
     let past = ctl.run(&["get", "b", "-w", "fields"])?;
     let field = |name: &str| {
@@ -134,7 +134,7 @@ pub(crate) fn commands() -> Res<()> {
     let snapshot = scratch("etcd")?.join("snapshot");
     let path = snapshot.to_string_lossy();
     // It takes one node only.
-    Ctl::of(nodes.get(..1).unwrap_or_default()).run(&["snapshot", "save", &path])?;
+    Ctl::for_nodes(nodes.get(..1).unwrap_or_default()).run(&["snapshot", "save", &path])?;
     let saved = fs::read(&snapshot).map_err(|e| format!("{path}: {e}"))?;
     // The base64 of "b".
     ensure(saved.starts_with(b"{") && String::from_utf8_lossy(&saved).contains("\"key\":\"Yg==\""), || {
@@ -145,7 +145,7 @@ pub(crate) fn commands() -> Res<()> {
 /// A watch, a lock and writes survive a killed node, and a lock is released when its holder dies.
 pub(crate) fn kill_one() -> Res<()> {
     let mut nodes = start_ring(3)?;
-    let ctl = Ctl::of(&nodes);
+    let ctl = Ctl::for_nodes(&nodes);
     let watch = ctl.begin("watch", &["watch", "--prefix", "w/"])?;
     // The only sign that a watch has started is its first event.
     until("the watch begins", SOON, || {

@@ -22,8 +22,8 @@ fn texts(value: &Value) -> Vec<&str> {
 fn pod() -> Res<Value> {
     let (script, file) = ("tests/e2e/suite/manifest.py", "deploy/kubernetes/kvnode.yaml");
     let file = binary::workspace().join(file).to_string_lossy().into_owned();
-    let told = run(&interpreter(MANIFESTS)?, &binary::workspace().join(script), &[&file, OLDEST])?;
-    serde_json::from_str(&told).map_err(|e| format!("{script}: {e}: {told}"))
+    let output = run(&interpreter(MANIFESTS)?, &binary::workspace().join(script), &[&file, OLDEST])?;
+    serde_json::from_str(&output).map_err(|e| format!("{script}: {e}: {output}"))
 }
 
 /// The path of an empty data directory.
@@ -36,8 +36,8 @@ fn new_volume(last: u8) -> Res<String> {
 /// Runs processes with the pods' variables, and with addresses in place of their names. A pod that waits for the
 /// others is live but not ready. A pod that has left comes back with its old volume, as after scaling down and up.
 pub(crate) fn manifest() -> Res<()> {
-    let told = pod()?;
-    let variables = told["variables"].as_object().ok_or("the pod has no variables")?;
+    let spec = pod()?;
+    let variables = spec["variables"].as_object().ok_or("the pod has no variables")?;
     let join = [2, 3, 4].map(|last| loopback(last).to_string()).join(",");
     let start = |last: u8, volume: &str| {
         let own = loopback(last).to_string();
@@ -47,7 +47,7 @@ pub(crate) fn manifest() -> Res<()> {
         Node::start_with(loopback(last), &[], &env)
     };
     let probe = |node: &Node, expected: [u16; 2]| {
-        texts(&told["probes"]).into_iter().zip(expected).try_for_each(|(path, expected)| {
+        texts(&spec["probes"]).into_iter().zip(expected).try_for_each(|(path, expected)| {
             let (status, body) = http::get(SocketAddr::from((node.ip(), CLIENT_PORT)), path)?;
             ensure(status == expected, || format!("{path} gives {status}: {body}"))
         })
@@ -85,8 +85,8 @@ fn make_secret() -> Res<String> {
 
 /// The probes and `leave` run with nothing but the pod's environment, against mutual TLS and users.
 pub(crate) fn secured() -> Res<()> {
-    let (told, secret) = (pod()?, make_secret()?);
-    let variables = told["secure_variables"].as_object().ok_or("the patch has no variables")?;
+    let (spec, secret) = (pod()?, make_secret()?);
+    let variables = spec["secure_variables"].as_object().ok_or("the patch has no variables")?;
     let mounted = |value: &Value| value.as_str().unwrap_or_default().replace("/secrets", &secret);
     let variables: Vec<(&str, String)> =
         variables.iter().map(|(name, v)| (name.as_str(), mounted(v))).collect();
@@ -102,7 +102,7 @@ pub(crate) fn secured() -> Res<()> {
         let out = cli::run_with(&words[1..], env)?;
         ensure(out.code == Some(0), || format!("{words:?} gave {out:?}")).map(|()| out.stdout)
     };
-    let (readiness, liveness) = (texts(&told["secure_probes"][0]), texts(&told["secure_probes"][1]));
+    let (readiness, liveness) = (texts(&spec["secure_probes"][0]), texts(&spec["secure_probes"][1]));
     until("the pod is ready", READY_WITHIN, || succeeds(&readiness, &goes))?;
     succeeds(&LEAVE, &goes)?;
     until("the other one is alone", READY_WITHIN, || {

@@ -54,7 +54,7 @@ impl Prometheus {
         );
         let fail = |e: std::io::Error| format!("cannot start prometheus: {e}");
         let data = dir.join("data");
-        // What an earlier run has left would be shown as data.
+        // Samples from an earlier run would count as data.
         let _ = std::fs::remove_dir_all(&data);
         let file = dir.join("prometheus.yml");
         std::fs::write(&file, config).map_err(fail)?;

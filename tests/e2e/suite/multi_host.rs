@@ -18,7 +18,7 @@ const GAP_MAX: Duration = Duration::from_secs(3);
 const HOSTS: [u8; 3] = [11, 12, 13];
 const VOLUME: &str = "kvnode_data";
 
-fn steady() {
+fn let_load_run() {
     sleep(Duration::from_secs(2));
 }
 
@@ -106,7 +106,7 @@ impl Site {
 
     /// Stops all nodes, deletes the first one's volume, and starts that one alone. It must wait for the others.
     fn wipe_first(&self, stop: &dyn Fn(&Machine) -> Res<()>, start: &dyn Fn(&Machine) -> Res<()>) -> Res<()> {
-        let (first, lost, kept) = (&self.machines[0], self.node(0).id()?, self.node(1).id()?);
+        let (first, lost, survivor) = (&self.machines[0], self.node(0).id()?, self.node(1).id()?);
         self.machines.iter().try_for_each(stop)?;
         until("all nodes have stopped", SETTLES_WITHIN, || {
             self.machines.iter().try_for_each(|machine| {
@@ -123,7 +123,7 @@ impl Site {
         self.machines[1..].iter().try_for_each(start)?;
         self.node(1).remove(&lost)?;
         self.wait_durable()?;
-        ensure(self.node(1).id()? == kept, || "the second node has another id".to_owned())
+        ensure(self.node(1).id()? == survivor, || "the second node has another id".to_owned())
     }
 }
 
@@ -147,10 +147,12 @@ pub(crate) fn file(name: &str) -> String {
 fn is_in(machine: &Machine, container: &str, network: &str) -> Res<()> {
     let format = format!("{{{{(index .NetworkSettings.Networks \"{network}\").IPAddress}}}}");
     let address = machine.run(&["docker", "inspect", "--format", &format, container])?;
-    let said = format!("\"address\":\"{address}\",\"why\":\"");
+    let log_fields = format!("\"address\":\"{address}\",\"why\":\"");
     until("the node says at which address it is", SETTLES_WITHIN, || {
         let log = machine.run(&["sh", "-c", "docker logs \"$0\" 2>&1", container])?;
-        ensure(log.contains(&said), || format!("it is not at {address} ({network}); its output:\n{log}"))
+        ensure(log.contains(&log_fields), || {
+            format!("it is not at {address} ({network}); its output:\n{log}")
+        })
     })
 }
 
@@ -170,10 +172,10 @@ pub(crate) fn by_run() -> Res<()> {
     let connect = by_grpc();
     let lost = site.machines.remove(1);
     let load = Load::start("lost", &connect, &site.endpoints(), WRITERS, KEYS);
-    steady();
+    let_load_run();
     let lost_at = Instant::now();
     drop(lost);
-    steady();
+    let_load_run();
     let through = Instant::now();
     // Its engine starts the node again.
     site.machines.push(Machine::with_engine(12)?);
@@ -238,11 +240,11 @@ pub(crate) fn as_stack() -> Res<()> {
     // Each call is a new process with a new connection. One writer is enough load beside three engines.
     let all = site.endpoints().join(",");
     let load = Load::start("update", &by_command_line(), &[all], 1, KEYS);
-    steady();
+    let_load_run();
     let began = Instant::now();
     first.run(&["docker", "service", "update", "--detach=false", "--force", "kvnode_node"])?;
     println!("an update of three nodes took {:?}", began.elapsed());
-    steady();
+    let_load_run();
     let mut report = load.finish()?;
     ensure(report.failures.is_empty(), || {
         format!("{} calls failed, the first: {:?}", report.failures.len(), report.failures.first())

@@ -144,16 +144,18 @@ pub(crate) fn outputs_agree() -> Res<()> {
             let (events, _) = http::events(at, "/events", &["state", "ring"])?;
             let (state, ring) = (parsed(&events[0])?, parsed(&events[1])?);
             let (_, body) = http::post(at, "/ui/api/locate", &json!({ "key": "key 7" }).to_string())?;
-            for (args, shown) in [
+            for (args, dashboard_json) in [
                 (vec!["status"], state["status"].clone()),
                 (vec!["members"], json!({ "members": state["members"] })),
                 (vec!["ring"], ring),
                 (vec!["locate", "key 7"], parsed(&body)?),
             ] {
                 let args: Vec<&str> = args.into_iter().chain(["--endpoint", &endpoint]).collect();
-                let (shown, json) =
-                    (without_volatile_fields(shown), without_volatile_fields(cli::json(&args)?));
-                ensure(shown == json, || format!("{args:?}:\n{json}\nthe dashboard:\n{shown}"))?;
+                let (dashboard_json, json) =
+                    (without_volatile_fields(dashboard_json), without_volatile_fields(cli::json(&args)?));
+                ensure(dashboard_json == json, || {
+                    format!("{args:?}:\n{json}\nthe dashboard:\n{dashboard_json}")
+                })?;
                 same_in_text(&args, &json)?;
             }
             Ok(())
@@ -170,9 +172,9 @@ fn same_in_text(args: &[&str], json: &Json) -> Res<()> {
     let mut all = Vec::new();
     words(json, &mut all);
     for word in &all {
-        let is_asked = args.contains(&word.as_str());
+        let is_argument = args.contains(&word.as_str());
         let is_sentence = args.first() == Some(&"status") && word.contains(", can lose ");
-        ensure(is_asked || is_sentence || table.contains(word.as_str()), || {
+        ensure(is_argument || is_sentence || table.contains(word.as_str()), || {
             format!("{args:?} -o table lacks {word}:\n{table}")
         })?;
     }

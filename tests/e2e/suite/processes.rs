@@ -26,7 +26,7 @@ fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
 }
 
 /// How long the load runs undisturbed before and after a test's action.
-fn steady() {
+fn let_load_run() {
     sleep(Duration::from_secs(2));
 }
 
@@ -131,8 +131,8 @@ pub(crate) fn grow_and_shrink() -> Res<()> {
         load.use_endpoints(&endpoints(&nodes));
     }
     println!("grown to {} nodes", nodes.len());
-    steady();
-    // The oldest leaves first, so that the last one never saw the beginning.
+    let_load_run();
+    // The oldest leaves first, so that the last one has its data only from snapshots.
     while nodes.len() > 1 {
         load.use_endpoints(&endpoints(&nodes[1..]));
         let oldest = nodes.remove(0);
@@ -142,7 +142,7 @@ pub(crate) fn grow_and_shrink() -> Res<()> {
             seen_by.wait_members(nodes.len(), READY_WITHIN)?;
         }
     }
-    steady();
+    let_load_run();
     let mut report = load.finish()?;
     println!("{} writes, {} reads, {} failures", report.writes(), report.reads, report.failures.len());
     ensure(report.writes() > 100, || format!("too few writes: {:?}", report.failures.first()))?;
@@ -157,10 +157,10 @@ pub(crate) fn kill_one() -> Res<()> {
         let survivors: Vec<String> =
             endpoints(nodes.iter().enumerate().filter(|(i, _)| *i != victim).map(|(_, n)| n));
         let load = Load::start("kill", &connect, &survivors, WRITERS, KEYS);
-        steady();
+        let_load_run();
         let killed_at = Instant::now();
         nodes.remove(victim).kill()?;
-        steady();
+        let_load_run();
         let through = Instant::now();
         let mut fourth = Node::start(loopback(9), nodes[0].ip())?;
         fourth.wait_ready()?;
@@ -213,9 +213,9 @@ pub(crate) fn leave_one() -> Res<()> {
     let mut nodes = start_ring(4)?;
     let others = endpoints(&nodes[1..]);
     let load = Load::start("leave", &connect, &others, WRITERS, KEYS);
-    steady();
+    let_load_run();
     let took = nodes.remove(0).leave()?;
-    steady();
+    let_load_run();
     let mut report = load.finish()?;
     println!("left in {took:?}; {} writes at the others", report.writes());
     ensure(report.failures.is_empty(), || {

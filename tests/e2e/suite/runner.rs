@@ -51,7 +51,7 @@ pub(crate) const fn quick(name: &'static str, run: fn() -> Res<()>, needs: Need)
 }
 
 impl Case {
-    fn run_in_turn(&self) -> Res<()> {
+    fn run_scheduled(&self) -> Res<()> {
         static MACHINE: RwLock<()> = RwLock::new(());
         if self.class == Class::Exclusive {
             let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
@@ -126,7 +126,7 @@ fn run_suite(cases: &'static [Case]) -> ExitCode {
 
     let mut cases: Vec<&Case> = cases.iter().collect();
     cases.sort_by_key(|c| c.class);
-    let trial = |c: &'static Case| Trial::test(c.name, move || c.run_in_turn().map_err(Failed::from));
+    let trial = |c: &'static Case| Trial::test(c.name, move || c.run_scheduled().map_err(Failed::from));
     let selected = cases.iter().copied().filter(|c| !arguments.list && !arguments.is_filtered_out(&trial(c)));
     let (runnable, system): (Vec<&Case>, Vec<&Case>) =
         selected.partition(|c| c.class == Class::Quick || binary::given().is_some());

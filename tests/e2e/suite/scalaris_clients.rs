@@ -46,9 +46,9 @@ impl ClientFlavor {
         let page = self.page(method);
         let version = if self == ClientFlavor::Cpp { "" } else { r#""jsonrpc":"2.0","# };
         let text = format!(r#"{{{version}"method":"{method}","params":{params},"id":0}}"#);
-        let encoded = |kept: &[u8]| -> String {
-            let is_kept = |b: u8| b.is_ascii_alphanumeric() || kept.contains(&b);
-            let byte = |b: u8| if is_kept(b) { char::from(b).to_string() } else { format!("%{b:02X}") };
+        let encoded = |unreserved: &[u8]| -> String {
+            let is_unreserved = |b: u8| b.is_ascii_alphanumeric() || unreserved.contains(&b);
+            let byte = |b: u8| if is_unreserved(b) { char::from(b).to_string() } else { format!("%{b:02X}") };
             text.bytes().map(byte).collect()
         };
         let (headers, body, after) = match self {
@@ -146,7 +146,7 @@ impl EmulatedClient<'_> {
                 let expected = lines.next().ok_or_else(|| format!("{line}: no result follows"))?;
                 return self.expect(method, params, expected);
             }
-            None => return Err(format!("what is {line:?}?")),
+            None => return Err(format!("cannot parse {line:?}")),
         }
         Ok(())
     }
@@ -190,8 +190,8 @@ pub(crate) fn run_suites(nodes: &[SocketAddr]) -> Res<usize> {
         let text = CASES.replace('~', &format!("{name}-{run}-"));
         for case in text.split("\n## ").skip(1) {
             let (title, steps) = case.split_once('\n').unwrap_or((case, ""));
-            let who = title.split(':').next().unwrap_or_default();
-            if !who.split(' ').any(|w| w == name) {
+            let client_name = title.split(':').next().unwrap_or_default();
+            if !client_name.split(' ').any(|w| w == name) {
                 continue;
             }
             let mut emulated = EmulatedClient::new(flavor, nodes);

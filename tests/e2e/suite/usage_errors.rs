@@ -142,35 +142,36 @@ pub(crate) fn two_rings_with_data() -> Res<()> {
 }
 
 /// The operator dissolves the second ring. Its process keeps running and joins the first ring.
-fn dissolves(lives: &Node, discarded: &Node) -> Res<()> {
+fn dissolves(survivor: &Node, discarded: &Node) -> Res<()> {
     let dry_run = cli::run(&["dissolve", "--endpoint", &discarded.endpoint()])?;
     ensure(dry_run.code == Some(8), || {
         format!("dissolve ended with {:?}: {}", dry_run.code, dry_run.stderr)
     })?;
     mentions(&dry_run.stdout, &["about 1 keys", "this was a dry run"])?;
-    let kept = cli::get(&discarded.endpoint(), "whose")?;
-    ensure(kept == "other", || format!("a dry dissolve left {kept:?}"))?;
+    let value = cli::get(&discarded.endpoint(), "whose")?;
+    ensure(value == "other", || format!("a dry dissolve left {value:?}"))?;
     let unnamed = cli::run(&["dissolve", "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(unnamed.code == Some(2), || {
         format!("dissolve ended with {:?}: {}", unnamed.code, unnamed.stderr)
     })?;
-    let (ring, lives_on) = (grpc::status(&discarded.endpoint())?.ring, grpc::status(&lives.endpoint())?.ring);
-    let refused = cli::run(&["dissolve", &lives_on, "--endpoint", &discarded.endpoint(), "--yes"])?;
+    let (ring, surviving_ring) =
+        (grpc::status(&discarded.endpoint())?.ring, grpc::status(&survivor.endpoint())?.ring);
+    let refused = cli::run(&["dissolve", &surviving_ring, "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(refused.code == Some(12), || {
         format!("dissolve ended with {:?}: {}", refused.code, refused.stderr)
     })?;
-    mentions(&refused.stderr, &["KV-NODE-006", &ring, &lives_on])?;
+    mentions(&refused.stderr, &["KV-NODE-006", &ring, &surviving_ring])?;
     let done = cli::run(&["dissolve", &ring, "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(done.code == Some(0), || format!("dissolve ended with {:?}: {}", done.code, done.stderr))?;
     until("its node is a member of the other ring", REPORTS_WITHIN, || {
         let read = cli::get(&discarded.endpoint(), "whose")?;
         ensure(read == "one", || format!("it gives {read:?}"))
     })?;
-    let (a, b) = (grpc::status(&lives.endpoint())?, grpc::status(&discarded.endpoint())?);
+    let (a, b) = (grpc::status(&survivor.endpoint())?, grpc::status(&discarded.endpoint())?);
     ensure(a.ring == b.ring, || format!("two rings: {a:?} and {b:?}"))?;
     let again = cli::run(&["dissolve", &ring, "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(again.code == Some(12), || format!("dissolve ended with {:?}: {}", again.code, again.stderr))?;
-    mentions(&again.stderr, &["KV-NODE-006", &lives_on])
+    mentions(&again.stderr, &["KV-NODE-006", &surviving_ring])
 }
 
 pub(crate) fn unknown_setting() -> Res<()> {

@@ -80,20 +80,20 @@ pub(crate) fn previous_release_recreated() -> Res<()> {
 
 /// The connection stays open while `kvnode dissolve` moves the node into another ring.
 pub(crate) fn dissolved() -> Res<()> {
-    let goes = Node::start(loopback(4), loopback(4))?;
-    put(&goes, "")?;
+    let discarded = Node::start(loopback(4), loopback(4))?;
+    put(&discarded, "")?;
     // Both rings need data before they meet, or the empty one joins the other by itself.
-    goes.signal("STOP")?;
+    discarded.signal("STOP")?;
     let (ip, join) = (loopback(2).to_string(), format!("{},{}", loopback(2), loopback(4)));
     let stays = Node::start_with(loopback(2), &["--listen", &ip, "--join", &join, "--create"], &[])?;
     put(&stays, "")?;
-    goes.signal("CONT")?;
+    discarded.signal("CONT")?;
     let ring = until("the rings meet", READY_WITHIN, || {
-        let status = grpc::status(&goes.endpoint())?;
+        let status = grpc::status(&discarded.endpoint())?;
         ensure(!status.foreign_ring.is_empty(), || format!("{status:?}")).map(|()| status.ring)
     })?;
-    let watcher = Watcher::start(&goes, "")?;
-    let done = cli::run(&["dissolve", &ring, "--endpoint", &goes.endpoint(), "--yes"])?;
+    let watcher = Watcher::start(&discarded, "")?;
+    let done = cli::run(&["dissolve", &ring, "--endpoint", &discarded.endpoint(), "--yes"])?;
     ensure(done.code == Some(0), || done.stderr)?;
     watcher.ends_in_another_ring()
 }

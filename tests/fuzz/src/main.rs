@@ -23,9 +23,9 @@ const SIGNS: &[u8] = b"\"\\{}[]:,;=#%$.+- \n\r\t0129aefknu/\0\x01\x7f\x80\xff";
 
 static DECODER: LazyLock<(&str, Decoder)> = LazyLock::new(|| {
     decoders::prepare();
-    let wanted = std::env::var("DECODER").unwrap_or_default();
+    let selected = std::env::var("DECODER").unwrap_or_default();
     let names: Vec<&str> = ALL.iter().map(|(name, _)| *name).collect();
-    let found = ALL.iter().find(|(name, _)| *name == wanted);
+    let found = ALL.iter().find(|(name, _)| *name == selected);
     *found.unwrap_or_else(|| panic!("DECODER must be one of {}", names.join(", ")))
 });
 

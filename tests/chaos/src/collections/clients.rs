@@ -82,7 +82,7 @@ impl Subject {
 /// A client that reads and writes keys, and grants and revokes leases.
 #[derive(Debug)]
 pub(super) struct Writer {
-    pub(super) who: u64,
+    pub(super) writer_index: u64,
     pub(super) subject: Arc<Subject>,
     pub(super) endpoints: NodeEndpoints,
     pub(super) draw: SimRng,
@@ -99,7 +99,7 @@ impl Writer {
             tokio::time::sleep(self.draw.millis(2, 20)).await;
             let Some(node) = self.draw.pick(&self.endpoints.open()) else { continue };
             let Ok(kv) = node.status_client().await else { continue };
-            let value = format!("{}.{number}", self.who);
+            let value = format!("{}.{number}", self.writer_index);
             // Calls may fail during a fault. The ledger has what they imply.
             let _ = match self.draw.below(10) {
                 0..=1 => {

@@ -1,4 +1,4 @@
-//! What the clients of one collection were told, and the checks against what its watches and a final list show.
+//! The responses that the clients of one collection received, and the checks against what its watches and a final list show.
 
 use client::{Item, Revision, Value};
 use harness::Res;
@@ -14,7 +14,7 @@ pub(super) enum WriteOutcome {
     Unknown,
 }
 
-/// What must have become of a lease and its key.
+/// The expected state of a lease and its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseState {
     /// It outlasts the run.
@@ -36,7 +36,7 @@ pub(super) struct Ledger {
     pub(super) revision_max: u64,
     /// What each watch has delivered.
     pub(super) watches: Vec<Vec<Revision>>,
-    /// What the clients have noticed while they ran.
+    /// The violations that the clients detected while they ran.
     pub(super) violations: Vec<String>,
 }
 

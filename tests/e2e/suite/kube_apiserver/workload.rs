@@ -36,8 +36,8 @@ impl History {
         let names = until("a list", TIMEOUT, || list(CONFIG_MAPS, Read::Consistent))?.names;
         let lost: Vec<_> = self.present.difference(&names).collect();
         ensure(lost.is_empty(), || format!("acknowledged objects are lost: {lost:?}"))?;
-        let back: Vec<_> = self.deleted.intersection(&names).collect();
-        ensure(back.is_empty(), || format!("deleted objects are listed: {back:?}"))
+        let resurrected: Vec<_> = self.deleted.intersection(&names).collect();
+        ensure(resurrected.is_empty(), || format!("deleted objects are listed: {resurrected:?}"))
     }
 }
 
