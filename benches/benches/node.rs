@@ -28,7 +28,7 @@ struct Ring {
     now: Time,
     members: Vec<Member>,
     ring: Option<RingId>,
-    asked: u64,
+    submitted: u64,
     answered: u64,
 }
 
@@ -44,7 +44,7 @@ impl Ring {
             inbox: refs.iter().map(|from| (*from, BytesMut::new())).collect(),
         };
         let mut ring =
-            Ring { now, members: refs.iter().map(member).collect(), ring: None, asked: 0, answered: 0 };
+            Ring { now, members: refs.iter().map(member).collect(), ring: None, submitted: 0, answered: 0 };
         let first = refs.first().map(|n| n.addr);
         for at in 0..refs.len() {
             let seeds = first.into_iter().collect();
@@ -57,9 +57,9 @@ impl Ring {
     }
 
     fn submit(&mut self, at: usize, request: Request) {
-        self.asked += 1;
+        self.submitted += 1;
         if let Some(member) = self.members.get_mut(at) {
-            member.core.handle_request(self.now, RequestId(self.asked), request);
+            member.core.handle_request(self.now, RequestId(self.submitted), request);
         }
     }
 

@@ -32,12 +32,12 @@ fn locate(c: &mut Criterion) {
 
 fn placement(c: &mut Criterion) {
     let partitions = partitions();
-    for (name, sizes) in [("wanted", [3u64, 100, 1000]), ("choose-position", [3, 100, 1000])] {
+    for (name, sizes) in [("target-members", [3u64, 100, 1000]), ("choose-position", [3, 100, 1000])] {
         let mut group = c.benchmark_group(name);
         for n in sizes {
             let hash_ring = hash_ring_of(&partitions, n);
             group.bench_function(BenchmarkId::from_parameter(n), |b| {
-                if name == "wanted" {
+                if name == "target-members" {
                     b.iter(|| compute_placement(&partitions, black_box(PartitionId(77)), &hash_ring));
                 } else {
                     b.iter(|| choose_position(&hash_ring, &partitions, black_box(NodeId(0)), 1));

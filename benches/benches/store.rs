@@ -55,7 +55,7 @@ fn partition(c: &mut Criterion) {
     let (mut all, mut index) = records();
     let middle = key(KEYS / 2);
     let mut group = c.benchmark_group("records-10000");
-    group.bench_function("look", |b| b.iter(|| all.lookup(black_box(&middle)).record.is_some()));
+    group.bench_function("lookup", |b| b.iter(|| all.lookup(black_box(&middle)).record.is_some()));
     let mut next = || {
         index += 1;
         (index, put(middle.clone(), index))

@@ -59,19 +59,23 @@ mod tests {
 
     /// `UPDATE_EXPECT=1 cargo test --workspace --lib echo` regenerates the code, so that builds need no generator.
     #[test]
-    fn the_generated_service_is_that_of_the_proto_file() {
+    fn the_generated_service_matches_the_proto_file() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let files = protox::compile([root.join("proto/echo.proto")], [root.join("proto")]).expect("valid");
         let out = std::env::temp_dir().join(format!("kvnode-echo-{}", std::process::id()));
         fs::create_dir_all(&out).expect("a folder");
         let generator = tonic_prost_build::configure().bytes(".").build_transport(false);
         generator.emit_rerun_if_changed(false).out_dir(&out).compile_fds(files).expect("generated");
-        let made = fs::read_to_string(out.join("kvnode.benches.rs")).expect("made");
+        let generated = fs::read_to_string(out.join("kvnode.benches.rs")).expect("made");
         fs::remove_dir_all(&out).expect("removed");
-        let kept = root.join("src/generated/kvnode.benches.rs");
+        let checked_in = root.join("src/generated/kvnode.benches.rs");
         if std::env::var_os("UPDATE_EXPECT").is_some() {
-            fs::write(&kept, &made).expect("written");
+            fs::write(&checked_in, &generated).expect("written");
         }
-        assert!(fs::read_to_string(&kept).expect("kept") == made, "{} is out of date", kept.display());
+        assert!(
+            fs::read_to_string(&checked_in).expect("kept") == generated,
+            "{} is out of date",
+            checked_in.display()
+        );
     }
 }

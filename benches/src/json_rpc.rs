@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_ends_where_its_head_says() {
+    fn the_response_length_follows_content_length() {
         assert_eq!(length(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n"), Ok(None));
         let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc";
         assert_eq!(length(whole), Ok(Some(whole.len())));

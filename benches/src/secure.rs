@@ -26,9 +26,9 @@ pub fn make(folder: &Path, names: &[String]) -> Res<Files> {
     let dir = folder.display().to_string();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     for what in [&["authority"][..], &[&["node"][..], &names].concat()] {
-        let made = cli::run(&[&["certs"][..], what, &["--force", "--dir", &dir]].concat())?;
-        if made.code != Some(0) {
-            return Err(format!("no certificates: {}", made.stderr));
+        let output = cli::run(&[&["certs"][..], what, &["--force", "--dir", &dir]].concat())?;
+        if output.code != Some(0) {
+            return Err(format!("no certificates: {}", output.stderr));
         }
     }
     Ok(files(folder))

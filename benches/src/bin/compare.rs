@@ -145,7 +145,11 @@ struct BenchTarget {
 }
 
 impl BenchTarget {
-    async fn of(nodes: &[Node], connections: usize, secure: Option<Arc<ClientConfig>>) -> Res<BenchTarget> {
+    async fn connect(
+        nodes: &[Node],
+        connections: usize,
+        secure: Option<Arc<ClientConfig>>,
+    ) -> Res<BenchTarget> {
         let servers =
             Servers::connect(nodes.iter().map(Node::client_addr).collect(), connections, secure).await?;
         Ok(BenchTarget { servers, pids: nodes.iter().map(Node::pid).collect() })
@@ -208,10 +212,10 @@ fn work_named(text: &str) -> Res<BenchWorkload> {
         .ok_or_else(|| format!("--only {text}: must be one of {}", names.join(", ")))
 }
 
-fn print_row(of: &str, row: &Row) {
+fn print_row(label: &str, row: &Row) {
     let o = &row.outcome;
     println!(
-        "{of:<6} {:<9} {:>2} clients {:>9.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   server CPU {:>6.1} µs/op   {} failed{}",
+        "{label:<6} {:<9} {:>2} clients {:>9.0} calls/s   p50 {:>9.3?}   p99 {:>9.3?}   server CPU {:>6.1} µs/op   {} failed{}",
         name(row.work),
         row.clients,
         o.per_second(),
@@ -231,7 +235,7 @@ fn verdict(value: f64, allowed: f64) -> String {
 }
 
 /// Prints the tables for `docs/speed.md`.
-fn print_table(rows: &[Row], at_rest: f64) {
+fn print_table(rows: &[Row], idle_cpu_percent: f64) {
     let echo = cost(rows, BenchWorkload::Echo);
     println!("\n| | server CPU time | relative to echo | budget |\n|---|---|---|---|");
     println!("| gRPC echo | {echo:.1} µs | 1 | |");
@@ -249,7 +253,10 @@ fn print_table(rows: &[Row], at_rest: f64) {
         let time = alone(rows, work);
         println!("| {name} | {time:.0} µs | {:.2} | {} |", time / echo, verdict(time / echo, allowed));
     }
-    println!("\nan idle node: {at_rest:.2} % of one CPU, budget {}", verdict(at_rest, IDLE_CPU_PERCENT_MAX));
+    println!(
+        "\nan idle node: {idle_cpu_percent:.2} % of one CPU, budget {}",
+        verdict(idle_cpu_percent, IDLE_CPU_PERCENT_MAX)
+    );
 }
 
 /// Prints this build's cost relative to the other build's.
@@ -305,10 +312,10 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
         servers: Servers::connect(vec![processes.echo.at], connections, processes.secure.clone()).await?,
         pids: vec![processes.echo.child.id()],
     };
-    let ring = BenchTarget::of(&processes.nodes, connections, processes.secure.clone()).await?;
+    let ring = BenchTarget::connect(&processes.nodes, connections, processes.secure.clone()).await?;
     let mut other = None;
     if let Some(nodes) = &processes.others {
-        let side = other.insert(BenchTarget::of(nodes, connections, processes.secure.clone()).await?);
+        let side = other.insert(BenchTarget::connect(nodes, connections, processes.secure.clone()).await?);
         preload(shape.keys, shape, &side.servers).await?;
     }
     let empty = resident_bytes(&ring.pids)?;
@@ -353,13 +360,13 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
     let used = clock.cpu_time(&ring.pids)?.saturating_sub(before).as_secs_f64();
     let rested = Duration::from_secs(settings.idle_seconds).as_secs_f64() * f64::from(REPLICAS);
     print_table(&rows, 100.0 * used / rested);
-    let at_rest = resident_bytes(&ring.pids)?;
+    let idle_bytes = resident_bytes(&ring.pids)?;
     println!("an empty node: {} MB", (empty / u64::from(REPLICAS)).div_ceil(1_000_000));
     println!(
         "memory per key and replica, with its {} bytes: {:.0} bytes after one write each, {:.0} at the end",
         KEY_BYTES + VALUE_BYTES,
         bytes_per_replica(empty, filled, settings),
-        bytes_per_replica(empty, at_rest, settings),
+        bytes_per_replica(empty, idle_bytes, settings),
     );
     Ok(())
 }

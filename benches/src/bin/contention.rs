@@ -21,7 +21,7 @@ const LARGE_TRANSACTION_KEYS: u64 = 10_000;
 const OPERATIONS_PER_CALL: u64 = 1000;
 const ACCOUNTS: u64 = 1000;
 const BALANCE: i64 = 100;
-const TELLERS: u64 = 29;
+const TRANSFER_CLIENTS: u64 = 29;
 const AUDITORS: u64 = 3;
 
 struct Settings {
@@ -62,16 +62,16 @@ struct ContentionStats {
 
 impl ContentionStats {
     fn line(&self, what: &str, took: Duration) {
-        let of = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        let (done, tried, failed) = (of(&self.done), of(&self.tried), of(&self.failed));
+        let load = |n: &AtomicU64| n.load(Ordering::Relaxed);
+        let (done, tried, failed) = (load(&self.done), load(&self.tried), load(&self.failed));
         let micros = u128::max(took.as_micros(), 1);
-        let again = u128::from(tried.saturating_sub(done)) * 1000 / u128::from(tried.max(1));
+        let retried_per_mille = u128::from(tried.saturating_sub(done)) * 1000 / u128::from(tried.max(1));
         println!(
             "{what:<44} {:>7} per second   {:>3}.{} % retried   slowest {:>9.3?}   {failed} failed",
             u128::from(done) * 1_000_000 / micros,
-            again / 10,
-            again % 10,
-            Duration::from_micros(of(&self.slowest_us)),
+            retried_per_mille / 10,
+            retried_per_mille % 10,
+            Duration::from_micros(load(&self.slowest_us)),
         );
     }
 
@@ -85,8 +85,8 @@ impl ContentionStats {
     }
 }
 
-fn spread(endpoints: &[String], who: u64) -> Res<String> {
-    let at = usize::try_from(who).map_err(|e| e.to_string())? % endpoints.len().max(1);
+fn spread(endpoints: &[String], client_index: u64) -> Res<String> {
+    let at = usize::try_from(client_index).map_err(|e| e.to_string())? % endpoints.len().max(1);
     endpoints.get(at).cloned().ok_or_else(|| "no node".to_owned())
 }
 
@@ -117,8 +117,8 @@ async fn hot_keys(settings: &Settings, endpoints: &[String], keys: u64, is_trans
         first.put(&hot(i), Value::int(0)).await.map_err(|e| e.to_string())?;
     }
     let mut clients = JoinSet::new();
-    for who in 0..settings.clients {
-        let (kv, tally) = (connect(spread(endpoints, who)?).await?, Arc::clone(&tally));
+    for client_index in 0..settings.clients {
+        let (kv, tally) = (connect(spread(endpoints, client_index)?).await?, Arc::clone(&tally));
         let until = began + settings.time;
         clients.spawn(async move {
             while Instant::now() < until {
@@ -140,8 +140,8 @@ async fn hot_keys(settings: &Settings, endpoints: &[String], keys: u64, is_trans
     while let Some(ended) = clients.join_next().await {
         ended.map_err(|e| e.to_string())?;
     }
-    let how = if is_transaction { "read and written in a transaction" } else { "AddOnNumber" };
-    tally.line(&format!("{keys} hot keys, {how}"), began.elapsed());
+    let method = if is_transaction { "read and written in a transaction" } else { "AddOnNumber" };
+    tally.line(&format!("{keys} hot keys, {method}"), began.elapsed());
     let done = i64::try_from(tally.done.load(Ordering::Relaxed)).map_err(|e| e.to_string())?;
     for i in 0..keys {
         let entry = first.get(&hot(i)).await.map_err(|e| e.to_string())?;
@@ -156,10 +156,10 @@ async fn hot_keys(settings: &Settings, endpoints: &[String], keys: u64, is_trans
 /// Writes many keys in one transaction, and then reads them in one.
 async fn many_keys(endpoints: &[String]) -> Res<()> {
     let kv = connect(spread(endpoints, 0)?).await?;
-    let calls = |of: fn(&str) -> Operation| {
+    let calls = |operation_on: fn(&str) -> Operation| {
         let call = move |c: u64| {
             (c * OPERATIONS_PER_CALL..(c + 1) * OPERATIONS_PER_CALL)
-                .map(|i| of(&format!("many-{i}")))
+                .map(|i| operation_on(&format!("many-{i}")))
                 .collect()
         };
         (0..LARGE_TRANSACTION_KEYS / OPERATIONS_PER_CALL).map(call).collect::<Vec<Vec<Operation>>>()
@@ -208,17 +208,17 @@ async fn bank(settings: &Settings, endpoints: &[String], auditors: u64) -> Res<(
     let (transfers, totals) = (Arc::new(ContentionStats::default()), Arc::new(ContentionStats::default()));
     let wrong = Arc::new(AtomicU64::new(0));
     let (began, mut clients) = (Instant::now(), JoinSet::new());
-    for who in 0..TELLERS + auditors {
-        let kv = connect(spread(endpoints, who)?).await?;
+    for client_index in 0..TRANSFER_CLIENTS + auditors {
+        let kv = connect(spread(endpoints, client_index)?).await?;
         let (transfers, totals, wrong) = (Arc::clone(&transfers), Arc::clone(&totals), Arc::clone(&wrong));
         let until = began + settings.time;
         clients.spawn(async move {
-            let mut n = who;
+            let mut n = client_index;
             while Instant::now() < until {
                 n = n.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 let from = (n >> 33) % ACCOUNTS;
                 let to = (from + 1 + (n >> 17) % (ACCOUNTS - 1)) % ACCOUNTS;
-                if who < TELLERS {
+                if client_index < TRANSFER_CLIENTS {
                     let body = |tx| {
                         transfers.tried.fetch_add(1, Ordering::Relaxed);
                         transfer(tx, from, to)
@@ -240,7 +240,7 @@ async fn bank(settings: &Settings, endpoints: &[String], auditors: u64) -> Res<(
     while let Some(ended) = clients.join_next().await {
         ended.map_err(|e| e.to_string())?;
     }
-    transfers.line(&format!("transfers by {TELLERS} clients, {auditors} auditors"), began.elapsed());
+    transfers.line(&format!("transfers by {TRANSFER_CLIENTS} clients, {auditors} auditors"), began.elapsed());
     if auditors > 0 {
         totals.line(&format!("totals over {ACCOUNTS} accounts"), began.elapsed());
     }

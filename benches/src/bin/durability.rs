@@ -207,12 +207,12 @@ async fn measure(
         return closed_loop::run(work, shape, servers, time).await;
     }
     let mut sum = LoadResult::default();
-    let turns = if clients == 1 { 3 } else { 1 };
-    for channels in servers.channels().chunks(clients).take(usize::try_from(turns).unwrap_or(1)) {
+    let passes = if clients == 1 { 3 } else { 1 };
+    for channels in servers.channels().chunks(clients).take(usize::try_from(passes).unwrap_or(1)) {
         let one = if work == BenchWorkload::Write {
-            load(channels, HOT_KEYS, time / turns, etcd_put).await
+            load(channels, HOT_KEYS, time / passes, etcd_put).await
         } else {
-            load(channels, HOT_KEYS, time / turns, etcd_get).await
+            load(channels, HOT_KEYS, time / passes, etcd_get).await
         };
         sum.elapsed += one.elapsed;
         sum.merge(one);
@@ -313,7 +313,7 @@ fn checkpoints(runtime: &Runtime, mib: u32, ring: &DurableRing) -> Res<()> {
     }
     runtime.block_on(clients.join_all()).into_iter().collect::<Res<()>>()?;
     let live = u64::from(mib) << 20;
-    let (mut usual, mut during) = (LoadResult::default(), LoadResult::default());
+    let (mut baseline, mut during) = (LoadResult::default(), LoadResult::default());
     let (mut peak, mut overwritten, mut has_shrunk) = (0, 0, false);
     while overwritten < 2 * keys {
         let before = ring.disk_bytes();
@@ -327,13 +327,13 @@ fn checkpoints(runtime: &Runtime, mib: u32, ring: &DurableRing) -> Res<()> {
         // Checkpoints start at 1.5 times the data, and run at full speed until the first segment is deleted.
         match before {
             _ if has_shrunk => {}
-            _ if after < live * 3 / 2 => usual.merge(second),
+            _ if after < live * 3 / 2 => baseline.merge(second),
             bytes if bytes > live * 7 / 4 => during.merge(second),
             _ => {}
         }
     }
     println!("\n{mib} MiB of data, overwritten twice by {CLIENTS} clients:");
-    println!("p99 without checkpoints {:.2?} ({} writes)", usual.latency(990), usual.done);
+    println!("p99 without checkpoints {:.2?} ({} writes)", baseline.latency(990), baseline.done);
     println!("p99 during checkpoints {:.2?} ({} writes)", during.latency(990), during.done);
     println!("largest data directory {} MiB", peak >> 20);
     Ok(())

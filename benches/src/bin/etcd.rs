@@ -218,20 +218,20 @@ impl EtcdTarget {
 
 /// Opens a stream with `watchers` watches on a key, and signals each creation and each event.
 async fn watch(channel: Channel, key: String, watchers: usize, sender: mpsc::UnboundedSender<()>) -> Res<()> {
-    let (asks, asked) = mpsc::channel(watchers);
+    let (requests, request_rx) = mpsc::channel(watchers);
     for _ in 0..watchers {
         let create = WatchCreateRequest { key: key.clone().into(), ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        asks.send(request).await.map_err(text)?;
+        requests.send(request).await.map_err(text)?;
     }
-    let answers = WatchClient::new(channel).watch(ReceiverStream::new(asked)).await;
+    let answers = WatchClient::new(channel).watch(ReceiverStream::new(request_rx)).await;
     let mut answers = answers.map_err(text)?.into_inner();
     while let Some(answer) = answers.message().await.map_err(text)? {
         for _ in 0..answer.events.len() + usize::from(answer.created) {
             sender.send(()).map_err(text)?;
         }
     }
-    drop(asks);
+    drop(requests);
     Ok(())
 }
 
@@ -295,7 +295,7 @@ fn hundred(mut key: String) -> RangeRequest {
 }
 
 fn swap(key: String) -> TxnRequest {
-    let there = Compare {
+    let key_exists = Compare {
         key: key.clone().into(),
         target: CompareTarget::Version.into(),
         result: CompareResult::Greater.into(),
@@ -303,7 +303,7 @@ fn swap(key: String) -> TxnRequest {
         ..Default::default()
     };
     let success = vec![RequestOp { request: Some(Request::RequestPut(put(key))) }];
-    TxnRequest { compare: vec![there], success, failure: Vec::new() }
+    TxnRequest { compare: vec![key_exists], success, failure: Vec::new() }
 }
 
 async fn found(mut kv: KvClient<Channel>, request: RangeRequest, keys: usize) -> Res<()> {
@@ -314,25 +314,25 @@ async fn found(mut kv: KvClient<Channel>, request: RangeRequest, keys: usize) ->
 /// A lease and the stream on which it is renewed.
 struct Renewals {
     id: i64,
-    asks: mpsc::Sender<LeaseKeepAliveRequest>,
+    requests: mpsc::Sender<LeaseKeepAliveRequest>,
     answers: tonic::Streaming<proto::etcd::etcdserverpb::LeaseKeepAliveResponse>,
 }
 
 async fn renewals(channel: &Channel) -> Res<Renewals> {
     let mut leases = LeaseClient::new(channel.clone());
     let granted = leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await.map_err(text)?;
-    let (id, (asks, asked)) = (granted.into_inner().id, mpsc::channel(1));
+    let (id, (requests, request_rx)) = (granted.into_inner().id, mpsc::channel(1));
     // etcd sends the response headers only with its first message.
-    asks.send(LeaseKeepAliveRequest { id }).await.map_err(text)?;
-    let answers = leases.lease_keep_alive(ReceiverStream::new(asked)).await.map_err(text)?.into_inner();
-    let mut renewals = Renewals { id, asks, answers };
+    requests.send(LeaseKeepAliveRequest { id }).await.map_err(text)?;
+    let answers = leases.lease_keep_alive(ReceiverStream::new(request_rx)).await.map_err(text)?.into_inner();
+    let mut renewals = Renewals { id, requests, answers };
     renewals.receive().await?;
     Ok(renewals)
 }
 
 impl Renewals {
     async fn renew(&mut self) -> Res<()> {
-        self.asks.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(text)?;
+        self.requests.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(text)?;
         self.receive().await
     }
 

@@ -124,14 +124,15 @@ async fn read_all(all: &Collection) -> Res<u64> {
 async fn watch(channel: &Channel, streams: u32, watchers: u32) -> Res<Vec<Streaming<WatchResponse>>> {
     let mut all = Vec::new();
     for _ in 0..streams {
-        let (asks, asked) = mpsc::channel(usize::try_from(watchers).map_err(text)?);
+        let (requests, request_rx) = mpsc::channel(usize::try_from(watchers).map_err(text)?);
         for _ in 0..watchers {
             let create = WatchCreateRequest { key: "watched".into(), ..Default::default() };
-            asks.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+            requests
+                .send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
                 .await
                 .map_err(text)?;
         }
-        let answers = WatchClient::new(channel.clone()).watch(ReceiverStream::new(asked)).await;
+        let answers = WatchClient::new(channel.clone()).watch(ReceiverStream::new(request_rx)).await;
         let mut answers = answers.map_err(text)?.into_inner();
         for _ in 0..watchers {
             answers.message().await.map_err(text)?;
@@ -196,7 +197,7 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
 
     other.during(&format!("writing {keys} keys"), preload(&all, keys)).await?;
     let everything = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    let asked = async {
+    let full_range = async {
         let mut kv = KvClient::new(first).max_decoding_message_size(usize::MAX);
         let answer = kv.range(everything).await;
         Ok(answer.map_or_else(
@@ -204,7 +205,7 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
             |r| format!("{} keys", r.into_inner().kvs.len()),
         ))
     };
-    let outcome = other.during("a range of everything", asked).await?;
+    let outcome = other.during("a range of everything", full_range).await?;
     println!("|   … which is answered: {outcome} | | | | |");
     let counted = async { Ok(all.range(Range::of(Span::all()).count_only()).await.map_err(text)?.count) };
     let count = other.during("counting them", counted).await?;
@@ -234,7 +235,7 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
 }
 
 fn main() -> std::process::ExitCode {
-    let begun = || {
+    let start = || {
         let mut sizes = [10_000_000, 10_000];
         let words: Vec<String> = std::env::args().skip(1).collect();
         for pair in words.chunks(2) {
@@ -249,7 +250,7 @@ fn main() -> std::process::ExitCode {
         let runtime = tokio::runtime::Runtime::new().map_err(text)?;
         runtime.block_on(run(&nodes[0], sizes[0], sizes[1]))
     };
-    match begun() {
+    match start() {
         Ok(()) => std::process::ExitCode::SUCCESS,
         Err(reason) => {
             eprintln!("excess: {reason}");

@@ -16,7 +16,7 @@ const ROUND: Duration = Duration::from_secs(4);
 
 /// The total number of times that any node has suspected another.
 fn suspicions(nodes: &[Node]) -> Res<u64> {
-    let of = |node: &Node| {
+    let suspicions_at = |node: &Node| {
         let (_, page) = http::get(node.client_addr(), "/metrics")?;
         let count = |event: &str| {
             let name = format!("kvnode_member_events_total{{event=\"{event}\"}} ");
@@ -25,14 +25,14 @@ fn suspicions(nodes: &[Node]) -> Res<u64> {
         count("up").ok_or("the member event metrics are missing")?;
         Ok(count("suspected").unwrap_or(0))
     };
-    nodes.iter().map(of).sum()
+    nodes.iter().map(suspicions_at).sum()
 }
 
 async fn overload(nodes: &[Node]) -> Res<()> {
     let servers = Servers::connect(vec![nodes[0].client_addr()], FULL.connections, None).await?;
     preload(FULL.keys, FULL, &servers).await?;
-    let at_first = suspicions(nodes)?;
-    let mut so_far = at_first;
+    let initial = suspicions(nodes)?;
+    let mut previous = initial;
     println!(
         "| | clients | operations per second | p99 | failed calls | suspicions |\n|---|---|---|---|---|---|"
     );
@@ -45,19 +45,19 @@ async fn overload(nodes: &[Node]) -> Res<()> {
     ] {
         for clients in [1, 10, 100].map(|times| times * FULL.clients) {
             let outcome = run(work, LoadShape { clients, ..FULL }, &servers, ROUND).await;
-            let before = std::mem::replace(&mut so_far, suspicions(nodes)?);
+            let before = std::mem::replace(&mut previous, suspicions(nodes)?);
             let (rate, p99) = (outcome.per_second() * f64::from(work.operations()), outcome.latency(990));
             println!(
                 "| {work:?} | {clients} | {rate:.0} | {p99:.1?} | {} | {} |",
                 outcome.failed,
-                so_far - before
+                previous - before
             );
             if let Some(reason) = outcome.reason {
                 eprintln!("one of the failures: {reason}");
             }
         }
     }
-    ensure(so_far == at_first, || "a node was suspected for being busy".to_owned())
+    ensure(previous == initial, || "a node was suspected for being busy".to_owned())
 }
 
 fn main() -> Res<()> {
