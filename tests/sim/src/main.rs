@@ -271,7 +271,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints a line, ignoring a closed pipe.
-fn say(text: std::fmt::Arguments<'_>) {
+fn print_line(text: std::fmt::Arguments<'_>) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
