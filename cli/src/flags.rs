@@ -56,7 +56,7 @@ impl Args for ServerFlags {
             .long("config")
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
-            .help("Read settings from this TOML file [env: KVNODE_CONFIG]")
+            .help("Read settings from this TOML file, or from Scalaris' file if the name ends in .cfg [env: KVNODE_CONFIG]")
             .help_heading("Server");
         SETTINGS
             .iter()

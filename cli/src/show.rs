@@ -45,7 +45,7 @@ impl Config {
         let mut table = Vec::new();
         let mut all = Map::new();
         for s in SETTINGS {
-            let (value, from) = layers.get(s.name);
+            let (value, from) = layers.get_for_display(s.name);
             let shown = if value.is_empty() { "-" } else { value };
             let mut row = vec![s.name.to_owned(), shown.to_owned()];
             if origin {

@@ -7,7 +7,7 @@ use auth::parse_credentials;
 use auth::users_file::UsersFile;
 use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
-use config::{Layers, SETTINGS, Settings, parse_file};
+use config::{Layers, SETTINGS, Settings, parse_file, parse_scalaris_file};
 use errors::text::trimmed;
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
@@ -24,6 +24,7 @@ use scalaris::body;
 use scalaris::call::Page;
 use scalaris::envelope::{Calls, Error, Item, RpcResponses, answer, body_of, calls_within};
 use scalaris::json::Json;
+use scalaris::token::{log_of_token, token_of_log};
 use service::json;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -48,7 +49,7 @@ const OPERATIONS_MAX: usize = 1000;
 pub fn allocation_bytes_max(name: &str, input_bytes: usize) -> u64 {
     let factor = match name {
         // A `Vec` that doubles briefly holds its old and its new buffer, which is half as much again as is reserved for it.
-        "grpc" | "gateway" | "json" | "jsonrpc" => 2 * BUDGET_FACTOR,
+        "grpc" | "gateway" | "json" | "jsonrpc" | "erlang" => 2 * BUDGET_FACTOR,
         // Only the elements are charged here, and not the spare capacity or the boxes.
         "messages" => 4 * BUDGET_FACTOR,
         // These read an operator's files and commands, or build trees in order to compare them.
@@ -65,7 +66,7 @@ pub fn prepare() {
 }
 
 /// All fuzz targets, by name.
-pub const ALL: [(&str, Decoder); 13] = [
+pub const ALL: [(&str, Decoder); 14] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
     ("json", dashboard_json),
@@ -77,6 +78,7 @@ pub const ALL: [(&str, Decoder); 13] = [
     ("settings", settings),
     ("users", users),
     ("dns", dns::fuzz),
+    ("erlang", |bytes| budgeted(bytes, || erlang::fuzz(bytes))),
     ("wal", wal_records),
     ("import", cli::transfer::fuzz),
 ];
@@ -187,11 +189,11 @@ fn tokens(bytes: &[u8]) {
     if let Ok(log) = transaction_log::decode(bytes) {
         assert_eq!(transaction_log::decode(&transaction_log::encode(&log)), Ok(log));
     }
-    if let Ok(log) = scalaris::log::Log::from_token(&scalaris::value::base64_of_bytes(bytes)) {
-        assert_eq!(scalaris::log::Log::from_token(&log.token()), Ok(log));
+    if let Ok(log) = log_of_token(&scalaris::value::base64_of_bytes(bytes)) {
+        assert_eq!(log_of_token(&token_of_log(&log)), Ok(log));
     }
     if let Ok(text) = core::str::from_utf8(bytes) {
-        let _ = scalaris::log::Log::from_token(text);
+        let _ = log_of_token(text);
     }
 }
 
@@ -227,7 +229,8 @@ fn settings(bytes: &[u8]) {
         layers.replace(setting.name, before);
         return;
     }
-    let Ok(input) = parse_file(input, "file") else { return };
+    let scalaris_file = || parse_scalaris_file(input, "file").map(|(values, _)| values);
+    let Ok(input) = parse_file(input, "file").or_else(|_| scalaris_file()) else { return };
     let flags: BTreeMap<&'static str, String> =
         input.into_iter().map(|(name, (text, _))| (name, text)).collect();
     if let Ok(layers) = Layers::resolve(&flags, &BTreeMap::new(), None) {

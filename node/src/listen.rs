@@ -3,11 +3,12 @@
 use crate::run_error::RunError;
 use crate::seeds::{HostPort, resolve};
 use crate::settings::{Listen, RunSettings};
+use config::erlang::ErlangSettings;
 use config::{AutoAddress, CLIENT_PORT};
 use core::time::Duration;
 use runtime::listener;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -27,6 +28,8 @@ pub(crate) struct Sockets {
     pub(crate) etcd: Option<TcpListener>,
     /// The DNS server for service discovery, if enabled.
     pub(crate) dns: Option<dns::Server>,
+    /// The Erlang interface, if enabled.
+    pub(crate) erlang: Option<erlang::Server>,
 }
 
 impl Sockets {
@@ -54,7 +57,15 @@ impl Sockets {
             Some(addr) => Some(bind_dns(addr).await?),
             None => None,
         };
-        Ok(Sockets { overlay, bound, addr, clients, clients_bound, client_addr, etcd, dns })
+        let erlang = match &settings.erlang {
+            Some((erlang, _)) => {
+                let ip = erlang.listen.ip();
+                let is_same_host = ip.is_unspecified() || ip == clients_bound.ip();
+                Some(bind_erlang(erlang, if is_same_host { client_addr.ip() } else { ip }).await?)
+            }
+            None => None,
+        };
+        Ok(Sockets { overlay, bound, addr, clients, clients_bound, client_addr, etcd, dns, erlang })
     }
 }
 
@@ -120,6 +131,13 @@ async fn bind(addr: SocketAddr, port: &'static str, setting: &'static str) -> Re
             RunError::Bind { port, addr, setting, cause: e.to_string() }
         }
     })
+}
+
+async fn bind_erlang(settings: &ErlangSettings, advertised: IpAddr) -> Result<erlang::Server, RunError> {
+    let (addr, port, setting) = (settings.listen, "Erlang", "--erlang-listen (KVNODE_ERLANG_LISTEN)");
+    let server =
+        erlang::Server::new(bind(addr, port, setting).await?, &settings.name, advertised, settings.epmd_port);
+    server.await.map_err(|e| RunError::Bind { port, addr, setting, cause: e.to_string() })
 }
 
 async fn bind_dns(addr: SocketAddr) -> Result<dns::Server, RunError> {

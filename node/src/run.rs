@@ -6,6 +6,7 @@
 //! 3. A node with join addresses never creates a ring merely because none of them resolved.
 //! 4. A failed write or sync ends the process with an error.
 
+mod erlang_port;
 mod events;
 mod gate;
 mod load;
@@ -113,6 +114,7 @@ struct NodeProcess {
 fn announce(settings: &RunSettings, mode: StartMode, node: NodeRef, sockets: &Sockets) {
     let clients = settings.access.exposure(sockets.clients_bound);
     banner(settings, mode, node, sockets.client_addr, &clients.sentence);
+    erlang_port::announce(settings, sockets.erlang.as_ref());
     let etcd = sockets.etcd.as_ref().and_then(|l| l.local_addr().ok()).map(|at| settings.access.exposure(at));
     if let Some(exposed) = [Some(clients), etcd].into_iter().flatten().find(|e| e.is_warning) {
         warn!("{}", exposed.sentence);
@@ -159,8 +161,9 @@ impl NodeProcess {
             repairing.spawn(repair.run(handle.clone(), settings.core.dead_after, waiting_for));
         }
         let (drain, recent, journal) = (info.drain.clone(), Arc::clone(&info.recent), info.journal.clone());
-        let Sockets { overlay, clients: client_listener, clients_bound, client_addr, etcd, dns, .. } =
-            sockets;
+        let Sockets {
+            overlay, clients: client_listener, clients_bound, client_addr, etcd, dns, erlang, ..
+        } = sockets;
         let internal = RunError::internal;
         let server =
             ClientServer::new(handle.clone(), info, PROTOCOLS, shutdown.clone()).map_err(internal)?;
@@ -168,6 +171,10 @@ impl NodeProcess {
         let server = server.with_second_listener(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
         clients.spawn(server.ended());
+        let api = server.api().clone();
+        let http = server.listen_on(client_listener).map_err(internal)?;
+        let ports = erlang_port::ClientPorts { opened: &opened, shutdown: &shutdown, tasks: &mut clients };
+        let listeners = erlang_port::listen_beside(http, erlang, &settings, api, ports);
         let (wal, wal_threads) = wal.unzip();
         let running = event_loop::start(LoopSetup {
             core: Box::new(core),
@@ -179,7 +186,7 @@ impl NodeProcess {
             recent,
             wal,
             overlay: Some(overlay),
-            clients: Some(server.listen_on(client_listener).map_err(internal)?),
+            clients: Some(listeners),
         })
         .map_err(internal)?;
         let mut tasks = JoinSet::new();
@@ -304,6 +311,7 @@ fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) ->
         peers: Some(Arc::clone(peers)),
         is_tracing: settings.traces.is_some(),
         settings: settings.effective.clone(),
+        setting_findings: erlang_port::finding(settings, sockets.erlang.as_ref()).into_iter().collect(),
         log: settings.log.clone(),
         allows_bench: settings.allows_bench,
         connections_max: settings.connections_max,

@@ -5,6 +5,7 @@ use crate::run_error::RunError;
 use crate::seeds::HostPort;
 use crate::settings::{Listen, RunSettings};
 use auth::AccessControl;
+use config::erlang::ErlangSettings;
 use config::{EffectiveSetting, Host, Listen as ListenSetting, Settings};
 use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID, lookup};
@@ -108,6 +109,12 @@ pub fn serve(settings: Settings, effective: Vec<EffectiveSetting>) -> Result<(),
 
 fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
     let core = s.core_config();
+    let access = Arc::new(AccessControl::new(&s.http_names, s.users.as_deref())?);
+    let checked = |erlang: ErlangSettings| {
+        access.caller_named(erlang.user.as_deref())?;
+        erlang.cookie().map(|cookie| (erlang, cookie))
+    };
+    let erlang = s.erlang.map(checked).transpose()?;
     Ok(RunSettings {
         listen: match s.listen {
             ListenSetting::Addr(a) => Listen::At(a),
@@ -119,7 +126,8 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
         advertise: s.advertise,
         http_advertise: s.http_advertise,
         dns_listen: s.dns_listen,
-        access: Arc::new(AccessControl::new(&s.http_names, s.users.as_deref())?),
+        access,
+        erlang,
         etcd_listen: s.etcd_listen,
         etcd_collection: s.etcd_collection,
         create: s.create,

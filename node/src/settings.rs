@@ -3,6 +3,7 @@
 use crate::seeds::HostPort;
 use auth::AccessControl;
 use config::EffectiveSetting;
+use config::erlang::{Cookie, ErlangSettings};
 use config::security::TlsSettings;
 use core::time::Duration;
 use dht::Config;
@@ -48,6 +49,8 @@ pub struct RunSettings {
     pub etcd_listen: Option<SocketAddr>,
     /// The collection that the etcd API exposes.
     pub etcd_collection: String,
+    /// The Erlang interface and its cookie, if enabled.
+    pub erlang: Option<(ErlangSettings, Cookie)>,
     /// Allows creating a ring even though join addresses are given.
     pub create: bool,
     /// The replication factor that the ring must have, if it was set explicitly.
@@ -89,6 +92,7 @@ impl Default for RunSettings {
             access: Arc::default(),
             etcd_listen: None,
             etcd_collection: "etcd".to_owned(),
+            erlang: None,
             create: false,
             replication_factor: None,
             core: Config::default(),

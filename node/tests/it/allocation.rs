@@ -102,12 +102,16 @@ fn logs_values_and_peer_messages_allocate_within_the_bound() {
     for bytes in BYTES {
         let count = bytes / 8;
         let keys = (0..count).map(|n| format!("{n:04x}"));
-        let log = scalaris::log::Log { entries: keys.map(|key| (key, Default::default())).collect() };
-        let call = format!(r#"{{"id":0,"method":"req_list","params":["{}",[]]}}"#, log.token());
+        let log =
+            service::scalaris::log::Log { entries: keys.map(|key| (key, Default::default())).collect() };
+        let call = format!(
+            r#"{{"id":0,"method":"req_list","params":["{}",[]]}}"#,
+            scalaris::token::token_of_log(&log)
+        );
         for page in 0..u8::try_from(Page::ALL.len()).expect("there are few") {
             check("jsonrpc", "a log", &[&[page], call.as_bytes()].concat());
         }
-        check("tokens", "a log", &scalaris::value::bytes_of_base64(&log.token()).expect("base64"));
+        check("tokens", "a log", &log.to_bytes());
         check("values", "objects", &[&[7][..], &[4, 8, 0, 1, 0].repeat(bytes / 5)].concat());
 
         let txn = Txn { success: vec![Op::Txn(Box::default()); bytes / 4], ..Txn::default() };
@@ -168,4 +172,28 @@ fn attempt(txn: Txn) -> Vec<u8> {
     let mut frame = bytes::BytesMut::new();
     put_traced_message(&mut frame, &message, None);
     frame[5..].to_vec()
+}
+
+#[test]
+fn erlang_terms_allocate_within_the_bound() {
+    let header =
+        |tag: u8, count: usize| [&[tag][..], &u32::try_from(count).expect("short").to_be_bytes()].concat();
+    let (nil, empty_tuple, object) = (&[106][..], &[104, 0][..], &b"h\x02w\x06structj"[..]);
+    for bytes in BYTES {
+        for element in [nil, empty_tuple, object, &[97, 0], &[119, 0], &[107, 0, 3, 0, 200, 200]] {
+            let count = bytes / element.len();
+            let elements = element.repeat(count);
+            check("erlang", "a list", &[&header(108, count), &elements, nil].concat());
+            check("erlang", "a map", &[header(116, count / 2), elements].concat());
+        }
+        let member = |n: usize| [&[104, 2, 107, 0, 3], &n.to_le_bytes()[..3], nil].concat();
+        let members: Vec<u8> = (0..bytes / 9).flat_map(member).collect();
+        check(
+            "erlang",
+            "an object",
+            &[&object[..object.len() - 1], &header(108, bytes / 9), &members, nil].concat(),
+        );
+    }
+    check("erlang", "an announced list", &header(108, 1 << 31));
+    check("erlang", "an announced inflation", &[header(109, 6), vec![131], header(80, 60 << 20)].concat());
 }

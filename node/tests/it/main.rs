@@ -16,6 +16,7 @@ mod draining;
 mod durability;
 mod encryption;
 mod encryption_with_users;
+mod erlang_settings;
 mod etcd;
 mod event_loop;
 mod export_import;

@@ -6,13 +6,14 @@
 
 use crate::call_error::CallError;
 use crate::json::Json;
-use crate::log::Log;
+use crate::token::log_of_token;
 use crate::value::{is_typed, kind, value_of_json, value_of_typed};
 use num_bigint::BigUint;
+use service::scalaris::executor::DELETE_TIMEOUT_MS;
+use service::scalaris::log::Log;
+use service::scalaris::operation::{Edit, Operation, Request};
 use store::{Data, Value};
 
-/// The default timeout of `delete`.
-const DELETE_TIMEOUT_MS: u64 = 2000;
 /// The default timeout of `get_ring_size`.
 const RING_SIZE_TIMEOUT_MS: u64 = 2000;
 
@@ -62,42 +63,6 @@ impl Page {
     pub fn path(self) -> &'static str {
         Page::ALL.iter().find(|(_, page)| *page == self).map_or("", |(path, _)| path)
     }
-}
-
-/// An operation on one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Operation {
-    /// Reads the key.
-    Read,
-    /// Modifies the key.
-    Edit(Edit),
-}
-
-/// A change of one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Edit {
-    /// Writes a value.
-    Write(Value),
-    /// Adds and removes list elements. `None` if a parameter is not a list.
-    AddDelOnList(Option<(Value, Value)>),
-    /// Adds a number. `None` if the parameter is not a number.
-    AddOnNumber(Option<Value>),
-    /// Compare-and-swap.
-    TestAndSet {
-        /// The expected value.
-        old: Value,
-        /// The new value.
-        new: Value,
-    },
-}
-
-/// An entry of a request list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
-    /// An operation on a key.
-    Operation(String, Operation),
-    /// Commits the transaction.
-    Commit,
 }
 
 /// Selects virtual nodes of a process.
@@ -297,7 +262,7 @@ fn tx(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
                     kind(log)
                 )));
             };
-            let log = Log::from_token(token).map_err(|e| CallError::invalid(e.to_string()))?;
+            let log = log_of_token(token).map_err(|e| CallError::invalid(e.to_string()))?;
             Ok(Some(Call::ReqList(log, requests(list)?)))
         }
         ("req_list_commit_each", [list]) => {

@@ -1,7 +1,7 @@
 //! Connects [`Server`] to a running node: core requests, virtual nodes and permissions.
 
 use crate::body::ContentKind;
-use crate::call::{Call, Operation, Page, VmCall};
+use crate::call::{Call, Page, VmCall};
 use crate::envelope::Error;
 use crate::error::ApplicationError;
 use crate::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
@@ -11,7 +11,7 @@ use auth::{Caller, Permission};
 use bytes::Bytes;
 use core::time::Duration;
 use errors::Diagnostic;
-use futures_util::future::{FutureExt, LocalBoxFuture};
+use futures_util::future::{BoxFuture, FutureExt, LocalBoxFuture};
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -20,13 +20,18 @@ use http_server::body::{ClientBody, drain_request};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use messages::{Reply, Request as CoreRequest};
+use ring::Position;
 use runtime::handle::NodeHandle;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::{offload, request_budget};
 use service::Api;
-use service::error::{ApiError, closed, failure, refusal, unexpected};
+use service::error::{ApiError, closed};
 use service::info::ServerInfo;
 use service::limits::VALUES_BYTES_MAX;
+use service::scalaris::executor::{Executor, explain};
+use service::scalaris::lists::Equality;
+use service::scalaris::operation::Operation;
+use service::scalaris::process::ReplicaListing;
 use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -77,9 +82,7 @@ impl JsonRpc {
             overlay_addr: info.overlay_addr,
             client_addr: info.client_addr,
             started: info.started,
-            value_bytes_max: info.value_bytes_max,
             values_bytes_max: VALUES_BYTES_MAX,
-            operations_max: info.batch_operations_max,
             body_bytes_max: info.jsonrpc_bytes_max,
             body_time_max: BODY_TIME_MAX,
         };
@@ -152,6 +155,15 @@ impl JsonRpc {
     }
 }
 
+/// `range_read` for other protocols. Processes list each other's replicas over JSON-RPC, so only this crate can.
+pub fn range_read(
+    api: Api,
+    from: Position,
+    to: Position,
+) -> BoxFuture<'static, Result<ReplicaListing, Diagnostic>> {
+    Box::pin(async move { JsonRpc::new(&api).0.list_replicas(from, to).await })
+}
+
 fn start_inline(
     runtime: &Handle,
     answer: impl Future<Output = String> + Send + 'static,
@@ -174,8 +186,10 @@ fn diagnostic_to_rpc(report: &Diagnostic) -> Error {
     ApplicationError { code: code.code, message, cause, fix, outcome: code.outcome.as_str() }.into()
 }
 
-fn api_error_to_rpc(problem: &ApiError) -> Error {
-    diagnostic_to_rpc(problem.diagnostic())
+impl From<ApiError> for Error {
+    fn from(error: ApiError) -> Error {
+        diagnostic_to_rpc(error.diagnostic())
+    }
 }
 
 impl Node for ScalarisNode {
@@ -185,18 +199,16 @@ impl Node for ScalarisNode {
         &self,
         request: CoreRequest,
     ) -> Result<impl Future<Output = Result<Reply, Error>> + Send, Error> {
-        let pending = self.handle.submit(request).await.map_err(|c| api_error_to_rpc(&closed(c)))?;
-        Ok(async { pending.answer().await.map_err(|c| api_error_to_rpc(&closed(c))) })
+        let pending = self.handle.submit(request).await.map_err(closed)?;
+        Ok(async { Ok(pending.answer().await.map_err(closed)?) })
+    }
+
+    fn executor(&self) -> Executor<'_> {
+        Executor::new(&self.handle, &self.info, Equality::Typed)
     }
 
     fn explain(&self, key: &str, reply: &Reply) -> Error {
-        if let Reply::Failed(f) = reply {
-            return api_error_to_rpc(&failure(f, key));
-        }
-        if let Reply::Refused { refusal: r, version, value } = reply {
-            return api_error_to_rpc(&refusal(r, key, *version, value.as_ref()));
-        }
-        api_error_to_rpc(&unexpected(reply))
+        explain(key, reply).into()
     }
 
     fn authorize(&self, call: &Call) -> Result<(), Error> {
@@ -213,7 +225,7 @@ impl Node for ScalarisNode {
             // These commit one by one, so all of them are authorized before the first.
             Call::ReqListCommitEach(operations) => operations.iter().try_for_each(|(key, operation)| {
                 may(match operation {
-                    Operation::Read => Permission::Read(key.as_bytes()),
+                    Operation::Read | Operation::ReadPart(_) => Permission::Read(key.as_bytes()),
                     Operation::Edit(_) => Permission::Write(key.as_bytes()),
                 })
             }),
@@ -242,10 +254,6 @@ impl Node for ScalarisNode {
 
     fn convert(&self, bytes: usize) -> impl Future<Output = ()> + Send {
         offload::charge(bytes)
-    }
-
-    fn convert_again(&self, n: usize) -> impl Future<Output = ()> + Send {
-        offload::charge_repeated(n)
     }
 
     fn leave(&self) -> impl Future<Output = ()> + Send {

@@ -12,7 +12,7 @@ use crate::body::{self, ContentKind};
 use crate::call::{Call, Page, call};
 use crate::call_error::CallError;
 use crate::json::{Json, parse};
-use crate::log::Log;
+use crate::token;
 use runtime::json_scan;
 
 /// The maximum number of calls in one batch.
@@ -131,7 +131,7 @@ fn log_bytes(call: &Json) -> usize {
         (Some(Json::String(method)), Some(Json::Array(params))) if method == "req_list" => {
             match params.first() {
                 Some(Json::String(token)) if token.len() >= json_scan::SCANNED_BYTES_MIN => {
-                    Log::entries_bytes(token)
+                    token::entries_bytes(token)
                 }
                 _ => 0,
             }

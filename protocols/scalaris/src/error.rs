@@ -6,21 +6,14 @@ use crate::value::Unrepresentable;
 
 /// The JSON-RPC code of all application errors.
 const SERVER_ERROR: i32 = -32000;
-/// The outcome of an operation that may have been applied, or may still be.
-const UNKNOWN: &str = "unknown";
 
 pub(crate) const VALUE_TOO_LONG: &str = "KV-VAL-001";
 pub(crate) const NODE_BUSY: &str = "KV-OP-003";
-pub(crate) const TOO_MANY_OPERATIONS: &str = "KV-REQ-002";
 pub(crate) const NOT_IMPLEMENTED: &str = "KV-REQ-003";
 
 /// The kvnode error codes that this crate uses, with their names in the error catalogue.
-pub const CODES: [(&str, &str); 4] = [
-    (VALUE_TOO_LONG, "VALUE_TOO_LONG"),
-    (NODE_BUSY, "NODE_BUSY"),
-    (TOO_MANY_OPERATIONS, "TOO_MANY_OPERATIONS"),
-    (NOT_IMPLEMENTED, "NOT_IMPLEMENTED"),
-];
+pub const CODES: [(&str, &str); 3] =
+    [(VALUE_TOO_LONG, "VALUE_TOO_LONG"), (NODE_BUSY, "NODE_BUSY"), (NOT_IMPLEMENTED, "NOT_IMPLEMENTED")];
 
 /// A failure that Scalaris' result objects cannot express.
 #[derive(Clone, Debug)]
@@ -60,10 +53,4 @@ pub(crate) fn unrepresentable_error(e: Unrepresentable) -> Error {
         &format!("it is or contains {e}"),
         "read it over gRPC (kvnode.v1.Kv/Get), or write a smaller number",
     )
-}
-
-/// Whether an error means that the outcome is unknown.
-pub(crate) fn is_unknown(e: &Error) -> bool {
-    let Some(Json::Object(members)) = &e.data else { return false };
-    members.iter().any(|(name, word)| name == "outcome" && *word == Json::string(UNKNOWN))
 }

@@ -2,10 +2,11 @@
 //! so the event loop can submit it without a future.
 
 use crate::body::ContentKind;
-use crate::call::{Call, Edit, Operation, Page};
+use crate::call::{Call, Page};
 use crate::envelope::{self, Calls, Item};
 use crate::json::Json;
 use messages::Request;
+use service::scalaris::operation::{Edit, Operation};
 use store::{Change, Condition, Key};
 
 /// A fast-path call that waits for the core's reply.

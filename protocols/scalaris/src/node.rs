@@ -4,6 +4,7 @@ use crate::call::{Call, Page};
 use crate::envelope::Error;
 use core::time::Duration;
 use messages::{Reply, Request};
+use service::scalaris::executor::Executor;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -19,12 +20,8 @@ pub struct ScalarisSettings {
     pub client_addr: SocketAddr,
     /// When the process started.
     pub started: Instant,
-    /// The maximum size of a value.
-    pub value_bytes_max: usize,
     /// The maximum total size of the values in one response.
     pub values_bytes_max: usize,
-    /// The maximum length of a request list.
-    pub operations_max: usize,
     /// The maximum size of a request body.
     pub body_bytes_max: usize,
     /// The timeout for receiving a request body.
@@ -42,6 +39,9 @@ pub trait Node: Clone + Send + Sync + 'static {
         request: Request,
     ) -> impl Future<Output = Result<impl Future<Output = Result<Reply, Error>> + Send, Error>> + Send;
 
+    /// Executes operations on keys for the caller.
+    fn executor(&self) -> Executor<'_>;
+
     /// Converts a failed or unexpected reply for `key` into an error.
     fn explain(&self, key: &str, reply: &Reply) -> Error;
 
@@ -53,9 +53,6 @@ pub trait Node: Clone + Send + Sync + 'static {
 
     /// Await this before converting `bytes` bytes, so that CPU-heavy work does not block other requests.
     fn convert(&self, bytes: usize) -> impl Future<Output = ()> + Send;
-
-    /// Like [`Node::convert`], before `n` operations that may each convert all of the call's data so far.
-    fn convert_again(&self, n: usize) -> impl Future<Output = ()> + Send;
 
     /// Await this before a call that does more than read and write the keys that it names.
     fn leave(&self) -> impl Future<Output = ()> + Send;

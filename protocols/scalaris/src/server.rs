@@ -11,9 +11,7 @@
 
 mod benchmark;
 mod cluster;
-mod commit;
 mod fast_path;
-mod latencies;
 mod operations;
 mod page;
 mod range;
@@ -23,16 +21,16 @@ pub use page::refusal;
 
 use crate::call::{AutoscaleCall, Call};
 use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
-use crate::error::{NODE_BUSY, is_unknown, refused};
+use crate::error::{NODE_BUSY, refused};
 use crate::json::Json;
 use crate::node::{Node, ScalarisSettings};
-use crate::outcome::Outcome;
 use core::time::Duration;
-use latencies::Latencies;
 use messages::api::NodeStatus;
-use messages::{Failure, Reply, Request};
+use messages::{Reply, Request};
+use service::error::ApiError;
+use service::scalaris::latencies::Latencies;
+use service::scalaris::operation::Outcome;
 use std::sync::Arc;
-use store::{Change, ChangeRefusal, Key, Value};
 use tokio::time::Instant;
 
 /// Calls of a batch that have not started after this time are not executed.
@@ -53,13 +51,6 @@ pub struct Server<N> {
 struct Shared {
     settings: ScalarisSettings,
     latencies: Latencies,
-}
-
-/// The result of a write.
-enum WriteResult {
-    Done,
-    Refused { refusal: ChangeRefusal, version: u64, value: Option<Value> },
-    Failed(Failure),
 }
 
 impl<N: Node> Server<N> {
@@ -149,37 +140,6 @@ impl<N: Node> Server<N> {
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(self.unexpected(&reply)) }
     }
 
-    /// Submits one write, without retries.
-    async fn change(&self, key: &str, change: Change) -> Result<WriteResult, Error> {
-        let reply = self.request_core(Request::Change { key: Key::new(key.as_bytes()), change }).await?;
-        if let Reply::Changed { .. } = reply {
-            return Ok(WriteResult::Done);
-        }
-        if let Reply::Refused { refusal, version, value } = reply {
-            return Ok(WriteResult::Refused { refusal, version, value });
-        }
-        if let Reply::Failed(f) = reply { Ok(WriteResult::Failed(f)) } else { Err(self.unexpected(&reply)) }
-    }
-
-    /// Maps a failed write to `timeout` if it may have been applied, or to `abort` if a retry may succeed.
-    fn change_failed(&self, f: Failure, key: &str) -> Result<Outcome, Error> {
-        if matches!(f, Failure::Unknown { .. }) {
-            return Ok(Outcome::Timeout);
-        }
-        if matches!(f, Failure::Unavailable { .. } | Failure::Busy) {
-            return Ok(Outcome::Abort(vec![key.to_owned()]));
-        }
-        Err(self.node.explain(key, &Reply::Failed(f)))
-    }
-
-    /// Maps a failed read, which is always safe to retry.
-    fn read_failed(&self, f: Failure, key: &str) -> Result<Outcome, Error> {
-        if matches!(f, Failure::Unknown { .. } | Failure::Unavailable { .. } | Failure::Busy) {
-            return Ok(Outcome::Timeout);
-        }
-        Err(self.node.explain(key, &Reply::Failed(f)))
-    }
-
     /// The error for a reply that does not match its request.
     fn unexpected(&self, reply: &Reply) -> Error {
         self.node.explain("", reply)
@@ -187,9 +147,10 @@ impl<N: Node> Server<N> {
 }
 
 /// Converts an error to an outcome, for responses that cannot hold an error object.
-fn as_outcome(outcome: Result<Outcome, Error>, key: &str) -> Outcome {
+fn as_outcome(outcome: Result<Outcome, ApiError>, key: &str) -> Outcome {
     outcome.unwrap_or_else(|e| {
-        if is_unknown(&e) { Outcome::Timeout } else { Outcome::Abort(vec![key.to_owned()]) }
+        let is_unknown = e.diagnostic().code.outcome == errors::Outcome::Unknown;
+        if is_unknown { Outcome::Timeout } else { Outcome::Abort(vec![key.to_owned()]) }
     })
 }
 

@@ -105,6 +105,20 @@ impl AccessControl {
         }
     }
 
+    /// The caller for a client that has proved the Erlang cookie, which stands for the user `name` if authentication is on.
+    pub fn caller_named(&self, name: Option<&str>) -> Result<Caller, Diagnostic> {
+        let Some(loaded) = &self.users else { return Ok(Caller::UNAUTHENTICATED) };
+        let name = name.unwrap_or_default();
+        loaded.users.read().by_name(name).map(|user| Caller::user(user, None)).ok_or_else(|| {
+            Diagnostic::new(
+                errors::NOT_KNOWN,
+                "the user for Erlang clients does not exist",
+                format!("--erlang-user is \"{name}\", which is not in the users file"),
+                "add the user with 'kvnode user', or set --erlang-user (KVNODE_ERLANG_USER) to an existing one",
+            )
+        })
+    }
+
     /// The token with which this node fetches monitoring data from other nodes, if the users file has one.
     pub fn nodes_token(&self) -> Option<String> {
         self.users.as_ref().and_then(|loaded| loaded.users.read().nodes_token())

@@ -45,6 +45,8 @@ pub(super) struct Users {
     file: UsersFile,
     /// By token hash or certificate name.
     by_credential: BTreeMap<String, Arc<User>>,
+    /// For interfaces whose own secret stands for a configured user.
+    by_name: BTreeMap<String, Arc<User>>,
     anonymous: Option<Arc<User>>,
     /// The user for holders of a node certificate, who can get all data over the peer protocol anyway.
     nodes: Option<Arc<User>>,
@@ -53,7 +55,7 @@ pub(super) struct Users {
 impl Users {
     /// The users of a file that replaces `before`. Updates or revokes those of `before`.
     pub(super) fn new(file: UsersFile, before: &Users) -> Users {
-        let (mut by_credential, mut anonymous) = (BTreeMap::new(), None);
+        let (mut by_credential, mut by_name, mut anonymous) = (BTreeMap::new(), BTreeMap::new(), None);
         let mut add = |credential: &String, name: &str, entry: &Arc<UserEntry>| {
             let user = User::updated(before.by_credential.get(credential), name, entry);
             by_credential.insert(credential.clone(), user);
@@ -61,6 +63,7 @@ impl Users {
         for (name, entry) in &file.users {
             let entry = Arc::new(entry.clone());
             entry.tokens.iter().chain(&entry.certificates).for_each(|c| add(c, name, &entry));
+            by_name.insert(name.clone(), User::updated(before.by_name.get(name), name, &entry));
             if name == ANONYMOUS {
                 anonymous = Some(User::updated(before.anonymous.as_ref(), name, &entry));
             }
@@ -71,12 +74,15 @@ impl Users {
         for (credential, user) in &before.by_credential {
             user.revoke_unless(by_credential.get(credential));
         }
+        for (name, user) in &before.by_name {
+            user.revoke_unless(by_name.get(name));
+        }
         if let Some(user) = &before.anonymous {
             user.revoke_unless(anonymous.as_ref());
         }
         let may_read = Arc::new(UserEntry { read: vec![String::new()], watch: true, ..UserEntry::default() });
         let nodes = Some(User::updated(before.nodes.as_ref(), NODES, &may_read));
-        Users { file, by_credential, anonymous, nodes }
+        Users { file, by_credential, by_name, anonymous, nodes }
     }
 
     /// Looks up the token's hash, so that timing reveals nothing about valid tokens.
@@ -88,6 +94,10 @@ impl Users {
         // A certificate can carry any name, so one that looks like a token hash must not match.
         let named = presented.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n));
         named.or_else(|| self.nodes.as_ref().filter(|_| presented.is_node))
+    }
+
+    pub(super) fn by_name(&self, name: &str) -> Option<&Arc<User>> {
+        self.by_name.get(name)
     }
 
     pub(super) fn anonymous(&self) -> Option<&Arc<User>> {

@@ -161,7 +161,9 @@ fn unprefixed_typo_warning(name: &str) -> Option<String> {
 fn closest_variable(rest: &str) -> Option<&'static str> {
     let words = |t: &str| t.split('_').filter(|w| !w.is_empty()).map(str::to_owned).collect::<Vec<_>>();
     let (rest, given) = (rest.to_ascii_uppercase(), words(&rest.to_ascii_uppercase()));
-    let ours = || known_variables().filter_map(|k| Some((k, k.strip_prefix(PREFIX)?)));
+    // The Erlang settings end in words as common as NAME and USER, so only a name that mentions Erlang is close to them.
+    let is_candidate = |k: &&str| !k.contains("ERLANG") || rest.contains("ERL");
+    let ours = || known_variables().filter(is_candidate).filter_map(|k| Some((k, k.strip_prefix(PREFIX)?)));
     let joined = |t: &str| t.replace('_', "");
     let by_letters = ours()
         .map(|(k, own)| (strsim::osa_distance(&joined(&rest), &joined(own)), own.len(), k))
@@ -256,6 +258,7 @@ mod tests {
             ("KVNODE_HTTP_PORT", "KVNODE_HTTP_LISTEN"),
             ("KVNODE_ENDPOINTS", "KVNODE_ENDPOINT"),
             ("KVNODE_CONFIG_FILE", "KVNODE_CONFIG"),
+            ("KVNODE_ERLANG_COKIE", "KVNODE_ERLANG_COOKIE"),
             ("KVNODE_JOIN_TIMOUT", "KVNODE_JOIN_TIMEOUT"),
         ] {
             let bad = check_variables(&one(wrong, "8080")).expect_err(wrong);

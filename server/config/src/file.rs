@@ -9,8 +9,8 @@ use std::path::Path;
 /// Unparsed values by setting name, each with its line.
 pub(crate) type FileValues = BTreeMap<&'static str, (String, Origin)>;
 
-/// Reads and parses the file at `path`.
-pub(super) fn read(path: &Path) -> Result<FileValues, Diagnostic> {
+/// Reads and parses the file at `path`. One of Scalaris' may also yield a warning.
+pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnostic> {
     let display_path = path.display().to_string();
     let unreadable = |cause: String, fix: String| {
         Diagnostic::new(
@@ -23,7 +23,12 @@ pub(super) fn read(path: &Path) -> Result<FileValues, Diagnostic> {
     let bytes = std::fs::read(path).map_err(|e| {
         unreadable(e.to_string(), "pass a readable file with --config FILE (KVNODE_CONFIG)".into())
     })?;
-    parse(&bytes, &display_path)
+    // A TOML file may have this extension too, but never begins with a brace or a percent sign.
+    let is_scalaris = |text: &str| text.trim_start().starts_with(['{', '%']);
+    if path.extension().is_some_and(|e| e == "cfg") && decode(&bytes).is_ok_and(|text| is_scalaris(&text)) {
+        return crate::scalaris_file::parse(&bytes, &display_path);
+    }
+    Ok((parse(&bytes, &display_path)?, None))
 }
 
 /// Parses a file's contents. The second argument is its path, for messages and origins.
@@ -128,7 +133,7 @@ mod tests {
             "# c\nlisten = \"10.0.0.1\"\njoin = [\"a\", \"b:1\"]\nreplication_factor = 5\n",
         )
         .unwrap();
-        let values = read(&path).expect("valid");
+        let (values, _) = read(&path).expect("valid");
         assert_eq!(values["join"].0, "a,b:1");
         let (factor, at) = &values["replication-factor"];
         assert!(factor == "5" && matches!(at, Origin::File { line: 4, .. }), "{at}");
@@ -154,7 +159,7 @@ mod tests {
             text.into(),
         ] {
             std::fs::write(&path, bytes).unwrap();
-            assert_eq!(read(&path).expect("valid")["join"].0, "10.2.1.3");
+            assert_eq!(read(&path).expect("valid").0["join"].0, "10.2.1.3");
         }
         for odd in ["listen =\u{a0}\"10.2.1.4\"\n", "listen\u{a0}= \"10.2.1.4\"\n", "listen = “10.2.1.4”\n"]
         {

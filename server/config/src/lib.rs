@@ -8,10 +8,12 @@ mod auto;
 mod derived;
 mod effective;
 mod environment;
+pub mod erlang;
 mod file;
 pub mod log_filter;
 mod memory;
 mod parse;
+mod scalaris_file;
 pub mod security;
 mod settings;
 
@@ -20,6 +22,7 @@ pub use effective::{EffectiveSetting, effective_settings};
 pub use environment::{check_client_variables, check_variables, env_value, environment};
 pub use file::parse as parse_file;
 pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr};
+pub use scalaris_file::parse as parse_scalaris_file;
 pub use settings::Settings;
 pub use settings::{VALUE_BYTES_CEILING, files};
 
@@ -38,6 +41,8 @@ pub const CLIENT_PORT: u16 = 8000;
 pub const ETCD_PORT: u16 = 2379;
 /// The default DNS port.
 pub const DNS_PORT: u16 = 53;
+/// The default port of Erlang's distribution protocol. Clients learn it from epmd.
+pub const ERLANG_PORT: u16 = 14194;
 
 /// The definition of one setting.
 #[derive(Clone, Copy, Debug)]
@@ -135,6 +140,48 @@ pub const SETTINGS: &[Setting] = &[
         "NAME",
         "etcd",
         "Collection that the etcd API serves",
+    ),
+    setting(
+        "erlang-listen",
+        &["KVNODE_ERLANG_LISTEN"],
+        "ADDR[:PORT]",
+        "",
+        "Address to bind for Scalaris' Java client and Erlang API (port 14194 unless given), which are not encrypted; off unless set",
+    ),
+    setting(
+        "erlang-name",
+        &["KVNODE_ERLANG_NAME"],
+        "NAME[@HOST]",
+        "node1",
+        "Erlang node name that clients dial; without a host, the advertised address is used",
+    ),
+    setting(
+        "erlang-cookie",
+        &["KVNODE_ERLANG_COOKIE"],
+        "SECRET",
+        "",
+        "Cookie that Erlang clients must know [default: Scalaris' public cookie, which a node with users or TLS refuses]",
+    ),
+    setting(
+        "erlang-cookie-file",
+        &["KVNODE_ERLANG_COOKIE_FILE"],
+        "FILE",
+        "",
+        "File that holds the Erlang cookie",
+    ),
+    setting(
+        "erlang-user",
+        &["KVNODE_ERLANG_USER"],
+        "NAME",
+        "",
+        "User whose permissions Erlang clients have; required with --users and --erlang-listen",
+    ),
+    setting(
+        "erlang-epmd",
+        &["KVNODE_ERLANG_EPMD"],
+        "PORT",
+        "4369",
+        "Port on which the node answers epmd's requests, or registers with a running epmd; 0 does neither",
     ),
     Setting {
         value_name: None,
@@ -343,10 +390,8 @@ impl Layers {
         path: Option<&Path>,
     ) -> Result<Layers, Diagnostic> {
         let mut warnings = check_variables(env)?;
-        let file = match path {
-            Some(path) => file::read(path)?,
-            None => BTreeMap::new(),
-        };
+        let (file, ignored) = path.map(file::read).transpose()?.unwrap_or_default();
+        warnings.extend(ignored);
         let mut values = BTreeMap::new();
         for s in SETTINGS {
             let from_env = || {
@@ -388,6 +433,12 @@ impl Layers {
     /// The text of a setting and its origin.
     pub fn get(&self, name: &str) -> (&str, &Origin) {
         self.values.get(name).map_or(("", &Origin::Default), |(v, o)| (v.as_str(), o))
+    }
+
+    /// Like [`Layers::get`], with a placeholder instead of a secret.
+    pub fn get_for_display(&self, name: &str) -> (&str, &Origin) {
+        let (value, origin) = self.get(name);
+        (if name == "erlang-cookie" && !value.is_empty() { "(hidden)" } else { value }, origin)
     }
 
     /// Replaces a setting's value and returns the previous one.

@@ -10,7 +10,7 @@ use crate::suggestion;
 use errors::text::trimmed;
 
 /// The crates of the server. In a filter, `kvnode` stands for all of them.
-const SERVER_CRATES: [&str; 11] = [
+const SERVER_CRATES: [&str; 12] = [
     "auth",
     "telemetry",
     "storage",
@@ -21,6 +21,7 @@ const SERVER_CRATES: [&str; 11] = [
     "etcd",
     "scalaris",
     "dns",
+    "erlang",
     "dashboard",
 ];
 /// The other names in filters that refer to this program.

@@ -39,9 +39,12 @@ impl fmt::Display for Host {
     }
 }
 
-/// `ADDR`, `ADDR:PORT`, `[V6]`, `[V6]:PORT` or `auto`.
+/// `ADDR`, `ADDR:PORT`, `[V6]`, `[V6]:PORT`, `auto` or `auto:PORT`.
 pub fn listen(text: &str, port: u16) -> Result<Listen, String> {
     if text.eq_ignore_ascii_case("auto") {
+        return Ok(Listen::Auto { port });
+    }
+    if let Some(port) = text.strip_prefix("auto:").and_then(|port| port.parse().ok()) {
         return Ok(Listen::Auto { port });
     }
     socket_addr(text, port).map(Listen::Addr)

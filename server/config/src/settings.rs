@@ -3,6 +3,7 @@
 use super::{
     CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, Origin, PEER_PORT, SETTINGS, memory, parse,
 };
+use crate::erlang::ErlangSettings;
 use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
 use errors::text::trimmed;
@@ -41,6 +42,8 @@ pub struct Settings {
     pub etcd_listen: Option<SocketAddr>,
     /// The collection that the etcd API serves.
     pub etcd_collection: String,
+    /// The Erlang interface, if enabled.
+    pub erlang: Option<ErlangSettings>,
     /// Whether the node may bootstrap a ring although it has join addresses.
     pub create: bool,
     /// The replication factor of a ring that this node bootstraps.
@@ -164,6 +167,7 @@ impl Settings {
             users: path("users"),
             etcd_listen: checked(layers, "etcd-listen", client(ETCD_PORT))?,
             etcd_collection: checked(layers, "etcd-collection", collection)?,
+            erlang: ErlangSettings::from_layers(layers, security(layers)?.is_some())?,
             create: checked(layers, "create", parse::boolean)?,
             replication_factor: checked(layers, "replication-factor", factor)?,
             replication_factor_is_given: *layers.get("replication-factor").1 != Origin::Default,
@@ -301,7 +305,7 @@ fn link_local_error(ip: Ipv6Addr) -> String {
     )
 }
 
-fn checked<T>(
+pub(crate) fn checked<T>(
     layers: &Layers,
     name: &str,
     parse: impl Fn(&str) -> Result<T, String>,
@@ -309,7 +313,7 @@ fn checked<T>(
     parse(layers.get(name).0).map_err(|cause| invalid(layers, name, cause))
 }
 
-fn invalid(layers: &Layers, name: &str, cause: String) -> Diagnostic {
+pub(crate) fn invalid(layers: &Layers, name: &str, cause: String) -> Diagnostic {
     let (_, origin) = layers.get(name);
     let env = SETTINGS.iter().find(|s| s.name == name).and_then(|s| s.env.first()).unwrap_or(&"");
     let fix =

@@ -135,6 +135,11 @@ impl ClientServer {
         })
     }
 
+    /// The node with its own permissions, for protocols that have their own port.
+    pub fn api(&self) -> &Api {
+        &self.api
+    }
+
     /// Also serves clients on a second listener.
     pub fn with_second_listener(self, listener: Option<TcpListener>) -> io::Result<ClientServer> {
         Ok(ClientServer { second_listener: listener.map(TcpListener::into_std).transpose()?, ..self })

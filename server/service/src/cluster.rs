@@ -223,6 +223,7 @@ impl Api {
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
         findings.extend(full_members(&members, s.node));
         findings.extend(self.info.access.finding());
+        findings.extend(self.info.setting_findings.iter().cloned());
         if s.degraded.is_empty() {
             // If the MTU problem affects all members equally, none is degraded, so the transport reports it.
             let problems = self.info.peers.iter().flat_map(|p| p.problems());

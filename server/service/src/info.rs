@@ -69,6 +69,8 @@ pub struct ServerInfo {
     pub is_tracing: bool,
     /// The effective settings, for display.
     pub settings: Vec<EffectiveSetting>,
+    /// What `status` reports about unsafe settings.
+    pub setting_findings: Vec<String>,
     /// The most recent log lines.
     pub log: LogTail,
     /// Whether the dashboard may start benchmarks.
@@ -111,6 +113,7 @@ impl ServerInfo {
             history: MetricsHistory::default(),
             is_tracing: false,
             settings: Vec::new(),
+            setting_findings: Vec::new(),
             log: LogTail::default(),
             allows_bench: false,
             etcd_collection: "etcd".to_owned(),

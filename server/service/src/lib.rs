@@ -20,6 +20,7 @@ mod local_keys;
 pub mod readiness;
 mod removal;
 pub mod sampler;
+pub mod scalaris;
 pub mod slot_ranges;
 pub mod status;
 pub mod virtual_nodes;

@@ -3,14 +3,14 @@
 //! Source: Scalaris, `bench:increment/2`, `bench:quorum_read/2`, `bench_json_helper`.
 
 use super::Server;
-use super::cluster::ERLANG_VERSION;
-use crate::call::{BenchmarkCall, Edit, Operation};
+use crate::call::BenchmarkCall;
 use crate::envelope::Error;
 use crate::json::Json;
 use crate::node::Node;
-use crate::outcome::Outcome;
 use core::time::Duration;
 use messages::Request;
+use service::scalaris::operation::{Edit, Operation, Outcome};
+use service::scalaris::process::ERLANG_VERSION;
 use store::{Change, Condition, Key, Value};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -65,7 +65,7 @@ impl<N: Node> Server<N> {
             KeyCleanup { node: self.node.clone(), runtime: Handle::current(), keys: keys.clone() };
         let add = Operation::Edit(Edit::AddOnNumber(Some(Value::int(1))));
         for key in &keys {
-            self.operation(key, &add).await?;
+            self.node.executor().operation(key, &add).await?;
         }
         let operation = match call {
             BenchmarkCall::Increment => add,
@@ -91,7 +91,7 @@ impl<N: Node> Server<N> {
             if began >= deadline {
                 break;
             }
-            for outcome in self.run_concurrently(&all).await {
+            for outcome in self.node.executor().run_concurrently(&all).await {
                 if let Outcome::Ok | Outcome::Value(_) = outcome? {
                     measured.times_ms.push(began.elapsed().as_secs_f64() * 1000.0);
                 } else {

@@ -6,17 +6,16 @@ use crate::envelope::Error;
 use crate::json::Json;
 use crate::node::{Node, Process};
 use core::time::Duration;
+use messages::Request;
 use messages::api::MemberView;
-use messages::{Reply, Request};
-use ring::members::MemberState;
+use service::scalaris::latencies::LatencySummary;
+use service::scalaris::process::{ERLANG_VERSION, members_alive};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The upper limit for a client's timeout when waiting for the ring's size.
 const RING_SIZE_WAIT_MAX: Duration = Duration::from_secs(300);
 /// The polling interval for the ring's size.
 const RING_SIZE_PAUSE: Duration = Duration::from_millis(100);
-/// kvnode has no Erlang version, but clients require a string.
-pub(super) const ERLANG_VERSION: &str = "none";
 
 impl<N: Node> Server<N> {
     /// The value reported as `scalaris_version`.
@@ -27,10 +26,7 @@ impl<N: Node> Server<N> {
     /// The members that are alive.
     pub(super) async fn members_alive(&self) -> Result<Vec<MemberView>, Error> {
         let reply = self.request_core(Request::Members).await?;
-        let Reply::Members(mut members) = reply else { return Err(self.unexpected(&reply)) };
-        members.retain(|m| m.info.state == MemberState::Alive && !m.is_suspected);
-        members.sort_by_key(|m| m.info.node.id);
-        Ok(members)
+        Ok(members_alive(reply)?)
     }
 
     /// The number of nodes in this process.
@@ -53,7 +49,7 @@ impl<N: Node> Server<N> {
             }
             // Both report only this node's measurements.
             MonitorCall::NodePerformance | MonitorCall::ServicePerformance => {
-                Ok(ok(self.shared.latencies.json(self.node.seconds())))
+                Ok(ok(latencies_json(&self.shared.latencies.summaries(self.node.seconds()))))
             }
         }
     }
@@ -81,5 +77,28 @@ impl<N: Node> Server<N> {
             }
             sleep(RING_SIZE_PAUSE).await;
         }
+    }
+}
+
+/// Means and standard deviations in milliseconds, keyed by the start of their slot.
+fn latencies_json(slots: &[LatencySummary]) -> Json {
+    let by_slot = |of: fn(&LatencySummary) -> f64| {
+        let member =
+            |s: &LatencySummary| (s.start_s.to_string(), Json::Number(format!("{:.3}", of(s)).into()));
+        Json::Object(slots.iter().map(member).collect())
+    };
+    Json::object([("latency_avg", by_slot(|s| s.mean_ms)), ("latency_stddev", by_slot(|s| s.deviation_ms))])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latencies_are_keyed_by_their_slot() {
+        let slot = |start_s, mean_ms, deviation_ms| LatencySummary { start_s, mean_ms, deviation_ms };
+        let expected =
+            r#"{"latency_avg":{"100":2.000,"110":5.000},"latency_stddev":{"100":1.000,"110":0.000}}"#;
+        assert_eq!(latencies_json(&[slot(100, 2.0, 1.0), slot(110, 5.0, 0.0)]).write(), expected);
     }
 }

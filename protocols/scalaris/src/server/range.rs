@@ -9,11 +9,13 @@ use crate::envelope::Error;
 use crate::error::{VALUE_TOO_LONG, refused, unrepresentable_error};
 use crate::json::{Json, parse};
 use crate::node::Node;
-use crate::value::typed_of_value;
+use crate::value::{typed_of_value, value_of_typed};
 use core::time::Duration;
+use errors::Diagnostic;
 use messages::api::ScannedKey;
 use messages::{Reply, Request};
 use ring::Position;
+use service::scalaris::process::{ReplicaEntry, ReplicaListing};
 use tokio::time::timeout;
 
 /// How long the other processes may take.
@@ -35,6 +37,24 @@ struct RangeScan {
 impl<N: Node> Server<N> {
     /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
     pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
+        Ok(range_result(self.scan_ring(from, to).await?))
+    }
+
+    /// Like [`Server::range_read`], with stored values instead of JSON.
+    pub(crate) async fn list_replicas(
+        &self,
+        from: Position,
+        to: Position,
+    ) -> Result<ReplicaListing, Diagnostic> {
+        let mut found = self.scan_ring(from, to).await.map_err(diagnostic)?;
+        self.node.convert(found.bytes).await;
+        found.entries.sort_by_key(|(position, _)| *position);
+        let count = found.entries.len();
+        let entries: Vec<ReplicaEntry> = found.entries.into_iter().filter_map(replica_entry).collect();
+        Ok(ReplicaListing { is_complete: found.is_complete && entries.len() == count, entries })
+    }
+
+    async fn scan_ring(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
         let mut queried = vec![self.settings().client_addr];
         let mut waiting = Vec::new();
@@ -72,7 +92,7 @@ impl<N: Node> Server<N> {
                 None => found.is_complete = false,
             }
         }
-        Ok(range_result(found))
+        Ok(found)
     }
 
     /// Lists the entries on the nodes of this process.
@@ -182,6 +202,22 @@ fn parse_error(error: Json) -> Option<Error> {
     let Json::Number(code) = take(&mut error, "code")? else { return None };
     let Json::String(message) = take(&mut error, "message")? else { return None };
     Some(Error { code: code.parse().ok()?, message, data: take(&mut error, "data") })
+}
+
+fn replica_entry((position, json): (Position, Json)) -> Option<ReplicaEntry> {
+    // The values of local entries are already serialized.
+    let mut entry = members(parse(&json.write()).ok()?)?;
+    let Json::Number(version) = take(&mut entry, "version")? else { return None };
+    let value = value_of_typed(&take(&mut entry, "value")?).ok()?;
+    Some(ReplicaEntry { position, value, version: version.parse().ok()? })
+}
+
+fn diagnostic(error: Error) -> Diagnostic {
+    let mut data = error.data.and_then(members).unwrap_or_default();
+    let mut text =
+        |name| if let Some(Json::String(text)) = take(&mut data, name) { text } else { String::new() };
+    let code = errors::lookup(&text("code")).unwrap_or(errors::INTERNAL);
+    Diagnostic::new(code, error.message, text("cause"), text("fix"))
 }
 
 fn members(json: Json) -> Option<Vec<(String, Json)>> {

@@ -1,6 +1,5 @@
 //! The page `vm`: the nodes of this process, and the other processes of the ring.
 
-use super::cluster::ERLANG_VERSION;
 use super::{Server, ok};
 use crate::call::{NodeSelector, VmCall};
 use crate::envelope::Error;
@@ -8,6 +7,7 @@ use crate::error::{NOT_IMPLEMENTED, refused};
 use crate::json::Json;
 use crate::node::{Node, Process};
 use messages::api::NodeStatus;
+use service::scalaris::process::{ERLANG_VERSION, other_processes, resident_bytes};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -87,23 +87,17 @@ impl<N: Node> Server<N> {
     }
 
     async fn other_processes(&self, max: usize) -> Result<Json, Error> {
-        let mut seen = vec![self.settings().client_addr];
-        let mut others = Vec::new();
-        for m in self.members_alive().await? {
-            let Some(client) = m.info.client_addr.filter(|a| !seen.contains(a)) else { continue };
-            seen.push(client);
-            let overlay = m.info.node.addr;
-            others.push(Json::object([
-                ("erlang_node", process_name(overlay)),
-                ("ip", Json::String(client.ip().to_string())),
-                ("port", Json::integer(overlay.port())),
-                ("yaws_port", Json::integer(client.port())),
-            ]));
-            if others.len() == max {
-                break;
-            }
-        }
-        Ok(ok(Json::Array(others)))
+        let members = self.members_alive().await?;
+        let others =
+            other_processes(&members, self.settings().client_addr).into_iter().take(max).map(|other| {
+                Json::object([
+                    ("erlang_node", process_name(other.overlay_addr)),
+                    ("ip", Json::String(other.client_addr.ip().to_string())),
+                    ("port", Json::integer(other.overlay_addr.port())),
+                    ("yaws_port", Json::integer(other.client_addr.port())),
+                ])
+            });
+        Ok(ok(Json::Array(others.collect())))
     }
 
     /// How many nodes of other processes could take this one's data.
@@ -152,12 +146,4 @@ fn own_node(name: &str) -> Error {
         &format!("{name} is the node through which this process serves clients"),
         "stop the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
     )
-}
-
-/// The resident set size of the process, or 0 if the kernel does not report it.
-fn resident_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or_default();
-    let kib = line.trim().strip_suffix("kB").and_then(|k| k.trim().parse::<u64>().ok());
-    kib.unwrap_or(0) << 10
 }

@@ -1,6 +1,5 @@
 //! Operation latencies of the last hour: count, sum and sum of squares in slots of ten seconds.
 
-use crate::json::Json;
 use core::time::Duration;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -17,13 +16,24 @@ struct Slot {
     squares: f64,
 }
 
+/// The latency of the operations that finished in one slot.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LatencySummary {
+    /// The start of the slot, in Unix time.
+    pub start_s: u64,
+    /// The mean.
+    pub mean_ms: f64,
+    /// The standard deviation.
+    pub deviation_ms: f64,
+}
+
 /// The slots that are not empty, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Latencies(Mutex<VecDeque<Slot>>);
+pub struct Latencies(Mutex<VecDeque<Slot>>);
 
 impl Latencies {
     /// Records the latency of an operation that finished at `now_s`.
-    pub(super) fn record(&self, now_s: u64, took: Duration) {
+    pub fn record(&self, now_s: u64, took: Duration) {
         let (start_s, ms) = (now_s / SLOT_SECONDS * SLOT_SECONDS, took.as_secs_f64() * 1000.0);
         let mut slots = self.0.lock();
         match slots.back_mut() {
@@ -41,23 +51,15 @@ impl Latencies {
         }
     }
 
-    /// Means and standard deviations in milliseconds, keyed by the start of their slot.
-    pub(super) fn json(&self, now_s: u64) -> Json {
+    /// The slots of the last hour, oldest first.
+    pub fn summaries(&self, now_s: u64) -> Vec<LatencySummary> {
         let from_s = now_s.saturating_sub(SPAN_SECONDS);
-        let slots = self.0.lock();
-        let slots = || slots.iter().filter(|s| s.start_s >= from_s);
-        let by_slot = |f: fn(&Slot) -> f64| {
-            let number = |s: &Slot| Json::Number(format!("{:.3}", f(s)).into());
-            Json::Object(slots().map(|s| (s.start_s.to_string(), number(s))).collect())
+        let summary = |s: &Slot| {
+            let mean_ms = s.sum_ms / s.count;
+            let deviation_ms = (s.squares / s.count - mean_ms * mean_ms).max(0.0).sqrt();
+            LatencySummary { start_s: s.start_s, mean_ms, deviation_ms }
         };
-        let deviation = |s: &Slot| {
-            let mean = s.sum_ms / s.count;
-            (s.squares / s.count - mean * mean).max(0.0).sqrt()
-        };
-        Json::object([
-            ("latency_avg", by_slot(|s| s.sum_ms / s.count)),
-            ("latency_stddev", by_slot(deviation)),
-        ])
+        self.0.lock().iter().filter(|s| s.start_s >= from_s).map(summary).collect()
     }
 }
 
@@ -72,11 +74,9 @@ mod tests {
         note(100, 1);
         note(109, 3);
         note(110, 5);
-        let expected =
-            r#"{"latency_avg":{"100":2.000,"110":5.000},"latency_stddev":{"100":1.000,"110":0.000}}"#;
-        assert_eq!(l.json(SPAN_SECONDS).write(), expected);
-        let late = r#"{"latency_avg":{"110":5.000},"latency_stddev":{"110":0.000}}"#;
-        assert_eq!(l.json(SPAN_SECONDS + 110).write(), late);
+        let slot = |start_s, mean_ms, deviation_ms| LatencySummary { start_s, mean_ms, deviation_ms };
+        assert_eq!(l.summaries(SPAN_SECONDS), [slot(100, 2.0, 1.0), slot(110, 5.0, 0.0)]);
+        assert_eq!(l.summaries(SPAN_SECONDS + 110), [slot(110, 5.0, 0.0)]);
         (0..1000).for_each(|i| note(200 + 10 * i, 1));
         assert_eq!(l.0.lock().len(), SLOTS_MAX);
     }

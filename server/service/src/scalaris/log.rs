@@ -1,14 +1,11 @@
 //! The client-side transaction log: the version read and the pending write of each key.
 //!
-//! The client holds it as an opaque token, which is valid at every node and never expires.
+//! The client holds its encoding, which is valid at every node and never expires.
 //!
 //! Invariants:
-//! 1. `from_token(token(log))` is `log`. No token causes a panic, and a foreign one is a [`BadToken`].
+//! 1. `from_bytes(to_bytes(log))` is `log`. No input causes a panic, and a foreign one is a [`BadToken`].
 //! 2. Once an operation on a key has failed, the key stays failed, and the log is never committed.
-//!
-//! Differences from Scalaris: the token is not an Erlang term, and does not name modules or processes.
 
-use crate::value::{base64_of_bytes, bytes_of_base64};
 use std::collections::BTreeMap;
 use store::Value;
 
@@ -18,7 +15,7 @@ const EXISTS: u8 = 1;
 const FAILED: u8 = 2;
 const WRITES: u8 = 4;
 /// An entry in a half-full node of the map, and the allocations of a short key and value.
-const ENTRY_BYTES: usize = 192;
+pub const ENTRY_BYTES: usize = 192;
 
 /// What a transaction knows of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,32 +48,25 @@ impl Log {
         self.entries.iter().filter(|(_, e)| e.is_failed).map(|(k, _)| k.clone()).collect()
     }
 
-    /// Encodes the log as a token for the client.
-    pub fn token(&self) -> String {
+    /// Encodes the log for the client.
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         for (key, e) in &self.entries {
             put_bytes(&mut out, key.as_bytes());
-            let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-            out.push(flag(e.exists, EXISTS) | flag(e.is_failed, FAILED) | flag(e.write.is_some(), WRITES));
-            put_number(&mut out, e.version);
-            if let Some(value) = &e.write {
-                put_bytes(&mut out, value.as_bytes());
-            }
+            e.put(&mut out);
         }
-        base64_of_bytes(&out)
+        out
     }
 
-    /// Estimates the memory for the entries of a token, without building them.
-    pub fn entries_bytes(token: &str) -> usize {
-        let bytes = bytes_of_base64(token).unwrap_or_default();
+    /// Estimates the memory for the entries of an encoded log, without building them.
+    pub fn entries_bytes(bytes: &[u8]) -> usize {
         let mut rest = bytes.get(1..).unwrap_or_default();
         let skip_entry = || take_bytes(&mut rest).map(drop).and_then(|()| take_entry(&mut rest)).ok();
         core::iter::from_fn(skip_entry).count() * ENTRY_BYTES
     }
 
-    /// Decodes a client's token.
-    pub fn from_token(token: &str) -> Result<Log, BadToken> {
-        let bytes = bytes_of_base64(token).ok_or(BadToken)?;
+    /// Decodes a client's log.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Log, BadToken> {
         let mut rest = match bytes.split_first() {
             Some((&FORMAT, rest)) => rest,
             _ => return Err(BadToken),
@@ -90,6 +80,33 @@ impl Log {
             entries.insert(key, take_entry(&mut rest)?);
         }
         Ok(Log { entries })
+    }
+}
+
+impl Entry {
+    /// Encodes the entry alone, for clients that keep one token per key.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut out = vec![FORMAT];
+        self.put(&mut out);
+        out
+    }
+
+    /// Decodes the result of [`Entry::to_bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Entry, BadToken> {
+        let mut rest = bytes.strip_prefix(&[FORMAT]).ok_or(BadToken)?;
+        let entry = take_entry(&mut rest)?;
+        if rest.is_empty() { Ok(entry) } else { Err(BadToken) }
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+        out.push(
+            flag(self.exists, EXISTS) | flag(self.is_failed, FAILED) | flag(self.write.is_some(), WRITES),
+        );
+        put_number(out, self.version);
+        if let Some(value) = &self.write {
+            put_bytes(out, value.as_bytes());
+        }
     }
 }
 
@@ -150,42 +167,4 @@ fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BadToken> {
     let (head, tail) = rest.split_at_checked(len).ok_or(BadToken)?;
     *rest = tail;
     Ok(head)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    fn any_log() -> impl Strategy<Value = Log> {
-        let value = proptest::option::of(".{0,9}".prop_map(|s| Value::string(&s)));
-        let entry = (any::<u64>(), any::<bool>(), any::<bool>(), value)
-            .prop_map(|(version, exists, is_failed, write)| Entry { version, exists, is_failed, write });
-        proptest::collection::btree_map(".{0,9}", entry, 0..6).prop_map(|entries| Log { entries })
-    }
-
-    proptest! {
-        #[test]
-        fn logs_round_trip(log in any_log()) {
-            prop_assert_eq!(Log::from_token(&log.token()), Ok(log));
-        }
-
-        #[test]
-        fn any_bytes_are_a_log_or_an_error(bytes: Vec<u8>, at in 0usize..60, with: u8, log in any_log()) {
-            let _ = Log::from_token(&base64_of_bytes(&bytes));
-            let mut own = bytes_of_base64(&log.token()).expect("own text");
-            if let Some(b) = own.get_mut(at) {
-                *b = with;
-            }
-            let _ = Log::from_token(&base64_of_bytes(&own));
-        }
-    }
-
-    #[test]
-    fn the_empty_log_is_a_constant_and_foreign_logs_are_refused() {
-        assert_eq!(Log::default().token(), "AQ==");
-        for foreign in ["", "g2o=", "nonsense!", "AQ", "AQE="] {
-            assert_eq!(Log::from_token(foreign).is_ok(), foreign == "AQ", "{foreign}");
-        }
-    }
 }

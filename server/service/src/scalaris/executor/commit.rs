@@ -1,19 +1,18 @@
 //! Commits a transaction log. Only this module distinguishes single-key from multi-key commits.
 
-use super::{Server, WriteResult};
-use crate::envelope::Error;
-use crate::log::{Entry, Log};
-use crate::node::Node;
-use crate::outcome::Outcome;
+use super::{Executor, WriteResult, change_failed};
+use crate::error::{ApiError, unexpected};
+use crate::scalaris::log::{Entry, Log};
+use crate::scalaris::operation::Outcome;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{TxLog, TxLogEntry};
 use messages::{Reply, Request};
 use std::collections::BTreeMap;
 use store::{Change, Condition, Key, ObservedState};
 
-impl<N: Node> Server<N> {
+impl Executor<'_> {
     /// Commits a log. A single-key transaction becomes a plain write, conditional on the version read.
-    pub(super) async fn commit(&self, log: Log) -> Result<Outcome, Error> {
+    pub(super) async fn commit(&self, log: Log) -> Result<Outcome, ApiError> {
         let failed = log.failed_keys();
         if !failed.is_empty() {
             return Ok(Outcome::Abort(failed));
@@ -29,7 +28,7 @@ impl<N: Node> Server<N> {
     }
 
     /// Several keys: the core locks, validates and decides.
-    async fn commit_many(&self, entries: BTreeMap<String, Entry>) -> Result<Outcome, Error> {
+    async fn commit_many(&self, entries: BTreeMap<String, Entry>) -> Result<Outcome, ApiError> {
         let keys: Vec<String> = entries.keys().cloned().collect();
         let entry = |(key, e): (String, Entry)| {
             let seen = ObservedState::of(e.version, e.exists);
@@ -44,28 +43,28 @@ impl<N: Node> Server<N> {
                 TxOutcome::Committed(_) => Ok(Outcome::Ok),
                 TxOutcome::Conflict(keys) => Ok(Outcome::Abort(keys.iter().map(text).collect())),
                 TxOutcome::Failed(key) => Ok(Outcome::Abort(vec![text(&key)])),
-                TxOutcome::Open => Err(self.unexpected(&Reply::Transacted(done))),
+                TxOutcome::Open => Err(unexpected(&Reply::Transacted(done))),
             };
         }
-        let Reply::Failed(f) = reply else { return Err(self.unexpected(&reply)) };
+        let Reply::Failed(f) = reply else { return Err(unexpected(&reply)) };
         let first = keys.first().map_or("", String::as_str);
-        let outcome = self.change_failed(f, first)?;
+        let outcome = change_failed(f, first)?;
         Ok(if matches!(outcome, Outcome::Abort(_)) { Outcome::Abort(keys) } else { outcome })
     }
 
-    async fn commit_one(&self, key: String, entry: Entry) -> Result<Outcome, Error> {
+    async fn commit_one(&self, key: String, entry: Entry) -> Result<Outcome, ApiError> {
         let Some(value) = entry.write else { return self.validate(key, &entry).await };
         let condition = if entry.exists { Condition::Version(entry.version) } else { Condition::Absent };
         let change = Change::Put { value, condition };
         match self.change(&key, change).await? {
             WriteResult::Done => Ok(Outcome::Ok),
             WriteResult::Refused { .. } => Ok(Outcome::Abort(vec![key])),
-            WriteResult::Failed(f) => self.change_failed(f, &key),
+            WriteResult::Failed(f) => change_failed(f, &key),
         }
     }
 
     /// Checks that a key that was only read is unchanged.
-    async fn validate(&self, key: String, entry: &Entry) -> Result<Outcome, Error> {
+    async fn validate(&self, key: String, entry: &Entry) -> Result<Outcome, ApiError> {
         Ok(match self.get(&key).await? {
             Ok((value, version)) => {
                 let is_same = value.is_some() == entry.exists && (!entry.exists || version == entry.version);

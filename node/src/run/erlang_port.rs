@@ -1,0 +1,60 @@
+//! Wires the Erlang interface into the node.
+
+use crate::settings::RunSettings;
+use config::log_filter::STARTUP_TARGET;
+use runtime::event_loop::ClientListener;
+use service::Api;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+/// A finding for `status` if the public cookie is all that protects a port which other machines can reach.
+pub(super) fn finding(settings: &RunSettings, server: Option<&erlang::Server>) -> Option<String> {
+    let ((_, cookie), addr) = (settings.erlang.as_ref()?, server?.addr());
+    (cookie.is_default() && !addr.ip().is_loopback()).then(|| {
+        format!(
+            "the Erlang port {addr} accepts Scalaris' default cookie, which is public: anyone who can reach it has full access; \
+             set --erlang-cookie-file (KVNODE_ERLANG_COOKIE_FILE)"
+        )
+    })
+}
+
+/// Logs the name to dial, and any finding.
+pub(super) fn announce(settings: &RunSettings, server: Option<&erlang::Server>) {
+    if let Some(server) = server {
+        info!(target: STARTUP_TARGET, name = %server.name(), address = %server.addr(), "serving Scalaris' Java and Erlang clients");
+    }
+    if let Some(finding) = finding(settings, server) {
+        warn!("{finding}");
+    }
+}
+
+/// The lifecycle of the client ports.
+pub(super) struct ClientPorts<'a> {
+    /// Cancelled when clients are to be served.
+    pub(super) opened: &'a CancellationToken,
+    pub(super) shutdown: &'a CancellationToken,
+    /// Each task ends when its port has closed.
+    pub(super) tasks: &'a mut JoinSet<()>,
+}
+
+/// Makes the event loop also run `server`, if there is one.
+pub(super) fn listen_beside(
+    http: ClientListener,
+    server: Option<erlang::Server>,
+    settings: &RunSettings,
+    api: Api,
+    ports: ClientPorts<'_>,
+) -> ClientListener {
+    let (Some(server), Some((configured, cookie))) = (server, &settings.erlang) else { return http };
+    let (listen, ended) = server.start(erlang::ServerSetup {
+        api,
+        cookie: cookie.clone(),
+        user: configured.user.clone(),
+        range_reader: scalaris::range_read,
+        opened: ports.opened.clone(),
+        shutdown: ports.shutdown.clone(),
+    });
+    ports.tasks.spawn(ended);
+    Box::new(move |event_loop| listen(event_loop.clone()).and_then(|()| http(event_loop)))
+}

@@ -1,0 +1,69 @@
+//! What Scalaris' administrative calls report about processes and replicas.
+
+use crate::error::{ApiError, unexpected};
+use messages::Reply;
+use messages::api::MemberView;
+use ring::Position;
+use ring::members::MemberState;
+use std::net::SocketAddr;
+use store::Value;
+
+/// kvnode has no Erlang version, but clients require a string.
+pub const ERLANG_VERSION: &str = "none";
+
+/// Another process of the ring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OtherProcess {
+    /// The overlay address of one of its nodes.
+    pub overlay_addr: SocketAddr,
+    /// Its client port.
+    pub client_addr: SocketAddr,
+}
+
+/// The result of `range_read`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaListing {
+    /// One entry per key and replica, sorted by position.
+    pub entries: Vec<ReplicaEntry>,
+    /// Whether every process answered in time.
+    pub is_complete: bool,
+}
+
+/// A key as one replica holds it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaEntry {
+    /// The replica's position on the ring.
+    pub position: Position,
+    /// The value.
+    pub value: Value,
+    /// The version.
+    pub version: u64,
+}
+
+/// The members that are alive, from the core's reply to `Request::Members`, sorted by id.
+pub fn members_alive(reply: Reply) -> Result<Vec<MemberView>, ApiError> {
+    let Reply::Members(mut members) = reply else { return Err(unexpected(&reply)) };
+    members.retain(|m| m.info.state == MemberState::Alive && !m.is_suspected);
+    members.sort_by_key(|m| m.info.node.id);
+    Ok(members)
+}
+
+/// The processes of `members`, except for the one whose client port is `own`.
+pub fn other_processes(members: &[MemberView], own: SocketAddr) -> Vec<OtherProcess> {
+    let mut others: Vec<OtherProcess> = Vec::new();
+    for member in members {
+        let is_new = |addr: &SocketAddr| *addr != own && others.iter().all(|o| o.client_addr != *addr);
+        if let Some(client_addr) = member.info.client_addr.filter(is_new) {
+            others.push(OtherProcess { overlay_addr: member.info.node.addr, client_addr });
+        }
+    }
+    others
+}
+
+/// The resident set size of the process, or 0 if the kernel does not report it.
+pub fn resident_bytes() -> u64 {
+    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or_default();
+    let kib = line.trim().strip_suffix("kB").and_then(|k| k.trim().parse::<u64>().ok());
+    kib.unwrap_or(0) << 10
+}
