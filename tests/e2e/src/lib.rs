@@ -12,6 +12,7 @@ pub mod binary;
 pub mod cli;
 pub mod daemon;
 pub mod docker;
+pub mod erlang;
 pub mod faults;
 pub mod grpc;
 pub mod http;

@@ -197,7 +197,7 @@ pub fn start_ring(n: u8) -> Res<Vec<Node>> {
     start_ring_with(n, &[])
 }
 
-/// The same with these variables in each node's environment.
+/// The same with these variables in each node's environment. `{ip}` in a value stands for the node's address.
 pub fn start_ring_with(n: u8, env: &[(&str, &str)]) -> Res<Vec<Node>> {
     start_ring_of(kvnode()?, 2..2 + n, env)
 }
@@ -209,7 +209,11 @@ pub fn start_ring_of(program: &Path, places: Range<u8>, env: &[(&str, &str)]) ->
     for ip in places.map(loopback) {
         ensure_free(ip)?;
         let args = ["--listen", &ip.to_string(), "--join", &first];
-        nodes.push(Node::start_program(program, ip, &args, env)?);
+        let values: Vec<String> =
+            env.iter().map(|(_, value)| value.replace("{ip}", &ip.to_string())).collect();
+        let env: Vec<(&str, &str)> =
+            env.iter().zip(&values).map(|((name, _), value)| (*name, &**value)).collect();
+        nodes.push(Node::start_program(program, ip, &args, &env)?);
     }
     for node in &mut nodes {
         node.wait_ready()?;

@@ -14,6 +14,8 @@ mod debian;
 mod deployment;
 mod discovery;
 mod dns;
+mod erlang_clients;
+mod erlang_frames;
 mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
@@ -63,6 +65,8 @@ enum Need {
     Dig,
     /// A private network, `dig`, and the program whose version this command prints, if any.
     Dns(&'static [&'static str]),
+    /// A private network, `erl`, a JDK and JInterface.
+    Erlang,
     /// Machines with systemd.
     Systemd,
     /// Machines with systemd, and the program of the last release.
@@ -107,6 +111,7 @@ impl Need {
             self,
             Need::Network
                 | Need::Dns(_)
+                | Need::Erlang
                 | Need::Engines
                 | Need::Systemd
                 | Need::SystemdAndPrevious
@@ -153,6 +158,16 @@ const CASES: &[Case] = &[
     ),
     quick("usage_errors::a_key_that_is_not_there", usage_errors::missing_key, Need::Nothing),
     quick("usage_errors::malformed_requests", malformed::garbage, Need::Nothing),
+    quick(
+        "erlang::the_store_is_shared_and_calls_are_bounded",
+        erlang_frames::one_store_and_limits,
+        Need::Nothing,
+    ),
+    quick("erlang::an_unknown_outcome_is_never_an_abort", erlang_frames::unknown_outcomes, Need::Nothing),
+    concurrent("erlang::erl_calls_every_function", erlang_clients::functions, Need::Erlang),
+    concurrent("erlang::transactions_outlive_a_node", erlang_clients::ring, Need::Erlang),
+    concurrent("erlang::the_cookie_has_a_users_permissions", erlang_clients::permissions, Need::Erlang),
+    concurrent("erlang::java_finds_the_node_through_epmd", erlang_clients::epmd_and_java, Need::Erlang),
     quick("scalaris::json_rpc_and_grpc_share_one_store", scalaris::one_store, Need::Nothing),
     concurrent("scalaris::virtual_nodes_are_added_and_removed", scalaris::virtual_nodes, Need::Nothing),
     concurrent("scalaris::the_suites_of_its_clients_pass", scalaris::clients, Need::Nothing),
@@ -263,6 +278,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Engines => machines::engine_missing(),
         Need::Dig => discovery::missing(),
         Need::Dns(program) => dns::missing(program),
+        Need::Erlang => erlang_clients::missing(),
         Need::Systemd => machines::systemd_missing(),
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| binary::previous_release().err()),
         Need::Python => interpreter(GRPC).err(),
