@@ -2,6 +2,7 @@
 
 use crate::echo::wire::EchoMessage;
 use crate::echo::wire::echo_client::EchoClient;
+use crate::erlang_rpc::ErlangConnection;
 use crate::json_rpc::{self, Connection};
 use crate::secure::Connector;
 use crate::{VALUE_BYTES, key_text};
@@ -11,7 +12,7 @@ use proto::v1::operation_result::Kind as Done;
 use proto::v1::value::Kind;
 use proto::v1::{BatchRequest, GetRequest, Operation, PutRequest, TestAndSetRequest, Value};
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tls::ClientConfig;
@@ -36,6 +37,8 @@ pub enum BenchWorkload {
     JsonWrite,
     /// Reads a key over JSON-RPC.
     JsonRead,
+    /// Writes a key as Scalaris' Java client does.
+    ErlangWrite,
 }
 
 /// Operations per batch.
@@ -191,6 +194,7 @@ pub async fn run(work: BenchWorkload, shape: LoadShape, servers: &Servers, time:
                     batch(kv.clone(), BatchRequest { operations })
                 }));
             }
+            BenchWorkload::ErlangWrite => _ = clients.spawn(erlang_writes(addr.ip(), keys, until)),
             BenchWorkload::JsonWrite | BenchWorkload::JsonRead => {
                 let (addr, secure) = (*addr, servers.secure.clone());
                 clients.spawn(async move {
@@ -220,6 +224,18 @@ pub async fn run(work: BenchWorkload, shape: LoadShape, servers: &Servers, time:
     }
     sum.elapsed = started.elapsed();
     sum
+}
+
+async fn erlang_writes(ip: IpAddr, mut keys: Keys, until: Instant) -> LoadResult {
+    let connection = match ErlangConnection::open(ip).await {
+        Ok(connection) => tokio::sync::Mutex::new(connection),
+        Err(reason) => return LoadResult::failed_to_start(reason),
+    };
+    repeat(until, || {
+        let (connection, key) = (&connection, keys.draw());
+        async move { connection.lock().await.write(&key).await }
+    })
+    .await
 }
 
 /// A batch has succeeded if all of its operations have.

@@ -4,6 +4,7 @@
 
 pub mod closed_loop;
 pub mod echo;
+pub mod erlang_rpc;
 pub mod etcd_cluster;
 pub mod json_rpc;
 pub mod secure;

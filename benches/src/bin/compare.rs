@@ -12,7 +12,7 @@
 use benches::closed_loop::{BenchWorkload, LoadResult, LoadShape, Servers, preload, run};
 use benches::usage::{CpuClock, resident_bytes};
 use benches::{KEY_BYTES, VALUE_BYTES};
-use benches::{echo, secure};
+use benches::{echo, erlang_rpc, secure};
 use harness::binary::scratch;
 use harness::poll::until;
 use harness::process::{Node, loopback, start_ring_of, start_ring_with};
@@ -31,7 +31,7 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const REPLICAS: u32 = 3;
 
 /// Each workload, its label, and its CPU budget as a multiple of the echo server's cost.
-const ROWS: [(BenchWorkload, &str, f64); 7] = [
+const ROWS: [(BenchWorkload, &str, f64); 8] = [
     (BenchWorkload::Write, "write", 1.3),
     (BenchWorkload::Read, "read", 1.2),
     (BenchWorkload::Cas, "compare-and-set", 1.4),
@@ -39,6 +39,7 @@ const ROWS: [(BenchWorkload, &str, f64); 7] = [
     (BenchWorkload::BatchRead, "read in a Batch of 100", 0.08),
     (BenchWorkload::JsonWrite, "write over JSON-RPC", f64::INFINITY),
     (BenchWorkload::JsonRead, "read over JSON-RPC", f64::INFINITY),
+    (BenchWorkload::ErlangWrite, "write over Erlang's protocol", f64::INFINITY),
 ];
 /// The budget for a single client's write latency, as a multiple of the echo server's.
 const SINGLE_CLIENT_LATENCY_RATIO_MAX: f64 = 2.0;
@@ -243,6 +244,11 @@ fn print_table(rows: &[Row], idle_cpu_percent: f64) {
         let cost = cost(rows, work);
         println!("| {name} | {cost:.1} µs | {:.2} | {} |", cost / echo, verdict(cost / echo, allowed));
     }
+    let erlang = cost(rows, BenchWorkload::ErlangWrite) / cost(rows, BenchWorkload::Write);
+    println!(
+        "\na write over Erlang's protocol: {erlang:.2} of one over gRPC, budget {}",
+        verdict(erlang, 1.0)
+    );
     let echo = alone(rows, BenchWorkload::Echo);
     println!("\n| single client | latency | relative to echo | budget |\n|---|---|---|---|");
     println!("| gRPC echo | {echo:.0} µs | 1 | |");
@@ -295,7 +301,14 @@ impl Processes {
             env.extend(named.map(|(name, path)| (name, path.unwrap_or_default().display().to_string())));
         }
         let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let (echo, nodes) = (Echo::start(folder.as_deref())?, start_ring_with(3, &env)?);
+        // The other program may be older than these settings.
+        let erlang = [
+            ("KVNODE_ERLANG_LISTEN", "{ip}"),
+            ("KVNODE_ERLANG_COOKIE", erlang_rpc::COOKIE),
+            ("KVNODE_ERLANG_EPMD", "0"),
+        ];
+        let (echo, nodes) =
+            (Echo::start(folder.as_deref())?, start_ring_with(3, &[&env[..], &erlang].concat())?);
         for node in &nodes {
             until("replication", Duration::from_secs(20), || grpc::sees_fully_replicated(&node.endpoint()))?;
         }
@@ -342,7 +355,9 @@ async fn compare(settings: &Settings, processes: &Processes) -> Res<()> {
             let row = measure(work, shape, settings.seconds, side, clock).await?;
             print_row("", &row);
             rows.push(row);
-            if let Some(other) = other.as_ref().filter(|_| work != BenchWorkload::Echo && shape.clients > 1) {
+            let is_compared =
+                !matches!(work, BenchWorkload::Echo | BenchWorkload::ErlangWrite) && shape.clients > 1;
+            if let Some(other) = other.as_ref().filter(|_| is_compared) {
                 let row = measure(work, shape, settings.seconds, other, clock).await?;
                 print_row("beside", &row);
                 others.push(row);
