@@ -75,6 +75,7 @@ impl PendingOperation {
                 | GatewayOp::TxnStatus(_)
                 | GatewayOp::Query(..)
                 | GatewayOp::FollowerRead(..)
+                | GatewayOp::Backup(..)
         );
         if self.unanswered.is_empty() || is_reading {
             OperationResult::Unavailable(waited)
@@ -230,6 +231,7 @@ impl Gateway {
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
             GatewayOp::FinishTxn(tx, commits) => PartitionOp::FinishTxn(*tx, *commits),
+            GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(nonce) => PartitionOp::OpenSession(*nonce),
             GatewayOp::Execute(action) | GatewayOp::TryExecute(action) => {
                 let action = action.clone();
@@ -283,6 +285,9 @@ impl Gateway {
     /// The cached leader if there is one, or else a target member, which should know the leader.
     fn pick_target(&mut self, ctx: &mut Context, op_id: u64) -> Option<NodeRef> {
         let o = self.get(op_id)?;
+        if let GatewayOp::Backup(Some(node), _) = o.operation {
+            return Some(node);
+        }
         let (partition, last) = (o.partition, o.target);
         if let Some(leader) = self.sessions.leader(partition).filter(|l| ctx.is_live(l.id)) {
             return Some(leader);
@@ -383,8 +388,11 @@ impl Gateway {
             AttemptResult::Applied(_)
             | AttemptResult::Read { .. }
             | AttemptResult::TxnStatus(_)
-            | AttemptResult::Queried(_) => {
-                self.sessions.set_leader(partition, Some(from));
+            | AttemptResult::Queried(_)
+            | AttemptResult::Backup(_) => {
+                if !matches!(o.operation, GatewayOp::Backup(Some(_), _)) {
+                    self.sessions.set_leader(partition, Some(from));
+                }
                 self.complete(ctx, op_id, OperationResult::Answered(outcome));
             }
         }

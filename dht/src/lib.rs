@@ -4,6 +4,7 @@
 //! on the crates `ring`, `paxos` and `store`; `docs/protocol.md` describes how they work together.
 
 mod admin;
+mod backup;
 mod config;
 mod context;
 mod durability;

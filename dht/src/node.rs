@@ -16,6 +16,7 @@ use crate::admin::inspection::Inspections;
 use crate::admin::listing::Listings;
 use crate::admin::removal;
 use crate::admin::upgrade::Upgrade;
+use crate::backup::Backups;
 use crate::config::Config;
 use crate::context::Context;
 use crate::durability::{self, WalWriter};
@@ -36,6 +37,7 @@ use crate::replication::Replicas;
 use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
 use messages::api::{Effect, Failure, Phase, Reply, Request, RequestId};
+use messages::backup::{BackupError, BackupRequest};
 use messages::message::Message;
 use messages::trace::Trace;
 use messages::tx::report::TxReport;
@@ -62,6 +64,7 @@ pub struct DhtNode {
     stopping: Stopping,
     greetings: Greetings,
     upgrade: Upgrade,
+    backups: Backups,
     wal: WalWriter,
     death_proofs: DeathProofs,
     pub(crate) routing: Routing,
@@ -134,6 +137,7 @@ impl DhtNode {
             stopping: Stopping::default(),
             greetings: Greetings::default(),
             upgrade: Upgrade::default(),
+            backups: Backups::default(),
             wal: WalWriter::default(),
             death_proofs: DeathProofs::default(),
             routing: Routing::default(),
@@ -328,6 +332,7 @@ impl DhtNode {
                 ctx.reply(id, Reply::Removed(outcome));
             }
             Request::FinishUpgrade { is_dry_run } => self.upgrade.begin(ctx, id, is_dry_run),
+            Request::Backup(request) => self.begin_backup_step(id, *request),
         }
         self.drain_queues();
     }
@@ -509,6 +514,18 @@ impl DhtNode {
         self.ctx.reply(id, reply);
     }
 
+    fn begin_backup_step(&mut self, id: RequestId, request: BackupRequest) {
+        match self.admission_failure() {
+            Some(failure) => self.ctx.reply(id, Reply::Backup(Box::new(Err(BackupError::Failed(failure))))),
+            None => self.backups.begin(&mut self.ctx, &mut self.gateway, id, request),
+        }
+    }
+
+    /// Why this node takes no further operation now, if so.
+    fn admission_failure(&self) -> Option<Failure> {
+        self.not_ready().or((self.gateway.count() >= self.ctx.config.operations_max).then_some(Failure::Busy))
+    }
+
     /// Starts a client's operation, unless it has to be rejected immediately.
     fn begin_operation(
         &mut self,
@@ -517,15 +534,8 @@ impl DhtNode {
         at: PartitionId,
         operation: GatewayOp,
     ) {
-        let not_ready = self.not_ready();
+        let failure = self.admission_failure().or(refused);
         let ctx = &mut self.ctx;
-        let failure = if not_ready.is_some() {
-            not_ready
-        } else if self.gateway.count() >= ctx.config.operations_max {
-            Some(Failure::Busy)
-        } else {
-            refused
-        };
         match failure {
             Some(f) => ctx.reply(id, Reply::Failed(f)),
             None => self.gateway.begin(ctx, Waiter::Client(id), at, operation),

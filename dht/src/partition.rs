@@ -8,12 +8,15 @@
 //!
 //! Source: `docs/protocol.md`, "A partition's log".
 
+mod backup;
 mod blocked;
 mod query;
 mod reads;
 
 use crate::context::Context;
+use backup::Holds;
 use core::time::Duration;
+use messages::backup::BackupOp;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use paxos::{Index, Outbox, Replica};
@@ -102,13 +105,15 @@ struct PendingRequests {
     proposals: BTreeMap<ProposalKey, Vec<Caller>>,
     blocked: Vec<BlockedRequest>,
     watches: Vec<ParkedWatch>,
+    holds: Holds,
 }
 
 /// The keys and memory usage of one replica, or of all replicas on a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReplicaUsage {
     pub(crate) keys: usize,
-    /// Records with their history, and writes that were proposed here and not applied yet.
+    /// Records with their history, states that backups have pinned, and writes that were proposed here and not
+    /// applied yet.
     pub(crate) bytes: usize,
     /// The part of `bytes` that compaction can free.
     pub(crate) history_bytes: usize,
@@ -196,7 +201,7 @@ impl Partition {
     pub(crate) fn usage(&mut self) -> ReplicaUsage {
         ReplicaUsage {
             keys: self.records.len(),
-            bytes: self.records.bytes() + self.proposed_bytes,
+            bytes: self.records.bytes() + self.records.pinned_bytes() + self.proposed_bytes,
             history_bytes: self.records.collections().history_bytes(),
             log_bytes: self.log_bytes(),
         }
@@ -226,7 +231,10 @@ impl Partition {
 
     /// The number of pending operations, excluding parked watches.
     pub(crate) fn waiting(&self) -> usize {
-        self.pending.reads.len() + self.pending.proposals.len() + self.pending.blocked.len()
+        self.pending.reads.len()
+            + self.pending.proposals.len()
+            + self.pending.blocked.len()
+            + self.pending.holds.waiting.len()
     }
 
     /// Handles an attempt at the leader.
@@ -236,7 +244,17 @@ impl Partition {
         caller: Caller,
         op: PartitionOp,
     ) -> AttemptEffect {
-        if self.waiting() >= ctx.config.waiting_per_partition_max {
+        let is_closed = self.records.is_restoring()
+            && !matches!(
+                op,
+                PartitionOp::Backup(_)
+                    | PartitionOp::OpenSession(_)
+                    | PartitionOp::Execute(_, Action::Restore { .. })
+            );
+        // A backup's second read must get through to a partition that its hold has filled.
+        let is_full =
+            self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
+        if is_closed || is_full {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             return AttemptEffect::Nothing;
         }
@@ -245,6 +263,15 @@ impl Partition {
             PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
             PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),
+            PartitionOp::Backup(op) => match *op {
+                BackupOp::Pin { id, hold_ms } => self.begin_pin(ctx, caller, id, hold_ms),
+                BackupOp::Confirm(id) => self.confirm_pin(ctx, caller, id),
+                BackupOp::Inspect => self.handle_read(ctx, caller, ReadTarget::RestoreState),
+                // These need no leader, and `Replicas` has answered them.
+                BackupOp::Page { .. } | BackupOp::KeepAlive(_) | BackupOp::Release(_) => {
+                    AttemptEffect::Nothing
+                }
+            },
             PartitionOp::OpenSession(nonce) => {
                 self.propose(ctx, caller, Command::OpenSession { gateway: caller.node.id, nonce })
             }
@@ -272,6 +299,10 @@ impl Partition {
     }
 
     fn propose(&mut self, ctx: &mut Context, caller: Caller, command: Command) -> AttemptEffect {
+        if self.pending.holds.is_active() {
+            self.pending.holds.waiting.push((Some(caller), command));
+            return AttemptEffect::Nothing;
+        }
         let (name, bytes) = (ProposalKey::of(&command), command.size_bytes());
         if self.log.propose(command).is_none() {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
@@ -291,6 +322,10 @@ impl Partition {
 
     /// Proposes a command that has no caller. Returns whether the log accepted the proposal.
     pub(crate) fn propose_internal(&mut self, command: Command) -> bool {
+        if self.pending.holds.is_active() {
+            self.pending.holds.waiting.push((None, command));
+            return true;
+        }
         let is_proposed = self.log.propose(command).is_some();
         self.has_unsent |= is_proposed;
         is_proposed
@@ -329,7 +364,7 @@ impl Partition {
                 self.unblock(ctx, *tx);
             }
             if self.log.is_leader() {
-                self.track_expiry(ctx, index, command);
+                self.track_expiry(ctx, self.records.version_at(index), command);
             } else if let Command::Execute { seq, action } = command
                 && is_delivered_locally(action, &answer)
                 && self.records.sessions().get(seq.session).is_some_and(|t| t.gateway == ctx.me.id)
@@ -358,6 +393,7 @@ impl Partition {
     pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
         (self.expiry, self.proposed_bytes) = (None, 0);
         let pending = core::mem::take(&mut self.pending);
+        pending.holds.reject(ctx);
         let refused =
             pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
         let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));

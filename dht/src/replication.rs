@@ -15,6 +15,7 @@ mod expiry;
 mod flush;
 mod memory;
 mod persistence;
+mod pins;
 
 use crate::context::Context;
 use crate::context::journal::Stream;
@@ -70,6 +71,8 @@ pub(crate) struct Replicas {
     /// The next expiry in each partition that this node leads.
     expiries: BTreeMap<PartitionId, Time>,
     next_expiry: Option<Time>,
+    /// When the pins of each backup are dropped.
+    pin_deadlines: BTreeMap<u64, Time>,
     flush_queue: FlushQueue,
     usage: ReplicaUsage,
     /// The largest write that waits for history or log to be freed.
@@ -202,7 +205,8 @@ impl Replicas {
     /// Restarts a partition from the local replica, with this node as only member. Returns its number of
     /// keys.
     pub(crate) fn force_recover(&mut self, ctx: &mut Context, id: PartitionId, start_index: Index) -> usize {
-        let mut records = Records::default();
+        let version_offset = self.iter().map(|p| p.records.version_at(0)).max().unwrap_or(0);
+        let mut records = Records::with_version_offset(version_offset);
         if let Some(p) = self.remove(ctx, id) {
             records = p.records;
             for (index, entry) in p.log.undecided() {
@@ -263,6 +267,9 @@ impl Replicas {
 
     /// Handles an attempt from a gateway.
     pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
+        if matches!(&op, PartitionOp::Backup(op) if self.on_pin_operation(ctx, id, caller, op)) {
+            return;
+        }
         let rejection =
             if let PartitionOp::Execute(_, action) = &op { self.admit(ctx, id, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
@@ -292,6 +299,10 @@ impl Replicas {
                 self.flush_queue.needs_check = true;
                 if self.flush_queue.reading.last() != Some(&id) {
                     self.flush_queue.reading.push(id);
+                }
+                if p.has_unsent {
+                    // The read may have ended a backup's hold.
+                    self.flush_queue.proposed.push(id);
                 }
             }
             AttemptEffect::Nothing => {}
@@ -506,6 +517,7 @@ impl Replicas {
             }
         }
         self.expire_due(ctx);
+        self.expire_pins(ctx);
     }
 
     fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
@@ -528,7 +540,12 @@ impl Replicas {
         let next_end = self
             .next_expiry
             .map(|at| at.min(ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2)));
-        self.next_election.into_iter().chain(self.next_tick).chain(next_end).min()
+        self.next_election
+            .into_iter()
+            .chain(self.next_tick)
+            .chain(next_end)
+            .chain(self.pin_deadlines.values().copied())
+            .min()
     }
 
     /// A summary of the pending work, for debugging a failed simulator run.

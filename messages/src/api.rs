@@ -8,6 +8,7 @@ pub use status::{
     PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport,
 };
 
+use crate::backup::{BackupError, BackupReply, BackupRequest};
 use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::message::{JoinRefusal, Message};
 use crate::trace::Trace;
@@ -129,6 +130,8 @@ pub enum Request {
         /// Only report what stands in the way.
         is_dry_run: bool,
     },
+    /// A step of a backup or a restore.
+    Backup(Box<BackupRequest>),
 }
 
 /// The reply to a [`Request`].
@@ -206,6 +209,8 @@ pub enum Reply {
     Removed(RemoveOutcome),
     /// To `FinishUpgrade`.
     Upgrade(Box<UpgradeReport>),
+    /// To `Backup`.
+    Backup(Box<Result<BackupReply, BackupError>>),
 }
 
 /// One call of a transaction: operations to execute against its log, optionally followed by the commit.

@@ -4,6 +4,7 @@
 //! protocol, does not need to depend on it.
 
 pub mod api;
+pub mod backup;
 pub mod bounded;
 pub mod collections;
 pub mod counters;

@@ -12,6 +12,7 @@
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
+use crate::backup::{BackupOp, BackupOpResult};
 use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::greeting::Greeting;
 use paxos::{Ballot, Index, Membership, PaxosBody};
@@ -86,6 +87,8 @@ pub enum PartitionOp {
     Execute(SessionSeq, Action),
     /// Release a transaction's locks in this partition, applying its writes if the flag says committed.
     FinishTxn(TxId, bool),
+    /// A step of a backup, or the check before a restore. Needs feature level 1.
+    Backup(Box<BackupOp>),
 }
 
 /// Why an attempt was rejected. A rejected attempt has no effect, now or later.
@@ -123,6 +126,8 @@ pub enum AttemptResult {
     Rejected(Rejection),
     /// The receiver lost its leadership after proposing. The outcome is unknown: retry at the next leader.
     LeadershipLost,
+    /// To [`PartitionOp::Backup`].
+    Backup(Box<BackupOpResult>),
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.

@@ -10,6 +10,7 @@
 //!
 //! Source: etcd's data model.
 
+mod backup;
 mod history;
 mod item;
 mod query;

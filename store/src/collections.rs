@@ -144,7 +144,12 @@ impl Collections {
         self.change(index, name, on_changed, |c| c.compact(first));
     }
 
-    fn change<T>(
+    /// Removes and returns all collections. New ones start at `revision`.
+    pub(crate) fn clear(&mut self, revision: Index) -> BTreeMap<Key, Collection> {
+        core::mem::replace(self, Collections { dropped: revision, ..Collections::default() }).all
+    }
+
+    pub(crate) fn change<T>(
         &mut self,
         index: Index,
         name: &Key,

@@ -7,6 +7,7 @@ use crate::change::{Change, ChangeRefusal};
 use crate::collection::{Edit, EditResult, LeaseId, StoreError};
 use crate::key::Key;
 use crate::record::Index;
+use crate::restore::{RestoreId, RestoreStep};
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
 use crate::value::Value;
 use ring::{NodeId, PartitionId};
@@ -136,6 +137,20 @@ pub enum Action {
         /// The commit ID.
         op: CommitId,
     },
+    /// A step of a restore. Needs feature level 1.
+    Restore {
+        /// The restore.
+        id: RestoreId,
+        /// The step.
+        step: RestoreStep,
+    },
+    /// Moves a collection to a later revision without an event, and compacts it there. Needs feature level 1.
+    RaiseRevision {
+        /// The collection's name.
+        collection: Key,
+        /// The revision that the new one exceeds.
+        above: Index,
+    },
 }
 
 /// The result of applying a command.
@@ -216,7 +231,8 @@ impl Action {
             Action::Edit { collection, edit } => collection.as_bytes().len() + edit.size_bytes(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => of_keys(keys),
             Action::Decide { participants, .. } => 8 * participants.len(),
-            Action::Abort { .. } | Action::Resolve { .. } => 0,
+            Action::Restore { step, .. } => step.size_bytes(),
+            Action::Abort { .. } | Action::Resolve { .. } | Action::RaiseRevision { .. } => 0,
         }
     }
 
@@ -228,7 +244,11 @@ impl Action {
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => {
                 keys.iter().all(|(_, _, i)| matches!(i, Intent::Keep | Intent::Delete))
             }
-            Action::Decide { .. } | Action::Abort { .. } | Action::Resolve { .. } => true,
+            Action::Restore { step, .. } => !matches!(step, RestoreStep::Load(_)),
+            Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::RaiseRevision { .. } => true,
         }
     }
 }

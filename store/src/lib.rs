@@ -3,6 +3,7 @@
 //! [`Records`] applies commands in log order. It is deterministic: the same commands give the same state and
 //! the same results at every replica. This crate does no IO and knows nothing about consensus.
 
+pub mod backup;
 pub mod change;
 pub mod collection;
 pub mod collections;
@@ -11,6 +12,7 @@ pub mod expiry;
 pub mod key;
 pub mod record;
 pub mod records;
+pub mod restore;
 pub mod sessions;
 pub mod snapshot;
 mod snapshot_progress;

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. The same commands in the same order give the same state and the same results at every replica.
-//! 2. A record's version is the index of the entry that wrote it, or that locked the key for the write.
+//! 2. A record's version is the index of the entry that wrote it, or that locked the key for the write, plus
+//!    the offset of [`crate::restore`].
 //! 3. Each sequence number of a client session is applied at most once; see [`crate::sessions`].
 //! 4. Every command respects transaction locks, even if it takes none itself.
 //!
@@ -10,11 +11,13 @@
 //!
 //! Source: `docs/protocol.md`, on client sessions and transactions.
 
+use crate::backup::Pin;
 use crate::change::{Change, ChangeOutcome};
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::key::Key;
 use crate::record::{Index, Record};
+use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
@@ -41,7 +44,9 @@ pub struct Records {
     pub(crate) expiring: BTreeMap<Key, (Index, u64)>,
     pub(crate) collections: Collections,
     bytes: usize,
+    pub(crate) versioning: Versioning,
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
+    pub(crate) pins: Vec<Pin>,
 }
 
 /// The result of looking up a plain key.
@@ -94,7 +99,10 @@ impl Records {
     /// Whether there is no client data: no key, no collection (which may hold only leases or history), and no locked key whose
     /// transaction may have committed.
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.collections.is_empty() && self.locks.is_empty()
+        self.records.is_empty()
+            && self.collections.is_empty()
+            && self.locks.is_empty()
+            && !self.is_restoring()
     }
 
     /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
@@ -161,7 +169,13 @@ impl Records {
 
     /// Applies the command of the entry at `index`.
     pub fn apply(&mut self, index: Index, command: &Command) -> CommandResult {
+        let index = self.version_at(index);
         match command {
+            Command::Expire { .. } | Command::ExpireLease { .. } | Command::Compact { .. }
+                if self.is_restoring() =>
+            {
+                CommandResult::Aborted
+            }
             Command::Execute { seq, action } => self.apply_once(index, seq, action),
             Command::OpenSession { gateway, nonce } => {
                 CommandResult::Done { version: self.sessions.open(index, *gateway, *nonce), value: None }
@@ -194,6 +208,7 @@ impl Records {
             Command::ExpireLease { collection, lease, granted } => {
                 let on_changed = change_tracker(&mut self.outgoing, collection, index);
                 self.collections.expire(index, collection, (*lease, *granted), on_changed);
+                self.save_items(collection, index);
                 CommandResult::Done { version: index, value: None }
             }
             Command::Compact { collection, first } => {
@@ -224,6 +239,10 @@ impl Records {
 
     fn execute(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match action {
+            Action::Restore { id, step } => self.restore(index, *id, step),
+            // It was proposed before the restore closed the partition. The gateway retries it in a new session.
+            _ if self.is_restoring() => CommandResult::Closed,
+            Action::RaiseRevision { collection, above } => self.raise_revision(index, collection, *above),
             Action::Change { key, change, value_bytes_max } => {
                 if let Some(lock) = self.locks.get(key) {
                     return CommandResult::Locked(lock.tx);
@@ -253,7 +272,9 @@ impl Records {
             }
             Action::Edit { collection, edit } => {
                 let on_changed = change_tracker(&mut self.outgoing, collection, index);
-                CommandResult::Edited(Box::new(self.collections.edit(index, collection, edit, on_changed)))
+                let edited = self.collections.edit(index, collection, edit, on_changed);
+                self.save_items(collection, index);
+                CommandResult::Edited(Box::new(edited))
             }
             Action::Commit { keys, op } => self.commit(index, keys, *op),
             Action::Lock { tx, keys } => {
@@ -362,7 +383,10 @@ impl Records {
         }
     }
 
-    fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
+    pub(crate) fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
+        if !self.pins.is_empty() {
+            self.save_key(key);
+        }
         for o in &mut self.outgoing {
             o.mark_changed(SnapshotCursor::Key(key.clone()), version);
         }
@@ -401,7 +425,7 @@ impl Records {
 }
 
 /// Returns a callback that marks a collection's key as changed in all outgoing snapshots.
-fn change_tracker<'a>(
+pub(crate) fn change_tracker<'a>(
     outgoing: &'a mut [OutgoingSnapshot],
     collection: &'a Key,
     index: Index,

@@ -12,6 +12,7 @@ use crate::collections::{CollectionMetadata, KeyHistoryChunk};
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::records::Records;
+use crate::restore::Versioning;
 use crate::sessions::{ClientSession, ClientSessions};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, KeyLock};
@@ -46,6 +47,7 @@ pub struct SnapshotChunk {
     /// Histories of keys in collections.
     pub histories: Vec<KeyHistoryChunk>,
     /// The rest of the partition's state. Only the last chunk has it.
+    #[serde(with = "metadata_encoding")]
     pub metadata: Option<Box<SnapshotMetadata>>,
 }
 
@@ -69,6 +71,44 @@ pub struct SnapshotMetadata {
     expiring: Vec<(Key, (Index, u64))>,
     collections: Vec<CollectionMetadata>,
     collections_dropped: Index,
+    #[serde(skip)]
+    versioning: Versioning,
+}
+
+/// The metadata's encoding is frozen as that of an `Option`. A partition that was restored or raised needs one more
+/// field, and gets a third variant.
+mod metadata_encoding {
+    use super::{SnapshotMetadata, Versioning};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    enum Encoded<M> {
+        None,
+        Some(M),
+        WithVersioning(M, Versioning),
+    }
+
+    pub(super) fn serialize<S: Serializer>(
+        metadata: &Option<Box<SnapshotMetadata>>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        match metadata {
+            None => Encoded::None,
+            Some(m) if m.versioning == Versioning::default() => Encoded::Some(m),
+            Some(m) => Encoded::WithVersioning(m, m.versioning),
+        }
+        .serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Box<SnapshotMetadata>>, D::Error> {
+        Ok(match Encoded::<Box<SnapshotMetadata>>::deserialize(from)? {
+            Encoded::None => None,
+            Encoded::Some(m) => Some(m),
+            Encoded::WithVersioning(m, versioning) => Some(Box::new(SnapshotMetadata { versioning, ..*m })),
+        })
+    }
 }
 
 impl Records {
@@ -186,6 +226,7 @@ impl Records {
             expiring: self.expiring.iter().map(|(k, m)| (k.clone(), *m)).collect(),
             collections: self.collections.metadata(),
             collections_dropped: self.collections.dropped,
+            versioning: self.versioning,
         }
     }
 }
@@ -225,6 +266,7 @@ impl IncomingSnapshot {
         records.decisions = metadata.decisions.into_iter().collect();
         records.commits = metadata.commits.into_iter().collect();
         records.removed = metadata.removed;
+        records.versioning = metadata.versioning;
         records.expiring = metadata.expiring.into_iter().collect();
         records.collections.finish_snapshot(metadata.collections, metadata.collections_dropped);
         records.recount_bytes();

@@ -29,7 +29,7 @@ impl OutgoingSnapshot {
     /// Records that the entry at `index` changed a key, which must be sent again if it was sent already.
     pub(crate) fn mark_changed(&mut self, cursor: SnapshotCursor, index: Index) {
         if self.sent_up_to.as_ref().is_some_and(|g| cursor <= *g) {
-            self.changed.entry(cursor).or_insert(index);
+            self.changed.entry(cursor).and_modify(|first| *first = index.min(*first)).or_insert(index);
         }
     }
 }

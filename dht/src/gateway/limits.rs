@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use messages::api::Failure;
+use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
 use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
 
@@ -12,6 +13,18 @@ pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>)
     check(config, collection, None)
         .or_else(|| txn.and_then(|t| check_ops(config, t)))
         .or((!is_valid).then_some(Failure::KeyTwice))
+}
+
+/// The reason not to restore this entry, if there is one.
+pub(crate) fn check_backup_entry(config: &Config, entry: &BackupEntry) -> Option<Failure> {
+    let (key, value) = match entry {
+        BackupEntry::Lease { collection, .. } => (collection, None),
+        BackupEntry::Key { key, value, .. } => (key, Some(value)),
+        BackupEntry::Item { item, .. } => (&item.key, item.value.as_ref()),
+    };
+    check(config, entry.routing_key(), None)
+        .or_else(|| key_too_long(config, key))
+        .or_else(|| value_too_long(config, value?.as_bytes().len()))
 }
 
 fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {

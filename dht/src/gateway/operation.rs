@@ -2,9 +2,10 @@
 
 use super::SessionKey;
 use core::time::Duration;
+use messages::backup::BackupOp;
 use messages::collections::Query;
 use messages::message::{AttemptResult, Rejection};
-use ring::PartitionId;
+use ring::{NodeRef, PartitionId};
 use store::{Action, Key, SessionSeq, TxId};
 
 /// The recipient of an operation's result.
@@ -24,6 +25,8 @@ pub(crate) enum Waiter {
     Compaction(PartitionId),
     /// This gateway, to acknowledge large responses.
     Ack,
+    /// A phase of a backup or restore that this node coordinates, and the operation's partition.
+    Backup(u64, PartitionId),
 }
 
 /// An operation on one partition.
@@ -45,6 +48,8 @@ pub(crate) enum GatewayOp {
     TryExecute(Action),
     /// Like `Execute`, with a sequence number that was reserved earlier.
     ExecuteWithSeq(SessionSeq, Action),
+    /// A step of a backup, at the given node or else at the leader.
+    Backup(Option<NodeRef>, Box<BackupOp>),
 }
 
 impl GatewayOp {
@@ -60,6 +65,7 @@ impl GatewayOp {
             | GatewayOp::Query(..)
             | GatewayOp::FollowerRead(..)
             | GatewayOp::FinishTxn(..)
+            | GatewayOp::Backup(..)
             | GatewayOp::OpenSession(_) => 0,
         }
     }

@@ -213,6 +213,9 @@ impl DhtNode {
                 );
             }
             Waiter::Compaction(partition) => self.reclaim.on_compaction_done(partition),
+            Waiter::Backup(job, partition) => {
+                self.backups.on_result(ctx, &mut self.gateway, (job, partition), result)
+            }
             Waiter::Session(_) | Waiter::Ack => {}
         }
     }
@@ -356,6 +359,7 @@ impl DhtNode {
             self.replicas.close_all_dead_sessions(ctx);
         }
         self.greetings.maintain(ctx);
+        self.backups.maintain(ctx);
         self.replicas.request_repairs(ctx);
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let (keys, bytes) = (count(self.replicas.keys()), count(self.replicas.bytes()));

@@ -22,9 +22,12 @@ impl Partition {
             Action::Change { key, .. } => lock_holder(key),
             Action::Commit { keys, .. } => keys.iter().find_map(|(k, _, _)| lock_holder(k)),
             Action::Lock { tx, keys } => keys.iter().find_map(|(k, _, _)| lock_holder(k).filter(|l| l != tx)),
-            Action::Edit { .. } | Action::Decide { .. } | Action::Abort { .. } | Action::Resolve { .. } => {
-                None
-            }
+            Action::Edit { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::Restore { .. }
+            | Action::RaiseRevision { .. } => None,
         }
     }
 

@@ -10,6 +10,7 @@ use paxos::Index;
 use ring::Time;
 use store::collection::{HistoryLimits, RangeEnd};
 use store::expiry::{Expiring, ExpiryTimers};
+use store::restore::RestoreStep;
 use store::{Action, Change, Command, Edit, Key, LeaseId, StoreError};
 
 /// The approximate size limit of one batch of changes.
@@ -29,6 +30,13 @@ pub(super) struct ParkedWatch {
     /// The last index sent when the query arrived. Followers may know it as decided, so the reply covers it.
     sent: Index,
     deadline: Time,
+}
+
+/// The last entry of a partition's log, and the difference between a revision and the index of its entry.
+#[derive(Clone, Copy, Debug)]
+struct LogPosition {
+    chosen: Index,
+    version_offset: Index,
 }
 
 impl Partition {
@@ -68,7 +76,7 @@ impl Partition {
         let data = match &query {
             Query::Page(range, budget) => collection.page(range, *budget).map(QueryData::Page),
             Query::Changes { after, include_previous } => {
-                changes(&collection, self.log.chosen(), *after, *include_previous)
+                changes(&collection, self.position(), *after, *include_previous)
             }
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Lease(id) => match lease_timer(*id) {
@@ -116,7 +124,7 @@ impl Partition {
 
     /// Reads a range of a collection from this replica's state.
     pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<QueryResult, StoreError>> {
-        let Query::Page(range, budget) = query else { return None };
+        let (Query::Page(range, budget), false) = (query, self.records.is_restoring()) else { return None };
         let collection = self.records.collections().get(name);
         let page = collection.page(range, *budget).map(QueryData::Page);
         Some(page.map(|data| QueryResult { revision: collection.revision(), data }))
@@ -130,7 +138,7 @@ impl Partition {
         name: &Key,
         query: &Query,
     ) -> Option<Result<QueryResult, StoreError>> {
-        if !self.log.is_member(&ctx.process) {
+        if !self.log.is_member(&ctx.process) || self.records.is_restoring() {
             return None;
         }
         if *query != Query::Leases {
@@ -143,17 +151,25 @@ impl Partition {
 
     /// Answers the parked watches whose collection has changed.
     pub(super) fn notify_watches(&mut self, ctx: &mut Context) {
-        let (collections, chosen) = (self.records.collections(), self.log.chosen());
+        if self.records.is_restoring() {
+            return;
+        }
+        let (collections, position) = (self.records.collections(), self.position());
+        let chosen = position.chosen;
         let has_changes =
             |f: &mut ParkedWatch| f.sent <= chosen && collections.get(&f.collection).revision() > f.after;
         let ready: Vec<ParkedWatch> = self.pending.watches.extract_if(.., has_changes).collect();
         for f in ready {
             let collection = collections.get(&f.collection);
             let revision = collection.revision();
-            let data = changes(&collection, chosen, f.after, f.include_previous);
+            let data = changes(&collection, position, f.after, f.include_previous);
             let result = data.map(|data| QueryResult { revision, data });
             f.caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
         }
+    }
+
+    fn position(&self) -> LogPosition {
+        LogPosition { chosen: self.log.chosen(), version_offset: self.records.version_at(0) }
     }
 
     /// Starts the expiry timers of all keys and leases when this node becomes the leader.
@@ -191,7 +207,12 @@ impl Partition {
                 }
                 collection
             }
-            Command::Compact { collection, .. } | Command::ExpireLease { collection, .. } => collection,
+            Command::Execute { action: Action::Restore { step: RestoreStep::Finish, .. }, .. } => {
+                return self.start_expiry(ctx);
+            }
+            Command::Execute { action: Action::RaiseRevision { collection, .. }, .. }
+            | Command::Compact { collection, .. }
+            | Command::ExpireLease { collection, .. } => collection,
             Command::Execute { .. }
             | Command::OpenSession { .. }
             | Command::CloseSession { .. }
@@ -219,11 +240,16 @@ impl Partition {
         }
     }
 
-    /// The time of the next expiry or timeout of a parked watch.
+    /// The time of the next expiry, or timeout of a parked watch or a hold.
     pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
         let watch = self.pending.watches.iter().map(|f| f.deadline).min();
         let running_time = self.expiry.as_ref().and_then(|t| t.next_deadline(ctx.config.history_retention));
-        running_time.map(|at| ctx.now + at.since(ctx.running_time)).into_iter().chain(watch).min()
+        running_time
+            .map(|at| ctx.now + at.since(ctx.running_time))
+            .into_iter()
+            .chain(watch)
+            .chain(self.pending.holds.next_deadline())
+            .min()
     }
 
     /// Proposes the expiries that are due, and answers parked watches that have timed out. A reply without
@@ -259,15 +285,18 @@ fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
         && (after > revision || recovery_epoch(after) < recovery_epoch(revision))
 }
 
-/// The first changes after revision `after`. `chosen` is the last entry of the partition's log.
+/// The first changes after revision `after`.
 fn changes(
     collection: &store::Collection,
-    chosen: Index,
+    LogPosition { chosen, version_offset }: LogPosition,
     after: Index,
     include_previous: bool,
 ) -> Result<QueryData, StoreError> {
-    if crosses_recovery(chosen, collection.revision(), after) {
-        return Err(StoreError::Compacted((recovery_epoch(chosen) << RECOVERY_EPOCH_SHIFT) + 1));
+    let index = |revision: Index| revision.saturating_sub(version_offset);
+    if crosses_recovery(chosen, index(collection.revision()), index(after)) {
+        return Err(StoreError::Compacted(
+            (recovery_epoch(chosen) << RECOVERY_EPOCH_SHIFT) + 1 + version_offset,
+        ));
     }
     let mut revisions = collection.changes(after, include_previous, CHANGES_BYTES_MAX)?;
     // Only the last revision can be large, since it ends the batch.

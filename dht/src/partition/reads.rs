@@ -5,10 +5,12 @@
 
 use super::{AttemptEffect, BlockedOp, BlockedRequest, Caller, Partition};
 use crate::context::Context;
+use messages::backup::BackupOpResult;
 use messages::collections::Query;
-use messages::message::AttemptResult;
+use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
 use smallvec::SmallVec;
+use store::backup::PinId;
 use store::{Key, TxId, TxnStatus};
 
 /// A read that waits for a leadership check, or for entries to be applied.
@@ -38,6 +40,10 @@ pub(super) enum ReadTarget {
     TxnStatus(TxId),
     Query(Key, Box<Query>),
     ReadIndex,
+    Pin(PinId),
+    /// The end of the log when a backup's second read arrived.
+    Confirm(Index),
+    RestoreState,
 }
 
 impl Partition {
@@ -62,7 +68,16 @@ impl Partition {
 
     /// Queues a read for the next leadership check.
     pub(super) fn queue_read(&mut self, caller: Caller, target: ReadTarget) -> AttemptEffect {
-        let after = self.log.highest_sent();
+        self.queue_read_after(caller, target, self.log.highest_sent())
+    }
+
+    /// Like `queue_read`, for a read that waits for the entries up to `after`.
+    pub(super) fn queue_read_after(
+        &mut self,
+        caller: Caller,
+        target: ReadTarget,
+        after: Index,
+    ) -> AttemptEffect {
         self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::CheckDue, after, target });
         AttemptEffect::ReadQueued
     }
@@ -114,7 +129,22 @@ impl Partition {
     }
 
     pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: Caller, target: ReadTarget) {
+        let backup = |result| AttemptResult::Backup(Box::new(result));
         let key = match target {
+            ReadTarget::Pin(id) => {
+                let result = self.pin(ctx, id);
+                return caller.respond(ctx, backup(result));
+            }
+            ReadTarget::Confirm(index) => {
+                return caller.respond(ctx, backup(BackupOpResult::Confirmed(index)));
+            }
+            ReadTarget::RestoreState => {
+                let (is_in_use, restore) = (self.records.is_in_use(), self.records.restore_state());
+                return caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
+            }
+            _ if self.records.is_restoring() => {
+                return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+            }
             ReadTarget::TxnStatus(tx) => {
                 return caller.respond(ctx, AttemptResult::TxnStatus(self.records.txn_status(&tx)));
             }

@@ -32,6 +32,7 @@ impl Replicas {
                 self.expiries.remove(&id);
                 continue;
             };
+            p.release_holds(ctx);
             p.expire_due(ctx);
             self.flush_queue.enqueue(p);
             self.schedule_expiry(ctx, id);

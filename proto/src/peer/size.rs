@@ -36,6 +36,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::TxnStatus(_)
                 | PartitionOp::ReadIndex
                 | PartitionOp::OpenSession(_)
+                | PartitionOp::Backup(_)
                 | PartitionOp::FinishTxn(..) => 0,
             },
             Message::AttemptReply { result: outcome, .. } => match outcome {
@@ -52,6 +53,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 AttemptResult::Applied(CommandResult::Conflict(keys)) => {
                     keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
                 }
+                AttemptResult::Backup(result) => result.size_bytes(),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxnStatus(_)
                 | AttemptResult::ReadIndex(_)

@@ -80,7 +80,8 @@ impl ClientOutcome {
                 | Reply::Left { .. }
                 | Reply::Stopped { .. }
                 | Reply::Removed(_)
-                | Reply::Upgrade(_),
+                | Reply::Upgrade(_)
+                | Reply::Backup(_),
             )
             | None => ClientOutcome::Unknown,
         }

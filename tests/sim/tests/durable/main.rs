@@ -4,6 +4,7 @@
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
 
+mod backups;
 mod bootstrap;
 mod checkpoints;
 mod damage;
@@ -13,6 +14,7 @@ mod mixed_rings;
 mod power_cuts;
 mod removal;
 mod restarts;
+mod restores;
 mod slow_disks;
 mod support;
 mod upgrades;

@@ -2,6 +2,7 @@
 
 use dht::Config;
 use messages::api::NodeStats;
+use messages::backup::{BackupError, BackupReply, BackupRequest};
 use messages::storage::NodeRecord;
 use messages::{Reply, Request, RequestId};
 use sim::Machine;
@@ -9,8 +10,10 @@ use sim::hosts::{Hosts, durable_config};
 use sim::mutation::{self, MutantNode};
 use std::panic::catch_unwind;
 use std::path::PathBuf;
+use store::backup::BackupEntry;
 use store::collection::{Op, Put, Txn};
-use store::{Edit, Key, LeaseId, Value};
+use store::restore::RestoreId;
+use store::{Change, Condition, Edit, Key, LeaseId, Value};
 
 pub(crate) const ALL: [u16; 3] = [1, 2, 3];
 
@@ -109,4 +112,100 @@ pub(crate) fn finish_batch<M: Machine>(h: &mut Hosts<M>, volume: u16) {
     let number = |h: &mut Hosts<M>| h.volume(volume).batch_in_flight().map(|(batch, _)| batch.number);
     let before = number(h);
     h.step_until("the batch is synced", |h| before.is_none() || number(h) != before);
+}
+
+pub(crate) fn backup_step(
+    h: &mut Hosts,
+    host: u16,
+    request: BackupRequest,
+) -> Result<BackupReply, BackupError> {
+    match h.call(host, Request::Backup(Box::new(request))) {
+        Reply::Backup(result) => *result,
+        other => panic!("a step of a backup was answered {other:?}"),
+    }
+}
+
+/// Reads a backup that has begun, calling `between` before each request.
+pub(crate) fn read_backup(
+    h: &mut Hosts,
+    host: u16,
+    begun: BackupReply,
+    mut between: impl FnMut(&mut Hosts),
+) -> Result<Vec<BackupEntry>, BackupError> {
+    let BackupReply::Begun { backup, version_max, .. } = begun else { panic!("it began with {begun:?}") };
+    let mut all = Vec::new();
+    loop {
+        between(h);
+        let BackupReply::Entries { entries, is_last } = backup_step(h, host, BackupRequest::Next { backup })?
+        else {
+            panic!("a backup has no entries")
+        };
+        assert!(entries.iter().all(|entry| entry.version() <= version_max));
+        all.extend(entries);
+        if is_last {
+            all.sort_by_cached_key(|entry| format!("{entry:?}"));
+            return Ok(all);
+        }
+    }
+}
+
+pub(crate) fn back_up(h: &mut Hosts, host: u16) -> Result<Vec<BackupEntry>, BackupError> {
+    let begun = backup_step(h, host, BackupRequest::Begin)?;
+    read_backup(h, host, begun, |_| ())
+}
+
+/// The first version of restored rings.
+pub(crate) const FIRST_VERSION: u64 = 1 << 50;
+
+/// Returns the restore, and whether everything is loaded.
+pub(crate) fn begin_restore(h: &mut Hosts, host: u16, backup: u64) -> Result<(RestoreId, bool), BackupError> {
+    match backup_step(h, host, BackupRequest::BeginRestore { backup, first_version: FIRST_VERSION })? {
+        BackupReply::RestoreBegun { restore, is_loaded } => Ok((restore, is_loaded)),
+        other => panic!("a restore began with {other:?}"),
+    }
+}
+
+pub(crate) fn load(
+    h: &mut Hosts,
+    host: u16,
+    restore: RestoreId,
+    entries: &[BackupEntry],
+) -> Result<(), BackupError> {
+    entries.chunks(7).try_for_each(|entries| {
+        backup_step(h, host, BackupRequest::Load { restore, entries: entries.to_vec() }).map(drop)
+    })
+}
+
+pub(crate) fn restore(h: &mut Hosts, host: u16, entries: &[BackupEntry]) {
+    let (restore, _) = begin_restore(h, host, 1).expect("the ring is empty");
+    load(h, host, restore, entries).expect("it loads");
+    backup_step(h, host, BackupRequest::FinishRestore { restore }).expect("it finishes");
+}
+
+/// A ring of 32 partitions on hosts 1 to `count`, without data.
+pub(crate) fn empty_ring(seed: u64, count: u16, replication_factor: u8) -> Hosts {
+    Hosts::with(seed, Config { partitions: 32, replication_factor, ..durable_config() }).formed_durable(count)
+}
+
+pub(crate) fn edit(h: &mut Hosts, host: u16, collection: &str, edit: Edit) -> u64 {
+    revision(h.call(host, Request::Edit { collection: Key::new(collection.as_bytes()), edit }))
+}
+
+/// Writes plain keys, a key with a TTL, a collection, and a lease with one key.
+pub(crate) fn populate(h: &mut Hosts) {
+    write_keys(h, 1, "key", 60);
+    let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 20_000 };
+    assert!(matches!(
+        h.call(1, Request::Change { key: Key::new(b"expiring"), change }),
+        Reply::Changed { .. }
+    ));
+    (0..40).for_each(|i| _ = revision(h.call(1, put_item("items", &format!("item {:02}", i % 30)))));
+    edit(h, 1, "items", Edit::Grant { lease: LeaseId(7), ttl_s: 20 });
+    let put = Put {
+        key: Key::new(b"leased"),
+        value: Some(Value::int(2)),
+        lease: Some(LeaseId(7)),
+        include_previous: false,
+    };
+    edit(h, 1, "items", Edit::Txn(Txn::unconditional(Op::Put(put))));
 }

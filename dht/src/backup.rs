@@ -1,0 +1,170 @@
+//! Coordinates backups and restores. Each request is a series of phases, and a phase runs one operation on each of
+//! several partitions and waits for all results.
+//!
+//! Source: `docs/protocol.md`, "Backup and restore".
+
+mod cut;
+mod restore;
+mod stream;
+
+use crate::context::Context;
+use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
+use cut::Cut;
+use messages::api::{Failure, Reply, RequestId};
+use messages::backup::{BackupError, BackupOp, BackupOpResult, BackupReply, BackupRequest};
+use messages::message::{AttemptResult, Rejection};
+use restore::RestorePhase;
+use ring::{NodeRef, PartitionId};
+use std::collections::BTreeMap;
+use stream::Streams;
+
+type Operations = Vec<(PartitionId, GatewayOp)>;
+type Results = Vec<(PartitionId, OperationResult)>;
+
+/// What the results of a phase are for.
+#[derive(Debug)]
+enum Phase {
+    Pin(Cut),
+    Confirm(Cut),
+    Pages(u64),
+    Restore(RestorePhase),
+}
+
+/// What follows a request or a phase.
+enum Next {
+    Run(Phase, Operations),
+    Reply(Result<BackupReply, BackupError>),
+}
+
+#[derive(Debug)]
+struct Job {
+    request: RequestId,
+    phase: Phase,
+    awaited: usize,
+    results: Results,
+}
+
+/// The backups and restores that this node coordinates.
+#[derive(Debug, Default)]
+pub(crate) struct Backups {
+    jobs: BTreeMap<u64, Job>,
+    streams: Streams,
+}
+
+impl Backups {
+    pub(crate) fn begin(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        id: RequestId,
+        request: BackupRequest,
+    ) {
+        let next = match request {
+            _ if ctx.peers.feature_level == 0 => Next::Reply(Err(BackupError::UpgradeNotFinished)),
+            BackupRequest::Begin => Cut::new(ctx).pin(ctx),
+            BackupRequest::Next { backup } => self.streams.read(ctx, gateway, backup),
+            BackupRequest::End { backup } => {
+                self.streams.end(ctx, gateway, backup);
+                Next::Reply(Ok(BackupReply::Done))
+            }
+            BackupRequest::BeginRestore { backup, first_version } => {
+                restore::begin(ctx, backup, first_version)
+            }
+            BackupRequest::Load { restore, entries } => restore::load(ctx, restore, entries),
+            BackupRequest::FinishRestore { restore } => restore::finish(ctx, restore),
+            BackupRequest::RaiseRevision { collection, above } => {
+                restore::raise_revision(ctx, collection, above)
+            }
+        };
+        self.proceed(ctx, gateway, id, next);
+    }
+
+    pub(crate) fn on_result(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        (job_id, partition): (u64, PartitionId),
+        result: OperationResult,
+    ) {
+        let Some(job) = self.jobs.get_mut(&job_id) else { return };
+        job.results.push((partition, result));
+        if job.results.len() == job.awaited
+            && let Some(Job { request, phase, results, .. }) = self.jobs.remove(&job_id)
+        {
+            self.end_phase(ctx, gateway, request, phase, results);
+        }
+    }
+
+    fn end_phase(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        id: RequestId,
+        phase: Phase,
+        results: Results,
+    ) {
+        let next = match phase {
+            Phase::Pin(cut) => cut.on_pinned(ctx, gateway, results),
+            Phase::Confirm(cut) => cut.on_confirmed(ctx, gateway, &mut self.streams, results),
+            Phase::Pages(backup) => Next::Reply(self.streams.on_pages(ctx, gateway, backup, results)),
+            Phase::Restore(phase) => phase.end(ctx, results),
+        };
+        self.proceed(ctx, gateway, id, next);
+    }
+
+    fn proceed(&mut self, ctx: &mut Context, gateway: &mut Gateway, request: RequestId, next: Next) {
+        match next {
+            Next::Reply(result) => ctx.reply(request, Reply::Backup(Box::new(result))),
+            Next::Run(phase, operations) if operations.is_empty() => {
+                self.end_phase(ctx, gateway, request, phase, Vec::new());
+            }
+            Next::Run(phase, operations) => {
+                let id = ctx.next_id();
+                self.jobs.insert(id, Job { request, phase, awaited: operations.len(), results: Vec::new() });
+                for (partition, operation) in operations {
+                    gateway.begin(ctx, Waiter::Backup(id, partition), partition, operation);
+                }
+            }
+        }
+    }
+
+    /// Forgets the backups whose client has stopped reading. Their pins expire by themselves.
+    pub(crate) fn maintain(&mut self, ctx: &Context) {
+        self.streams.expire(ctx);
+    }
+}
+
+/// The nodes that have pins of a backup, each with one of those partitions.
+#[derive(Debug, Default)]
+struct Holders(BTreeMap<NodeRef, PartitionId>);
+
+impl Holders {
+    /// Sends an operation to each node, and ignores the results.
+    fn notify(&self, ctx: &mut Context, gateway: &mut Gateway, op: &BackupOp) {
+        for (node, partition) in &self.0 {
+            let operation = GatewayOp::Backup(Some(*node), Box::new(op.clone()));
+            gateway.begin(ctx, Waiter::Backup(0, *partition), *partition, operation);
+        }
+    }
+}
+
+/// The same operation for the leader of every partition.
+fn on_all_leaders(ctx: &Context, op: &BackupOp) -> Operations {
+    ctx.partitions.all().map(|id| (id, GatewayOp::Backup(None, Box::new(op.clone())))).collect()
+}
+
+fn answer(result: OperationResult) -> Result<AttemptResult, BackupError> {
+    let failure = match result {
+        OperationResult::Answered(answer) => return Ok(answer),
+        OperationResult::Rejected(Rejection::Full) => Failure::Full,
+        OperationResult::Rejected(_) => Failure::Busy,
+        OperationResult::Unavailable(waited) => Failure::Unavailable { waited },
+        OperationResult::Unknown(waited) => Failure::Unknown { waited },
+    };
+    Err(BackupError::Failed(failure))
+}
+
+fn backup_answer(result: OperationResult) -> Result<BackupOpResult, BackupError> {
+    let AttemptResult::Backup(answer) = answer(result)? else { return Err(BackupError::Lost) };
+    Ok(*answer)
+}

@@ -1,0 +1,95 @@
+//! The cut of a backup: one instant at which every partition had its pinned state.
+//!
+//! A round pins every partition by a linearizable read. After all of those have ended, a second read of each
+//! partition must find the pinned index. Every partition was then unchanged between the two phases.
+//!
+//! Invariant: a commit decision stays until all of its locks are released, so the cut has the decision of every
+//! committed transaction that still has a lock in it.
+
+use super::stream::Streams;
+use super::{Holders, Next, Phase, Results, backup_answer, on_all_leaders};
+use crate::context::Context;
+use crate::gateway::Gateway;
+use messages::backup::{BackupError, BackupOp, BackupOpResult};
+use rand_core::RngCore;
+use ring::{NodeRef, PartitionId};
+use std::collections::BTreeMap;
+use store::backup::{PinId, PinSummary};
+
+/// How long each round may hold back writes. The second read ends the hold, so the longer ones matter only where
+/// nodes are slow or far apart.
+const HOLDS_MS: [u32; 8] = [80, 80, 160, 320, 640, 1280, 2560, 2560];
+
+#[derive(Debug)]
+pub(super) struct Cut {
+    pub(super) id: PinId,
+    pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
+    /// Of all rounds.
+    pub(super) holders: Holders,
+}
+
+impl Cut {
+    pub(super) fn new(ctx: &mut Context) -> Cut {
+        let id = PinId { backup: ctx.rng.next_u64(), round: 0 };
+        Cut { id, pins: BTreeMap::new(), holders: Holders::default() }
+    }
+
+    fn hold_ms(&self) -> Option<u32> {
+        HOLDS_MS.get(usize::try_from(self.id.round).ok()?).copied()
+    }
+
+    pub(super) fn pin(self, ctx: &Context) -> Next {
+        let op = BackupOp::Pin { id: self.id, hold_ms: self.hold_ms().unwrap_or(0) };
+        Next::Run(Phase::Pin(self), on_all_leaders(ctx, &op))
+    }
+
+    pub(super) fn on_pinned(mut self, ctx: &mut Context, gateway: &mut Gateway, results: Results) -> Next {
+        let mut error = None;
+        for (partition, result) in results {
+            match backup_answer(result) {
+                Ok(BackupOpResult::Pinned(node, summary)) => {
+                    self.holders.0.insert(node, partition);
+                    self.pins.insert(partition, (node, summary));
+                }
+                Ok(BackupOpResult::Restoring) => error = Some(BackupError::Restoring),
+                other => error = error.or(Some(other.err().unwrap_or(BackupError::Lost))),
+            }
+        }
+        if let Some(error) = error {
+            return self.fail(ctx, gateway, error);
+        }
+        let operations = on_all_leaders(ctx, &BackupOp::Confirm(self.id));
+        Next::Run(Phase::Confirm(self), operations)
+    }
+
+    pub(super) fn on_confirmed(
+        mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        streams: &mut Streams,
+        results: Results,
+    ) -> Next {
+        let mut is_unchanged = true;
+        for (partition, result) in results {
+            let expected = self.pins.get(&partition).map(|(_, pin)| BackupOpResult::Confirmed(pin.index));
+            match backup_answer(result) {
+                Ok(answer) => is_unchanged &= Some(answer) == expected,
+                Err(error) => return self.fail(ctx, gateway, error),
+            }
+        }
+        if is_unchanged {
+            return Next::Reply(Ok(streams.open(ctx, self)));
+        }
+        self.id.round += 1;
+        if self.hold_ms().is_some() {
+            self.pin(ctx)
+        } else {
+            self.fail(ctx, gateway, BackupError::NoConsistentCut)
+        }
+    }
+
+    fn fail(self, ctx: &mut Context, gateway: &mut Gateway, error: BackupError) -> Next {
+        self.holders.notify(ctx, gateway, &BackupOp::Release(self.id.backup));
+        Next::Reply(Err(error))
+    }
+}

@@ -1,0 +1,142 @@
+//! The steps of a restore. All state is in the partitions' logs, so any node can coordinate any step.
+//!
+//! Invariants:
+//! 1. No partition is opened before all are loaded. So a restore that has opened one needs only to open the rest.
+//! 2. A restore is cancelled only if no other was in progress, which might have opened some partitions.
+
+use super::{Next, Operations, Phase, Results, answer, backup_answer, on_all_leaders};
+use crate::context::Context;
+use crate::gateway::{GatewayOp, limits};
+use messages::backup::{BackupError, BackupOp, BackupOpResult, BackupReply};
+use messages::message::AttemptResult;
+use paxos::Index;
+use rand_core::RngCore;
+use ring::PartitionId;
+use std::collections::BTreeMap;
+use store::backup::BackupEntry;
+use store::restore::{FIRST_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
+use store::{Action, CommandResult, Key};
+
+#[derive(Debug)]
+pub(super) enum RestorePhase {
+    Inspect { backup: u64, first_version: Index },
+    Begin { restore: RestoreId, may_cancel: bool },
+    Cancel,
+    LoadOrFinish,
+    RaiseRevision,
+}
+
+pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
+    if first_version > FIRST_VERSION_MAX {
+        return Next::Reply(Err(BackupError::VersionTooHigh));
+    }
+    run(RestorePhase::Inspect { backup, first_version }, on_all_leaders(ctx, &BackupOp::Inspect))
+}
+
+pub(super) fn load(ctx: &Context, restore: RestoreId, entries: Vec<BackupEntry>) -> Next {
+    let mut by_partition: BTreeMap<PartitionId, Vec<BackupEntry>> = BTreeMap::new();
+    for entry in entries {
+        if let Some(failure) = limits::check_backup_entry(&ctx.config, &entry) {
+            return Next::Reply(Err(BackupError::Failed(failure)));
+        } else if entry.version() >= FIRST_VERSION_MAX {
+            return Next::Reply(Err(BackupError::VersionTooHigh));
+        }
+        by_partition.entry(ctx.partition(entry.routing_key())).or_default().push(entry);
+    }
+    let loads =
+        by_partition.into_iter().map(|(id, entries)| (id, execute(restore, RestoreStep::Load(entries))));
+    run(RestorePhase::LoadOrFinish, loads.collect())
+}
+
+pub(super) fn finish(ctx: &Context, restore: RestoreId) -> Next {
+    run(RestorePhase::LoadOrFinish, on_all_partitions(ctx, restore, &RestoreStep::Finish))
+}
+
+pub(super) fn raise_revision(ctx: &Context, collection: Key, above: Index) -> Next {
+    if let Some(failure) = limits::check_edit(&ctx.config, &collection, None) {
+        return Next::Reply(Err(BackupError::Failed(failure)));
+    } else if above >= FIRST_VERSION_MAX {
+        return Next::Reply(Err(BackupError::VersionTooHigh));
+    }
+    let partition = ctx.partition(&collection);
+    run(
+        RestorePhase::RaiseRevision,
+        vec![(partition, GatewayOp::Execute(Action::RaiseRevision { collection, above }))],
+    )
+}
+
+impl RestorePhase {
+    pub(super) fn end(self, ctx: &mut Context, results: Results) -> Next {
+        let reply = match self {
+            RestorePhase::Inspect { backup, first_version } => {
+                return on_inspected(ctx, backup, first_version, results)
+                    .unwrap_or_else(|e| Next::Reply(Err(e)));
+            }
+            RestorePhase::Begin { restore, may_cancel } => match applied(results) {
+                Ok(_) => Ok(BackupReply::RestoreBegun { restore, is_loaded: false }),
+                // A client has written since the inspection.
+                Err(BackupError::Superseded) if may_cancel => {
+                    return run(RestorePhase::Cancel, on_all_partitions(ctx, restore, &RestoreStep::Cancel));
+                }
+                Err(error) => Err(error),
+            },
+            RestorePhase::Cancel => results
+                .into_iter()
+                .try_for_each(|(_, result)| answer(result).map(drop))
+                .and(Err(BackupError::NotEmpty)),
+            RestorePhase::LoadOrFinish => applied(results).map(|_| BackupReply::Done),
+            RestorePhase::RaiseRevision => applied(results).map(BackupReply::Revision),
+        };
+        Next::Reply(reply)
+    }
+}
+
+fn on_inspected(
+    ctx: &mut Context,
+    backup: u64,
+    first_version: Index,
+    results: Results,
+) -> Result<Next, BackupError> {
+    let (mut is_any_in_use, mut loading, mut finished) = (false, Vec::new(), Vec::new());
+    for (_, result) in results {
+        let BackupOpResult::Inspected { is_in_use, restore } = backup_answer(result)? else {
+            return Err(BackupError::Lost);
+        };
+        is_any_in_use |= is_in_use;
+        match restore {
+            RestoreState::None => {}
+            RestoreState::Loading(id) => loading.push(id),
+            RestoreState::Finished(id) => finished.push(id),
+        }
+    }
+    if let Some(&restore) = loading.iter().find(|id| id.backup == backup && finished.contains(id)) {
+        return Ok(Next::Reply(Ok(BackupReply::RestoreBegun { restore, is_loaded: true })));
+    } else if is_any_in_use {
+        return Err(BackupError::NotEmpty);
+    }
+    let restore = RestoreId { backup, run: ctx.rng.next_u64() };
+    let operations = on_all_partitions(ctx, restore, &RestoreStep::Begin { first_version });
+    Ok(run(RestorePhase::Begin { restore, may_cancel: loading.is_empty() }, operations))
+}
+
+/// The highest version of steps that have all been applied.
+fn applied(results: Results) -> Result<Index, BackupError> {
+    results.into_iter().try_fold(0, |highest, (_, result)| {
+        let AttemptResult::Applied(CommandResult::Done { version, .. }) = answer(result)? else {
+            return Err(BackupError::Superseded);
+        };
+        Ok(version.max(highest))
+    })
+}
+
+fn run(phase: RestorePhase, operations: Operations) -> Next {
+    Next::Run(Phase::Restore(phase), operations)
+}
+
+fn execute(id: RestoreId, step: RestoreStep) -> GatewayOp {
+    GatewayOp::Execute(Action::Restore { id, step })
+}
+
+fn on_all_partitions(ctx: &Context, restore: RestoreId, step: &RestoreStep) -> Operations {
+    ctx.partitions.all().map(|id| (id, execute(restore, step.clone()))).collect()
+}

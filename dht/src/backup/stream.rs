@@ -1,0 +1,127 @@
+//! Reads the pinned states of a cut, a few pages per request.
+//!
+//! Invariant: a backup that has failed to read a page ends, so `is_last` follows only a complete sequence.
+
+use super::cut::Cut;
+use super::{Holders, Next, Phase, Results, backup_answer};
+use crate::context::Context;
+use crate::gateway::{Gateway, GatewayOp};
+use core::time::Duration;
+use messages::api::Failure;
+use messages::backup::{BackupError, BackupOp, BackupOpResult, BackupReply};
+use paxos::Index;
+use ring::{NodeRef, PartitionId, Time};
+use std::collections::{BTreeMap, BTreeSet};
+use store::TxId;
+use store::backup::{BackupPosition, PinId};
+
+/// The most partitions that one request reads.
+const PAGES_PER_REQUEST: usize = 8;
+/// A backup is forgotten after this long without a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A partition with unread entries.
+#[derive(Debug)]
+struct Source {
+    node: NodeRef,
+    index: Index,
+    committed: Vec<TxId>,
+    after: Option<BackupPosition>,
+}
+
+#[derive(Debug)]
+struct Stream {
+    id: PinId,
+    holders: Holders,
+    unread: BTreeMap<PartitionId, Source>,
+    is_reading: bool,
+    read_at: Time,
+    kept_alive_at: Time,
+}
+
+/// The backups that are being read through this node.
+#[derive(Debug, Default)]
+pub(super) struct Streams(BTreeMap<u64, Stream>);
+
+impl Streams {
+    pub(super) fn open(&mut self, ctx: &Context, cut: Cut) -> BackupReply {
+        let Cut { id, pins, holders } = cut;
+        let decisions =
+            pins.iter().flat_map(|(id, (_, pin))| pin.commits.iter().map(move |name| (*id, *name)));
+        let committed: BTreeSet<TxId> =
+            decisions.map(|(partition, (session, seq))| TxId { partition, session, seq }).collect();
+        let (mut unread, mut version_max, mut entries_estimate) = (BTreeMap::new(), 0, 0_u64);
+        for (partition, (node, mut pin)) in pins {
+            version_max = version_max.max(pin.version_max);
+            entries_estimate = entries_estimate.saturating_add(pin.entries);
+            pin.locked_by.retain(|tx| committed.contains(tx));
+            if pin.entries > 0 || !pin.locked_by.is_empty() {
+                unread.insert(
+                    partition,
+                    Source { node, index: pin.index, committed: pin.locked_by, after: None },
+                );
+            }
+        }
+        let stream =
+            Stream { id, holders, unread, is_reading: false, read_at: ctx.now, kept_alive_at: ctx.now };
+        self.0.insert(id.backup, stream);
+        BackupReply::Begun { backup: id.backup, version_max, entries_estimate }
+    }
+
+    pub(super) fn read(&mut self, ctx: &mut Context, gateway: &mut Gateway, backup: u64) -> Next {
+        let Some(stream) = self.0.get_mut(&backup) else { return Next::Reply(Err(BackupError::Lost)) };
+        if core::mem::replace(&mut stream.is_reading, true) {
+            return Next::Reply(Err(BackupError::Failed(Failure::Busy)));
+        }
+        stream.read_at = ctx.now;
+        if ctx.now.since(stream.kept_alive_at) >= KEEP_ALIVE_INTERVAL {
+            stream.kept_alive_at = ctx.now;
+            stream.holders.notify(ctx, gateway, &BackupOp::KeepAlive(backup));
+        }
+        let pages = stream.unread.iter().take(PAGES_PER_REQUEST).map(|(partition, source)| {
+            let (after, committed) = (source.after.clone(), source.committed.clone());
+            let op = BackupOp::Page { pin: (stream.id, source.index), after, committed };
+            (*partition, GatewayOp::Backup(Some(source.node), Box::new(op)))
+        });
+        Next::Run(Phase::Pages(backup), pages.collect())
+    }
+
+    pub(super) fn on_pages(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        backup: u64,
+        results: Results,
+    ) -> Result<BackupReply, BackupError> {
+        let stream = self.0.get_mut(&backup).ok_or(BackupError::Lost)?;
+        stream.is_reading = false;
+        let mut entries = Vec::new();
+        for (partition, result) in results {
+            let Ok(BackupOpResult::Page(page)) = backup_answer(result) else {
+                self.end(ctx, gateway, backup);
+                return Err(BackupError::Lost);
+            };
+            entries.extend(page.entries);
+            match page.next {
+                Some(next) => _ = stream.unread.entry(partition).and_modify(|s| s.after = Some(next)),
+                None => _ = stream.unread.remove(&partition),
+            }
+        }
+        let is_last = stream.unread.is_empty();
+        if is_last {
+            self.end(ctx, gateway, backup);
+        }
+        Ok(BackupReply::Entries { entries, is_last })
+    }
+
+    pub(super) fn end(&mut self, ctx: &mut Context, gateway: &mut Gateway, backup: u64) {
+        if let Some(stream) = self.0.remove(&backup) {
+            stream.holders.notify(ctx, gateway, &BackupOp::Release(backup));
+        }
+    }
+
+    pub(super) fn expire(&mut self, ctx: &Context) {
+        self.0.retain(|_, stream| ctx.now.since(stream.read_at) < IDLE_TIMEOUT);
+    }
+}

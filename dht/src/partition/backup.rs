@@ -1,0 +1,88 @@
+//! A partition's side of a backup's cut.
+//!
+//! A *hold* keeps new proposals out of the log, so that the cut finds the partition unchanged. It only helps the cut
+//! to succeed: safety rests on the two reads, and a hold expires by itself.
+
+use super::{AttemptEffect, Caller, Partition, ReadTarget};
+use crate::context::Context;
+use core::time::Duration;
+use messages::backup::BackupOpResult;
+use messages::message::{AttemptResult, Rejection};
+use ring::Time;
+use store::Command;
+use store::backup::PinId;
+
+/// The longest hold that a leader grants.
+const HOLD_MAX: Duration = Duration::from_secs(3);
+
+/// The holds of a leader, and the proposals that wait for them.
+#[derive(Debug, Default)]
+pub(super) struct Holds {
+    deadlines: Vec<(PinId, Time)>,
+    pub(super) waiting: Vec<(Option<Caller>, Command)>,
+}
+
+impl Holds {
+    pub(super) fn is_active(&self) -> bool {
+        !self.deadlines.is_empty()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.deadlines.iter().map(|(_, at)| *at).min()
+    }
+
+    /// Rejects the waiting proposals, none of which has reached the log.
+    pub(super) fn reject(self, ctx: &mut Context) {
+        for caller in self.waiting.into_iter().filter_map(|(caller, _)| caller) {
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
+        }
+    }
+}
+
+impl Partition {
+    /// Starts a hold, and pins the state once all earlier proposals are applied.
+    pub(super) fn begin_pin(
+        &mut self,
+        ctx: &Context,
+        caller: Caller,
+        id: PinId,
+        hold_ms: u32,
+    ) -> AttemptEffect {
+        let deadlines = &mut self.pending.holds.deadlines;
+        deadlines.retain(|(other, _)| other.backup != id.backup);
+        deadlines.push((id, ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX)));
+        self.queue_read_after(caller, ReadTarget::Pin(id), self.log.last())
+    }
+
+    /// Ends a hold. The reply is the end of the log as of now, which no decided entry exceeds if the leadership
+    /// check succeeds.
+    pub(super) fn confirm_pin(&mut self, ctx: &mut Context, caller: Caller, id: PinId) -> AttemptEffect {
+        let effect = self.queue_read(caller, ReadTarget::Confirm(self.log.last()));
+        self.pending.holds.deadlines.retain(|(other, _)| *other != id);
+        self.release_holds(ctx);
+        effect
+    }
+
+    /// Drops the expired holds. Without any left, it proposes what has waited.
+    pub(crate) fn release_holds(&mut self, ctx: &mut Context) {
+        let holds = &mut self.pending.holds;
+        holds.deadlines.retain(|(_, at)| *at > ctx.now);
+        if holds.is_active() {
+            return;
+        }
+        for (caller, command) in core::mem::take(&mut holds.waiting) {
+            match caller {
+                Some(caller) => _ = self.propose(ctx, caller, command),
+                None => _ = self.propose_internal(command),
+            }
+        }
+    }
+
+    pub(super) fn pin(&mut self, ctx: &Context, id: PinId) -> BackupOpResult {
+        if self.records.is_restoring() {
+            return BackupOpResult::Restoring;
+        }
+        let summary = self.records.pin(id, self.log.chosen());
+        summary.map_or(BackupOpResult::Lost, |summary| BackupOpResult::Pinned(ctx.me, summary))
+    }
+}

@@ -1,0 +1,63 @@
+//! The states that backups have pinned on this node. A pin is read wherever it is, even if its replica no longer
+//! leads, and is dropped if its coordinator falls silent.
+
+use super::Replicas;
+use crate::context::Context;
+use crate::partition::Caller;
+use core::time::Duration;
+use messages::backup::{BackupOp, BackupOpResult};
+use messages::message::AttemptResult;
+use ring::PartitionId;
+
+/// How long pins outlive the last operation of their backup.
+const PIN_TTL: Duration = Duration::from_secs(90);
+
+impl Replicas {
+    /// Answers an operation that needs no leader. Returns whether it was one.
+    pub(super) fn on_pin_operation(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: Caller,
+        op: &BackupOp,
+    ) -> bool {
+        let result = match op {
+            BackupOp::Pin { id, .. } => {
+                self.pin_deadlines.insert(id.backup, ctx.now + PIN_TTL);
+                return false;
+            }
+            BackupOp::Confirm(_) | BackupOp::Inspect => return false,
+            BackupOp::Page { pin, after, committed } => {
+                let bytes_max = ctx.config.snapshot_chunk_bytes_max;
+                let page = self
+                    .get(id)
+                    .and_then(|p| p.records.pinned_page(*pin, after.as_ref(), committed, bytes_max));
+                page.map_or(BackupOpResult::Lost, BackupOpResult::Page)
+            }
+            BackupOp::KeepAlive(backup) => {
+                self.pin_deadlines.entry(*backup).and_modify(|at| *at = ctx.now + PIN_TTL);
+                BackupOpResult::Done
+            }
+            BackupOp::Release(backup) => {
+                // The deadline stays, for a pin that is still waiting for its leadership check.
+                self.unpin(*backup);
+                BackupOpResult::Done
+            }
+        };
+        caller.respond(ctx, AttemptResult::Backup(Box::new(result)));
+        true
+    }
+
+    pub(super) fn expire_pins(&mut self, ctx: &Context) {
+        let expired: Vec<_> = self.pin_deadlines.extract_if(.., |_, at| *at <= ctx.now).collect();
+        expired.into_iter().for_each(|(backup, _)| self.unpin(backup));
+    }
+
+    fn unpin(&mut self, backup: u64) {
+        for id in self.iter().map(|p| p.id).collect::<Vec<_>>() {
+            let Some(p) = self.all.get_mut(id) else { continue };
+            p.records.unpin(backup);
+            self.usage.recount(p);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Reading a collection for a backup, and loading one from it.
+
+use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId};
+use crate::key::Key;
+use crate::record::Index;
+use core::ops::Bound;
+use std::collections::BTreeSet;
+
+/// The TTL of a lease that a loaded key names, unless the backup has the lease itself.
+const UNKNOWN_LEASE_TTL_S: u64 = 60;
+
+impl Collection {
+    /// The keys after `after` that have a history, each with its state unless it is deleted.
+    pub(crate) fn items_after(
+        &self,
+        after: Option<&Key>,
+    ) -> impl Iterator<Item = (&Key, Option<CollectionItem>)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let histories = self.histories.range::<Key, _>((from, Bound::Unbounded));
+        histories.map(|(key, history)| (key, history.live().map(|version| version.item(key))))
+    }
+
+    /// The keys that `revision` changed if it is the latest, each with its state before that.
+    pub(crate) fn replaced_by(
+        &self,
+        revision: Index,
+    ) -> impl Iterator<Item = (&Key, Option<CollectionItem>)> {
+        let keys = self.changes.back().filter(|(latest, _)| *latest == revision);
+        keys.into_iter().flat_map(|(_, keys)| keys).map(move |key| {
+            let before = self.histories.get(key).and_then(|history| history.live_at(revision - 1));
+            (key, before.map(|version| version.item(key)))
+        })
+    }
+
+    /// Moves to a later revision without an event, and compacts the history before it.
+    pub(crate) fn restart_at(&mut self, revision: Index) {
+        (self.revision, self.compacted) = (revision, revision);
+    }
+
+    pub(crate) fn load_lease(&mut self, lease: LeaseId, ttl_s: u64) {
+        if let Some(lease) = self.loaded_lease(lease) {
+            lease.ttl_s = ttl_s;
+        }
+    }
+
+    /// Adds a key with its revisions and without an event, unless it exists.
+    pub(crate) fn load_item(&mut self, item: &CollectionItem) {
+        if item.value.is_none() || self.histories.contains_key(&item.key) {
+            return;
+        }
+        if let Some(lease) = self.loaded_lease(item.lease) {
+            lease.keys.insert(item.key.clone());
+        }
+        let version = KeyVersion {
+            // A later revision would have to be in the change log.
+            mod_revision: item.mod_revision.min(self.revision.saturating_sub(1)),
+            create_revision: item.create_revision,
+            version: item.version,
+            sub_revision: 0,
+            lease: item.lease,
+            value: item.value.clone(),
+        };
+        let bytes = item.key.as_bytes().len() + version.size_bytes();
+        (self.live, self.live_bytes, self.bytes) =
+            (self.live + 1, self.live_bytes + bytes, self.bytes + KEY_BYTES + bytes);
+        self.histories.entry(item.key.clone()).or_default().push(version);
+    }
+
+    /// Makes the first revision readable, and returns a lease, which is created if it is missing.
+    fn loaded_lease(&mut self, lease: LeaseId) -> Option<&mut Lease> {
+        self.compacted = self.revision;
+        (lease != LeaseId::NONE).then(|| {
+            self.leases.entry(lease).or_insert_with(|| {
+                self.bytes += KEY_BYTES;
+                Lease { granted: self.revision, ttl_s: UNKNOWN_LEASE_TTL_S, keys: BTreeSet::new() }
+            })
+        })
+    }
+}
