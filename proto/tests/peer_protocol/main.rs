@@ -4,6 +4,7 @@
 //! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
 //! failure here means that the change needs a new protocol version. Renaming Rust items does not affect the bytes.
 
+mod backup;
 mod log;
 mod samples;
 
@@ -69,6 +70,12 @@ fn every_message_keeps_its_bytes() {
 fn the_messages_of_version_3_keep_their_bytes_and_need_it() {
     assert_frames("message-3", &samples::version_3());
     assert!(samples::version_3().iter().all(|(_, message)| message.protocol_min() == 3));
+}
+
+/// Only a ring at feature level 1 sends these. Its commands and snapshots are also stored in data directories.
+#[test]
+fn a_restore_and_a_backup_keep_their_bytes() {
+    assert_frames("backup", &backup::all());
 }
 
 /// Old and new replicas apply the same log, so the effect of a command is part of the protocol.
