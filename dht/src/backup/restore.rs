@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. No partition is opened before all are loaded. So a restore that has opened one needs only to open the rest.
-//! 2. A restore is cancelled only if no other was in progress, which might have opened some partitions.
+//! 2. A closed partition is opened empty only if no restore can have opened a loaded one.
 
 use super::{Next, Operations, Phase, Results, answer, backup_answer, on_all_leaders};
 use crate::context::Context;
@@ -98,21 +98,29 @@ fn on_inspected(
     results: Results,
 ) -> Result<Next, BackupError> {
     let (mut is_any_in_use, mut loading, mut finished) = (false, Vec::new(), Vec::new());
-    for (_, result) in results {
+    for (partition, result) in results {
         let BackupOpResult::Inspected { is_in_use, restore } = backup_answer(result)? else {
             return Err(BackupError::Lost);
         };
         is_any_in_use |= is_in_use;
         match restore {
             RestoreState::None => {}
-            RestoreState::Loading(id) => loading.push(id),
+            RestoreState::Loading(id) => loading.push((partition, id)),
             RestoreState::Finished(id) => finished.push(id),
         }
     }
-    if let Some(&restore) = loading.iter().find(|id| id.backup == backup && finished.contains(id)) {
-        return Ok(Next::Reply(Ok(BackupReply::RestoreBegun { restore, is_loaded: true })));
-    } else if is_any_in_use {
-        return Err(BackupError::NotEmpty);
+    match loading.iter().map(|(_, id)| *id).find(|id| finished.contains(id)) {
+        Some(restore) if restore.backup == backup => {
+            return Ok(Next::Reply(Ok(BackupReply::RestoreBegun { restore, is_loaded: true })));
+        }
+        Some(_) if is_any_in_use => return Err(BackupError::NotEmpty),
+        // A client wrote before an interrupted restore had closed every partition. That restore can never go on.
+        None if is_any_in_use => {
+            let cancel =
+                loading.into_iter().map(|(partition, id)| (partition, execute(id, RestoreStep::Cancel)));
+            return Ok(run(RestorePhase::Cancel, cancel.collect()));
+        }
+        Some(_) | None => {}
     }
     let restore = RestoreId { backup, run: ctx.rng.next_u64() };
     let operations = on_all_partitions(ctx, restore, &RestoreStep::Begin { first_version });

@@ -173,3 +173,25 @@ fn a_raised_collection_keeps_its_keys_and_compacts_earlier_watchers() {
     assert!(revision(h.call(1, put_item("items", "new"))) > 5_000_001);
     assert!(matches!(h.reply(current), Some(Reply::Queried(result)) if result.is_ok()));
 }
+
+#[test]
+fn a_ring_that_was_written_before_a_restore_had_closed_it_is_opened_again() {
+    let mut h = empty_ring(2, 3, 3);
+    let request = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
+    let begin = h.ask(1, Request::Backup(Box::new(request)));
+    let closed = |h: &Hosts| h.node(3).partitions().filter(|p| p.records.is_restoring()).count();
+    let is_inspected =
+        |h: &mut Hosts| h.node(1).partitions().any(|p| p.records.sessions().iter().count() > 0);
+    h.step_until("the restore opens its sessions", is_inspected);
+    h.mute(&[1], &[2], "Attempt");
+    assert!(matches!(h.reply(begin), Some(Reply::Backup(result)) if result.is_err()));
+    h.heal();
+    assert!((1..32).contains(&closed(&h)));
+    let is_written = |i| matches!(h.call(3, put(&format!("key {i}"))), Reply::Changed { .. });
+    assert!((0..30).any(is_written));
+
+    assert_eq!(begin_restore(&mut h, 2, 1), Err(BackupError::NotEmpty));
+    h.advance_ms(500);
+    assert_eq!(closed(&h), 0);
+    assert_eq!(back_up(&mut h, 1).map(|all| all.len()), Ok(1));
+}
