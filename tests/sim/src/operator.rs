@@ -195,7 +195,8 @@ impl Operator {
         if self.is_repairing && self.is_calm(cluster) {
             self.is_repairing = false;
         }
-        if self.settings.has_faults_at_start && now < BOOTSTRAP_FAULTS_UNTIL && self.draw.chance(100) {
+        let is_bootstrap = now < BOOTSTRAP_FAULTS_UNTIL && !self.is_healing;
+        if self.settings.has_faults_at_start && is_bootstrap && self.draw.chance(100) {
             self.disturb_bootstrap(cluster);
         }
         self.continue_upgrade(cluster)

@@ -39,7 +39,7 @@ fn a_watch_reports_no_stale_revision() {
 }
 
 /// Seeds of durable rings, with the number of nodes.
-const DURABLE_SEEDS: [(u64, Profile, Scenario, u8, Storage); 4] = [
+const DURABLE_SEEDS: [(u64, Profile, Scenario, u8, Storage); 5] = [
     // An idle node kept the WAL that an aborted snapshot transfer had pinned.
     (34, Profile::All, Scenario::Collections, 3, Storage::Durable),
     // A session that was opened after its gateway had restarted was never closed.
@@ -48,6 +48,8 @@ const DURABLE_SEEDS: [(u64, Profile, Scenario, u8, Storage); 4] = [
     (11_916, Profile::Swarm, Scenario::Collections, 12, Storage::Durable),
     // A checkpoint in tiny chunks was mostly padding.
     (11_733, Profile::Swarm, Scenario::Load, 5, Storage::Upgrade),
+    // The simulator injected a bootstrap fault into the liveness phase of a short run.
+    (600_832, Profile::Swarm, Scenario::Hot, 9, Storage::Durable),
 ];
 
 #[test]
