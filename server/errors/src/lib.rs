@@ -36,7 +36,7 @@ pub enum Exit {
     Auth = 7,
     /// The command completed, but reported findings that need attention.
     Findings = 8,
-    /// The data directory cannot be used.
+    /// The data directory or a backup file cannot be used.
     Storage = 9,
     /// Could not bind.
     Bind = 10,
@@ -264,6 +264,32 @@ catalogue! {
     JOIN_UNRESOLVED = "KV-JOIN-002", Unavailable, 502, Join, NotDone;
     /// The ring at the join address has a different id or replication factor.
     RING_CONFLICT = "KV-JOIN-003", FailedPrecondition, 409, Conflict, NotDone;
+    /// The file is not a backup.
+    BACKUP_FOREIGN = "KV-BAK-001", InvalidArgument, 400, Storage, NotDone;
+    /// The backup has a format that needs a newer release.
+    BACKUP_NEWER = "KV-BAK-002", InvalidArgument, 400, Storage, NotDone;
+    /// The backup file ends early.
+    BACKUP_TRUNCATED = "KV-BAK-003", InvalidArgument, 400, Storage, NotDone;
+    /// The backup file was altered.
+    BACKUP_DAMAGED = "KV-BAK-004", InvalidArgument, 400, Storage, NotDone;
+    /// The file has extra bytes after the end of the backup.
+    BACKUP_TRAILING = "KV-BAK-005", InvalidArgument, 400, Storage, NotDone;
+    /// The backup cannot be written to its destination.
+    BACKUP_UNWRITABLE = "KV-BAK-006", Internal, 500, Storage, NotDone;
+    /// The backup found no consistent instant, because leaders changed or nodes were slow.
+    BACKUP_NO_CUT = "KV-BAK-007", Unavailable, 503, Timeout, NotDone;
+    /// The backup was interrupted, and has to start again.
+    BACKUP_INTERRUPTED = "KV-BAK-008", Unavailable, 503, Timeout, NotDone;
+    /// A restore is in progress or was interrupted.
+    RESTORE_UNFINISHED = "KV-BAK-009", FailedPrecondition, 409, Condition, NotDone;
+    /// A restore needs a ring without keys and leases.
+    RING_NOT_EMPTY = "KV-BAK-010", FailedPrecondition, 409, Condition, NotDone;
+    /// Another restore has taken over the ring.
+    RESTORE_SUPERSEDED = "KV-BAK-011", FailedPrecondition, 409, Condition, NotDone;
+    /// The requested version or revision exceeds the limit.
+    VERSION_TOO_HIGH = "KV-BAK-012", InvalidArgument, 400, Usage, NotDone;
+    /// Backup, restore and raising a revision need `kvnode upgrade finish` first.
+    UPGRADE_UNFINISHED = "KV-BAK-013", FailedPrecondition, 409, Condition, NotDone;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
     /// The path is not a kvnode data directory: it is missing, or holds other files.

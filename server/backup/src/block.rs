@@ -1,0 +1,198 @@
+//! Blocks: the compressed and checksummed units of a file, which are also the units of a restore.
+
+use crate::FileError;
+use crate::input::Input;
+use crate::schema::Entry;
+use bytes::{Buf, BufMut, Bytes};
+use prost::Message;
+use store::backup::BackupEntry;
+
+/// The largest content of a block. It holds the largest value that a ring can be set to accept.
+pub const CONTENT_BYTES_MAX: usize = 31 << 20;
+/// The most entries in a block.
+pub const ENTRIES_MAX: usize = 16 << 10;
+/// Only a block with a single entry is written with more content than this.
+const CONTENT_BYTES_TARGET: usize = 1 << 20;
+/// Incompressible content grows by one part in 255.
+const STORED_BYTES_MAX: usize = CONTENT_BYTES_MAX + (512 << 10);
+/// LZ4 cannot compress by more than this factor.
+const COMPRESSION_MAX: usize = 255;
+const HEAD_BYTES: usize = 17;
+
+pub(crate) const HEADER: u8 = b'H';
+pub(crate) const ENTRIES: u8 = b'E';
+pub(crate) const TRAILER: u8 = b'T';
+
+/// A block whose lengths and checksums are valid.
+#[derive(Clone, Debug)]
+pub struct Block {
+    pub(crate) kind: u8,
+    content_bytes: usize,
+    /// Its place in the file, for errors.
+    offset: u64,
+    /// The head and the compressed content.
+    bytes: Bytes,
+}
+
+impl Block {
+    pub(crate) fn new(kind: u8, content: &[u8]) -> Block {
+        Block::framed(kind, &lz4_flex::block::compress(content), content.len())
+    }
+
+    fn framed(kind: u8, stored: &[u8], content_bytes: usize) -> Block {
+        let length = |bytes: usize| u32::try_from(bytes).expect("a block's size is limited");
+        let mut bytes = Vec::with_capacity(HEAD_BYTES + stored.len());
+        bytes.put_u8(kind);
+        bytes.put_u32_le(length(stored.len()));
+        bytes.put_u32_le(length(content_bytes));
+        bytes.put_u32_le(crc32fast::hash(stored));
+        bytes.put_u32_le(crc32fast::hash(&bytes));
+        bytes.put_slice(stored);
+        Block { kind, content_bytes, offset: 0, bytes: bytes.into() }
+    }
+
+    pub(crate) fn read(input: &mut Input<'_>) -> Result<Block, FileError> {
+        let offset = input.offset;
+        let mut bytes = input.take(HEAD_BYTES)?;
+        input.append(Head::parse(&bytes, offset)?.stored_bytes, &mut bytes)?;
+        Block::parse(bytes.into(), offset)
+    }
+
+    /// Checks what [`Block::bytes`] returned for a block of entries.
+    pub fn from_bytes(bytes: Bytes) -> Result<Block, FileError> {
+        let block = Block::parse(bytes, 0)?;
+        if block.kind == ENTRIES { Ok(block) } else { Err(block.damaged("the block holds no entries")) }
+    }
+
+    fn parse(bytes: Bytes, offset: u64) -> Result<Block, FileError> {
+        let head = Head::parse(&bytes, offset)?;
+        let stored = &bytes[HEAD_BYTES..];
+        if stored.len() != head.stored_bytes || crc32fast::hash(stored) != head.stored_crc {
+            return Err(FileError::Damaged { offset, what: "a block does not match its checksum" });
+        }
+        Ok(Block { kind: head.kind, content_bytes: head.content_bytes, offset, bytes })
+    }
+
+    /// The block as it is stored.
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// The length of its content when decompressed.
+    pub fn content_bytes(&self) -> usize {
+        self.content_bytes
+    }
+
+    pub(crate) fn damaged(&self, what: &'static str) -> FileError {
+        FileError::Damaged { offset: self.offset, what }
+    }
+
+    fn content(&self) -> Result<Bytes, FileError> {
+        let mut content = vec![0; self.content_bytes];
+        match lz4_flex::block::decompress_into(&self.bytes[HEAD_BYTES..], &mut content) {
+            Ok(length) if length == self.content_bytes => Ok(content.into()),
+            _ => Err(self.damaged("a block cannot be decompressed")),
+        }
+    }
+
+    /// The record of a header or trailer.
+    pub(crate) fn record<M: Message + Default>(&self, kind: u8) -> Result<M, FileError> {
+        if self.kind != kind {
+            return Err(self.damaged("a block is of the wrong kind"));
+        }
+        M::decode(self.content()?).map_err(|_| self.damaged("a record is malformed"))
+    }
+
+    /// Decodes and validates its entries.
+    pub fn entries(&self) -> Result<Vec<BackupEntry>, FileError> {
+        let mut entries = Vec::new();
+        self.for_each(&mut |entry| entries.push(entry)).map(|()| entries)
+    }
+
+    pub(crate) fn for_each(&self, visit: &mut dyn FnMut(BackupEntry)) -> Result<(), FileError> {
+        let mut content = self.content()?;
+        for _ in 0..ENTRIES_MAX {
+            if content.is_empty() {
+                break;
+            }
+            let entry = Entry::decode_length_delimited(&mut content).map_err(|_| "an entry is malformed");
+            visit(entry.and_then(Entry::validate).map_err(|what| self.damaged(what))?);
+        }
+        if content.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
+    }
+}
+
+/// Decodes any bytes as the content of a block, and as its compressed form, behind valid checksums.
+#[doc(hidden)]
+pub fn fuzz_block(bytes: &[u8]) {
+    let content_bytes = usize::from(bytes.last().copied().unwrap_or(0)) * bytes.len().div_ceil(16);
+    for block in [Block::new(ENTRIES, bytes), Block::framed(ENTRIES, bytes, content_bytes)] {
+        let Ok(block) = Block::from_bytes(block.bytes) else { continue };
+        let _ = block.record::<crate::Header>(ENTRIES);
+        let _ = block.for_each(&mut |entry| assert_eq!(Entry::new(&entry).validate(), Ok(entry)));
+    }
+}
+
+struct Head {
+    kind: u8,
+    stored_bytes: usize,
+    content_bytes: usize,
+    stored_crc: u32,
+}
+
+impl Head {
+    /// The head has its own checksum, so that an altered length is not taken for a truncated file.
+    fn parse(block: &[u8], offset: u64) -> Result<Head, FileError> {
+        let damaged = |what| FileError::Damaged { offset, what };
+        let mut rest = block.get(..HEAD_BYTES).ok_or_else(|| damaged("a block has no head"))?;
+        let length = |n: u32| usize::try_from(n).unwrap_or(usize::MAX);
+        let head = Head {
+            kind: rest.get_u8(),
+            stored_bytes: length(rest.get_u32_le()),
+            content_bytes: length(rest.get_u32_le()),
+            stored_crc: rest.get_u32_le(),
+        };
+        if rest.get_u32_le() != crc32fast::hash(&block[..HEAD_BYTES - 4]) {
+            return Err(damaged("the head of a block does not match its checksum"));
+        }
+        if head.stored_bytes > STORED_BYTES_MAX
+            || head.content_bytes > CONTENT_BYTES_MAX.min(head.stored_bytes.saturating_mul(COMPRESSION_MAX))
+        {
+            return Err(damaged("a block is too large"));
+        }
+        Ok(head)
+    }
+}
+
+/// Collects entries into blocks.
+#[derive(Debug, Default)]
+pub(crate) struct BlockBuilder {
+    content: Vec<u8>,
+    entries: usize,
+}
+
+impl BlockBuilder {
+    /// Adds an entry. Returns the entries before it if it starts a new block.
+    pub(crate) fn push(&mut self, entry: &BackupEntry) -> Result<Option<Block>, FileError> {
+        let entry = Entry::new(entry);
+        let length = entry.encoded_len();
+        let length = length + prost::length_delimiter_len(length);
+        if length > CONTENT_BYTES_MAX {
+            return Err(FileError::EntryTooLarge(length));
+        }
+        let is_full = self.entries == ENTRIES_MAX || self.content.len() + length > CONTENT_BYTES_TARGET;
+        let full = if is_full { self.flush() } else { None };
+        entry.encode_length_delimited(&mut self.content).expect("a Vec grows as needed");
+        self.entries += 1;
+        Ok(full)
+    }
+
+    /// The entries that no block has yet.
+    pub(crate) fn flush(&mut self) -> Option<Block> {
+        let block = (self.entries > 0).then(|| Block::new(ENTRIES, &self.content));
+        self.entries = 0;
+        self.content.clear();
+        self.content.shrink_to(2 * CONTENT_BYTES_TARGET);
+        block
+    }
+}

@@ -1,0 +1,74 @@
+//! Why a backup cannot be read.
+
+use crate::FORMAT;
+use errors::Diagnostic;
+
+/// Why a backup cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// Reading failed.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// It is some other kind of file.
+    #[error("it does not start like a backup, or like a snapshot that etcdctl saved from kvnode")]
+    Foreign,
+    /// It is a snapshot of etcd itself.
+    #[error("it is a database of etcd itself")]
+    EtcdDatabase,
+    /// A later release wrote it.
+    #[error("it has format {0}, and this release reads up to format {FORMAT}")]
+    Newer(u32),
+    /// It ends early, after this many bytes.
+    #[error("it ends after {0} bytes, before its checksum")]
+    Truncated(u64),
+    /// Something follows its end.
+    #[error("the backup ends after {0} bytes, but the file goes on")]
+    Trailing(u64),
+    /// It was altered.
+    #[error("at byte {offset}, {what}")]
+    Damaged {
+        /// The start of the damaged block or line.
+        offset: u64,
+        /// What is wrong there.
+        what: &'static str,
+    },
+    /// An entry of this size does not fit into a block.
+    #[error("an entry has {0} bytes, which is more than a block holds")]
+    EntryTooLarge(usize),
+}
+
+impl FileError {
+    /// The error for a user. `name` is the file's path, or a description of it.
+    pub fn diagnose(&self, name: &str) -> Diagnostic {
+        let other_copy = "copy the file again from where it was written, or use an earlier backup";
+        let (code, problem, fix) = match self {
+            FileError::Io(_) => (errors::FILE_UNREADABLE, "cannot be read", "check its path and permissions"),
+            FileError::Foreign => (
+                errors::BACKUP_FOREIGN,
+                "is not a backup",
+                "pass a file of 'kvnode backup'; decompress or decrypt it first, and load an export with 'kvnode import'",
+            ),
+            FileError::EtcdDatabase => (
+                errors::BACKUP_FOREIGN,
+                "is not a backup of kvnode",
+                "restore it into an etcd, and copy that with 'kvnode copy --from etcd://HOST:PORT'",
+            ),
+            FileError::Newer(_) => (
+                errors::BACKUP_NEWER,
+                "needs a newer release",
+                "use the release that wrote it, or a later one",
+            ),
+            FileError::Truncated(_) => (errors::BACKUP_TRUNCATED, "is incomplete", other_copy),
+            FileError::Trailing(_) => (
+                errors::BACKUP_TRAILING,
+                "has extra bytes at its end",
+                "if something was appended, cut it off with 'head -c LENGTH'; otherwise use another copy",
+            ),
+            FileError::Damaged { .. } => (errors::BACKUP_DAMAGED, "is damaged", other_copy),
+            FileError::EntryTooLarge(_) => {
+                (errors::VALUE_TOO_LONG, "has an entry that is too large", "shorten that key or its value")
+            }
+        };
+        Diagnostic::new(code, format!("{name} {problem}"), self.to_string(), fix)
+    }
+}

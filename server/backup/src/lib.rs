@@ -1,0 +1,42 @@
+//! The file format of backups: a streaming [`Writer`] and [`Reader`], and [`verify`].
+//!
+//! Invariants:
+//! 1. Memory is bounded by one block, however long the file is.
+//! 2. A length from a file is checked before anything is allocated for it.
+//! 3. A file that [`verify`] accepts has exactly the bytes that were written.
+//!
+//! Source: `docs/backup-format.md`.
+
+mod block;
+mod error;
+mod etcd_snapshot;
+mod input;
+mod reader;
+mod schema;
+mod summary;
+mod versions;
+mod writer;
+
+pub use block::{Block, CONTENT_BYTES_MAX, ENTRIES_MAX, fuzz_block};
+pub use error::FileError;
+pub use reader::Reader;
+pub use schema::{Counts, Header};
+pub use summary::{Summary, verify};
+pub use versions::first_version;
+pub use writer::Writer;
+
+/// The format that this release writes, and the newest that it reads.
+pub const FORMAT: u32 = 1;
+
+/// The first bytes of a file. A transfer in text mode changes the first or the last.
+const MAGIC: [u8; 8] = *b"\x89KVBACK\n";
+
+/// The start of a file of this format: the magic, the format and their CRC.
+fn preamble(format: u32) -> Vec<u8> {
+    let start = [&MAGIC[..], &format.to_le_bytes()].concat();
+    [&start[..], &crc32fast::hash(&start).to_le_bytes()].concat()
+}
+
+fn to_u64(n: usize) -> u64 {
+    u64::try_from(n).unwrap_or(u64::MAX)
+}

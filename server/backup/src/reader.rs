@@ -1,0 +1,95 @@
+//! Reads the blocks of a backup, or of a snapshot that `etcdctl` saved from kvnode.
+
+use crate::block::{Block, ENTRIES, HEADER, TRAILER};
+use crate::etcd_snapshot::{self, EtcdSnapshot};
+use crate::input::Input;
+use crate::{Counts, FORMAT, FileError, Header, MAGIC, preamble};
+use bytes::Buf;
+use std::io::{Cursor, Read};
+use store::Key;
+
+/// This many bytes tell the kinds of file apart.
+const START_BYTES: u64 = 20;
+/// What etcd's own snapshots, which are bbolt databases, have at offset 16.
+const BBOLT_MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
+
+/// Reads a file block by block. The file is only known to be whole once [`Reader::next_block`] has returned `None`.
+pub struct Reader<'a> {
+    input: Input<'a>,
+    layout: Layout,
+    /// The counts that the file states.
+    pub(crate) trailer: Option<Counts>,
+    sha256: Option<[u8; 32]>,
+}
+
+enum Layout {
+    Backup(Header),
+    EtcdSnapshot(EtcdSnapshot),
+}
+
+impl<'a> Reader<'a> {
+    /// Reads the start of a file. The keys of an etcd snapshot are placed in `etcd_collection`.
+    pub fn open(source: &'a mut dyn Read, etcd_collection: &str) -> Result<Reader<'a>, FileError> {
+        let mut start = Vec::new();
+        Read::take(&mut *source, START_BYTES).read_to_end(&mut start)?;
+        let mut input = Input::new(Box::new(Read::chain(Cursor::new(start.clone()), source)));
+        let layout = if start.starts_with(&MAGIC) || MAGIC.starts_with(&start) {
+            read_preamble(&mut input)?;
+            Layout::Backup(Block::read(&mut input)?.record(HEADER)?)
+        } else if etcd_snapshot::is_start(&start) {
+            Layout::EtcdSnapshot(EtcdSnapshot::new(Key::new(etcd_collection.as_bytes())))
+        } else if start.get(16..) == Some(&BBOLT_MAGIC) {
+            return Err(FileError::EtcdDatabase);
+        } else {
+            return Err(FileError::Foreign);
+        };
+        Ok(Reader { input, layout, trailer: None, sha256: None })
+    }
+
+    /// The header, which an etcd snapshot does not have.
+    pub fn header(&self) -> Option<&Header> {
+        if let Layout::Backup(header) = &self.layout { Some(header) } else { None }
+    }
+
+    /// The next block of entries, or `None` at the end of a file whose checksum is right.
+    pub fn next_block(&mut self) -> Result<Option<Block>, FileError> {
+        if self.sha256.is_some() {
+            return Ok(None);
+        }
+        match &mut self.layout {
+            Layout::Backup(_) => {
+                let block = Block::read(&mut self.input)?;
+                if block.kind == ENTRIES {
+                    return Ok(Some(block));
+                }
+                self.trailer = Some(block.record(TRAILER)?);
+            }
+            Layout::EtcdSnapshot(snapshot) => {
+                if let Some(block) = snapshot.next_block(&mut self.input)? {
+                    return Ok(Some(block));
+                }
+            }
+        }
+        self.sha256 = Some(self.input.finish()?);
+        Ok(None)
+    }
+
+    /// The bytes that were read.
+    pub fn offset(&self) -> u64 {
+        self.input.offset
+    }
+
+    /// The SHA-256 of the whole file, once it has been read.
+    pub fn sha256(&self) -> Option<[u8; 32]> {
+        self.sha256
+    }
+}
+
+fn read_preamble(input: &mut Input<'_>) -> Result<(), FileError> {
+    let found = input.take(preamble(FORMAT).len())?;
+    let format = (&found[MAGIC.len()..]).get_u32_le();
+    if found != preamble(format) || format == 0 {
+        return Err(FileError::Damaged { offset: 0, what: "the format number is not valid" });
+    }
+    if format > FORMAT { Err(FileError::Newer(format)) } else { Ok(()) }
+}

@@ -1,0 +1,170 @@
+//! The protobuf records of format 1, which are independent of the core's types.
+//!
+//! No record has a repeated or recursive field, so decoding one allocates no more than its length.
+
+use bytes::Bytes;
+use prost::{Message, Oneof};
+use store::backup::BackupEntry;
+use store::collection::CollectionItem;
+use store::{Key, LeaseId, Value};
+
+/// Where and when a backup was taken.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Header {
+    /// The Unix time of its instant, by the clock of the node that took it.
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// The id of the ring.
+    #[prost(fixed64, tag = "2")]
+    pub ring: u64,
+    /// No version or revision in the ring was higher.
+    #[prost(uint64, tag = "3")]
+    pub version_max: u64,
+    /// The release of the node that took it.
+    #[prost(string, tag = "4")]
+    pub release: String,
+}
+
+/// The number of entries of each kind. It is a file's trailer.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Counts {
+    /// Plain keys.
+    #[prost(uint64, tag = "1")]
+    pub keys: u64,
+    /// Keys of collections.
+    #[prost(uint64, tag = "2")]
+    pub collection_keys: u64,
+    /// Leases.
+    #[prost(uint64, tag = "3")]
+    pub leases: u64,
+}
+
+impl Counts {
+    /// The number of all entries.
+    pub fn total(&self) -> u64 {
+        self.keys.saturating_add(self.collection_keys).saturating_add(self.leases)
+    }
+
+    pub(crate) fn add(&mut self, entry: &BackupEntry) {
+        match entry {
+            BackupEntry::Key { .. } => self.keys += 1,
+            BackupEntry::Item { .. } => self.collection_keys += 1,
+            BackupEntry::Lease { .. } => self.leases += 1,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Entry {
+    #[prost(oneof = "Kind", tags = "1, 2, 3")]
+    kind: Option<Kind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum Kind {
+    #[prost(message, tag = "1")]
+    Key(PlainKey),
+    #[prost(message, tag = "2")]
+    Item(Item),
+    #[prost(message, tag = "3")]
+    Lease(Lease),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PlainKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    value: Bytes,
+    #[prost(uint64, tag = "3")]
+    version: u64,
+    #[prost(uint64, optional, tag = "4")]
+    ttl_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Item {
+    #[prost(bytes = "bytes", tag = "1")]
+    collection: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    key: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    value: Bytes,
+    #[prost(uint64, tag = "4")]
+    create_revision: u64,
+    #[prost(uint64, tag = "5")]
+    mod_revision: u64,
+    #[prost(uint32, tag = "6")]
+    version: u32,
+    #[prost(int64, tag = "7")]
+    lease: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Lease {
+    #[prost(bytes = "bytes", tag = "1")]
+    collection: Bytes,
+    #[prost(int64, tag = "2")]
+    id: i64,
+    #[prost(uint64, tag = "3")]
+    ttl_s: u64,
+}
+
+impl Entry {
+    pub(crate) fn new(entry: &BackupEntry) -> Entry {
+        let of_key = |key: &Key| Bytes::copy_from_slice(key.as_bytes());
+        let of_value = |value: &Value| Bytes::copy_from_slice(value.as_bytes());
+        let kind = match entry {
+            BackupEntry::Key { key, value, version, ttl_ms } => Kind::Key(PlainKey {
+                key: of_key(key),
+                value: of_value(value),
+                version: *version,
+                ttl_ms: *ttl_ms,
+            }),
+            BackupEntry::Item { collection, item } => Kind::Item(Item {
+                collection: of_key(collection),
+                key: of_key(&item.key),
+                value: item.value.as_ref().map(of_value).unwrap_or_default(),
+                create_revision: item.create_revision,
+                mod_revision: item.mod_revision,
+                version: item.version,
+                lease: item.lease.0,
+            }),
+            BackupEntry::Lease { collection, lease, ttl_s } => {
+                Kind::Lease(Lease { collection: of_key(collection), id: lease.0, ttl_s: *ttl_s })
+            }
+        };
+        Entry { kind: Some(kind) }
+    }
+
+    /// Converts it to the core's type, or says why no ring can have written it.
+    pub(crate) fn validate(self) -> Result<BackupEntry, &'static str> {
+        let value =
+            |bytes: &[u8]| Value::try_from_bytes(bytes).map_err(|_| "a value is malformed or too deep");
+        Ok(match self.kind.ok_or("an entry is of an unknown kind")? {
+            Kind::Key(k) => BackupEntry::Key {
+                key: Key::new(&k.key),
+                value: value(&k.value)?,
+                version: k.version,
+                ttl_ms: k.ttl_ms,
+            },
+            Kind::Item(i) => BackupEntry::Item {
+                collection: Key::new(&i.collection),
+                item: CollectionItem {
+                    key: Key::new(&i.key),
+                    value: Some(value(&i.value)?),
+                    create_revision: i.create_revision,
+                    mod_revision: i.mod_revision,
+                    version: i.version,
+                    lease: LeaseId(i.lease),
+                },
+            },
+            Kind::Lease(l) if LeaseId(l.id) == LeaseId::NONE => return Err("a lease has no id"),
+            Kind::Lease(l) => BackupEntry::Lease {
+                collection: Key::new(&l.collection),
+                lease: LeaseId(l.id),
+                ttl_s: l.ttl_s,
+            },
+        })
+    }
+}
