@@ -19,6 +19,7 @@
 //! # }
 //! ```
 
+mod backup;
 mod batch;
 mod calls;
 mod channel;
@@ -31,6 +32,7 @@ mod route;
 mod tls_connector;
 mod transaction;
 
+pub use backup::Backup;
 pub use batch::{Answer, Operation};
 pub use collection::{
     Collection, Compare, Edit, Edited, Event, Item, Leadership, Lease, Lock, Outcome as EditOutcome, Page,

@@ -66,7 +66,7 @@ pub fn prepare() {
 }
 
 /// All fuzz targets, by name.
-pub const ALL: [(&str, Decoder); 14] = [
+pub const ALL: [(&str, Decoder); 15] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
     ("json", dashboard_json),
@@ -81,6 +81,7 @@ pub const ALL: [(&str, Decoder); 14] = [
     ("erlang", |bytes| budgeted(bytes, || erlang::fuzz(bytes))),
     ("wal", wal_records),
     ("import", cli::transfer::fuzz),
+    ("backup", backup_file),
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.
@@ -259,4 +260,12 @@ fn wal_records(bytes: &[u8]) {
     let encoded = codec::encode(&decoded.records);
     let again = codec::decode(encoded.records.into(), &encoded.chunks).map(|batch| batch.records);
     assert_eq!(again.ok(), Some(decoded.records));
+}
+
+/// A backup file. Random bytes never match a checksum, so they are also tried inside a valid block and a snapshot's line.
+fn backup_file(bytes: &[u8]) {
+    let verify = |mut file: &[u8]| drop(backup::Reader::open(&mut file, "etcd").and_then(backup::verify));
+    verify(bytes);
+    verify(&[br#"{"create_revision":""#, bytes, b"\n"].concat());
+    backup::fuzz_block(bytes);
 }

@@ -41,6 +41,7 @@ assets! {
     "/ui/log.js" "log.js" JS;
     "/ui/login.js" "login.js" JS;
     "/ui/bench.js" "bench.js" JS;
+    "/ui/backup.js" "backup.js" JS;
     "/ui/collections.js" "collections.js" JS;
     "/ui/transactions.js" "transactions.js" JS;
     "/ui/node.js" "node.js" JS;

@@ -8,6 +8,7 @@
 //! members and ring use the same JSON as the command line prints.
 
 mod assets;
+mod backup;
 mod bench;
 mod browse;
 mod collections;
@@ -118,6 +119,9 @@ impl Dashboard {
             } else {
                 self.log_in(verb, &request)
             };
+        }
+        if path == backup::PATH && request.method() == Method::POST {
+            return backup::download(&self.api).await;
         }
         if let Some(verb) = path.strip_prefix("/ui/api/") {
             let (code, json) = if is_read {

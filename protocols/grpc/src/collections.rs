@@ -32,7 +32,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
 /// Validates a collection's name.
-fn collection_key(collection: &str) -> Result<Key, ApiError> {
+pub(crate) fn collection_key(collection: &str) -> Result<Key, ApiError> {
     if collection.is_empty() {
         let cause = "the field 'collection' is empty";
         let fix = "name a collection; it is created by the first write";

@@ -13,6 +13,7 @@ use http_server::pages::unknown_method;
 use http_server::protocol::{Draining, FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
 use http_server::unary::UnaryCall;
 use proto::unary::RequestCheck;
+use proto::v1::backups_server::BackupsServer;
 use proto::v1::cluster_server::ClusterServer;
 use proto::v1::collections_server::CollectionsServer;
 use proto::v1::kv_server::KvServer;
@@ -99,6 +100,9 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
         }),
         GrpcService::new("/kvnode.v1.Collections/", data, max, move |api| {
             CollectionsServer::new(api).max_decoding_message_size(max).max_encoding_message_size(usize::MAX)
+        }),
+        GrpcService::new("/kvnode.v1.Backups/", data, TRANSACTION_BYTES_MAX, |api| {
+            BackupsServer::new(api).max_decoding_message_size(TRANSACTION_BYTES_MAX)
         }),
         GrpcService::new("/grpc.health.v1.Health/", public, max, move |_| health.clone()),
         GrpcService::new("/grpc.reflection.v1.ServerReflection/", public, max, move |_| v1.clone()),

@@ -4,6 +4,7 @@
 //! response or a status. If the client disconnects, the future is dropped and the core still completes the
 //! operation.
 
+mod backups;
 mod cluster;
 mod collections;
 mod endpoint;

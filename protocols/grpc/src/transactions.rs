@@ -64,6 +64,7 @@ impl GrpcApi {
             | CoreRequest::Stop
             | CoreRequest::Remove { .. }
             | CoreRequest::FinishUpgrade { .. }
+            | CoreRequest::Backup(_)
             | CoreRequest::Leave => return Err(malformed(WireError::NoValue)),
         };
         let finish =

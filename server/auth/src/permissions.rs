@@ -8,6 +8,7 @@ use super::users::User;
 use core::fmt;
 use errors::{Diagnostic, key_text};
 use messages::Request;
+use messages::backup::BackupRequest;
 use messages::collections::Query;
 use std::sync::Arc;
 
@@ -119,6 +120,7 @@ impl Caller {
             Request::Query { collection, .. } | Request::QueryLocal { collection, .. } => {
                 Permission::Read(collection.as_bytes())
             }
+            Request::Backup(step) => return self.authorize_backup(step),
             Request::Scan { .. } | Request::ListCollections => Permission::Read(&[]),
             Request::Status
             | Request::Stats
@@ -138,6 +140,29 @@ impl Caller {
             }
         };
         self.authorize(permission)
+    }
+
+    /// Every step is checked, but only the first of a backup or restore is logged.
+    fn authorize_backup(&self, step: &BackupRequest) -> Result<(), Diagnostic> {
+        let (keys, what, is_first) = match step {
+            BackupRequest::Begin => (Permission::Read(&[]), "backup", true),
+            BackupRequest::Next { .. } | BackupRequest::End { .. } => {
+                (Permission::Read(&[]), "backup", false)
+            }
+            BackupRequest::BeginRestore { .. } => (Permission::Write(&[]), "restore", true),
+            BackupRequest::Load { .. } | BackupRequest::FinishRestore { .. } => {
+                (Permission::Write(&[]), "restore", false)
+            }
+            BackupRequest::RaiseRevision { collection, .. } => {
+                (Permission::Write(collection.as_bytes()), "raise-revision", true)
+            }
+        };
+        self.authorize(keys)?;
+        match &self.0 {
+            _ if is_first => self.authorize(Permission::Administer(what)),
+            Principal::User { user, .. } => check(user, Permission::Administer(what)),
+            Principal::Node | Principal::Unauthenticated => Ok(()),
+        }
     }
 }
 

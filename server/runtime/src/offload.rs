@@ -135,6 +135,7 @@ pub fn conversion_bytes(reply: &Reply) -> usize {
         | Reply::Left { .. }
         | Reply::Stopped { .. }
         | Reply::Removed(_)
+        | Reply::Backup(_)
         | Reply::Upgrade(_) => 0,
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! [`discovery`], [`json`], [`load`] and [`status`] need no running node. The command line uses them too.
 
+pub mod backup;
 pub mod cluster;
 pub mod collections;
 mod convert;

@@ -299,6 +299,7 @@ impl Map {
             Request::SeedsUnresolved(_)
             | Request::Stop
             | Request::Remove { .. }
+            | Request::Backup(_)
             | Request::FinishUpgrade { .. } => Reply::Ok,
             Request::Leave => {
                 *self.phase.lock().unwrap() = Phase::Left;

@@ -62,6 +62,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::Stop
         | Request::Remove { .. }
         | Request::FinishUpgrade { .. }
+        | Request::Backup(_)
         | Request::Leave => None,
     }
 }

@@ -165,6 +165,12 @@ pub const METRICS: &[Metric] = &[
     ),
     metric(Counter, "kvnode_disk_written_bytes_total", &[], "Bytes appended to the write-ahead log"),
     metric(Histogram, "kvnode_disk_sync_duration_seconds", &[], "Time to write and sync one group commit"),
+    metric(
+        Gauge,
+        "kvnode_backup_last_success_timestamp_seconds",
+        &[],
+        "Unix time of the last backup that a client reported to this node as stored; 0 if there was none since it started",
+    ),
     metric(Gauge, "kvnode_operations_open", &[], "Client operations in flight on this node"),
     metric(
         Gauge,

@@ -50,6 +50,8 @@ pub fn scrape(
         }
     }
     disk(&mut e, disk_stats.unwrap_or(&DiskStats::default()));
+    let last_backup_s = traffic.last_backup.lock().map_or(0, |moment| moment.unix_ms() / 1000);
+    e.count("kvnode_backup_last_success_timestamp_seconds", &[], last_backup_s);
     operations(&mut e, traffic);
     member_events(&mut e, traffic);
     peers(&mut e, traffic);

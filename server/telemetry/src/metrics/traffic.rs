@@ -1,5 +1,6 @@
 //! The counters that the event loop and the peer transport update.
 
+use crate::moment::Moment;
 use hdrhistogram::Histogram;
 use messages::api::TxOutcome;
 use messages::counters::MessageKind;
@@ -245,6 +246,7 @@ pub struct Traffic {
     pub(super) sent_bytes: PerKind,
     pub(super) received: PerKind,
     pub(super) received_bytes: AtomicU64,
+    pub(super) last_backup: Mutex<Option<Moment>>,
     /// Counts of exported and dropped trace spans.
     pub spans: SpanCounts,
     sent_bytes_taken: AtomicU64,
@@ -265,6 +267,7 @@ impl Default for Traffic {
             sent_bytes: PerKind::default(),
             received: PerKind::default(),
             received_bytes: AtomicU64::new(0),
+            last_backup: Mutex::default(),
             spans: SpanCounts::default(),
             sent_bytes_taken: AtomicU64::new(0),
         }
@@ -272,6 +275,11 @@ impl Default for Traffic {
 }
 
 impl Traffic {
+    /// Records that a client has just stored a backup.
+    pub fn backup_succeeded(&self) {
+        *self.last_backup.lock() = Some(Moment::now());
+    }
+
     /// Records a completed operation.
     pub fn record_operation(&self, kind: OperationKind, reply: &Reply, took: Duration) {
         let outcome = outcome(reply);

@@ -1,0 +1,85 @@
+//! Backup and restore. `kvnode backup` and `kvnode restore` add files, verification and retries to these calls.
+
+use crate::channel::Channel;
+use crate::pool::Node;
+use crate::{Client, Error};
+use proto::v1;
+use proto::v1::backups_client::BackupsClient;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Response, Status, Streaming};
+
+/// A node ends a backup that makes no progress for a minute, so a longer silence means that it is stuck.
+const SILENCE_MAX: Duration = Duration::from_secs(90);
+
+/// A backup in progress. Dropping it ends the backup.
+#[derive(Debug)]
+pub struct Backup {
+    chunks: Streaming<v1::BackupChunk>,
+    node: Arc<Node>,
+}
+
+impl Backup {
+    /// The next part of the file, or `None` after the last. After an error, start a new backup.
+    pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
+        let error = match tokio::time::timeout(SILENCE_MAX, self.chunks.message()).await {
+            Ok(Ok(chunk)) => return Ok(chunk),
+            Ok(Err(status)) => self.node.failed(&status, true).error,
+            Err(_) => Error::timed_out(&self.node.address, SILENCE_MAX),
+        };
+        self.node.start_cooldown();
+        Err(error)
+    }
+}
+
+impl Client {
+    /// Starts a backup of one consistent instant of the whole ring.
+    pub async fn backup(&self) -> Result<Backup, Error> {
+        let call = |c| async move { BackupsClient::new(c).take(v1::TakeBackupRequest {}).await };
+        let (response, node) = self.run(None, true, call).await?;
+        Ok(Backup { chunks: response.into_inner(), node })
+    }
+
+    /// Tells a node that a backup is verified and stored, for its metric of the last successful backup.
+    pub async fn acknowledge_backup(&self) -> Result<(), Error> {
+        let request = v1::AcknowledgeBackupRequest {};
+        self.repeatable(request, |mut c, r| async move { c.acknowledge(r).await }).await.map(drop)
+    }
+
+    /// Closes an empty ring to clients, or takes over from an interrupted restore.
+    pub async fn begin_restore(
+        &self,
+        request: v1::BeginRestoreRequest,
+    ) -> Result<v1::BeginRestoreResponse, Error> {
+        self.repeatable(request, |mut c, r| async move { c.begin_restore(r).await }).await
+    }
+
+    /// Loads one block of a backup file.
+    pub async fn load_block(&self, request: v1::LoadBlockRequest) -> Result<(), Error> {
+        self.repeatable(request, |mut c, r| async move { c.load_block(r).await }).await.map(drop)
+    }
+
+    /// Opens the ring, once every block is loaded.
+    pub async fn finish_restore(&self, request: v1::FinishRestoreRequest) -> Result<(), Error> {
+        self.repeatable(request, |mut c, r| async move { c.finish_restore(r).await }).await.map(drop)
+    }
+
+    /// Moves a collection to a revision above `above`, which it returns, and compacts it there.
+    pub async fn raise_revision(&self, collection: &str, above: u64) -> Result<u64, Error> {
+        let request = v1::RaiseRevisionRequest { collection: collection.to_owned(), above };
+        Ok(self.repeatable(request, |mut c, r| async move { c.raise_revision(r).await }).await?.revision)
+    }
+
+    /// Makes a call that is safe to retry even if its outcome is unknown.
+    async fn repeatable<R: Clone, T, A>(
+        &self,
+        request: R,
+        call: impl Fn(BackupsClient<Channel>, R) -> A,
+    ) -> Result<T, Error>
+    where
+        A: Future<Output = Result<Response<T>, Status>>,
+    {
+        let call = |c| call(BackupsClient::new(c), request.clone());
+        Ok(self.run(None, true, call).await?.0.into_inner())
+    }
+}

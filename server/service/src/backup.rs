@@ -1,0 +1,164 @@
+//! Backup and restore: the calls that the protocols offer, and their errors.
+
+mod stream;
+
+pub use stream::BackupStream;
+
+use crate::Api;
+use crate::error::{ApiError, failure, unexpected, value_too_long};
+use auth::Permission;
+use backup::{Block, ENTRIES_MAX};
+use errors::Diagnostic;
+use messages::backup::{BackupError, BackupReply, BackupRequest};
+use messages::{Failure, Reply, Request};
+use proto::v1;
+use runtime::{offload, request_budget};
+use store::Key;
+use store::backup::BackupEntry;
+use store::restore::{FIRST_VERSION_MAX, RestoreId};
+
+/// A block's content is held three times: decompressed, as entries, and in messages to other nodes.
+const CONTENT_COPIES: usize = 3;
+
+fn backup_error(error: &BackupError) -> ApiError {
+    let (code, message, cause, fix) = match error {
+        BackupError::UpgradeNotFinished => (
+            errors::UPGRADE_UNFINISHED,
+            "the ring does not support this yet; nothing was changed",
+            "it is at feature level 0, so that it can be rolled back".to_owned(),
+            "upgrade all nodes and run 'kvnode upgrade finish'; until then, use 'kvnode copy' or 'etcdctl snapshot save'",
+        ),
+        BackupError::NoConsistentCut => (
+            errors::BACKUP_NO_CUT,
+            "the backup found no consistent instant",
+            "in every round, leaders changed or nodes were slow".to_owned(),
+            "retry; 'kvnode status' shows nodes that are slow or missing",
+        ),
+        BackupError::Lost => (
+            errors::BACKUP_INTERRUPTED,
+            "the backup was interrupted",
+            "a node has stopped or dropped the backup's state, or the client read nothing for a minute"
+                .to_owned(),
+            "start it again; if it keeps failing, check the nodes' free memory and the speed of the destination",
+        ),
+        BackupError::Restoring => (
+            errors::RESTORE_UNFINISHED,
+            "the ring is closed",
+            "a restore is in progress or was interrupted".to_owned(),
+            "wait for 'kvnode restore' to end, or run it again",
+        ),
+        BackupError::NotEmpty => (
+            errors::RING_NOT_EMPTY,
+            "the ring is not empty; nothing was changed",
+            "it has keys or leases".to_owned(),
+            "restore into a new ring, and keep its clients away until then",
+        ),
+        BackupError::Superseded => (
+            errors::RESTORE_SUPERSEDED,
+            "this restore was abandoned",
+            "another restore has taken over the ring".to_owned(),
+            "let the other one finish, or stop it and run this one again",
+        ),
+        BackupError::VersionTooHigh => (
+            errors::VERSION_TOO_HIGH,
+            "the version is too high; nothing was applied",
+            format!("the limit is {FIRST_VERSION_MAX}"),
+            "pass a lower number to --above",
+        ),
+        BackupError::Failed(Failure::Unavailable { .. }) => (
+            errors::NO_QUORUM,
+            "a partition has no quorum",
+            "too few of its replicas responded in time".to_owned(),
+            "retry; 'kvnode status' shows which nodes are missing",
+        ),
+        BackupError::Failed(Failure::Unknown { .. }) => (
+            errors::OUTCOME_UNKNOWN,
+            "the outcome of the step is unknown",
+            "no node confirmed or rejected it in time".to_owned(),
+            "repeat it, which is safe; 'kvnode status' shows which nodes are missing",
+        ),
+        BackupError::Failed(other) => return failure(other, ""),
+    };
+    Diagnostic::new(code, message, cause, fix).into()
+}
+
+fn backup_result(reply: Reply) -> Result<BackupReply, ApiError> {
+    let Reply::Backup(result) = reply else { return Err(unexpected(&reply)) };
+    result.map_err(|error| backup_error(&error))
+}
+
+fn mismatch(reply: BackupReply) -> ApiError {
+    unexpected(&Reply::Backup(Box::new(Ok(reply))))
+}
+
+fn restore_id(run: Option<v1::RestoreRun>) -> Result<RestoreId, Diagnostic> {
+    run.map(|r| RestoreId { backup: r.fingerprint, run: r.run }).ok_or_else(|| {
+        let fix = "pass what BeginRestore returned";
+        Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            "no restore was given",
+            "the field 'restore' is missing",
+            fix,
+        )
+    })
+}
+
+impl Api {
+    async fn backup_step(&self, step: BackupRequest) -> Result<BackupReply, ApiError> {
+        backup_result(self.call_core(Request::Backup(Box::new(step))).await?)
+    }
+
+    /// Records that the caller has stored a backup.
+    pub fn acknowledge_backup(&self) -> Result<(), ApiError> {
+        self.handle.caller().authorize(Permission::Read(&[]))?;
+        self.handle.caller().authorize(Permission::Administer("acknowledge a backup"))?;
+        self.info.traffic.backup_succeeded();
+        Ok(())
+    }
+
+    /// Closes an empty ring to clients, unless the backup exceeds this node's limits.
+    pub async fn begin_restore(
+        &self,
+        r: v1::BeginRestoreRequest,
+    ) -> Result<v1::BeginRestoreResponse, ApiError> {
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let (key_bytes, value_bytes) = (size(r.key_bytes_max), size(r.value_bytes_max));
+        if key_bytes > self.info.key_bytes_max {
+            let too_long =
+                Failure::KeyTooLong { size_bytes: key_bytes, limit_bytes: self.info.key_bytes_max };
+            return Err(failure(&too_long, ""));
+        }
+        if value_bytes > self.info.value_bytes_max {
+            return Err(value_too_long(value_bytes, self.info.value_bytes_max).into());
+        }
+        let begin = BackupRequest::BeginRestore { backup: r.fingerprint, first_version: r.first_version };
+        let reply = self.backup_step(begin).await?;
+        let BackupReply::RestoreBegun { restore, is_loaded } = reply else { return Err(mismatch(reply)) };
+        let restore = Some(v1::RestoreRun { fingerprint: restore.backup, run: restore.run });
+        Ok(v1::BeginRestoreResponse { restore, is_loaded })
+    }
+
+    /// Loads one block of a backup.
+    pub async fn load_block(&self, r: v1::LoadBlockRequest) -> Result<(), ApiError> {
+        let restore = restore_id(r.restore)?;
+        let load = |entries| BackupRequest::Load { restore, entries };
+        // Nothing is decompressed for a caller who may not restore.
+        self.handle.caller().authorize_request(&Request::Backup(Box::new(load(Vec::new()))))?;
+        let block = Block::from_bytes(r.block).map_err(|e| e.diagnose("the block"))?;
+        let content_bytes = block.content_bytes();
+        request_budget::reserve(CONTENT_COPIES * content_bytes + ENTRIES_MAX * size_of::<BackupEntry>())?;
+        let entries = offload::run_blocking_if_large(content_bytes, move || block.entries()).await;
+        self.backup_step(load(entries.map_err(|e| e.diagnose("the block"))?)).await.map(drop)
+    }
+
+    /// Opens a ring in which every block is loaded.
+    pub async fn finish_restore(&self, r: v1::FinishRestoreRequest) -> Result<(), ApiError> {
+        self.backup_step(BackupRequest::FinishRestore { restore: restore_id(r.restore)? }).await.map(drop)
+    }
+
+    /// Moves a collection to a revision above `above`, which it returns, and compacts it there.
+    pub async fn raise_revision(&self, collection: Key, above: u64) -> Result<u64, ApiError> {
+        let reply = self.backup_step(BackupRequest::RaiseRevision { collection, above }).await?;
+        if let BackupReply::Revision(revision) = reply { Ok(revision) } else { Err(mismatch(reply)) }
+    }
+}

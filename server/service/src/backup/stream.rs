@@ -1,0 +1,137 @@
+//! A backup as a stream of its file's bytes.
+//!
+//! Invariants:
+//! 1. The stream ends with the file's last byte, or with an error.
+//! 2. At most two pages of entries wait for a slow client.
+//! 3. However the stream ends, the core is told to drop the backup's state.
+
+use super::{backup_error, backup_result, mismatch};
+use crate::Api;
+use crate::error::{ApiError, closed};
+use auth::Caller;
+use backup::{Header, Writer};
+use bytes::Bytes;
+use core::future::poll_fn;
+use core::task::{Context, Poll, ready};
+use core::time::Duration;
+use messages::Request;
+use messages::backup::{BackupError, BackupReply, BackupRequest};
+use proto::v1::BackupChunk;
+use runtime::handle::HandleError;
+use runtime::{offload, task};
+use store::backup::BackupEntry;
+use telemetry::moment::Moment;
+use tokio::sync::mpsc;
+
+/// Well below the message limit of gRPC clients, which is 4 MiB by default.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+/// A client that reads nothing for this long loses its backup, as it would in the core.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// A chunk, the end of a complete file, or an error.
+type Item = Result<Option<BackupChunk>, ApiError>;
+
+/// The bytes of a backup. Dropping it ends the backup.
+#[derive(Debug)]
+pub struct BackupStream {
+    first: Option<BackupChunk>,
+    /// `None` after the end.
+    items: Option<mpsc::Receiver<Item>>,
+}
+
+impl BackupStream {
+    /// The next chunk. `None` means that the file is complete, unless an error came before.
+    pub fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BackupChunk, ApiError>>> {
+        if let Some(first) = self.first.take() {
+            return Poll::Ready(Some(Ok(first)));
+        }
+        let Some(items) = &mut self.items else { return Poll::Ready(None) };
+        let item = ready!(items.poll_recv(context)).unwrap_or_else(|| Err(backup_error(&BackupError::Lost)));
+        if !matches!(item, Ok(Some(_))) {
+            self.items = None;
+        }
+        Poll::Ready(item.transpose())
+    }
+}
+
+impl Api {
+    /// Starts a backup, and returns once its instant is fixed.
+    pub async fn take_backup(&self) -> Result<BackupStream, ApiError> {
+        let (items, receiver) = mpsc::channel(1);
+        let api = self.clone();
+        // In a task, so that a backup is ended even if its client leaves while it begins.
+        task::spawn(async move {
+            let end = api.produce(&items).await.map(|()| None);
+            // If this fails, the client is gone or gets the error of a closed channel.
+            let _ = items.send_timeout(end, STALL_MAX).await;
+        });
+        let mut stream = BackupStream { first: None, items: Some(receiver) };
+        stream.first = poll_fn(|context| stream.poll_chunk(context)).await.transpose()?;
+        Ok(stream)
+    }
+
+    async fn produce(&self, items: &mpsc::Sender<Item>) -> Result<(), ApiError> {
+        let reply = self.backup_step(BackupRequest::Begin).await?;
+        let BackupReply::Begun { backup, version_max, entries_estimate } = reply else {
+            return Err(mismatch(reply));
+        };
+        // The caller may lack the permission to read the status, and may lose that to end the backup.
+        let node = self.on_behalf_of(Caller::default());
+        let send_all = async {
+            let header = Header {
+                time_ms: Moment::now().unix_ms(),
+                ring: node.node_status().await?.ring.map_or(0, |ring| ring.0),
+                version_max,
+                release: self.info.version.to_owned(),
+            };
+            self.send_file(backup, Writer::new(&header), &Sender { items, entries_estimate }).await
+        };
+        let sent = tokio::select! {
+            sent = send_all => sent,
+            () = items.closed() => Err(backup_error(&BackupError::Lost)),
+            () = self.info.shutdown.cancelled() => Err(closed(HandleError::NotSubmitted)),
+        };
+        if sent.is_err() {
+            // If this fails, the backup's state expires.
+            let _ = node.handle.submit(Request::Backup(Box::new(BackupRequest::End { backup }))).await;
+        }
+        sent
+    }
+
+    async fn send_file(&self, backup: u64, mut writer: Writer, to: &Sender<'_>) -> Result<(), ApiError> {
+        let next = || self.handle.submit(Request::Backup(Box::new(BackupRequest::Next { backup })));
+        let mut pending = Some(next().await.map_err(closed)?);
+        while let Some(page) = pending {
+            // The core reads the next page while these bytes are sent.
+            to.send(writer.take(), writer.counts().total()).await?;
+            let reply = backup_result(page.answer().await.map_err(closed)?)?;
+            let BackupReply::Entries { entries, is_last } = reply else { return Err(mismatch(reply)) };
+            pending = if is_last { None } else { Some(next().await.map_err(closed)?) };
+            let bytes = entries.iter().map(BackupEntry::size_bytes).sum();
+            let written =
+                offload::run_blocking_if_large(bytes, move || writer.write(&entries).map(|()| writer));
+            writer = written.await.map_err(|e| e.diagnose("the backup"))?;
+        }
+        let entries = writer.counts().total();
+        to.send(writer.finish(), entries).await
+    }
+}
+
+struct Sender<'a> {
+    items: &'a mpsc::Sender<Item>,
+    entries_estimate: u64,
+}
+
+impl Sender<'_> {
+    async fn send(&self, parts: Vec<Bytes>, entries: u64) -> Result<(), ApiError> {
+        for mut part in parts {
+            while !part.is_empty() {
+                let data = part.split_to(part.len().min(CHUNK_BYTES_MAX));
+                let chunk = BackupChunk { data, entries, entries_estimate: self.entries_estimate };
+                let sent = self.items.send_timeout(Ok(Some(chunk)), STALL_MAX).await;
+                sent.map_err(|_| backup_error(&BackupError::Lost))?;
+            }
+        }
+        Ok(())
+    }
+}
