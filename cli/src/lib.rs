@@ -1,6 +1,7 @@
 //! The `kvnode` command line: one binary that is server, client, benchmark and health check.
 
 mod arguments;
+mod backup;
 mod bench;
 mod certs;
 mod child;
@@ -24,6 +25,7 @@ mod lock;
 pub mod operation;
 mod output;
 mod remove;
+mod restore;
 mod salvage;
 mod services;
 mod show;
@@ -239,6 +241,12 @@ enum Command {
     Remove(remove::Remove),
     /// Show or finish a rolling upgrade
     Upgrade(upgrade::Upgrade),
+    /// Save one consistent instant of the whole ring, or verify a backup
+    Backup(backup::Backup),
+    /// Load a backup into an empty ring
+    Restore(restore::Restore),
+    /// Move a collection to a higher revision, after a migration
+    RaiseRevision(restore::RaiseRevision),
     /// Check or recover the data directory of a stopped node
     Data(data::Data),
     /// Force recovery of partitions that have lost their quorum
@@ -358,6 +366,9 @@ fn run(
         Command::Leave(c) => block_on(false, c.run(&target))??,
         Command::Remove(c) => block_on(false, c.run(&target))??,
         Command::Upgrade(c) => block_on(false, c.run(&target))??,
+        Command::Backup(c) => return c.run(&target, format),
+        Command::Restore(c) => block_on(true, c.run(&target, format))??,
+        Command::RaiseRevision(c) => block_on(false, c.run(&target))??,
         Command::Data(c) => c.run()?,
         Command::Salvage(c) => block_on(false, c.run(&target))??,
         Command::Dissolve(c) => block_on(false, c.run(&target))??,

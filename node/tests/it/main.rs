@@ -2,6 +2,7 @@
 
 mod allocation;
 mod background;
+mod backup;
 mod certificates;
 mod cli;
 mod client_port;

@@ -1,0 +1,84 @@
+//! Files, directories and pipes as the destination of a backup.
+
+use super::{connect, done, endpoint, entries, noise, path, refused, spawn};
+use crate::encryption::Folder;
+use crate::processes::{Node, kvnode, wait};
+use std::fs;
+use std::process::{Command, Stdio};
+
+fn names(folder: &Folder) -> Vec<String> {
+    let entries = fs::read_dir(folder.path("")).unwrap();
+    let mut names: Vec<String> = entries.map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+fn last_success(node: &Node) -> f64 {
+    let metrics = node.http_get("/metrics").unwrap().body;
+    let value = metrics.lines().find_map(|l| l.strip_prefix("kvnode_backup_last_success_timestamp_seconds "));
+    value.unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_goes_to_a_pipe_or_a_directory_and_a_failed_one_replaces_nothing() {
+    let folder = Folder::new("backup-destinations");
+    let (source, target) = (spawn(197, 197, &[]), spawn(198, 198, &[]));
+    let kv = connect(&source).await;
+    kv.put("large", noise(1, 1 << 20)).await.unwrap();
+
+    // A full disk, a missing directory and a pipe in place of a file.
+    let file = path(&folder, "good");
+    fs::write(&file, "earlier").unwrap();
+    let mut limited = Command::new("/bin/sh");
+    limited.args(["-c", "trap '' XFSZ; ulimit -f 64; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_kvnode")]);
+    let out = limited.env_clear().args(["backup", &file, &endpoint(&source)]).output().unwrap();
+    assert!(
+        out.status.code() == Some(9) && String::from_utf8_lossy(&out.stderr).contains("KV-BAK-006"),
+        "{out:?}"
+    );
+    assert_eq!(refused(&source, &["backup", &path(&folder, "missing/")]), "KV-BAK-006");
+    assert_eq!(refused(&source, &["backup", &file, "--keep", "1"]), "KV-CFG-001");
+    let pipe = path(&folder, "pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    assert_eq!(refused(&source, &["backup", &pipe]), "KV-CFG-001");
+    fs::remove_file(pipe).unwrap();
+
+    // A signal, while the backup waits for a node that is paused.
+    source.signal("STOP");
+    let mut command = kvnode();
+    let command = command.args(["backup", &file, &endpoint(&source), "--timeout=60s"]).stderr(Stdio::null());
+    let mut waiting = command.spawn().unwrap();
+    wait("the temporary file exists", || names(&folder).len() == 2);
+    assert!(Command::new("kill").args(["-s", "TERM", &waiting.id().to_string()]).status().unwrap().success());
+    assert_eq!(waiting.wait().unwrap().code(), Some(5));
+    source.signal("CONT");
+    assert_eq!(
+        (names(&folder), fs::read_to_string(&file).unwrap()),
+        (vec!["good".to_owned()], "earlier".to_owned())
+    );
+    wait("the node is ready", || source.is_ready());
+    assert!(last_success(&source) < 1.0);
+
+    let kept = ["kvnode-20010101T000000Z.backup", "kvnode-notes.backup"];
+    for name in [kept[0], kept[1], "kvnode-20000101T000000Z.backup"] {
+        fs::write(folder.path(name), "").unwrap();
+    }
+    let saved = done(&source, &["backup", &path(&folder, ""), "--keep", "2"]);
+    let saved = saved["file"].as_str().unwrap();
+    assert_eq!(names(&folder), ["good", kept[0], saved.rsplit('/').next().unwrap(), kept[1]]);
+    assert!(last_success(&source) > 1e9);
+
+    connect(&target).await;
+    let mut command = kvnode();
+    let command =
+        command.args(["backup", "-", &endpoint(&source)]).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut writer = command.spawn().unwrap();
+    let out = kvnode()
+        .args(["restore", "-", &endpoint(&target)])
+        .stdin(writer.stdout.take().unwrap())
+        .output()
+        .unwrap();
+    assert!(writer.wait().unwrap().success() && out.status.success(), "{out:?}");
+    done(&target, &["backup", &file]);
+    assert!(entries(saved).len() == 1 && entries(saved) == entries(&file));
+}
