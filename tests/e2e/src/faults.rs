@@ -196,6 +196,11 @@ impl Ring {
         command(&[&["upgrade", "finish"], self.target(&endpoint).as_slice()].concat()).map(drop)
     }
 
+    /// Runs a `kvnode` command as the administrator, at the first node.
+    pub fn administer(&self, args: &[&str]) -> Res<String> {
+        command(&[args, self.target(&self.endpoint(0)).as_slice()].concat())
+    }
+
     /// Kills all nodes at once with SIGKILL. [`Ring::start_missing`] restarts them.
     pub fn kill_all(&mut self) -> Res<()> {
         let pids = self.nodes.iter().flatten().map(|node| node.pid().to_string());

@@ -135,6 +135,44 @@ pub(crate) fn upgrade_and_outage() -> Res<()> {
     history.verify().map_err(|e| server.explain(&e))
 }
 
+/// A backup of one node is restored into three. The objects are as they were, and resource versions do not go back.
+pub(crate) fn restored() -> Res<()> {
+    let mut ring = secured_ring()?;
+    ring.start_node(0)?;
+    let server = ApiServer::start(&ring)?;
+    let create = |name: &str| {
+        call(
+            "POST",
+            CONFIG_MAPS,
+            Some(&json!({ "metadata": { "name": name }, "data": { "k": name } })),
+            TIMEOUT,
+        )
+    };
+    let version = |object: &Value| object["metadata"]["resourceVersion"].as_str()?.parse::<u64>().ok();
+    let saved = create("saved")?;
+    let file = binary::scratch("backups")?.join("ring.backup").to_string_lossy().into_owned();
+    println!("{}", ring.administer(&["backup", &file])?);
+    let lost = create("lost")?;
+    drop(server);
+    ring.kill_all()?;
+
+    ring.start_missing()?;
+    ring.administer(&["restore", &file])?;
+    let server = ApiServer::start(&ring)?;
+    let check = || {
+        let found = call("GET", &format!("{CONFIG_MAPS}/saved"), None, TIMEOUT)?;
+        ensure(found == saved, || format!("{saved} became {found}"))?;
+        is_cached("saved", true).and_then(|()| is_cached("lost", false))?;
+        let new = create("new")?;
+        ensure(version(&new) > version(&lost), || format!("{new} is not newer than {lost}"))?;
+        until("the watch cache has the new object", TIMEOUT, || is_cached("new", true))?;
+        let old = version(&lost).ok_or("an object has no resource version")?;
+        let event = call("GET", &format!("{CONFIG_MAPS}?watch=1&resourceVersion={old}"), None, TIMEOUT)?;
+        ensure(event["object"]["code"] == 410, || format!("a watch from before the restore got {event}"))
+    };
+    check().map_err(|e| server.explain(&e))
+}
+
 /// Calls may fail during `change`, but no write is lost and the API watch continues. Returns the failures.
 fn survived(
     server: &ApiServer,

@@ -5,6 +5,7 @@
 //! listed as ignored, and named with its reason at the end.
 
 mod archive;
+mod backup;
 mod browser;
 mod clocks;
 mod connections;
@@ -203,6 +204,12 @@ const CASES: &[Case] = &[
     concurrent("dns::unbound_resolves_through_faults", resolvers::unbound, Need::Dns(&["unbound", "-V"])),
     concurrent("dns::dnsmasq_resolves_and_fails_over", resolvers::dnsmasq, Need::Dns(&["dnsmasq", "-v"])),
     concurrent("dns::haproxy_follows_srv_records", resolvers::haproxy, Need::Dns(&["haproxy", "-v"])),
+    case("backup::a_bank_is_restored_to_its_total_despite_kills", backup::bank, Need::Nothing),
+    concurrent(
+        "backup::etcd_snapshots_of_both_releases_are_restored",
+        backup::etcd_snapshots,
+        Need::Previous,
+    ),
     concurrent("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
     concurrent("copy_command::an_older_ring_can_be_the_source", copy_command::older_version, Need::Older),
     concurrent(
@@ -238,6 +245,7 @@ const CASES: &[Case] = &[
     case("etcd::the_tests_of_its_client_in_rust_pass", etcd_suites::rust_client, Need::Protoc),
     case("kube_apiserver::it_stays_correct_through_faults", kube_apiserver::faults, Need::KubeApiserver),
     case("kube_apiserver::restarts_of_nodes_cause_no_error", kube_apiserver::graceful, Need::KubeApiserver),
+    case("kube_apiserver::it_is_restored_into_a_larger_ring", kube_apiserver::restored, Need::KubeApiserver),
     case("kube_apiserver::it_restarts_with_a_large_resource", kube_apiserver::large, Need::KubeApiserver),
     case(
         "kube_apiserver::it_survives_an_upgrade_and_a_whole_ring_kill",
