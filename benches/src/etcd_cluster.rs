@@ -17,6 +17,14 @@ pub struct EtcdCluster {
     data: PathBuf,
 }
 
+fn peer(last: u8) -> String {
+    format!("http://{}:2380", loopback(last))
+}
+
+fn initial_cluster() -> String {
+    MEMBERS.map(|last| format!("m{last}={}", peer(last))).join(",")
+}
+
 impl EtcdCluster {
     /// Starts a cluster whose data is in a new directory under `parent`.
     pub fn start(parent: &Path) -> Res<EtcdCluster> {
@@ -33,8 +41,7 @@ impl EtcdCluster {
 
     /// Starts all members, from their data if they have any.
     pub fn restart(&mut self) -> Res<()> {
-        let peer = |last: u8| format!("http://{}:2380", loopback(last));
-        let cluster = MEMBERS.map(|last| format!("m{last}={}", peer(last))).join(",");
+        let cluster = initial_cluster();
         for (last, addr) in MEMBERS.into_iter().zip(self.client_addrs()) {
             let (name, peer, client) = (format!("m{last}"), peer(last), format!("http://{addr}"));
             let mut command = Command::new("etcd");
@@ -48,6 +55,22 @@ impl EtcdCluster {
             self.members.push(member.map_err(|e| format!("{e}; Debian's package is etcd-server"))?);
         }
         Ok(())
+    }
+
+    /// Kills all members and deletes their data. Returns the commands that rebuild each from a snapshot.
+    pub fn prepare_restore(&mut self, snapshot: &Path) -> Res<[Command; 3]> {
+        self.kill();
+        std::fs::remove_dir_all(&self.data).map_err(|e| format!("{}: {e}", self.data.display()))?;
+        Ok(MEMBERS.map(|last| {
+            let (name, mut command) = (format!("m{last}"), Command::new("etcdctl"));
+            command
+                .args(["snapshot", "restore"])
+                .arg(snapshot)
+                .args(["--name", &name, "--initial-cluster", &initial_cluster()])
+                .args(["--initial-advertise-peer-urls", &peer(last), "--data-dir"])
+                .arg(self.data.join(&name));
+            command
+        }))
     }
 
     /// The members' client addresses.

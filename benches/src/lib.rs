@@ -3,8 +3,10 @@
 //! Keys have 16 bytes and values 128, as in the benchmarks of other systems that kvnode is compared with.
 
 pub mod closed_loop;
+pub mod durable_ring;
 pub mod echo;
 pub mod erlang_rpc;
+pub mod etcd_calls;
 pub mod etcd_cluster;
 pub mod json_rpc;
 pub mod secure;

@@ -6,18 +6,17 @@
 //! latency and disk use while a ring with `--mib` of data writes checkpoints. A value of 0 skips that part.
 
 use benches::closed_loop::{self, BenchWorkload, Keys, LoadResult, LoadShape, Servers, repeat};
+use benches::durable_ring::DurableRing;
+use benches::etcd_calls::{first_read, get, preload};
 use benches::etcd_cluster::EtcdCluster;
 use benches::{VALUE_BYTES, key_text};
 use harness::Res;
 use harness::binary::scratch;
-use harness::process::{Node, loopback, start_ring};
+use harness::process::{Node, start_ring};
+use proto::etcd::etcdserverpb::PutRequest;
 use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
-use proto::etcd::etcdserverpb::request_op::Request;
-use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use proto::v1::kv_client::KvClient;
 use std::net::SocketAddr;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -28,9 +27,6 @@ const CLIENTS: usize = 64;
 const HOT_KEYS: u32 = 10_000;
 /// The values of the checkpoint run.
 const LARGE_VALUE_BYTES: u32 = 4096;
-const STARTS_WITHIN: Duration = Duration::from_secs(300);
-/// The last octets of the durable nodes' addresses.
-const NODES: [u8; 3] = [12, 13, 14];
 
 #[derive(Clone, Copy, Debug)]
 struct Settings {
@@ -56,50 +52,6 @@ fn settings() -> Res<Settings> {
     Ok(all)
 }
 
-/// A durable ring. Dropping it kills the nodes and removes their data.
-struct DurableRing {
-    nodes: Vec<Node>,
-    data: PathBuf,
-}
-
-impl DurableRing {
-    fn start(parent: &Path) -> Res<DurableRing> {
-        let data = parent.join(format!("kvnode-benches-ring-{}", std::process::id()));
-        std::fs::create_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
-        let mut ring = DurableRing { nodes: Vec::new(), data };
-        ring.restart()?;
-        for node in &mut ring.nodes {
-            node.wait_ready()?;
-        }
-        ring.nodes.iter().try_for_each(Node::wait_fully_replicated)?;
-        Ok(ring)
-    }
-
-    fn restart(&mut self) -> Res<()> {
-        let join = NODES.map(|last| loopback(last).to_string()).join(",");
-        for ip in NODES.map(loopback) {
-            let (listen, directory) = (ip.to_string(), self.data.join(ip.to_string()));
-            let args = ["--listen", &listen, "--join", &join, "--data-dir", &directory.to_string_lossy()];
-            self.nodes.push(Node::start_with(ip, &args, &[])?);
-        }
-        Ok(())
-    }
-
-    /// The size of the first node's files.
-    fn disk_bytes(&self) -> u64 {
-        let files = std::fs::read_dir(self.data.join(loopback(NODES[0]).to_string())).into_iter().flatten();
-        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
-    }
-}
-
-impl Drop for DurableRing {
-    fn drop(&mut self) {
-        self.nodes.clear();
-        // A leftover directory only takes space.
-        let _ = std::fs::remove_dir_all(&self.data);
-    }
-}
-
 fn client_addrs(nodes: &[Node]) -> Vec<SocketAddr> {
     nodes.iter().map(Node::client_addr).collect()
 }
@@ -108,54 +60,11 @@ fn put(key: String) -> PutRequest {
     PutRequest { key: key.into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() }
 }
 
-/// A linearizable read. Returns whether the key exists.
-async fn get(channel: Channel, key: String) -> Res<bool> {
-    let response =
-        EtcdClient::new(channel).range(RangeRequest { key: key.into(), ..Default::default() }).await;
-    Ok(!response.map_err(|e| e.to_string())?.into_inner().kvs.is_empty())
-}
-
-/// Retries a read until it succeeds. Returns whether the key exists.
-async fn first_read(addrs: &[SocketAddr], key: &str) -> Res<bool> {
-    let began = Instant::now();
-    for addr in addrs.iter().cycle() {
-        let read = async {
-            get(Servers::connect(vec![*addr], 1, None).await?.channels()[0].clone(), key.to_owned()).await
-        };
-        // etcd holds a read that arrives before it has a leader for seconds.
-        match tokio::time::timeout(Duration::from_millis(100), read).await {
-            Ok(Ok(exists)) => return Ok(exists),
-            _ if began.elapsed() > STARTS_WITHIN => break,
-            Ok(Err(_)) | Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
-        }
-    }
-    Err(format!("{addrs:?} answered no read"))
-}
-
 async fn connect(addrs: Vec<SocketAddr>) -> Res<Servers> {
     for addr in &addrs {
         first_read(&[*addr], "probe").await?;
     }
     Servers::connect(addrs, CLIENTS, None).await
-}
-
-/// Writes these keys through etcd's API, a hundred per transaction.
-async fn preload(servers: &Servers, keys: Range<u32>) -> Res<()> {
-    let mut clients = JoinSet::new();
-    for (number, channel) in servers.channels().iter().take(8).enumerate() {
-        let (mut kv, keys) = (EtcdClient::new(channel.clone()), keys.clone());
-        clients.spawn(async move {
-            for first in keys.clone().step_by(100).skip(number).step_by(8) {
-                let op = |i| RequestOp { request: Some(Request::RequestPut(put(key_text(i)))) };
-                let success = (first..keys.end.min(first + 100)).map(op).collect();
-                kv.txn(TxnRequest { success, ..Default::default() })
-                    .await
-                    .map_err(|e| format!("preloading: {e}"))?;
-            }
-            Ok(())
-        });
-    }
-    clients.join_all().await.into_iter().collect()
 }
 
 /// Runs closed-loop clients that call `call` with a connection and a random key.
@@ -223,7 +132,7 @@ async fn measure(
 async fn throughput(settings: Settings, [etcd, durable, memory]: [Vec<SocketAddr>; 3]) -> Res<()> {
     let sides = [connect(etcd).await?, connect(durable).await?, connect(memory).await?];
     for (i, side) in sides.iter().enumerate() {
-        preload(side, 0..HOT_KEYS).await?;
+        preload(side, 0..HOT_KEYS, put).await?;
         if i > 0 {
             closed_loop::preload(
                 HOT_KEYS,
@@ -274,7 +183,7 @@ async fn restarts(keys: u32, etcd: &mut EtcdCluster, ring: &mut DurableRing) -> 
     for range in [0..keys / 10, keys / 10..keys] {
         let mut times = Vec::new();
         for (i, addrs) in addrs.iter().enumerate() {
-            preload(&connect(addrs.clone()).await?, range.clone()).await?;
+            preload(&connect(addrs.clone()).await?, range.clone(), put).await?;
             if i == 0 {
                 etcd.kill()
             } else {

@@ -1,0 +1,243 @@
+//! Compares backup and restore of a durable ring of three nodes with `etcdctl snapshot` and three etcd members.
+//!
+//!     cargo run --release -p kvnode-benches --bin backup [-- --keys 1000000 --only etcd|collection|plain]
+//!
+//! Eight clients write while the backup is taken. Values do not compress.
+
+use benches::closed_loop::{Keys, LoadResult, Servers, repeat};
+use benches::durable_ring::DurableRing;
+use benches::etcd_calls::{first_read, preload};
+use benches::etcd_cluster::EtcdCluster;
+use benches::usage::resident_bytes;
+use benches::{VALUE_BYTES, key_text};
+use client::{Client, Condition, Operation, Value};
+use harness::Res;
+use harness::binary::scratch;
+use harness::process::{Node, bare_command};
+use proto::etcd::etcdserverpb::PutRequest;
+use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
+use proto::v1::kv_client::KvClient;
+use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use tonic::transport::Channel;
+
+const WRITERS: usize = 8;
+const BATCH_KEYS: usize = 1000;
+/// The load runs for this long before the backup, to show the latency without one.
+const BASELINE: Duration = Duration::from_secs(2);
+/// Writers check this often whether to stop.
+const SLICE: Duration = Duration::from_millis(20);
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+fn random_value() -> Vec<u8> {
+    let state = RandomState::new();
+    (0..VALUE_BYTES / 8).flat_map(|n| state.hash_one(n).to_le_bytes()).collect()
+}
+
+fn etcd_put(key: String) -> PutRequest {
+    PutRequest { key: key.into(), value: random_value().into(), ..Default::default() }
+}
+
+async fn write(channel: Channel, key: String, is_plain: bool) -> Res<()> {
+    if !is_plain {
+        return EtcdClient::new(channel).put(etcd_put(key)).await.map(drop).map_err(text);
+    }
+    let value = Some(proto::client_api::value_to_wire(&Value::bytes(&random_value())));
+    KvClient::new(channel)
+        .put(proto::v1::PutRequest { key, value, ..Default::default() })
+        .await
+        .map(drop)
+        .map_err(text)
+}
+
+async fn preload_plain(addrs: &[SocketAddr], keys: u32) -> Res<()> {
+    let kv = Client::connect(addrs.iter().map(SocketAddr::to_string)).await.map_err(text)?;
+    for first in (0..keys).step_by(BATCH_KEYS) {
+        let put = |i| Operation::put(&key_text(i), &Value::bytes(&random_value()), Condition::Always);
+        let batch: Vec<Operation> = (first..keys).take(BATCH_KEYS).map(put).collect();
+        kv.batch(&batch).await.map_err(text)?.into_iter().try_for_each(|r| r.map(drop)).map_err(text)?;
+    }
+    Ok(())
+}
+
+/// How long a command ran, and the most memory that it had.
+struct Run {
+    time: Duration,
+    resident_bytes_max: u64,
+}
+
+impl std::fmt::Display for Run {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.2?}; {} MiB", self.time, self.resident_bytes_max >> 20)
+    }
+}
+
+fn timed(command: &mut Command) -> Res<Run> {
+    let (began, mut resident_bytes_max) = (Instant::now(), 0);
+    let mut child =
+        command.env("ETCDCTL_API", "3").stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(text)?;
+    while child.try_wait().map_err(text)?.is_none() {
+        resident_bytes_max = resident_bytes_max.max(resident_bytes(&[child.id()]).unwrap_or(0));
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let (time, out) = (began.elapsed(), child.wait_with_output().map_err(text)?);
+    if !out.status.success() {
+        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&out.stderr)));
+    }
+    Ok(Run { time, resident_bytes_max })
+}
+
+struct Bench<'a> {
+    runtime: Runtime,
+    keys: u32,
+    disk: &'a Path,
+}
+
+impl Bench<'_> {
+    /// Writes while `work` runs.
+    fn under_load<T>(
+        &self,
+        servers: &Servers,
+        is_plain: bool,
+        work: impl FnOnce() -> T,
+    ) -> Res<(T, LoadResult)> {
+        let (running, _) = tokio::sync::watch::channel(());
+        let start = |(seed, channel): (u64, &Channel)| {
+            let (channel, mut keys, running) =
+                (channel.clone(), Keys::new(seed, self.keys), running.subscribe());
+            self.runtime.spawn(async move {
+                let mut sum = LoadResult::default();
+                while running.has_changed().is_ok() {
+                    sum.merge(
+                        repeat(Instant::now() + SLICE, || write(channel.clone(), keys.draw(), is_plain))
+                            .await,
+                    );
+                }
+                sum
+            })
+        };
+        let writers: Vec<_> = (1..).zip(servers.channels()).map(start).collect();
+        let done = work();
+        drop(running);
+        let mut sum = LoadResult::default();
+        for writer in writers {
+            sum.merge(self.runtime.block_on(writer).map_err(text)?);
+        }
+        sum.reason.take().map_or(Ok((done, sum)), |reason| Err(format!("a write failed: {reason}")))
+    }
+
+    /// Fills the servers and runs the command that saves `file`. Returns the table's cells.
+    fn save(&self, addrs: &[SocketAddr], is_plain: bool, command: &mut Command, file: &Path) -> Res<String> {
+        let servers = self.runtime.block_on(async {
+            for addr in addrs {
+                first_read(&[*addr], "probe").await?;
+            }
+            let servers = Servers::connect(addrs.to_vec(), WRITERS, None).await?;
+            match is_plain {
+                true => preload_plain(addrs, self.keys).await,
+                false => preload(&servers, 0..self.keys, etcd_put).await,
+            }
+            .map(|()| servers)
+        })?;
+        let ((), before) = self.under_load(&servers, is_plain, || std::thread::sleep(BASELINE))?;
+        let (run, during) = self.under_load(&servers, is_plain, || timed(command))?;
+        let (run, file_mib) = (run?, std::fs::metadata(file).map_err(text)?.len() >> 20);
+        Ok(format!("{run} | {file_mib} MiB | {:.1?}; {:.1?}", before.latency(1000), during.latency(1000)))
+    }
+
+    /// The members are restored at the same time, as they would be on three machines.
+    fn etcd(&self, file: &Path) -> Res<String> {
+        let mut etcd = EtcdCluster::start(self.disk)?;
+        let (addrs, mut save) = (etcd.client_addrs(), Command::new("etcdctl"));
+        save.args(["--endpoints", &addrs[0].to_string(), "snapshot", "save"]).arg(file);
+        let saved = self.save(&addrs, false, &mut save, file)?;
+        let (mut commands, began) = (etcd.prepare_restore(file)?, Instant::now());
+        let runs = std::thread::scope(|scope| {
+            let threads = commands.each_mut().map(|command| scope.spawn(|| timed(command)));
+            threads
+                .into_iter()
+                .map(|thread| thread.join().map_err(|_| "a thread panicked")?)
+                .collect::<Res<Vec<Run>>>()
+        })?;
+        etcd.restart()?;
+        if !self.runtime.block_on(first_read(&addrs, &key_text(self.keys - 1)))? {
+            return Err("etcd has lost the last key".to_owned());
+        }
+        let slowest = runs.iter().max_by_key(|run| run.time).ok_or("etcd has no members")?;
+        Ok(format!("{saved} | {slowest} | {:.2?}", began.elapsed()))
+    }
+
+    fn kvnode(&self, is_plain: bool, file: &Path) -> Res<String> {
+        let ring = DurableRing::start(self.disk)?;
+        let addrs: Vec<SocketAddr> = ring.nodes.iter().map(Node::client_addr).collect();
+        let command = |verb: &str| {
+            let mut command = bare_command()?;
+            command.args([verb, "--endpoint", &addrs[0].to_string()]).arg(file);
+            Res::Ok(command)
+        };
+        let saved = self.save(&addrs, is_plain, &mut command("backup")?, file)?;
+        drop(ring);
+        let began = Instant::now();
+        let _ring = DurableRing::start(self.disk)?;
+        let (run, last) = (timed(&mut command("restore")?)?, key_text(self.keys - 1));
+        let is_restored = self.runtime.block_on(async {
+            if !is_plain {
+                return first_read(&addrs, &last).await;
+            }
+            let kv = Client::connect([addrs[0].to_string()]).await.map_err(text)?;
+            kv.get(&last).await.map(|entry| entry.is_some()).map_err(text)
+        })?;
+        if is_restored {
+            Ok(format!("{saved} | {run} | {:.2?}", began.elapsed()))
+        } else {
+            Err("the last key is lost".to_owned())
+        }
+    }
+}
+
+fn run() -> Res<()> {
+    let (mut keys, mut only, mut words) = (1_000_000, None, std::env::args().skip(1));
+    while let Some(flag) = words.next() {
+        match (flag.as_str(), words.next()) {
+            ("--keys", Some(number)) => {
+                keys = number.parse().ok().filter(|n| *n > 0).ok_or("--keys needs a number")?
+            }
+            ("--only", Some(name)) if ["etcd", "collection", "plain"].contains(&name.as_str()) => {
+                only = Some(name)
+            }
+            _ => return Err(format!("unknown flag or value: {flag}")),
+        }
+    }
+    let disk = scratch("backup")?;
+    let (bench, file) =
+        (Bench { runtime: Runtime::new().map_err(text)?, keys, disk: &disk }, disk.join("saved"));
+    println!(
+        "| {keys} keys | backup; client memory | file | slowest write before; during | restore; client memory | \
+         restore and start, to the first read |\n|---|---|---|---|---|---|"
+    );
+    for name in
+        ["etcd", "collection", "plain"].into_iter().filter(|name| only.as_ref().is_none_or(|o| o == name))
+    {
+        let cells = if name == "etcd" { bench.etcd(&file) } else { bench.kvnode(name == "plain", &file) }?;
+        println!("| {name} | {cells} |");
+        std::fs::remove_file(&file).map_err(text)?;
+    }
+    Ok(())
+}
+
+fn main() -> ExitCode {
+    match run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(reason) => {
+            eprintln!("backup: {reason}");
+            ExitCode::FAILURE
+        }
+    }
+}
