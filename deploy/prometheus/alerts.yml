@@ -135,3 +135,11 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has damaged snapshots on its disk'
           description: 'Other members refill the replicas if they have a quorum. Check the disk.'
+      # A node forgets the time when it restarts, and reports 0 until the next backup.
+      - alert: KvnodeBackupOld
+        expr: 'time() - (max by (job) (max_over_time(kvnode_backup_last_success_timestamp_seconds[7d])) > 0) > 26 * 3600'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The last successful backup is more than 26 hours old'
+          description: 'Read the log of the backup job, or run kvnode backup to see why it fails.'

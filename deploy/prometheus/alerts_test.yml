@@ -422,3 +422,21 @@ tests:
             exp_annotations:
               summary: 'a has damaged snapshots on its disk'
               description: 'Other members refill the replicas if they have a quorum. Check the disk.'
+  - name: KvnodeBackupOld fires, also after the node that took the backup has restarted
+    interval: 1h
+    input_series:
+      - series: 'kvnode_backup_last_success_timestamp_seconds{instance="a",job="kvnode"}'
+        values: '0 3600 3600 0x26'
+      - series: 'kvnode_backup_last_success_timestamp_seconds{instance="b",job="without backups"}'
+        values: '0x29'
+    alert_rule_test:
+      - eval_time: 26h
+        alertname: KvnodeBackupOld
+        exp_alerts: []
+      - eval_time: 28h
+        alertname: KvnodeBackupOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode}
+            exp_annotations:
+              summary: 'The last successful backup is more than 26 hours old'
+              description: 'Read the log of the backup job, or run kvnode backup to see why it fails.'
