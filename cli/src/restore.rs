@@ -5,7 +5,7 @@
 //! 2. The ring is opened only if the bytes that were loaded are the bytes that were verified.
 
 use super::ClientOptions;
-use super::backup::retry::Retry;
+use super::backup::retry::{Retry, is_transient};
 use super::backup::{file, report};
 use super::client_error::diagnose_new_call;
 use super::output::{Format, Output, rows};
@@ -18,6 +18,8 @@ use serde_json::json;
 use std::fs::File;
 use std::io::Seek;
 use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 
 /// Blocks that are being loaded at once.
@@ -65,10 +67,14 @@ fn unfinished(report: Diagnostic) -> Diagnostic {
     if report.code == errors::RESTORE_SUPERSEDED {
         return report;
     }
+    let fix = match is_transient(&report) {
+        true => "check 'kvnode status', and pass several endpoints or a longer --timeout",
+        false => &report.fix,
+    };
     Diagnostic {
         message: "the restore is unfinished, and the ring stays closed to clients".to_owned(),
         cause: format!("{}: {}", report.message, report.cause),
-        fix: format!("{}; then run the restore again", report.fix),
+        fix: format!("{fix}; then run the restore again"),
         ..report
     }
 }
@@ -133,6 +139,7 @@ impl Restore {
         let mut reader = Reader::open(&mut source, self.etcd_collection()).map_err(unreadable)?;
         let bar = report::bar("restoring", summary.file_bytes, format);
         let (mut loads, mut loading_bytes) = (JoinSet::new(), 0);
+        let turn = Arc::new(RwLock::new(()));
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             let bytes = block.content_bytes();
             while loads.len() >= LOADS_MAX || (!loads.is_empty() && loading_bytes + bytes > LOADING_BYTES_MAX)
@@ -142,9 +149,8 @@ impl Restore {
             loading_bytes += bytes;
             let (client, request) =
                 (client.clone(), v1::LoadBlockRequest { restore, block: block.bytes().clone() });
-            loads.spawn(async move {
-                retried(format, || client.load_block(request.clone())).await.map(|()| bytes)
-            });
+            let turn = Arc::clone(&turn);
+            loads.spawn(async move { load_block(&client, request, &turn, format).await.map(|()| bytes) });
             bar.set_position(reader.offset());
         }
         while !loads.is_empty() {
@@ -158,6 +164,24 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// First attempts run concurrently. A retry runs alone, because the ring may have failed from overload.
+async fn load_block(
+    client: &Client,
+    request: v1::LoadBlockRequest,
+    turn: &RwLock<()>,
+    format: Format,
+) -> Result<(), Diagnostic> {
+    let shared = turn.read().await;
+    let Err(error) = client.load_block(request.clone()).await else { return Ok(()) };
+    drop(shared);
+    let report = diagnose_new_call(error);
+    if !is_transient(&report) {
+        return Err(report);
+    }
+    let _alone = turn.write().await;
+    retried(format, || client.load_block(request.clone())).await
 }
 
 /// Waits for one load, and returns the size of its block.

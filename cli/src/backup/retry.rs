@@ -21,6 +21,11 @@ const TRANSIENT: [&Code; 11] = [
     errors::REQUESTS_FULL,
 ];
 
+/// Whether another attempt may succeed.
+pub(crate) fn is_transient(report: &Diagnostic) -> bool {
+    TRANSIENT.contains(&report.code)
+}
+
 pub(crate) struct Retry {
     attempts: u32,
     format: Format,
@@ -34,7 +39,7 @@ impl Retry {
     /// Waits before the next attempt, or returns the error if there is to be none.
     pub(crate) async fn after(&mut self, report: Diagnostic) -> Result<(), Diagnostic> {
         self.attempts += 1;
-        if self.attempts == ATTEMPTS_MAX || !TRANSIENT.contains(&report.code) {
+        if self.attempts == ATTEMPTS_MAX || !is_transient(&report) {
             return Err(report);
         }
         if self.format != Format::Json {
