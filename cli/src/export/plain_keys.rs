@@ -78,13 +78,18 @@ impl<'a> PlainKeys<'a> {
 
     /// The next keys with their values, or `None` at the end.
     pub(super) async fn next_batch(&mut self) -> Result<Option<Vec<Record>>, Diagnostic> {
-        let began = Instant::now();
+        let mut failing_since = None;
         while self.accepted.is_empty() {
             let Some(from) = self.next else { return Ok(None) };
             match self.accept_range(from).await {
-                Err(e) if e.code.exit == Exit::Auth || began.elapsed() >= self.patience => return Err(e),
-                Err(_) => sleep(PAUSE).await,
-                Ok(()) => {}
+                Ok(()) => failing_since = None,
+                Err(e) => {
+                    let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
+                    if e.code.exit == Exit::Auth || failing_for >= self.patience {
+                        return Err(e);
+                    }
+                    sleep(PAUSE).await;
+                }
             }
         }
         let (mut batch, mut bytes) = (Vec::new(), 0);
