@@ -281,6 +281,13 @@ fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     std::fs::remove_dir_all(folder).unwrap();
 }
 
+const SAMPLES: [&[u8]; 4] = [
+    b"T\r\nkey;value;type;ttl_ms;collection;key_base64\r\n\"'=a\"\"\";-1.5e3;double;5;c;\n;\"[1,{}]\";json;;;/w==\nk;-7;integer\n",
+    br#"{"key":"\u0000","ttl_ms":9,"collection":"\"c\"","value":[-1.0,{"$hex":"ff"},{"$encoded":"BwEA"},{"$double":"inf"}]}"#,
+    br#"[{"key":"a","flags":1,"value":"/w=="},{"key":"b","type":"bytes","value":{"$bytes":""}}]"#,
+    b"\xff\xfek\0e\0y\0,\0v\0a\0l\0u\0e\0\n\0=\0,\0\x3d\xd8\0\xde\n\0",
+];
+
 proptest! {
     #[test]
     fn whatever_is_imported_survives_both_formats(key in "[ a'=\"\\\\,;\r\n\0\u{a0}-]{0,5}", text in "(?s).{0,8}") {
@@ -288,5 +295,23 @@ proptest! {
             cli::transfer::fuzz(format!("\0{}", json!({ "key": key, "collection": text, "value": key })).as_bytes());
             cli::transfer::fuzz(format!("\0key,value\n{key},{text}").as_bytes());
         }
+    }
+
+    #[test]
+    fn a_damaged_file_is_refused_or_survives_both_formats(
+        file in prop::sample::select(&SAMPLES[..]),
+        changes in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()), 1..5),
+    ) {
+        let mut input = [b"\0", file].concat();
+        for (at, from, byte) in changes {
+            let (at, copied) = (at.index(input.len()), *from.get(file));
+            match byte % 4 {
+                0 => input[at] = byte ^ copied,
+                1 => input[at] = copied,
+                2 => input.insert(at, copied),
+                _ => drop(input.remove(at)),
+            }
+        }
+        cli::transfer::fuzz(&input);
     }
 }
