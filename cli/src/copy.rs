@@ -10,6 +10,7 @@
 //! 4. Anything that may not have been copied produces a warning and exit code 8.
 
 mod collections;
+mod etcd;
 mod keys;
 mod leases;
 pub(crate) mod listing;
@@ -24,6 +25,7 @@ use clap::Args;
 use client::Client;
 use collections::CollectionCopier;
 use errors::{Diagnostic, Exit};
+use etcd::EtcdFlags;
 use indicatif::ProgressBar;
 use keys::{KeyCopier, KeyOutcome, KeyTask};
 use listing::{Expiry, KeyScanner, Listing};
@@ -48,13 +50,19 @@ const PASSES_MAX: usize = 10;
 ///
 /// Both rings stay online, and changes made at the source during the copy are
 /// copied too. Run it again to resume after an interruption, or to catch up.
+///
+/// With --from etcd://HOST:PORT, copies a live etcd into the collection that the
+/// ring serves to etcd's clients, verifies it, and raises its revision above
+/// etcd's.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode copy --from 10.2.1.3 --to 10.3.1.3\n  \
-    kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite -o json")]
+    kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite -o json\n  \
+    kvnode copy --from etcd://10.2.1.3:2379 --to 10.3.1.3 --follow")]
 pub(super) struct Copy {
     /// Client addresses of the source ring. Its other nodes must be reachable at
-    /// the addresses that 'kvnode members' shows, or be listed here too
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true, value_parser = endpoint)]
+    /// the addresses that 'kvnode members' shows, or be listed here too. For etcd,
+    /// each address is etcd://HOST:PORT
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true, value_parser = source)]
     from: Vec<String>,
     /// Client addresses of the destination ring
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true, value_parser = endpoint)]
@@ -62,9 +70,17 @@ pub(super) struct Copy {
     /// Token for the source ring, if it differs from the destination's (--token)
     #[arg(long, value_name = "TOKEN")]
     from_token: Option<String>,
-    /// Overwrite keys that have a different value at the destination
+    /// Overwrite keys that have a different value at the destination. From etcd,
+    /// also delete the keys of etcd's collection that the source does not have
     #[arg(long)]
     overwrite: bool,
+    #[command(flatten)]
+    etcd: EtcdFlags,
+}
+
+/// Parses an address of a ring or of etcd.
+fn source(text: &str) -> Result<String, String> {
+    errors::text::trimmed(text).strip_prefix(etcd::SCHEME).map_or_else(|| endpoint(text), etcd::endpoint)
 }
 
 /// The copy state of every plain key.
@@ -242,6 +258,9 @@ impl Copy {
         target: &ClientOptions,
         shows_progress: bool,
     ) -> Result<Output, Diagnostic> {
+        if self.is_from_etcd()? {
+            return self.etcd.run(&self, target, shows_progress).await;
+        }
         let mut read = target.clone();
         read.token = self.from_token.clone().or(read.token);
         let (from, to) = (connect(&self.from, &read).await?, connect(&self.to, target).await?);
@@ -299,6 +318,25 @@ impl Copy {
             );
         }
         Ok(result(&ledger.counts(&collections).await, rings, began.elapsed(), has_converged, warnings))
+    }
+
+    /// Whether the source is etcd. Fails if some flags are for the other kind of source.
+    fn is_from_etcd(&self) -> Result<bool, Diagnostic> {
+        let is_etcd = |endpoint: &String| endpoint.starts_with(etcd::SCHEME);
+        let (cause, fix) = match self.from.iter().any(is_etcd) {
+            true if !self.from.iter().all(is_etcd) => {
+                ("only some addresses start with etcd://", "write it before each address")
+            }
+            true if self.from_token.is_some() => {
+                ("--from-token is for a ring", "log in to etcd with --from-user and --from-password-file")
+            }
+            false if self.etcd != EtcdFlags::default() => (
+                "--follow and the other flags under 'From etcd' in the help need etcd as the source",
+                "write --from etcd://HOST:PORT, or remove those flags",
+            ),
+            is_from_etcd => return Ok(is_from_etcd),
+        };
+        Err(Diagnostic::new(errors::USAGE, "the flags do not fit the source", cause, fix))
     }
 
     /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if

@@ -253,7 +253,7 @@ enum Command {
     Salvage(salvage::Salvage),
     /// Resolve a split brain: discard this ring's data and join the other ring
     Dissolve(dissolve::Dissolve),
-    /// Copy all data from one ring to another while both are online
+    /// Copy all data from another ring or from etcd while both are online
     Copy(copy::Copy),
     /// Write keys to a file, as JSON Lines or CSV
     Export(export::Export),

@@ -9,7 +9,7 @@ use tower_service::Service;
 
 /// A connection to a node, with the credentials for its calls.
 #[derive(Clone, Debug)]
-pub(crate) struct Channel {
+pub struct Channel {
     inner: tonic::transport::Channel,
     authorization: Option<HeaderValue>,
 }

@@ -34,6 +34,8 @@ mod transaction;
 
 pub use backup::Backup;
 pub use batch::{Answer, Operation};
+#[doc(hidden)]
+pub use channel::Channel;
 pub use collection::{
     Collection, Compare, Edit, Edited, Event, Item, Leadership, Lease, Lock, Outcome as EditOutcome, Page,
     Range, Revision, Span, Summary, Watch,
@@ -44,7 +46,6 @@ pub use store::{Condition, Data, Value};
 pub use tls::Files;
 pub use transaction::Transaction;
 
-use channel::Channel;
 use error::FailedAttempt;
 use http::HeaderValue;
 use parking_lot::RwLock;

@@ -3,13 +3,15 @@
 //! `kvnode.v1` shows such keys with U+FFFD, so they are reachable only through etcd's API, in the collection that the node serves
 //! there (`--etcd-collection`).
 
-use crate::Client;
 use crate::error::Error;
+use crate::{Channel, Client};
 use proto::etcd::etcdserverpb as etcd;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
+use std::time::Duration;
+use tonic::Status;
 
 /// Defines a method that sends one request, and retries it only if it is `idempotent`.
 macro_rules! unary {
@@ -26,6 +28,17 @@ macro_rules! unary {
 }
 
 impl Client {
+    /// Makes any gRPC call that is safe to repeat, with this client's TLS, failover and deadline. An attempt is abandoned after
+    /// `attempt_max`. For `kvnode copy`, and not a stable interface.
+    #[doc(hidden)]
+    pub async fn call_idempotent<T, A: Future<Output = Result<T, Status>>>(
+        &self,
+        attempt_max: Duration,
+        call: impl Fn(Channel) -> A,
+    ) -> Result<T, Error> {
+        Ok(self.run_within(attempt_max, None, true, call).await?.0)
+    }
+
     unary! {
         /// Lists the leases of a collection, or describes one.
         leases, CollectionsClient::leases, v1::LeasesRequest => v1::LeasesResponse, idempotent: true

@@ -5,6 +5,7 @@
 //!
 //!     WIRE_TEST_KUBE_SECRETS=1534 cargo xtask test --test e2e kube_apiserver::it_restarts
 
+pub(crate) mod moving;
 mod server;
 mod workload;
 

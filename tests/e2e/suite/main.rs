@@ -11,6 +11,7 @@ mod clocks;
 mod connections;
 mod containers;
 mod copy_command;
+mod copy_from_etcd;
 mod debian;
 mod deployment;
 mod discovery;
@@ -84,6 +85,8 @@ enum Need {
     Etcdctl,
     /// etcd itself.
     Etcd,
+    /// etcd and its command line.
+    EtcdAndEtcdctl,
     /// `protoc`.
     Protoc,
     /// Python with clients of etcd, and its command line.
@@ -92,6 +95,8 @@ enum Need {
     KubeApiserver,
     /// The same, and the program of the last release.
     KubeApiserverAndPrevious,
+    /// A network with faults, kube-apiserver, curl and etcd.
+    KubeApiserverAndEtcd,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
     /// The binary of an older version.
@@ -118,6 +123,7 @@ impl Need {
                 | Need::SystemdAndPrevious
                 | Need::KubeApiserver
                 | Need::KubeApiserverAndPrevious
+                | Need::KubeApiserverAndEtcd
                 | Need::Patroni
         )
     }
@@ -210,6 +216,9 @@ const CASES: &[Case] = &[
         backup::etcd_snapshots,
         Need::Previous,
     ),
+    case("copy_from_etcd::it_follows_through_faults", copy_from_etcd::follow, Need::EtcdAndEtcdctl),
+    concurrent("copy_from_etcd::writers_and_compaction_end_it", copy_from_etcd::errors, Need::EtcdAndEtcdctl),
+    concurrent("copy_from_etcd::the_source_has_tls_and_users", copy_from_etcd::secured, Need::EtcdAndEtcdctl),
     concurrent("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
     concurrent("copy_command::an_older_ring_can_be_the_source", copy_command::older_version, Need::Older),
     concurrent(
@@ -246,6 +255,11 @@ const CASES: &[Case] = &[
     case("kube_apiserver::it_stays_correct_through_faults", kube_apiserver::faults, Need::KubeApiserver),
     case("kube_apiserver::restarts_of_nodes_cause_no_error", kube_apiserver::graceful, Need::KubeApiserver),
     case("kube_apiserver::it_is_restored_into_a_larger_ring", kube_apiserver::restored, Need::KubeApiserver),
+    case(
+        "kube_apiserver::it_moves_in_from_etcd",
+        kube_apiserver::moving::from_etcd,
+        Need::KubeApiserverAndEtcd,
+    ),
     case("kube_apiserver::it_restarts_with_a_large_resource", kube_apiserver::large, Need::KubeApiserver),
     case(
         "kube_apiserver::it_survives_an_upgrade_and_a_whole_ring_kill",
@@ -295,6 +309,8 @@ fn unmet(need: Need) -> Option<String> {
         Need::Prometheus => monitoring::missing(),
         Need::Etcdctl => etcd::missing("etcdctl", "version"),
         Need::Etcd => etcd::missing("etcd", "--version"),
+        Need::EtcdAndEtcdctl => copy_from_etcd::missing(),
+        Need::KubeApiserverAndEtcd => kube_apiserver::missing().or_else(|| unmet(Need::Etcd)),
         Need::Protoc => etcd::missing("protoc", "--version"),
         Need::EtcdClients => {
             etcd::missing("etcdctl", "version").or_else(|| interpreter(etcd_suites::CLIENTS).err())

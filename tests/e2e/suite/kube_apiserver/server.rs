@@ -37,8 +37,13 @@ impl ApiServer {
     }
 
     pub(super) fn start_within(ring: &Ring, timeout: Duration) -> Res<ApiServer> {
+        ApiServer::start_on(&ring.endpoints(), timeout)
+    }
+
+    /// Starts it with any servers of etcd's API that have certificates of the ring's CA.
+    pub(super) fn start_on(endpoints: &[String], timeout: Duration) -> Res<ApiServer> {
         let (client, serving) = (Certificate::named(USER), Certificate::named(SERVING_CERTIFICATE));
-        let servers: Vec<String> = ring.endpoints().iter().map(|e| format!("https://{e}")).collect();
+        let servers: Vec<String> = endpoints.iter().map(|e| format!("https://{e}")).collect();
         let mut command = Command::new("kube-apiserver");
         command.env("no_proxy", "*").env("NO_PROXY", "*").args([
             format!("--etcd-servers={}", servers.join(",")),
