@@ -33,7 +33,7 @@ use sessions::GatewaySessions;
 pub(crate) use sessions::SessionKey;
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
-use store::{CommandResult, SessionSeq, TxId};
+use store::{Action, CommandResult, SessionSeq, TxId};
 
 /// The backoff after the first rejection.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
@@ -43,6 +43,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 const LARGE_BYTES: usize = 256 << 10;
 /// The minimum throughput assumed for large operations.
 const BYTES_PER_MS: usize = 4 << 10;
+/// A restore saturates the ring, and each retry would put its entries into the log again.
+const RESTORE_TIMEOUT_FACTOR: u32 = 4;
 
 #[derive(Debug)]
 struct PendingOperation {
@@ -265,6 +267,9 @@ impl Gateway {
         }
         if o.size > LARGE_BYTES {
             timeout += Duration::from_millis(u64::try_from(o.size / BYTES_PER_MS).unwrap_or(u64::MAX));
+        }
+        if matches!(o.operation, GatewayOp::Execute(Action::Restore { .. })) {
+            timeout *= RESTORE_TIMEOUT_FACTOR;
         }
         o.wake_at = (ctx.now + timeout).min(o.began + o.timeout);
         let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
