@@ -15,7 +15,6 @@ mod connection;
 mod destination;
 mod leases;
 mod mirror;
-mod padding;
 
 use super::super::ClientOptions;
 use super::super::output::{Output, print_stderr, rows};
@@ -31,7 +30,6 @@ use tokio::time::{Instant, interval};
 
 pub(super) const SCHEME: &str = "etcd://";
 const PORT: u16 = 2379;
-const REVISION_GAP_MAX: u64 = 100_000_000;
 /// How often a copy that follows looks for new and ended leases, and how often it reports its position.
 const LEASE_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,10 +56,9 @@ pub(super) struct EtcdFlags {
     /// File with that user's password; '-' is stdin
     #[arg(long, value_name = "FILE", requires = "from_user")]
     from_password_file: Option<PathBuf>,
-    /// Leave the revision lower than the source's if it is more than N behind.
-    /// Raising it takes one log entry per revision [default: 100000000]
-    #[arg(long, value_name = "N")]
-    revision_gap_max: Option<u64>,
+    /// The destination's --etcd-collection [default: etcd]
+    #[arg(long, value_name = "NAME")]
+    to_collection: Option<String>,
 }
 
 /// Parses the address after [`SCHEME`], and returns it with that scheme and a port.
@@ -94,12 +91,9 @@ impl EtcdFlags {
             let fix = "pass the address of etcd with --from";
             return Err(Diagnostic::new(errors::USAGE, "a ring cannot be copied into itself", cause, fix));
         }
-        let options = mirror::Options {
-            overwrites: copy.overwrite,
-            revision_gap_max: self.revision_gap_max.unwrap_or(REVISION_GAP_MAX),
-            shows_progress: is_for_people,
-        };
-        let mut mirror = Mirror::start(source, destination, options).await?;
+        let options = mirror::Options { overwrites: copy.overwrite, shows_progress: is_for_people };
+        let collection = self.to_collection.as_deref().unwrap_or("etcd");
+        let mut mirror = Mirror::start(source, destination, collection, options).await?;
         let report = match self.follow {
             true => follow(&mut mirror, is_for_people).await?,
             false => mirror.cut_over().await?,
@@ -198,13 +192,6 @@ fn output(report: &Report, (from, to): (String, String), took: Duration) -> Outp
             "the source is still being written: stop its clients and run the copy again with --overwrite"
                 .to_owned(),
         );
-    }
-    if revision <= source_revision {
-        warnings.push(format!(
-            "the revision is {revision}, lower than the source's {source_revision}. Restart all clients, including those that cache \
-             revisions second-hand, such as Kubernetes controllers and kubelets, and reset whatever compares fencing tokens; \
-             or run the copy again with a higher --revision-gap-max"
-        ));
     }
     let plain = format!(
         "copied {copied}, skipped {skipped} that had the same value, removed {removed}, applied {changed} later changes; \

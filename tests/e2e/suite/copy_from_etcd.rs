@@ -151,9 +151,10 @@ pub(crate) fn errors() -> Res<()> {
     expect_error(&copy_once(&ends, 4)?, "KV-COPY-001", "exists only at the destination")?;
     let untouched = destination.json(&["get", "", "--from-key"])?;
     ensure(untouched["count"] == 1, || format!("a refused copy left {untouched}"))?;
-    let low = copy_once(&[&overwriting[..], &["--revision-gap-max", "10"]].concat(), 8)?;
-    let is_reported = low["warnings"][0].as_str().is_some_and(|w| w.contains("lower than the source's 401"));
-    ensure(is_reported && low["removed"] == 1 && low["verified"] == 300, || low.to_string())?;
+    let misnamed = copy_once(&[&overwriting[..], &["--to-collection", "other"]].concat(), 2)?;
+    expect_error(&misnamed, "KV-CFG-001", "--to-collection")?;
+    let repaired = copy_once(&overwriting, 0)?;
+    ensure(repaired["removed"] == 1 && repaired["verified"] == 300, || repaired.to_string())?;
     destination.run(&["del", "", "--from-key"])?;
 
     let copy = Follower::start(&ends)?;

@@ -172,6 +172,11 @@ impl Connection {
         Ok(self.header().await?.revision)
     }
 
+    /// Only a ring has this call.
+    pub(super) async fn raise_revision(&self, collection: &str, above: u64) -> Result<u64, Diagnostic> {
+        self.client.raise_revision(collection, above).await.map_err(crate::client_error::diagnose_new_call)
+    }
+
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Diagnostic> {
         let revision = request.revision;
         let response = self.try_call(request, |c, r| async move { kv(c).range(r).await }).await?;

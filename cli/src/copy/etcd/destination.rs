@@ -4,12 +4,11 @@
 //! 1. Each batch reads the revision before it in the same transaction. If that is not the revision of the last batch, another
 //!    writer has been there. Only while a batch is retried can one go unnoticed, until the final comparison.
 //! 2. A delayed attempt of a batch never overwrites a later batch: it requires that its keys are older than itself.
-//! 3. While revisions are being raised, each change gets a revision above the one that it has at the source.
+//! 3. Each change gets a revision above the one that it has at the source.
 
 use super::connection::{ALL, Connection, kv};
-use super::{diverged, key_text, padding};
+use super::{diverged, key_text};
 use errors::Diagnostic;
-use indicatif::ProgressBar;
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::request_op::Request as Op;
 use proto::etcd::etcdserverpb::response_op::Response as OpResponse;
@@ -27,14 +26,15 @@ const BATCH_KEYS_MAX: usize = 120;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// How often a batch is sent again after attempts with an unknown outcome.
 const ROUNDS_MAX: usize = 10;
+/// How far the destination's revision is raised beyond the source's, so that once is usually enough.
+const REVISION_HEADROOM: u64 = 100_000_000;
 
 pub(super) struct Destination {
     pub(super) connection: Connection,
     /// The revision of the last batch.
     revision: i64,
-    /// A lower bound of the index of the collection's log.
-    index: i64,
-    pub(super) raises_revisions: bool,
+    /// The collection that the destination serves to etcd's clients.
+    collection: String,
     /// A key that neither end has.
     marker: Vec<u8>,
     /// The next batch, by key. `None` deletes the key.
@@ -45,14 +45,12 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    pub(super) async fn open(connection: Connection) -> Result<Destination, Diagnostic> {
+    pub(super) async fn open(connection: Connection, collection: &str) -> Result<Destination, Diagnostic> {
         let revision = connection.revision().await?;
         Ok(Destination {
             connection,
             revision,
-            // A collection that was never written has revision 1.
-            index: revision - 1,
-            raises_revisions: false,
+            collection: collection.to_owned(),
             marker: format!("kvnode-copy-{:016x}", RandomState::new().hash_one(0)).into_bytes(),
             batch: BTreeMap::new(),
             batch_bytes: 0,
@@ -60,21 +58,28 @@ impl Destination {
         })
     }
 
-    /// How many log entries it takes until the next change has a revision above `revision`.
-    pub(super) fn gap_to(&self, revision: i64) -> i64 {
-        (revision - self.index).max(0)
-    }
-
-    pub(super) async fn raise_above(
-        &mut self,
-        revision: i64,
-        progress: &ProgressBar,
-    ) -> Result<(), Diagnostic> {
-        if self.raises_revisions {
-            padding::pad(&self.connection, &self.marker, self.gap_to(revision), progress).await?;
-            self.index = self.index.max(revision);
+    /// Makes the next change get a revision above `revision`.
+    pub(super) async fn raise_above(&mut self, revision: i64) -> Result<(), Diagnostic> {
+        if self.revision > revision {
+            return Ok(());
         }
-        Ok(())
+        self.check().await?;
+        let above = revision.unsigned_abs() + REVISION_HEADROOM;
+        let raised = self.connection.raise_revision(&self.collection, above).await?;
+        self.revision = i64::try_from(raised).unwrap_or(i64::MAX);
+        let found = self.connection.revision().await?;
+        if found < self.revision {
+            let cause =
+                format!("it does not serve {} to etcd's clients", key_text(self.collection.as_bytes()));
+            let fix = "pass the ring's --etcd-collection with --to-collection";
+            return Err(Diagnostic::new(
+                errors::USAGE,
+                "the destination's revision was not raised",
+                cause,
+                fix,
+            ));
+        }
+        self.expect_revision(found)
     }
 
     /// Adds a put or a deletion to the next batch.
@@ -95,7 +100,7 @@ impl Destination {
         if self.batch.is_empty() {
             return Ok(());
         }
-        self.raise_above(self.batch_revision, &ProgressBar::hidden()).await?;
+        self.raise_above(self.batch_revision).await?;
         let mut is_retry = false;
         for _ in 0..ROUNDS_MAX {
             let attempts = AtomicUsize::new(0);
@@ -114,7 +119,7 @@ impl Destination {
             if !is_retry {
                 self.expect_revision(before)?;
             }
-            (self.revision, self.index) = (revision, self.index.max(revision));
+            self.revision = revision;
             if response.succeeded {
                 self.batch.clear();
                 self.batch_bytes = 0;

@@ -25,7 +25,6 @@ const REOPENINGS_MAX: usize = 4;
 #[derive(Clone, Copy)]
 pub(super) struct Options {
     pub(super) overwrites: bool,
-    pub(super) revision_gap_max: u64,
     pub(super) shows_progress: bool,
 }
 
@@ -74,6 +73,7 @@ impl Mirror {
     pub(super) async fn start(
         source: Connection,
         destination: Connection,
+        collection: &str,
         options: Options,
     ) -> Result<Mirror, Diagnostic> {
         let leases = Leases::new(&source, &destination);
@@ -90,13 +90,10 @@ impl Mirror {
                 }
             }
         }
+        let mut destination = Destination::open(destination, collection).await?;
+        destination.raise_above(revision).await?;
         // Nothing is revoked before the first pass has deleted its keys.
         leases.sync(0).await?;
-        let mut destination = Destination::open(destination).await?;
-        let gap = destination.gap_to(revision).unsigned_abs();
-        destination.raises_revisions = gap <= options.revision_gap_max;
-        // This may take long, so it comes before the revision to copy is chosen.
-        destination.raise_above(revision, &options.bar(gap, "revisions")).await?;
         let changes = Changes::after(&source, source.revision().await?, false);
         let mut mirror = Mirror { source, destination, leases, changes, options, report: Report::default() };
         mirror.first_pass().await?;
