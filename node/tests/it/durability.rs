@@ -77,14 +77,14 @@ fn a_killed_ring_returns_at_swapped_and_at_new_addresses() {
     let rotated = [228, 229, 227];
     let ring = [0, 1, 2].map(|i| Process::spawn(&folder, ["a", "b", "c"][i], rotated[i], &rotated, &[]));
     check_samples(&ring[1], revision);
-    ring.iter().for_each(Process::wait_whole);
+    ring.iter().for_each(Process::wait_fully_replicated);
 
     // Two nodes swap addresses, and swap back, while the third has connections to both.
     let [mut a, mut b, c] = ring;
     for (at_a, at_b) in [(229, 228), (228, 229)] {
         drop((a, b));
         (a, b) = (Process::spawn(&folder, "a", at_a, &[], &[]), Process::spawn(&folder, "b", at_b, &[], &[]));
-        [&a, &b, &c].into_iter().for_each(Process::wait_whole);
+        [&a, &b, &c].into_iter().for_each(Process::wait_fully_replicated);
     }
     drop((a, b, c));
 
@@ -112,7 +112,7 @@ fn sigterm_keeps_a_member_and_leave_ends_it() {
     c.terminate();
     c.exits_with(0);
     let c = Process::spawn(&folder, "c", at[2], &at, &[]);
-    c.wait_whole();
+    c.wait_fully_replicated();
     assert!(c.id() != ids[2] && !c.has_set_aside());
     assert_eq!(c.ok(&["get", "k"]), "v\n");
 
@@ -149,7 +149,7 @@ fn a_wiped_node_that_starts_first_creates_no_second_ring() {
     let first = Process::spawn(&folder, "a", at[0], &at, &["--create"]);
     first.ok(&["put", "k", "v"]);
     let others = [1, 2].map(|i| Process::spawn(&folder, ["a", "b", "c"][i], at[i], &at, &[]));
-    others.iter().chain([&first]).for_each(Process::wait_whole);
+    others.iter().chain([&first]).for_each(Process::wait_fully_replicated);
     drop((first, others));
 
     let wiped = Process::spawn(&folder, "wiped", at[0], &at, &[]);

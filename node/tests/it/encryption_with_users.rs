@@ -16,7 +16,7 @@ struct Ring {
 }
 
 /// Waits until a command of this user shows three nodes, of which one may fail.
-fn wait_whole(folder: &Folder, endpoint: &str, token: &str) {
+fn wait_fully_replicated(folder: &Folder, endpoint: &str, token: &str) {
     wait("the ring is fully replicated", || {
         let (_, text) = run_as(folder, endpoint, token, &["status", "-o", "json"]);
         let is_complete = text.contains("\"tolerated_failures\":1") && text.contains("\"members_alive\":3");
@@ -40,7 +40,7 @@ impl Ring {
         let more = ["--users", "users.toml"];
         let start = |last| Node::start_with(&folder, last, first, Some("required"), &more);
         let nodes: Vec<Node> = (first..first + 3).map(start).collect();
-        wait_whole(&folder, &nodes[0].endpoint(), &root);
+        wait_fully_replicated(&folder, &nodes[0].endpoint(), &root);
         Ring { folder, nodes, root }
     }
 

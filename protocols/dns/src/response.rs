@@ -61,8 +61,8 @@ pub(super) fn encode(query: &Query, answer: Answer, transport: Transport) -> Res
 fn encode_whole(message: &Message, limit: u16) -> Result<Option<Vec<u8>>, ProtoError> {
     // hickory writes a name in full before it compresses it, so at the limit itself it would cut records that fit.
     let bytes = encode_truncating(message, limit.saturating_add(u16::from(u8::MAX)))?;
-    let is_whole = !Header::from_bytes(&bytes)?.truncation;
-    Ok((is_whole && bytes.len() <= usize::from(limit)).then_some(bytes))
+    let is_complete = !Header::from_bytes(&bytes)?.truncation;
+    Ok((is_complete && bytes.len() <= usize::from(limit)).then_some(bytes))
 }
 
 /// Leaves out the records that do not fit, and then sets TC.

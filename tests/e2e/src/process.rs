@@ -202,11 +202,11 @@ pub fn start_ring_with(n: u8, env: &[(&str, &str)]) -> Res<Vec<Node>> {
     start_ring_of(kvnode()?, 2..2 + n, env)
 }
 
-/// A ring of this program, at the addresses with these last numbers.
-pub fn start_ring_of(program: &Path, places: Range<u8>, env: &[(&str, &str)]) -> Res<Vec<Node>> {
-    let (mut nodes, n) = (Vec::new(), places.len());
-    let first = loopback(places.start).to_string();
-    for ip in places.map(loopback) {
+/// A ring of this program, at the addresses with these last octets.
+pub fn start_ring_of(program: &Path, last_octets: Range<u8>, env: &[(&str, &str)]) -> Res<Vec<Node>> {
+    let (mut nodes, n) = (Vec::new(), last_octets.len());
+    let first = loopback(last_octets.start).to_string();
+    for ip in last_octets.map(loopback) {
         ensure_free(ip)?;
         let args = ["--listen", &ip.to_string(), "--join", &first];
         let values: Vec<String> =

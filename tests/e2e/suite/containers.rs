@@ -227,7 +227,7 @@ pub(crate) fn composed_with_tls() -> Res<()> {
     let ring = Composed::start(&image, &folder, &FILES)?;
     let ca = format!("{dir}/ca.pem");
     let nodes = COMPOSED.map(|endpoint| Target::with(endpoint, &["--ca-file", &ca, "--token", &token]));
-    nodes[2].wait_whole()?;
+    nodes[2].wait_fully_replicated()?;
     nodes[0].succeeds(&["put", "greeting", "hello"])?;
     nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
 

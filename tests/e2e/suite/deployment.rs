@@ -52,20 +52,20 @@ impl Target {
     }
 
     /// Waits until the node is ready, in a ring of three that tolerates the loss of one.
-    pub(crate) fn wait_whole(&self) -> Res<Value> {
+    pub(crate) fn wait_fully_replicated(&self) -> Res<Value> {
         until(&format!("{} sees a whole ring", self.0[1]), SETTLES_WITHIN, || {
             self.succeeds(&["healthcheck"])?;
             let status = self.status()?;
-            let is_whole = status["members_alive"] == 3
+            let is_fully_replicated = status["members_alive"] == 3
                 && status["tolerated_failures"] == 1
                 && status["fully_replicated"] == true;
-            ensure(is_whole, || format!("its status is {status}")).map(|()| status)
+            ensure(is_fully_replicated, || format!("its status is {status}")).map(|()| status)
         })
     }
 
     /// Waits for a whole ring that survives a restart, and checks that `greeting` is still "hello".
     pub(crate) fn wait_durable_with_greeting(&self) -> Res<()> {
-        let status = self.wait_whole()?;
+        let status = self.wait_fully_replicated()?;
         let durability = &status["durability"];
         ensure(durability["survives_restart"] == true && durability["members_durable"] == 3, || {
             format!("the ring is not durable: {status}")

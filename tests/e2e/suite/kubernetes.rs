@@ -58,7 +58,7 @@ pub(crate) fn manifest() -> Res<()> {
     let volume = new_volume(4)?;
     let (_second, third) = (start(3, &new_volume(3)?)?, start(4, &volume)?);
     let last = Target::at(&third.endpoint());
-    last.wait_whole()?;
+    last.wait_fully_replicated()?;
     probe(&third, [200, 200])?;
     last.succeeds(&["put", "greeting", "hello"])?;
 

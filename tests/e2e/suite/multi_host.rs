@@ -95,7 +95,7 @@ impl Site {
 
     /// Waits for a new ring, and writes the greeting.
     fn greet(&self) -> Res<()> {
-        self.node(0).wait_whole()?;
+        self.node(0).wait_fully_replicated()?;
         self.node(0).succeeds(&["put", "greeting", "hello"])?;
         self.wait_durable()
     }

@@ -36,12 +36,12 @@ struct Steps<'a> {
 /// Takes a running ring of the last release through the steps, beside a client that must see no error.
 fn follow(endpoints: &[String], steps: &Steps) -> Res<()> {
     let nodes: Vec<Target> = endpoints.iter().map(|endpoint| Target::at(endpoint)).collect();
-    nodes.iter().try_for_each(|node| node.wait_whole().map(drop))?;
+    nodes.iter().try_for_each(|node| node.wait_fully_replicated().map(drop))?;
     nodes[0].succeeds(&["put", "greeting", "hello"])?;
     let load = Load::start("upgrade", &by_command_line(), &[endpoints.join(",")], 1, 50);
     (steps.upgrade)()?;
     for node in &nodes {
-        let status = node.wait_whole()?;
+        let status = node.wait_fully_replicated()?;
         let durability = &status["durability"];
         ensure(durability["kind"] == "memory" && durability["feature_level"] == 0, || {
             format!("the new release alone must change neither: {status}")
@@ -74,7 +74,7 @@ pub(crate) fn compose() -> Res<()> {
     let recreate_each = |variables: &[(&str, &str)]| {
         for (service, endpoint) in ["node1", "node2", "node3"].into_iter().zip(&endpoints) {
             ring.run_with(&["up", "--detach", "--no-build", service], variables)?;
-            Target::at(endpoint).wait_whole()?;
+            Target::at(endpoint).wait_fully_replicated()?;
         }
         Ok(())
     };

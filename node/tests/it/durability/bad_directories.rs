@@ -83,7 +83,7 @@ fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
     assert!(damaged == contents(&folder.path("a")), "it was modified");
 
     let b = Process::spawn(&folder, "b", at[1], &at, &[]);
-    [&a, &b, &c].into_iter().for_each(Process::wait_whole);
+    [&a, &b, &c].into_iter().for_each(Process::wait_fully_replicated);
     assert_ne!(a.id(), old_id);
     assert!(damaged == contents(&folder.path("a/set-aside-1")), "the damaged files were not kept");
     drop(c);
@@ -101,7 +101,7 @@ fn an_old_copy_never_votes_and_does_not_displace_its_original() {
         copy(&folder.path("a"), &folder.path(name));
     }
     let a = Process::spawn(&folder, "a", at[0], &at, &[]);
-    a.wait_whole();
+    a.wait_fully_replicated();
     a.ok(&["put", "k", "new"]);
 
     let clone = Process::spawn(&folder, "clone", 248, &at, &[]);
@@ -110,12 +110,12 @@ fn an_old_copy_never_votes_and_does_not_displace_its_original() {
     assert_eq!(a.id(), old_id);
     clone.ok(&["leave"]);
     drop(clone);
-    b.wait_whole();
+    b.wait_fully_replicated();
 
     drop(a);
     let restored = Process::spawn(&folder, "restored", at[0], &at, &[]);
     restored.wait_log("continuing as a new node");
-    restored.wait_whole();
+    restored.wait_fully_replicated();
     assert!(restored.has_set_aside() && restored.id() != old_id);
     assert_eq!(restored.ok(&["get", "k"]), "new\n");
 }

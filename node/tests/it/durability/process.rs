@@ -28,7 +28,7 @@ impl<'a> Process<'a> {
     /// Starts the directories `a`, `b` and `c` at these addresses, and waits until the ring can lose a node.
     pub(super) fn ring(folder: &'a Folder, at: [u8; 3]) -> [Process<'a>; 3] {
         let ring = [0, 1, 2].map(|i| Process::spawn(folder, ["a", "b", "c"][i], at[i], &at, &[]));
-        ring.iter().for_each(Process::wait_whole);
+        ring.iter().for_each(Process::wait_fully_replicated);
         ring
     }
 
@@ -53,7 +53,7 @@ impl<'a> Process<'a> {
     }
 
     /// Waits until this node is ready in a ring of three durable nodes, none of which is absent.
-    pub(super) fn wait_whole(&self) {
+    pub(super) fn wait_fully_replicated(&self) {
         self.wait_status("the ring is fully replicated", |s| {
             let durability = &s["durability"];
             s["tolerated_failures"] == 1
