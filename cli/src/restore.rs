@@ -35,7 +35,7 @@ const LOADING_BYTES_MAX: usize = 4 << 20;
     Keys keep their versions, and TTLs and leases start again with their full time. This also reads what 'etcdctl snapshot \
     save' wrote from kvnode. The user needs to administer the ring and to write all keys.",
     after_help = "Examples:\n  kvnode restore ring.backup --endpoint 10.2.1.3,10.2.1.4\n  \
-    gpg --decrypt ring.backup.gpg | kvnode restore -"
+    kvnode restore snapshot.db --collection etcd\n  gpg --decrypt ring.backup.gpg | kvnode restore -"
 )]
 pub(super) struct Restore {
     /// The file, or - for standard input
@@ -139,7 +139,7 @@ impl Restore {
         let mut reader = Reader::open(&mut source, self.etcd_collection()).map_err(unreadable)?;
         let bar = report::bar("restoring", summary.file_bytes, format);
         let (mut loads, mut loading_bytes) = (JoinSet::new(), 0);
-        let turn = Arc::new(RwLock::new(()));
+        let retry_lock = Arc::new(RwLock::new(()));
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             let bytes = block.content_bytes();
             while loads.len() >= LOADS_MAX || (!loads.is_empty() && loading_bytes + bytes > LOADING_BYTES_MAX)
@@ -149,8 +149,10 @@ impl Restore {
             loading_bytes += bytes;
             let (client, request) =
                 (client.clone(), v1::LoadBlockRequest { restore, block: block.bytes().clone() });
-            let turn = Arc::clone(&turn);
-            loads.spawn(async move { load_block(&client, request, &turn, format).await.map(|()| bytes) });
+            let retry_lock = Arc::clone(&retry_lock);
+            loads.spawn(
+                async move { load_block(&client, request, &retry_lock, format).await.map(|()| bytes) },
+            );
             bar.set_position(reader.offset());
         }
         while !loads.is_empty() {
@@ -170,17 +172,17 @@ impl Restore {
 async fn load_block(
     client: &Client,
     request: v1::LoadBlockRequest,
-    turn: &RwLock<()>,
+    retry_lock: &RwLock<()>,
     format: Format,
 ) -> Result<(), Diagnostic> {
-    let shared = turn.read().await;
+    let shared = retry_lock.read().await;
     let Err(error) = client.load_block(request.clone()).await else { return Ok(()) };
     drop(shared);
     let report = diagnose_new_call(error);
     if !is_transient(&report) {
         return Err(report);
     }
-    let _alone = turn.write().await;
+    let _alone = retry_lock.write().await;
     retried(format, || client.load_block(request.clone())).await
 }
 
