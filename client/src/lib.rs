@@ -316,7 +316,11 @@ impl Client {
             let Some(node) = self.pick(key, attempt) else {
                 return Err(Error::CannotConnect { tried: Vec::new() });
             };
-            let failed = match node.channel().await {
+            let channel = match node.channel().await {
+                Ok(channel) if !is_read && self.0.configured.len() > 1 => node.confirm(channel).await,
+                channel => channel,
+            };
+            let failed = match channel {
                 Err(error) => FailedAttempt { error, is_safe_to_retry: true, is_connection: true },
                 Ok(channel) => {
                     let until = deadline.min(Instant::now() + attempt_max);

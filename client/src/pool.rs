@@ -10,13 +10,15 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use probe::Probe;
 use std::error::Error as _;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Endpoint;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 
 /// How long an unreachable endpoint is tried only as a last resort.
 const COOLDOWN: Duration = Duration::from_secs(2);
@@ -42,6 +44,8 @@ pub(crate) struct Node {
     /// When it last answered a hedged call or sent a watch's message.
     last_answer: Mutex<Option<Instant>>,
     probe: Mutex<Weak<Probe>>,
+    /// Whether [`Node::confirm`] has passed since the last failure.
+    is_confirmed: AtomicBool,
 }
 
 impl Node {
@@ -63,6 +67,7 @@ impl Node {
             stalls: watch::Sender::new(()),
             last_answer: Mutex::default(),
             probe: Mutex::default(),
+            is_confirmed: AtomicBool::new(false),
         }
     }
 
@@ -74,6 +79,7 @@ impl Node {
     /// Deprioritizes the node after a failure.
     pub(crate) fn start_cooldown(&self) {
         *self.cooldown_until.lock() = Some(Instant::now() + COOLDOWN);
+        self.is_confirmed.store(false, Ordering::Relaxed);
     }
 
     /// It is connected but does not serve, so its watches should move to another node.
@@ -120,6 +126,28 @@ impl Node {
             Some(channel) => Ok(channel),
             None => self.connect().await,
         }
+    }
+
+    /// Checks that the connection survives one call, before a write is sent on it. A proxy, such as the one behind
+    /// Docker's published ports, accepts connections while its node is down and then resets them. The outcome of a
+    /// write on such a connection would be unknown. A node that is merely slow passes.
+    pub(crate) async fn confirm(&self, channel: Channel) -> Result<Channel, Error> {
+        if self.is_confirmed.load(Ordering::Relaxed) {
+            return Ok(channel);
+        }
+        let mut health = HealthClient::new(channel.clone());
+        let check = tokio::time::timeout(self.connect_timeout, health.check(HealthCheckRequest::default()));
+        if let Ok(Err(status)) = check.await
+            && status.source().is_some()
+        {
+            let error = self.failed(&status, true).error;
+            if error.is_tls_failure() || matches!(error, Error::CannotConnect { .. }) {
+                return Err(error);
+            }
+            return Err(Error::CannotConnect { tried: vec![(self.address.clone(), innermost(&status))] });
+        }
+        self.is_confirmed.store(true, Ordering::Relaxed);
+        Ok(channel)
     }
 
     fn ready(&self) -> Option<Channel> {

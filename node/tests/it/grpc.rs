@@ -92,6 +92,21 @@ async fn the_client_retries_unapplied_writes_but_never_unknown_outcomes() {
 }
 
 #[tokio::test]
+async fn a_write_fails_over_from_a_proxy_whose_node_is_down() {
+    let (node, proxy) = (fake_node().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let endpoints = [proxy.local_addr().unwrap().to_string(), node.addr.to_string()];
+    let resetting = tokio::spawn(async move {
+        while let Ok((connection, _)) = proxy.accept().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            drop(connection);
+        }
+    });
+    let kv = Client::builder(endpoints).routes_to_home(false).connect().await.unwrap();
+    kv.put("k", Value::int(1)).await.unwrap();
+    resetting.abort();
+}
+
+#[tokio::test]
 async fn the_client_fails_over_and_learns_the_ring() {
     let (a, b) = (fake_node().await, fake_node().await);
     let closed_port = "127.0.0.1:1".to_owned();
