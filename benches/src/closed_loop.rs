@@ -4,8 +4,11 @@ use crate::echo::wire::EchoMessage;
 use crate::echo::wire::echo_client::EchoClient;
 use crate::erlang_rpc::ErlangConnection;
 use crate::json_rpc::{self, Connection};
+use crate::keys::{Keys, Zipfian};
 use crate::secure::Connector;
+use crate::ycsb::Ycsb;
 use crate::{VALUE_BYTES, key_text};
+use prost::bytes::Bytes;
 use proto::v1::kv_client::KvClient;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
@@ -16,6 +19,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tls::ClientConfig;
+use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 /// A workload.
@@ -39,7 +43,17 @@ pub enum BenchWorkload {
     JsonRead,
     /// Writes a key as Scalaris' Java client does.
     ErlangWrite,
+    /// Reads and writes Zipfian keys.
+    Ycsb(Ycsb),
+    /// Sends 256 KiB to the plain server, which returns them.
+    LargeEcho,
+    /// Writes a value of 256 KiB.
+    LargeWrite,
 }
+
+static LARGE_VALUE: [u8; 256 << 10] = [b'v'; 256 << 10];
+/// Large values overwrite a few keys of their own.
+const LARGE_KEYS: u32 = 64;
 
 /// Operations per batch.
 pub const BATCH: u32 = 100;
@@ -142,88 +156,94 @@ impl LoadResult {
 
 /// Loads the servers for `time`.
 pub async fn run(work: BenchWorkload, shape: LoadShape, servers: &Servers, time: Duration) -> LoadResult {
-    let started = Instant::now();
+    let zipfian = Zipfian::new(if matches!(work, BenchWorkload::Ycsb(_)) { shape.keys } else { 1 });
+    let (started, mut clients) = (Instant::now(), JoinSet::new());
     let until = started + time;
-    let mut clients = tokio::task::JoinSet::new();
     let to = servers.channels.iter().cycle().zip(servers.addrs.iter().cycle());
     for (number, (channel, addr)) in (1u64..).zip(to.take(shape.clients)) {
-        let mut keys = Keys::new(number, shape.keys);
-        let kv = KvClient::new(channel.clone());
+        let (channel, mut keys) = (channel.clone(), Keys::new(number, shape.keys));
         match work {
-            BenchWorkload::Echo => {
-                let client = EchoClient::new(channel.clone());
-                clients.spawn(repeat(until, move || {
-                    let message = EchoMessage { key: keys.draw(), value: vec![b'v'; VALUE_BYTES].into() };
-                    let mut client = client.clone();
-                    async move { client.echo(message).await.map(|_| ()).map_err(|s| s.to_string()) }
-                }));
+            BenchWorkload::Echo => clients.spawn(repeat(until, move || {
+                echo(channel.clone(), keys.draw(), vec![b'v'; VALUE_BYTES].into())
+            })),
+            BenchWorkload::LargeEcho => clients.spawn(repeat(until, move || {
+                echo(channel.clone(), keys.draw(), Bytes::from_static(&LARGE_VALUE))
+            })),
+            BenchWorkload::Write => clients.spawn(repeat(until, move || write(channel.clone(), keys.draw()))),
+            BenchWorkload::LargeWrite => {
+                clients.spawn(repeat(until, move || large_write(channel.clone(), keys.below(LARGE_KEYS))))
             }
-            BenchWorkload::Write => {
+            BenchWorkload::Read => clients.spawn(repeat(until, move || read(channel.clone(), keys.draw()))),
+            BenchWorkload::Cas => clients.spawn(repeat(until, move || {
+                let request = TestAndSetRequest { key: keys.draw(), old: Some(value()), new: Some(value()) };
+                let mut client = KvClient::new(channel.clone());
+                async move { client.test_and_set(request).await.map(|_| ()).map_err(|s| s.to_string()) }
+            })),
+            BenchWorkload::Ycsb(mix) => {
+                let zipfian = zipfian.clone();
                 clients.spawn(repeat(until, move || {
-                    let request = write_of(keys.draw());
-                    let mut client = kv.clone();
-                    async move { client.put(request).await.map(|_| ()).map_err(|s| s.to_string()) }
-                }));
+                    mix.draw(&zipfian, &mut keys).run(channel.clone(), read, write)
+                }))
             }
-            BenchWorkload::Read => {
-                clients.spawn(repeat(until, move || {
-                    let request = GetRequest { key: keys.draw() };
-                    let mut client = kv.clone();
-                    async move { client.get(request).await.map(|_| ()).map_err(|s| s.to_string()) }
-                }));
-            }
-            BenchWorkload::Cas => {
-                clients.spawn(repeat(until, move || {
-                    let request =
-                        TestAndSetRequest { key: keys.draw(), old: Some(value()), new: Some(value()) };
-                    let mut client = kv.clone();
-                    async move { client.test_and_set(request).await.map(|_| ()).map_err(|s| s.to_string()) }
-                }));
-            }
-            BenchWorkload::Batch | BenchWorkload::BatchRead => {
-                clients.spawn(repeat(until, move || {
-                    let kind = |key| {
-                        if work == BenchWorkload::Batch {
-                            Op::Put(write_of(key))
-                        } else {
-                            Op::Get(GetRequest { key })
-                        }
-                    };
-                    let operation = |key| Operation { kind: Some(kind(key)) };
-                    let operations = (0..BATCH).map(|_| operation(keys.draw())).collect();
-                    batch(kv.clone(), BatchRequest { operations })
-                }));
-            }
-            BenchWorkload::ErlangWrite => _ = clients.spawn(erlang_writes(addr.ip(), keys, until)),
+            BenchWorkload::Batch | BenchWorkload::BatchRead => clients.spawn(repeat(until, move || {
+                let kind = |key| {
+                    if work == BenchWorkload::Batch { Op::Put(write_of(key)) } else { Op::Get(read_of(key)) }
+                };
+                let operations = (0..BATCH).map(|_| Operation { kind: Some(kind(keys.draw())) }).collect();
+                batch(KvClient::new(channel.clone()), BatchRequest { operations })
+            })),
+            BenchWorkload::ErlangWrite => clients.spawn(erlang_writes(addr.ip(), keys, until)),
             BenchWorkload::JsonWrite | BenchWorkload::JsonRead => {
-                let (addr, secure) = (*addr, servers.secure.clone());
-                clients.spawn(async move {
-                    let connection = match Connection::open(addr, secure).await {
-                        Ok(connection) => connection,
-                        Err(reason) => return LoadResult::failed_to_start(reason),
-                    };
-                    let connection = std::sync::Arc::new(tokio::sync::Mutex::new(connection));
-                    repeat(until, move || {
-                        let key = keys.draw();
-                        let body = if work == BenchWorkload::JsonRead {
-                            json_rpc::read(&key)
-                        } else {
-                            json_rpc::write(&key)
-                        };
-                        let connection = std::sync::Arc::clone(&connection);
-                        async move { connection.lock().await.call(&body).await }
-                    })
-                    .await
-                });
+                let body = if work == BenchWorkload::JsonRead { json_rpc::read } else { json_rpc::write };
+                clients.spawn(json_calls(*addr, servers.secure.clone(), body, keys, until))
             }
-        }
+        };
     }
+    gather(clients, started).await
+}
+
+/// Waits for all clients, and adds up their results.
+pub async fn gather(clients: JoinSet<LoadResult>, started: Instant) -> LoadResult {
     let mut sum = LoadResult::default();
-    while let Some(one) = clients.join_next().await {
-        sum.merge(one.unwrap_or_default());
-    }
+    clients.join_all().await.into_iter().for_each(|one| sum.merge(one));
     sum.elapsed = started.elapsed();
     sum
+}
+
+async fn echo(channel: Channel, key: String, value: Bytes) -> Result<(), String> {
+    EchoClient::new(channel).echo(EchoMessage { key, value }).await.map(|_| ()).map_err(|s| s.to_string())
+}
+
+async fn write(channel: Channel, key: String) -> Result<(), String> {
+    KvClient::new(channel).put(write_of(key)).await.map(|_| ()).map_err(|s| s.to_string())
+}
+
+async fn large_write(channel: Channel, number: u32) -> Result<(), String> {
+    let value = Some(Value { kind: Some(Kind::BytesValue(Bytes::from_static(&LARGE_VALUE))) });
+    let request = PutRequest { key: format!("large-{number}"), value, ..Default::default() };
+    KvClient::new(channel).put(request).await.map(|_| ()).map_err(|s| s.to_string())
+}
+
+async fn read(channel: Channel, key: String) -> Result<(), String> {
+    KvClient::new(channel).get(read_of(key)).await.map(|_| ()).map_err(|s| s.to_string())
+}
+
+async fn json_calls(
+    addr: SocketAddr,
+    secure: Option<Arc<ClientConfig>>,
+    body: fn(&str) -> String,
+    mut keys: Keys,
+    until: Instant,
+) -> LoadResult {
+    let connection = match Connection::open(addr, secure).await {
+        Ok(connection) => tokio::sync::Mutex::new(connection),
+        Err(reason) => return LoadResult::failed_to_start(reason),
+    };
+    repeat(until, || {
+        let (connection, body) = (&connection, body(&keys.draw()));
+        async move { connection.lock().await.call(&body).await }
+    })
+    .await
 }
 
 async fn erlang_writes(ip: IpAddr, mut keys: Keys, until: Instant) -> LoadResult {
@@ -249,7 +269,7 @@ async fn batch(mut client: KvClient<Channel>, request: BatchRequest) -> Result<(
 
 /// Writes every key once.
 pub async fn preload(keys: u32, shape: LoadShape, servers: &Servers) -> Result<(), String> {
-    let mut clients = tokio::task::JoinSet::new();
+    let mut clients = JoinSet::new();
     for (number, channel) in (0u32..).zip(servers.channels.iter().cycle().take(shape.clients)) {
         let mut client = KvClient::new(channel.clone());
         clients.spawn(async move {
@@ -268,6 +288,10 @@ pub async fn preload(keys: u32, shape: LoadShape, servers: &Servers) -> Result<(
 
 fn value() -> Value {
     Value { kind: Some(Kind::BytesValue(vec![b'v'; VALUE_BYTES].into())) }
+}
+
+fn read_of(key: String) -> GetRequest {
+    GetRequest { key }
 }
 
 fn write_of(key: String) -> PutRequest {
@@ -299,26 +323,4 @@ where
         now = after;
     }
     outcome
-}
-
-/// Keys drawn uniformly, the same ones in every run.
-#[derive(Debug)]
-pub struct Keys {
-    state: u64,
-    count: u32,
-}
-
-impl Keys {
-    /// Creates a generator over `count` keys.
-    pub fn new(seed: u64, count: u32) -> Keys {
-        Keys { state: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1, count: count.max(1) }
-    }
-
-    /// Draws the next key.
-    pub fn draw(&mut self) -> String {
-        self.state ^= self.state << 13;
-        self.state ^= self.state >> 7;
-        self.state ^= self.state << 17;
-        key_text(u32::try_from(self.state % u64::from(self.count)).unwrap_or(0))
-    }
 }

@@ -1,16 +1,22 @@
-//! Shared benchmark code: keys and records, the gRPC echo server, the load generator, and CPU time accounting.
+//! Shared benchmark code: keys and records, the gRPC echo server, load generators, CPU time accounting and reports.
 //!
 //! Keys have 16 bytes and values 128, as in the benchmarks of other systems that kvnode is compared with.
 
+pub mod chart;
 pub mod closed_loop;
 pub mod durable_ring;
 pub mod echo;
 pub mod erlang_rpc;
 pub mod etcd_calls;
 pub mod etcd_cluster;
+pub mod etcd_load;
 pub mod json_rpc;
+pub mod keys;
+pub mod report;
+pub mod routed;
 pub mod secure;
 pub mod usage;
+pub mod ycsb;
 
 use store::{Action, Change, Command, Condition, Key, SessionSeq, Value};
 
@@ -18,6 +24,11 @@ use store::{Action, Change, Command, Condition, Key, SessionSeq, Value};
 pub const KEY_BYTES: usize = 16;
 /// Bytes of a value.
 pub const VALUE_BYTES: usize = 128;
+
+/// The runtime of the clients.
+pub fn runtime() -> harness::Res<tokio::runtime::Runtime> {
+    tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))
+}
 
 /// The key with this number, as text.
 pub fn key_text(i: u32) -> String {

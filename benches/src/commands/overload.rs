@@ -1,11 +1,9 @@
 //! Checks that an overloaded node still answers its peers in time.
 //!
-//!     ulimit -n 20000 && cargo run --release -p kvnode-benches --bin overload
-//!
 //! All clients use one node of three. 64 clients saturate the CPUs; then ten and a hundred times as many follow.
 //! The run fails if any node suspects another.
 
-use benches::closed_loop::{BenchWorkload, LoadShape, Servers, preload, run};
+use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers, preload};
 use harness::poll::ensure;
 use harness::process::{Node, start_ring};
 use harness::{Res, http};
@@ -44,7 +42,7 @@ async fn overload(nodes: &[Node]) -> Res<()> {
         BenchWorkload::Batch,
     ] {
         for clients in [1, 10, 100].map(|times| times * FULL.clients) {
-            let outcome = run(work, LoadShape { clients, ..FULL }, &servers, ROUND).await;
+            let outcome = closed_loop::run(work, LoadShape { clients, ..FULL }, &servers, ROUND).await;
             let before = std::mem::replace(&mut previous, suspicions(nodes)?);
             let (rate, p99) = (outcome.per_second() * f64::from(work.operations()), outcome.latency(990));
             println!(
@@ -60,9 +58,8 @@ async fn overload(nodes: &[Node]) -> Res<()> {
     ensure(previous == initial, || "a node was suspected for being busy".to_owned())
 }
 
-fn main() -> Res<()> {
+pub(crate) fn run() -> Res<()> {
     let nodes = start_ring(3)?;
     nodes.iter().try_for_each(Node::wait_fully_replicated)?;
-    let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
-    runtime.block_on(overload(&nodes))
+    benches::runtime()?.block_on(overload(&nodes))
 }

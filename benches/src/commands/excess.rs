@@ -1,8 +1,6 @@
 //! The cost of extreme loads for a node and its other clients: a collection of ten million keys, ten thousand
 //! watchers, and as many watchers that never read their events.
 //!
-//!     cargo run --release -p kvnode-benches --bin excess [-- --keys 10000000 --watchers 10000]
-//!
 //! Starts one node. A background client repeatedly writes a small key; its latency shows the impact on others.
 
 use benches::usage::resident_bytes;
@@ -33,6 +31,16 @@ const CONNECTIONS: u32 = 10;
 /// The number of events while the watchers read, and while they do not.
 const EVENTS: u32 = 100;
 const UNREAD_EVENTS: u32 = 10_000;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Settings {
+    /// Keys of the collection
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u32).range(1000..))]
+    keys: u32,
+    /// Number of watchers
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1000..))]
+    watchers: u32,
+}
 
 fn text(e: impl Display) -> String {
     e.to_string()
@@ -182,7 +190,7 @@ async fn publish_unread(all: &Collection) -> Res<()> {
     Ok(())
 }
 
-async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
+async fn run_steps(node: &Node, keys: u32, watchers: u32) -> Res<()> {
     let at = format!("http://{}", node.endpoint());
     let kv = Client::connect([at.clone()]).await.map_err(text)?;
     let all = kv.collection(COLLECTION);
@@ -234,27 +242,7 @@ async fn run(node: &Node, keys: u32, watchers: u32) -> Res<()> {
     Ok(())
 }
 
-fn main() -> std::process::ExitCode {
-    let start = || {
-        let mut sizes = [10_000_000, 10_000];
-        let words: Vec<String> = std::env::args().skip(1).collect();
-        for pair in words.chunks(2) {
-            let place = ["--keys", "--watchers"].iter().position(|f| pair.first().is_some_and(|w| w == f));
-            let number = pair.get(1).and_then(|n| n.parse().ok()).filter(|n| *n >= 1000);
-            let (Some(place), Some(number)) = (place.and_then(|p| sizes.get_mut(p)), number) else {
-                return Err(format!("{pair:?}: --keys and --watchers take a number of at least 1000"));
-            };
-            *place = number;
-        }
-        let nodes = start_ring(1)?;
-        let runtime = tokio::runtime::Runtime::new().map_err(text)?;
-        runtime.block_on(run(&nodes[0], sizes[0], sizes[1]))
-    };
-    match start() {
-        Ok(()) => std::process::ExitCode::SUCCESS,
-        Err(reason) => {
-            eprintln!("excess: {reason}");
-            std::process::ExitCode::FAILURE
-        }
-    }
+pub(crate) fn run(settings: &Settings) -> Res<()> {
+    let nodes = start_ring(1)?;
+    benches::runtime()?.block_on(run_steps(&nodes[0], settings.keys, settings.watchers))
 }

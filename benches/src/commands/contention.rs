@@ -1,8 +1,6 @@
 //! Transactions under contention: hot keys, one transaction over many keys, and totals over all accounts of a bank
 //! during concurrent transfers.
 //!
-//!     cargo run --release -p kvnode-benches --bin contention [-- --seconds 5 --clients 16 --nodes 3]
-//!
 //! Starts a ring of processes on this machine. Each hot-key run is repeated with AddOnNumber, which needs no
 //! transaction, as a baseline.
 
@@ -24,26 +22,21 @@ const BALANCE: i64 = 100;
 const TRANSFER_CLIENTS: u64 = 29;
 const AUDITORS: u64 = 3;
 
-struct Settings {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Settings {
+    /// Length of each run
+    #[arg(long = "seconds", value_name = "SECONDS", default_value = "5", value_parser = seconds)]
     time: Duration,
+    /// Clients of the hot keys
+    #[arg(long, default_value_t = 16)]
     clients: u64,
+    /// Size of the ring
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=200))]
     nodes: u8,
 }
 
-fn settings() -> Res<Settings> {
-    let mut all = Settings { time: Duration::from_secs(5), clients: 16, nodes: 3 };
-    let mut words = std::env::args().skip(1);
-    while let Some(flag) = words.next() {
-        let value = words.next().ok_or_else(|| format!("{flag} needs a number"))?;
-        let number: u8 = value.parse().map_err(|_| format!("{flag} needs a number up to 255"))?;
-        match flag.as_str() {
-            "--seconds" => all.time = Duration::from_secs(number.into()),
-            "--clients" => all.clients = number.into(),
-            "--nodes" => all.nodes = number,
-            _ => return Err(format!("unknown flag {flag}")),
-        }
-    }
-    Ok(all)
+fn seconds(text: &str) -> Result<Duration, std::num::ParseIntError> {
+    text.parse().map(Duration::from_secs)
 }
 
 fn number(value: Option<&Value>) -> i64 {
@@ -261,21 +254,9 @@ async fn measure(settings: &Settings, endpoints: &[String]) -> Res<()> {
     bank(settings, endpoints, AUDITORS).await
 }
 
-fn run() -> Res<()> {
-    let settings = settings()?;
+pub(crate) fn run(settings: &Settings) -> Res<()> {
     let nodes = start_ring(settings.nodes)?;
     nodes.iter().try_for_each(Node::wait_fully_replicated)?;
     let endpoints: Vec<String> = nodes.iter().map(Node::endpoint).collect();
-    let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
-    runtime.block_on(measure(&settings, &endpoints))
-}
-
-fn main() -> std::process::ExitCode {
-    match run() {
-        Ok(()) => std::process::ExitCode::SUCCESS,
-        Err(reason) => {
-            eprintln!("contention: {reason}");
-            std::process::ExitCode::FAILURE
-        }
-    }
+    benches::runtime()?.block_on(measure(settings, &endpoints))
 }

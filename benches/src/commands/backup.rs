@@ -1,13 +1,12 @@
 //! Compares backup and restore of a durable ring of three nodes with `etcdctl snapshot` and three etcd members.
 //!
-//!     cargo run --release -p kvnode-benches --bin backup [-- --keys 1000000 --only etcd|collection|plain]
-//!
 //! Eight clients write while the backup is taken. Values do not compress.
 
-use benches::closed_loop::{Keys, LoadResult, Servers, repeat};
+use benches::closed_loop::{LoadResult, Servers, repeat};
 use benches::durable_ring::DurableRing;
 use benches::etcd_calls::{first_read, preload};
 use benches::etcd_cluster::EtcdCluster;
+use benches::keys::Keys;
 use benches::usage::resident_bytes;
 use benches::{VALUE_BYTES, key_text};
 use client::{Client, Condition, Operation, Value};
@@ -20,7 +19,7 @@ use proto::v1::kv_client::KvClient;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
@@ -31,6 +30,17 @@ const BATCH_KEYS: usize = 1000;
 const BASELINE: Duration = Duration::from_secs(2);
 /// Writers check this often whether to stop.
 const SLICE: Duration = Duration::from_millis(20);
+const SYSTEMS: [&str; 3] = ["etcd", "collection", "plain"];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Settings {
+    /// Number of keys
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
+    keys: u32,
+    /// Measure only etcd, or only one kind of kvnode's keys
+    #[arg(long, value_parser = SYSTEMS)]
+    only: Option<String>,
+}
 
 fn text(error: impl ToString) -> String {
     error.to_string()
@@ -202,42 +212,17 @@ impl Bench<'_> {
     }
 }
 
-fn run() -> Res<()> {
-    let (mut keys, mut only, mut words) = (1_000_000, None, std::env::args().skip(1));
-    while let Some(flag) = words.next() {
-        match (flag.as_str(), words.next()) {
-            ("--keys", Some(number)) => {
-                keys = number.parse().ok().filter(|n| *n > 0).ok_or("--keys needs a number")?
-            }
-            ("--only", Some(name)) if ["etcd", "collection", "plain"].contains(&name.as_str()) => {
-                only = Some(name)
-            }
-            _ => return Err(format!("unknown flag or value: {flag}")),
-        }
-    }
+pub(crate) fn run(Settings { keys, only }: Settings) -> Res<()> {
     let disk = scratch("backup")?;
-    let (bench, file) =
-        (Bench { runtime: Runtime::new().map_err(text)?, keys, disk: &disk }, disk.join("saved"));
+    let (bench, file) = (Bench { runtime: benches::runtime()?, keys, disk: &disk }, disk.join("saved"));
     println!(
         "| {keys} keys | backup; client memory | file | slowest write before; during | restore; client memory | \
          restore and start, to the first read |\n|---|---|---|---|---|---|"
     );
-    for name in
-        ["etcd", "collection", "plain"].into_iter().filter(|name| only.as_ref().is_none_or(|o| o == name))
-    {
+    for name in SYSTEMS.into_iter().filter(|name| only.as_ref().is_none_or(|o| o == name)) {
         let cells = if name == "etcd" { bench.etcd(&file) } else { bench.kvnode(name == "plain", &file) }?;
         println!("| {name} | {cells} |");
         std::fs::remove_file(&file).map_err(text)?;
     }
     Ok(())
-}
-
-fn main() -> ExitCode {
-    match run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            eprintln!("backup: {reason}");
-            ExitCode::FAILURE
-        }
-    }
 }

@@ -1,20 +1,18 @@
 //! Compares a durable ring of three nodes with three etcd members that sync to the same disk.
 //!
-//!     cargo run --release -p kvnode-benches --bin durability [-- --seconds 2 --rounds 3 --keys 1000000 --mib 1024]
-//!
 //! It measures throughput and latency, the restart of all servers with a tenth of `--keys` and with all of them, and
 //! latency and disk use while a ring with `--mib` of data writes checkpoints. A value of 0 skips that part.
 
-use benches::closed_loop::{self, BenchWorkload, Keys, LoadResult, LoadShape, Servers, repeat};
+use benches::closed_loop::{self, BenchWorkload, LoadResult, LoadShape, Servers, gather, repeat};
 use benches::durable_ring::DurableRing;
-use benches::etcd_calls::{first_read, get, preload};
+use benches::etcd_calls::{first_read, preload};
 use benches::etcd_cluster::EtcdCluster;
-use benches::{VALUE_BYTES, key_text};
+use benches::etcd_load::{self, put};
+use benches::keys::Keys;
+use benches::{key_text, runtime};
 use harness::Res;
 use harness::binary::scratch;
 use harness::process::{Node, start_ring};
-use proto::etcd::etcdserverpb::PutRequest;
-use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
 use proto::v1::kv_client::KvClient;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -28,36 +26,24 @@ const HOT_KEYS: u32 = 10_000;
 /// The values of the checkpoint run.
 const LARGE_VALUE_BYTES: u32 = 4096;
 
-#[derive(Clone, Copy, Debug)]
-struct Settings {
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Settings {
+    /// Length of a round
+    #[arg(long, default_value_t = 2)]
     seconds: u32,
+    /// Rounds of each throughput run
+    #[arg(long, default_value_t = 3)]
     rounds: u32,
+    /// Keys of the restarts
+    #[arg(long, default_value_t = 1_000_000)]
     keys: u32,
+    /// Data of the checkpoint run, in MiB
+    #[arg(long, default_value_t = 1024)]
     mib: u32,
-}
-
-fn settings() -> Res<Settings> {
-    let mut all = Settings { seconds: 2, rounds: 3, keys: 1_000_000, mib: 1024 };
-    let mut words = std::env::args().skip(1);
-    while let Some(flag) = words.next() {
-        let place = match flag.as_str() {
-            "--seconds" => &mut all.seconds,
-            "--rounds" => &mut all.rounds,
-            "--keys" => &mut all.keys,
-            "--mib" => &mut all.mib,
-            _ => return Err(format!("unknown flag {flag}")),
-        };
-        *place = words.next().and_then(|w| w.parse().ok()).ok_or_else(|| format!("{flag} needs a number"))?;
-    }
-    Ok(all)
 }
 
 fn client_addrs(nodes: &[Node]) -> Vec<SocketAddr> {
     nodes.iter().map(Node::client_addr).collect()
-}
-
-fn put(key: String) -> PutRequest {
-    PutRequest { key: key.into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() }
 }
 
 async fn connect(addrs: Vec<SocketAddr>) -> Res<Servers> {
@@ -82,18 +68,7 @@ where
         let (channel, mut keys) = (channel.clone(), Keys::new(number, keys));
         clients.spawn(repeat(began + time, move || call(channel.clone(), keys.draw())));
     }
-    let mut sum = LoadResult::default();
-    clients.join_all().await.into_iter().for_each(|one| sum.merge(one));
-    sum.elapsed = began.elapsed();
-    sum
-}
-
-async fn etcd_put(channel: Channel, key: String) -> Res<()> {
-    EtcdClient::new(channel).put(put(key)).await.map(|_| ()).map_err(|e| e.to_string())
-}
-
-async fn etcd_get(channel: Channel, key: String) -> Res<()> {
-    get(channel, key).await?.then_some(()).ok_or_else(|| "a key is missing".to_owned())
+    gather(clients, began).await
 }
 
 async fn large_put(channel: Channel, key: String) -> Res<()> {
@@ -119,9 +94,9 @@ async fn measure(
     let passes = if clients == 1 { 3 } else { 1 };
     for channels in servers.channels().chunks(clients).take(usize::try_from(passes).unwrap_or(1)) {
         let one = if work == BenchWorkload::Write {
-            load(channels, HOT_KEYS, time / passes, etcd_put).await
+            load(channels, HOT_KEYS, time / passes, etcd_load::write).await
         } else {
-            load(channels, HOT_KEYS, time / passes, etcd_get).await
+            load(channels, HOT_KEYS, time / passes, etcd_load::read).await
         };
         sum.elapsed += one.elapsed;
         sum.merge(one);
@@ -248,9 +223,8 @@ fn checkpoints(runtime: &Runtime, mib: u32, ring: &DurableRing) -> Res<()> {
     Ok(())
 }
 
-fn run() -> Res<()> {
-    let (settings, disk) = (settings()?, scratch("durability")?);
-    let runtime = Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))?;
+pub(crate) fn run(settings: Settings) -> Res<()> {
+    let (runtime, disk) = (runtime()?, scratch("durability")?);
     if settings.rounds > 0 && settings.seconds > 0 {
         let (etcd, ring, memory) = (EtcdCluster::start(&disk)?, DurableRing::start(&disk)?, start_ring(3)?);
         let addrs = [etcd.client_addrs(), client_addrs(&ring.nodes), client_addrs(&memory)];
@@ -267,14 +241,4 @@ fn run() -> Res<()> {
         checkpoints(&runtime, settings.mib, &DurableRing::start(&disk)?)?;
     }
     Ok(())
-}
-
-fn main() -> std::process::ExitCode {
-    match run() {
-        Ok(()) => std::process::ExitCode::SUCCESS,
-        Err(reason) => {
-            eprintln!("durability: {reason}");
-            std::process::ExitCode::FAILURE
-        }
-    }
 }

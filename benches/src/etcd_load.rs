@@ -1,0 +1,186 @@
+//! Closed-loop load through etcd's API, which both etcd and kvnode answer.
+
+use crate::VALUE_BYTES;
+use crate::closed_loop::{BATCH, LoadResult, LoadShape, Servers, gather, repeat};
+use crate::etcd_calls::{first_read, preload};
+use crate::keys::{Keys, Zipfian};
+use crate::ycsb::Ycsb;
+use harness::Res;
+use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcd::etcdserverpb::kv_client::KvClient;
+use proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use proto::etcd::etcdserverpb::request_op::Request;
+use proto::etcd::etcdserverpb::{
+    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, mpsc};
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+/// A workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EtcdWorkload {
+    /// Writes a key.
+    Put,
+    /// Reads a key, linearizably.
+    RangeOne,
+    /// Reads a hundred adjacent keys.
+    RangeHundred,
+    /// Writes a key if it exists.
+    Txn,
+    /// Writes [`BATCH`] keys in one transaction.
+    BatchPut,
+    /// Reads [`BATCH`] keys in one transaction.
+    BatchRange,
+    /// Reads and writes Zipfian keys.
+    Ycsb(Ycsb),
+    /// Renews a lease.
+    Renew,
+}
+
+/// Waits until all servers answer, connects to them, and writes every key once.
+pub async fn fill(addrs: Vec<SocketAddr>, shape: LoadShape) -> Res<Servers> {
+    for addr in &addrs {
+        first_read(&[*addr], "probe").await?;
+    }
+    preload(&Servers::connect(addrs.clone(), 8, None).await?, 0..shape.keys, put).await?;
+    Servers::connect(addrs, shape.connections, None).await
+}
+
+/// Loads the servers for `time`.
+pub async fn run(work: EtcdWorkload, shape: LoadShape, servers: &Servers, time: Duration) -> LoadResult {
+    let zipfian = Zipfian::new(if matches!(work, EtcdWorkload::Ycsb(_)) { shape.keys } else { 1 });
+    let (started, mut clients) = (Instant::now(), JoinSet::new());
+    let until = started + time;
+    for (number, channel) in (1u64..).zip(servers.channels().iter().cycle().take(shape.clients)) {
+        let (channel, mut keys) = (channel.clone(), Keys::new(number, shape.keys));
+        match work {
+            EtcdWorkload::Put => clients.spawn(repeat(until, move || write(channel.clone(), keys.draw()))),
+            EtcdWorkload::RangeOne => {
+                clients.spawn(repeat(until, move || read(channel.clone(), keys.draw())))
+            }
+            EtcdWorkload::RangeHundred => {
+                clients.spawn(repeat(until, move || found(channel.clone(), hundred(keys.draw()), 100)))
+            }
+            EtcdWorkload::Txn => {
+                clients.spawn(repeat(until, move || commit(channel.clone(), swap(keys.draw()))))
+            }
+            EtcdWorkload::BatchPut | EtcdWorkload::BatchRange => clients.spawn(repeat(until, move || {
+                let request = |key| {
+                    if work == EtcdWorkload::BatchPut {
+                        Request::RequestPut(put(key))
+                    } else {
+                        Request::RequestRange(one(key))
+                    }
+                };
+                let success = keys.draw_distinct(BATCH).map(|key| RequestOp { request: Some(request(key)) });
+                commit(channel.clone(), TxnRequest { success: success.collect(), ..Default::default() })
+            })),
+            EtcdWorkload::Ycsb(mix) => {
+                let zipfian = zipfian.clone();
+                clients.spawn(repeat(until, move || {
+                    mix.draw(&zipfian, &mut keys).run(channel.clone(), read, write)
+                }))
+            }
+            EtcdWorkload::Renew => clients.spawn(renew_until(channel, until)),
+        };
+    }
+    gather(clients, started).await
+}
+
+fn text(e: impl Display) -> String {
+    e.to_string()
+}
+
+/// Writes a key.
+pub async fn write(channel: Channel, key: String) -> Res<()> {
+    KvClient::new(channel).put(put(key)).await.map(|_| ()).map_err(text)
+}
+
+/// Reads a key that must exist.
+pub async fn read(channel: Channel, key: String) -> Res<()> {
+    found(channel, one(key), 1).await
+}
+
+async fn commit(channel: Channel, request: TxnRequest) -> Res<()> {
+    let has_succeeded = KvClient::new(channel).txn(request).await.map_err(text)?.into_inner().succeeded;
+    if has_succeeded { Ok(()) } else { Err("the key does not exist".to_owned()) }
+}
+
+async fn renew_until(channel: Channel, until: Instant) -> LoadResult {
+    match renewals(&channel).await.map(Mutex::new) {
+        Ok(stream) => repeat(until, || async { stream.lock().await.renew().await }).await,
+        Err(reason) => LoadResult::failed_to_start(reason),
+    }
+}
+
+fn one(key: String) -> RangeRequest {
+    RangeRequest { key: key.into(), ..Default::default() }
+}
+
+/// The request that writes a key.
+pub fn put(key: String) -> PutRequest {
+    PutRequest { key: key.into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() }
+}
+
+/// All keys that differ from this one in their last two digits.
+fn hundred(mut key: String) -> RangeRequest {
+    key.truncate(key.len().saturating_sub(2));
+    // In ASCII, the colon follows the digits.
+    let end = format!("{key}:");
+    RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }
+}
+
+fn swap(key: String) -> TxnRequest {
+    let key_exists = Compare {
+        key: key.clone().into(),
+        target: CompareTarget::Version.into(),
+        result: CompareResult::Greater.into(),
+        target_union: Some(TargetUnion::Version(0)),
+        ..Default::default()
+    };
+    let success = vec![RequestOp { request: Some(Request::RequestPut(put(key))) }];
+    TxnRequest { compare: vec![key_exists], success, failure: Vec::new() }
+}
+
+async fn found(channel: Channel, request: RangeRequest, keys: usize) -> Res<()> {
+    let answer = KvClient::new(channel).range(request).await.map_err(text)?.into_inner();
+    if answer.kvs.len() == keys { Ok(()) } else { Err(format!("{} keys and not {keys}", answer.kvs.len())) }
+}
+
+/// A lease and the stream on which it is renewed.
+struct Renewals {
+    id: i64,
+    requests: mpsc::Sender<LeaseKeepAliveRequest>,
+    answers: tonic::Streaming<proto::etcd::etcdserverpb::LeaseKeepAliveResponse>,
+}
+
+async fn renewals(channel: &Channel) -> Res<Renewals> {
+    let mut leases = LeaseClient::new(channel.clone());
+    let granted = leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await.map_err(text)?;
+    let (id, (requests, request_rx)) = (granted.into_inner().id, mpsc::channel(1));
+    // etcd sends the response headers only with its first message.
+    requests.send(LeaseKeepAliveRequest { id }).await.map_err(text)?;
+    let answers = leases.lease_keep_alive(ReceiverStream::new(request_rx)).await.map_err(text)?.into_inner();
+    let mut renewals = Renewals { id, requests, answers };
+    renewals.receive().await?;
+    Ok(renewals)
+}
+
+impl Renewals {
+    async fn renew(&mut self) -> Res<()> {
+        self.requests.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(text)?;
+        self.receive().await
+    }
+
+    async fn receive(&mut self) -> Res<()> {
+        match self.answers.message().await.map_err(text)? {
+            Some(answer) if answer.ttl > 0 => Ok(()),
+            other => Err(format!("the lease was not renewed: {other:?}")),
+        }
+    }
+}

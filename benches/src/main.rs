@@ -1,0 +1,60 @@
+//! Load tests of real processes, beside a plain gRPC server and etcd. `docs/speed.md` has their results.
+//!
+//!     cargo run --release -p kvnode-benches -- --help
+
+mod commands {
+    pub(crate) mod backup;
+    pub(crate) mod compare;
+    pub(crate) mod contention;
+    pub(crate) mod durability;
+    pub(crate) mod echo;
+    pub(crate) mod etcd;
+    pub(crate) mod excess;
+    pub(crate) mod overload;
+}
+
+use clap::Parser;
+use commands::{backup, compare, contention, durability, echo, etcd, excess, overload};
+use std::process::ExitCode;
+
+/// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary
+#[derive(Debug, Parser)]
+enum Command {
+    /// Throughput, latency and CPU time of each workload, beside etcd and a plain gRPC server
+    Compare(compare::Settings),
+    /// The same for kvnode's etcd API, and the cost of watches
+    Etcd(etcd::Settings),
+    /// A durable ring beside etcd on the same disk: throughput, restart time and checkpoints
+    Durability(durability::Settings),
+    /// Backup and restore beside etcd's snapshots
+    Backup(backup::Settings),
+    /// Conflicting transactions, and sums over all accounts during transfers
+    Contention(contention::Settings),
+    /// Up to a hundred times more clients than saturate the CPUs; needs `ulimit -n 20000`
+    Overload,
+    /// Ten million keys and ten thousand watchers, and their effect on another client
+    Excess(excess::Settings),
+    /// The echo server that `compare` starts
+    #[command(hide = true)]
+    Echo(echo::Settings),
+}
+
+fn main() -> ExitCode {
+    let ended = match Command::parse() {
+        Command::Compare(settings) => compare::run(&settings),
+        Command::Etcd(settings) => etcd::run(&settings),
+        Command::Durability(settings) => durability::run(settings),
+        Command::Backup(settings) => backup::run(settings),
+        Command::Contention(settings) => contention::run(&settings),
+        Command::Overload => overload::run(),
+        Command::Excess(settings) => excess::run(&settings),
+        Command::Echo(settings) => echo::run(&settings),
+    };
+    match ended {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(reason) => {
+            eprintln!("kvnode-benches: {reason}");
+            ExitCode::FAILURE
+        }
+    }
+}
