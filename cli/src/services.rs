@@ -1,33 +1,39 @@
 //! `register` and `services`: service discovery by name.
 
+mod grpc_health;
 mod health;
 mod registration;
+mod thresholds;
 
 use super::ClientOptions;
 use super::child::{Forward, Progress, Running};
 use super::client_error::diagnose;
 use super::output::{Output, rows};
-use clap::Args;
-use client::{Error, Span};
-use errors::{Diagnostic, Exit, key_text};
+use clap::{Args, value_parser};
+use client::{Error, Span, Value};
+use errors::{Diagnostic, Exit, abbreviate, key_text};
 use health::HealthCheck;
 use registration::{Health, Registration};
 use runtime::signals::StopSignals;
 use serde_json::json;
-use service::discovery::{COLLECTION, check_name, check_of, instance_of, key_of, value_of};
+use service::discovery::{
+    COLLECTION, DETAILS_BYTES_MAX, Details, check_name, instance_of, key_of, parse_meta, parse_tag,
+};
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::time::Duration;
+use thresholds::Thresholds;
 use tls::Files;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// Register a service for as long as it is healthy.
 #[derive(Debug, Args)]
-#[command(after_help = "One failed check deregisters the service, and one successful check registers it\n\
-    again. With a command, signals are forwarded to it and its exit code is returned.\n\n\
+#[command(after_help = "The service is deregistered while its check fails. With a command, signals are\n\
+    forwarded to it and its exit code is returned.\n\n\
     Examples:\n  kvnode register web 10.2.1.7:80 --health http://10.2.1.7/healthz\n  \
+    kvnode register db 10.2.1.7:5432 --health tcp://10.2.1.7:5432 --tag primary\n  \
     kvnode register web 10.2.1.7:8080 -- python3 -m http.server 8080")]
 pub(super) struct Register {
     /// The service's name: lowercase letters, digits and hyphens
@@ -35,12 +41,25 @@ pub(super) struct Register {
     /// Where clients reach it, such as 10.2.1.7:80
     #[arg(value_name = "ADDRESS:PORT")]
     address: SocketAddr,
-    /// It is healthy while this URL answers 2xx; https:// is verified against --ca-file
+    /// A tag, by which clients select instances as TAG.NAME.service.kvnode; may be repeated
+    #[arg(long = "tag", value_name = "TAG", value_parser = parse_tag)]
+    tags: Vec<String>,
+    /// A named value for clients, such as version=2.1; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_meta)]
+    meta: Vec<(String, String)>,
+    /// The health check: http:// or https:// must answer 2xx, tcp://HOST:PORT must accept a connection, and
+    /// grpc://HOST:PORT[/SERVICE] or grpcs:// must report SERVING; TLS is verified against --ca-file
     #[arg(long, value_name = "URL", value_parser = HealthCheck::parse)]
     health: Option<HealthCheck>,
     /// The pause between two checks, and the timeout of each
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = super::time)]
     interval: Duration,
+    /// Consecutive failed checks that deregister the service
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "health", value_parser = value_parser!(u32).range(1..))]
+    failure_threshold: u32,
+    /// Consecutive successful checks that register it
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "health", value_parser = value_parser!(u32).range(1..))]
+    success_threshold: u32,
     /// The entry expires this long after this process is killed
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = super::time)]
     ttl: Duration,
@@ -55,17 +74,34 @@ impl Register {
             let message = format!("\"{}\" is not a valid service name", key_text(&self.name));
             Diagnostic::new(errors::USAGE, message, cause, "choose a name such as web or mail-2")
         })?;
+        let value = self.value()?;
         let registration = Registration::new(
             target.connect().await?.collection(COLLECTION),
             format!("{} at {}", self.name, self.address),
             key_of(&self.name, self.address),
-            value_of(self.health.as_ref().map_or("", |check| &check.url)),
+            value,
             self.ttl,
         );
         if self.command.is_empty() {
             self.run_alone(registration, &target.files).await
         } else {
             self.supervise(registration, &target.files).await
+        }
+    }
+
+    /// The value of the instance's key.
+    fn value(&self) -> Result<Value, Diagnostic> {
+        let check = self.health.as_ref().map(|check| check.url.clone()).unwrap_or_default();
+        let value =
+            Details { check, tags: self.tags.clone(), meta: self.meta.iter().cloned().collect() }.to_value();
+        match value.as_bytes().len() {
+            ..=DETAILS_BYTES_MAX => Ok(value),
+            bytes => Err(Diagnostic::new(
+                errors::USAGE,
+                "the tags and metadata are too large",
+                format!("they take {bytes} bytes with the check's URL, and the limit is {DETAILS_BYTES_MAX}"),
+                "store large values under a key of their own",
+            )),
         }
     }
 
@@ -118,12 +154,13 @@ impl Register {
 
     /// Publishes every change of health. It runs beside the calls to the ring, so that an outage delays no check.
     async fn check_health(&self, files: &Files, results: watch::Sender<Health>) -> Infallible {
+        let mut thresholds = Thresholds::new(self.success_threshold, self.failure_threshold);
         loop {
-            let result = Some(match &self.health {
+            let result = thresholds.record(match &self.health {
                 Some(check) => check.run(files, self.interval).await,
                 None => Ok(()),
             });
-            if *results.borrow() != result {
+            if result.is_some() && *results.borrow() != result {
                 results.send_replace(result);
             }
             sleep(self.interval).await;
@@ -133,10 +170,13 @@ impl Register {
 
 /// List healthy services.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode services\n  kvnode services web -o json")]
+#[command(after_help = "Examples:\n  kvnode services\n  kvnode services web --tag v2 -o json")]
 pub(super) struct Services {
     /// Only list instances of this service
     name: Option<String>,
+    /// Only list instances with this tag; may be repeated
+    #[arg(long = "tag", value_name = "TAG")]
+    tags: Vec<String>,
 }
 
 impl Services {
@@ -147,18 +187,28 @@ impl Services {
         let (mut plain, mut all, mut table) = (String::new(), Vec::new(), Vec::new());
         for item in &found.items {
             let Some((name, address)) = instance_of(&item.key) else { continue };
-            let check = item.value.as_ref().map(check_of).unwrap_or_default();
+            let details = item.value.as_ref().map(Details::from_value).unwrap_or_default();
+            if !self.tags.iter().all(|tag| details.has_tag(tag.as_bytes())) {
+                continue;
+            }
+            let Details { check, tags, meta } = details;
             plain.push_str(&format!("{name} {address}\n"));
-            all.push(json!({ "name": name, "address": address.to_string(), "check": check }));
-            table.push(vec![name.to_owned(), address.to_string(), check]);
+            all.push(json!({ "name": name, "address": address.to_string(), "check": check, "tags": tags, "meta": meta }));
+            let meta: Vec<String> = meta.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            let [tags, meta] = [tags, meta].map(|texts| abbreviate(&texts.join(",")));
+            table.push(vec![name.to_owned(), address.to_string(), check, tags, meta]);
         }
         if let (true, Some(name)) = (all.is_empty(), &self.name) {
             let message = format!("there is no healthy service \"{}\"", key_text(name));
-            let cause = "it is not registered, or its health checks fail";
+            let cause = match self.tags.is_empty() {
+                true => "it is not registered, or its health checks fail",
+                false => "no healthy instance has these tags",
+            };
             let fix = "'kvnode services' lists all services; 'kvnode register' registers one";
             return Err(Diagnostic::new(errors::SERVICE_NOT_FOUND, message, cause, fix));
         }
-        let mut output = Output::new(plain, json!(all), rows(&["NAME", "ADDRESS", "CHECK"], table));
+        let mut output =
+            Output::new(plain, json!(all), rows(&["NAME", "ADDRESS", "CHECK", "TAGS", "META"], table));
         if all.is_empty() {
             output.notes.push("there are no services; 'kvnode register' registers one".to_owned());
         }

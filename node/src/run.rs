@@ -33,7 +33,6 @@ use runtime::node_tls::NodeTls;
 use runtime::peer::Peers;
 use runtime::signals::{StopSignal, StopSignals};
 use runtime::wal::WalThreads;
-use service::collections::Collections;
 use service::drain::Drain;
 use service::info::ServerInfo;
 use service::virtual_nodes::{VirtualNodeSpec, VirtualNodes};
@@ -174,7 +173,7 @@ impl NodeProcess {
         let api = server.api().clone();
         let http = server.listen_on(client_listener).map_err(internal)?;
         let ports = erlang_port::ClientPorts { opened: &opened, shutdown: &shutdown, tasks: &mut clients };
-        let listeners = erlang_port::listen_beside(http, erlang, &settings, api, ports);
+        let listeners = erlang_port::listen_beside(http, erlang, &settings, api.clone(), ports);
         let (wal, wal_threads) = wal.unzip();
         let running = event_loop::start(LoopSetup {
             core: Box::new(core),
@@ -191,8 +190,8 @@ impl NodeProcess {
         .map_err(internal)?;
         let mut tasks = JoinSet::new();
         if let Some(dns) = dns {
-            let collections = Collections::new(handle.clone());
-            tasks.spawn(opened.cancelled_owned().then(|()| dns.run(collections)));
+            let discovery = settings.discovery.clone();
+            tasks.spawn(opened.cancelled_owned().then(|()| dns.run(api, discovery)));
         }
         let mode = start.mode;
         tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures)));
@@ -319,6 +318,7 @@ fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) ->
         access: Arc::clone(&settings.access),
         client_bound: sockets.clients_bound,
         etcd_collection: settings.etcd_collection.clone(),
+        datacenter: settings.discovery.datacenter.clone(),
         ..ServerInfo::new(sockets.addr, sockets.client_addr)
     }
 }

@@ -126,6 +126,7 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
         advertise: s.advertise,
         http_advertise: s.http_advertise,
         dns_listen: s.dns_listen,
+        discovery: s.discovery,
         access,
         erlang,
         etcd_listen: s.etcd_listen,

@@ -3,6 +3,7 @@
 use crate::seeds::HostPort;
 use auth::AccessControl;
 use config::EffectiveSetting;
+use config::discovery::DiscoverySettings;
 use config::erlang::{Cookie, ErlangSettings};
 use config::security::TlsSettings;
 use core::time::Duration;
@@ -43,6 +44,8 @@ pub struct RunSettings {
     pub http_advertise: Option<SocketAddr>,
     /// The address of the DNS server for service discovery, if enabled.
     pub dns_listen: Option<SocketAddr>,
+    /// How services are published.
+    pub discovery: DiscoverySettings,
     /// Authentication and authorization for the client port.
     pub access: Arc<AccessControl>,
     /// A second client address, for etcd clients.
@@ -89,6 +92,7 @@ impl Default for RunSettings {
             advertise: None,
             http_advertise: None,
             dns_listen: None,
+            discovery: DiscoverySettings::default(),
             access: Arc::default(),
             etcd_listen: None,
             etcd_collection: "etcd".to_owned(),

@@ -3,9 +3,12 @@
 //! Invariants:
 //! 1. While the service is healthy, an entry that is deleted, altered or lost in an outage is restored.
 //! 2. While it is unhealthy, no lease is renewed, so the entry expires even if the ring cannot be reached.
+//! 3. A lease that could not be renewed is revoked only after the entry has moved to a new one. The ring may have kept that
+//!    lease through the outage, and revoking it first would delete the entry.
 
 use crate::output::print_stderr;
 use client::{Collection, Edit, Error, Item, Lease, Span, Value};
+use futures_util::future::try_join_all;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,12 +32,23 @@ pub(super) struct Registration {
     value: Value,
     ttl: Duration,
     lease: Option<Lease>,
+    /// A lost lease to which the entry may still be attached.
+    superseded: Option<Lease>,
     has_registered: bool,
 }
 
 impl Registration {
     pub(super) fn new(services: Collection, label: String, key: String, value: Value, ttl: Duration) -> Self {
-        Registration { services, label, key, value, ttl, lease: None, has_registered: false }
+        Registration {
+            services,
+            label,
+            key,
+            value,
+            ttl,
+            lease: None,
+            superseded: None,
+            has_registered: false,
+        }
     }
 
     /// Follows `health` until this is dropped. It returns only if the ring refuses the first registration: a service that
@@ -50,7 +64,7 @@ impl Registration {
             match current {
                 None => changed.await,
                 Some(Err(why)) => {
-                    if self.lease.is_none() {
+                    if self.lease.is_none() && self.superseded.is_none() {
                         print_stderr(format!("{} is unhealthy: {why}", self.label));
                     }
                     self.deregister(&why).await;
@@ -66,12 +80,16 @@ impl Registration {
 
     /// Removes the entry, if there is one.
     pub(super) async fn deregister(&mut self, why: &str) {
-        let Some(lease) = self.lease.take() else { return };
-        let problem = match timeout(DEREGISTER_TIMEOUT, lease.revoke()).await {
-            Ok(Ok(())) => return print_stderr(format!("deregistered {}: {why}", self.label)),
-            Ok(Err(e)) => e.to_string(),
-            Err(_) => "no node answers".to_owned(),
-        };
+        let leases: Vec<Lease> = [self.lease.take(), self.superseded.take()].into_iter().flatten().collect();
+        if leases.is_empty() {
+            return;
+        }
+        let problem =
+            match timeout(DEREGISTER_TIMEOUT, try_join_all(leases.into_iter().map(Lease::revoke))).await {
+                Ok(Ok(_)) => return print_stderr(format!("deregistered {}: {why}", self.label)),
+                Ok(Err(e)) => e.to_string(),
+                Err(_) => "no node answers".to_owned(),
+            };
         print_stderr(format!(
             "cannot deregister {} ({why}), so its entry will expire instead: {problem}",
             self.label
@@ -106,12 +124,16 @@ impl Registration {
 
     /// Writes the entry, and returns the revision.
     async fn register(&mut self) -> Result<u64, Error> {
-        self.lease.take_if(|lease| lease.is_lost());
+        if let Some(lost) = self.lease.take_if(|lease| lease.is_lost()) {
+            self.superseded.get_or_insert(lost);
+        }
         let lease = match &self.lease {
             Some(lease) => lease,
             None => self.lease.insert(self.services.lease(self.ttl).await?),
         };
-        Ok(self.services.edit(Edit::new().put_with(&self.key, &self.value, lease.id())).await?.revision)
+        let written = self.services.edit(Edit::new().put_with(&self.key, &self.value, lease.id())).await?;
+        self.superseded = None;
+        Ok(written.revision)
     }
 
     /// Waits until the entry that was written at `revision` may no longer be right, and says why.

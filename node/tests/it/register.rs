@@ -124,3 +124,39 @@ fn the_health_check_skips_interim_responses_and_reads_the_whole_body() {
     answer("503 Service Unavailable");
     wait("it is deregistered", || !is_registered(&node));
 }
+
+#[test]
+fn tags_and_metadata_are_listed_and_select_instances() {
+    let node = Node::start(215, 215, "");
+    let _service = register(&node, &["--tag", "v2", "--tag", "a=b,c", "--meta", "zone=eu=1"]);
+    wait("it is registered", || is_registered(&node));
+    let listed = node.run_cli(&["services", "web", "--tag", "V2", "-o", "json"]).1;
+    let expected = r#"[{"name": "web", "address": "10.9.8.7:80", "check": "", "tags": ["v2", "a=b,c"], "meta": {"zone": "eu=1"}}]"#;
+    let [listed, expected] =
+        [&listed, expected].map(|json| serde_json::from_str::<serde_json::Value>(json).unwrap());
+    assert_eq!(listed, expected);
+    assert_eq!(node.run_cli(&["services", "web", "--tag", "v2", "--tag", "v3"]).0, Some(3));
+    let large = "x".repeat(40_000);
+    for wrong in [["--tag", &large], ["--meta", "zone"], ["--failure-threshold", "2"]] {
+        assert_eq!(register(&node, &wrong).exit_code(), Some(2), "{}", wrong[0]);
+    }
+}
+
+#[test]
+fn tcp_and_grpc_checks_follow_the_service() {
+    let node = Node::start(216, 216, "");
+    let server = TcpListener::bind((address(216), 0)).unwrap();
+    let url = format!("tcp://{}", server.local_addr().unwrap());
+    let thresholds = ["--success-threshold", "2", "--failure-threshold", "2"];
+    let tcp = register(&node, &[&["--health", &url, "--interval", "200ms"][..], &thresholds].concat());
+    wait("it is registered", || is_registered(&node));
+    drop(server);
+    tcp.await_output("deregistered");
+
+    // The node's own health service knows the empty name, and not this one.
+    let unknown = register(&node, &["--health", &format!("grpc://{}:8000/no.Such", node.ip)]);
+    unknown.await_output("is unhealthy: the call fails with NotFound");
+    assert!(!is_registered(&node));
+    let _grpc = register(&node, &["--health", &format!("grpc://{}:8000", node.ip)]);
+    wait("it is registered", || is_registered(&node));
+}

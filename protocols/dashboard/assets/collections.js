@@ -90,7 +90,7 @@ function tree(name) {
 export function collections() {
   const list = table("Collections", [["Collection"], ["Keys", "num"], ["Leases", "num"], ["Memory", "num"]]);
   const leases = table("Leases", [["Lease"], ["TTL", "num"], ["Remaining", "num"], ["Attached keys"]]);
-  const services = table("Services", [["Service"], ["Address"], ["Health"]]);
+  const services = table("Services", [["Service"], ["Address"], ["Health"], ["Tags"], ["Metadata"]]);
   const trouble = h("div");
   const empty = h("p", { class: "empty" }, "There are no collections yet.");
   const none = h("p", { class: "empty" }, "No service is registered and healthy.");
@@ -129,7 +129,9 @@ export function collections() {
     patchRows(services.body, (found.services ?? []).map((s) => ({
       key: `${s.name} ${s.address}`,
       cells: [{ text: s.name, cls: "mono" }, { text: s.address, cls: "mono" },
-        { text: s.check ? `healthy: ${shown(s.check)}` : "alive (no health check)", dot: "good", cls: "wrap" }],
+        { text: s.check ? `healthy: ${shown(s.check)}` : "alive (no health check)", dot: "good", cls: "wrap" },
+        { text: s.tags.map(shown).join(", "), cls: "mono wrap" },
+        { text: Object.entries(s.meta).map(([key, value]) => shown(`${key}=${value}`)).join(", "), cls: "mono wrap" }],
     })));
     free.hidden = !!held.leases?.length;
     patchRows(leases.body, (held.leases ?? []).map((l) => ({

@@ -12,7 +12,7 @@ use messages::{Reply, Request};
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::collections::CollectionError;
-use service::discovery::{self, instance_of};
+use service::discovery::{self, Details, instance_of};
 use service::error::{closed, collection_error, unexpected};
 use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
 use store::{Key, LeaseId, StoreError};
@@ -154,8 +154,10 @@ async fn instances(api: &Api) -> Result<Json, CollectionError> {
     let instance = |i: &CollectionItem| {
         let key = text(&i.key);
         let (name, address) = instance_of(&key)?;
-        let check = i.value.as_ref().map(discovery::check_of).unwrap_or_default();
-        Some(json!({ "name": name, "address": address.to_string(), "check": check }))
+        let Details { check, tags, meta } = i.value.as_ref().map(Details::from_value).unwrap_or_default();
+        Some(
+            json!({ "name": name, "address": address.to_string(), "check": check, "tags": tags, "meta": meta }),
+        )
     };
     Ok(
         json!({ "services": listed.items.iter().filter_map(instance).collect::<Vec<_>>(), "more": listed.has_more }),

@@ -1,11 +1,11 @@
-//! An authoritative DNS server for the zone `kvnode`, which publishes the registered services (`docs/dns.md`).
+//! An authoritative DNS server that publishes the registered services (`docs/dns.md`).
 //!
 //! Invariants:
-//! 1. Every answer about a service comes from a linearizable read that began after the query arrived. If the read fails,
-//!    the answer is SERVFAIL, never NXDOMAIN or stale data.
+//! 1. An answer about a service comes from the node's catalog, and is no older than `--dns-stale-max`. Otherwise the response is
+//!    SERVFAIL. A stale catalog never yields NXDOMAIN, so that resolvers ask another node about a name that this one does not know.
 //! 2. A response is never answered, so two servers cannot form a loop.
 //!
-//! `query`, `zone` and `response` are functions without IO. `registry` reads the ring. `udp` and `tcp` are the transports.
+//! `query`, `zone` and `response` are functions without IO. `registry` reads the catalog. `udp` and `tcp` are the transports.
 
 mod query;
 mod registry;
@@ -16,12 +16,16 @@ mod tests;
 mod udp;
 mod zone;
 
+use config::discovery::DiscoverySettings;
 use query::Query;
+use registry::Registry;
 use response::Transport;
-use service::collections::Collections;
+use service::Api;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 use tokio::net::TcpListener;
+use zone::{Instances, Zone};
 
 /// The DNS port, over UDP and TCP.
 #[derive(Debug)]
@@ -37,16 +41,24 @@ impl Server {
     }
 
     /// Serves for as long as the node runs.
-    pub async fn run(self, collections: Collections) {
-        tokio::join!(udp::serve(self.udp, &collections), tcp::serve(&self.tcp, &collections));
+    pub async fn run(self, api: Api, settings: DiscoverySettings) {
+        api.catalog().start();
+        let registry = Arc::new(Registry {
+            zone: Zone::new(&settings),
+            catalog: Arc::clone(api.catalog()),
+            age_max: settings.dns_stale_max,
+            traffic: Arc::clone(&api.info().traffic),
+        });
+        tokio::join!(udp::serve(self.udp, &registry), tcp::serve(&self.tcp, &registry));
     }
 }
 
 /// The fuzz target: parses any bytes and answers them from a fixed registry. Panics if the response is malformed.
 pub fn fuzz(message: &[u8]) {
     let Some(query) = Query::parse(message) else { return };
-    let instances = [(Ipv4Addr::LOCALHOST, 80).into(), (Ipv6Addr::LOCALHOST, 80).into()];
-    let answer = zone::answer(&query, Some(&instances), Ipv4Addr::LOCALHOST.into());
+    let instances = vec![(Ipv4Addr::LOCALHOST, 80).into(), (Ipv6Addr::LOCALHOST, 80).into()];
+    let answer = Zone::new(&DiscoverySettings::default())
+        .answer(&query, Ipv4Addr::LOCALHOST.into(), |_| Instances::Known(instances));
     let bytes = response::encode(&query, answer, Transport::Udp).expect("every answer can be encoded");
     let response = hickory_proto::op::Message::from_vec(&bytes).expect("the response is well formed");
     assert_eq!(response.id, query.header.id);

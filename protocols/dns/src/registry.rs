@@ -1,57 +1,107 @@
-//! Answers a query from the service registry in the ring.
+//! Answers a query from the node's catalog of services.
 
 use super::query::Query;
 use super::response::{self, Transport};
-use super::zone::{self, RECORDS_MAX};
+use super::zone::{Instances, RECORDS_MAX, Selector, Zone};
 use core::time::Duration;
-use service::collections::{CollectionError, Collections, KeyListing};
-use service::discovery::{COLLECTION, instance_of};
+use service::discovery::{Catalog, Instance, Snapshot, View};
 use std::net::{IpAddr, SocketAddr};
-use store::Key;
-use store::collection::{KeyRange, Projection, RangeQuery};
+use std::sync::Arc;
+use telemetry::metrics::{LookupOutcome, Traffic};
 use tokio::time::timeout;
 use tracing::debug;
 
 /// After this the response is SERVFAIL. Stub resolvers wait for 5 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The encoded response to a query that arrived at `local_ip`.
-pub(super) async fn respond(
-    collections: &Collections,
-    query: &Query,
-    local_ip: IpAddr,
-    transport: Transport,
-) -> Option<Vec<u8>> {
-    let instances = match zone::service(query) {
-        Some(service) => match timeout(LOOKUP_TIMEOUT, instances(collections, &service)).await {
-            Ok(Ok(instances)) => Some(instances),
-            error => {
-                debug!(?error, "cannot read the service registry; the DNS response is SERVFAIL");
-                None
-            }
-        },
-        None => None,
-    };
-    let answer = zone::answer(query, instances.as_deref(), local_ip);
-    let encoded = response::encode(query, answer, transport);
-    encoded.inspect_err(|error| debug!(%error, "cannot encode a DNS response")).ok()
+/// A query, and how it arrived.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) query: Query,
+    pub(super) local_ip: IpAddr,
+    pub(super) transport: Transport,
 }
 
-/// The healthy instances of a service: up to [`RECORDS_MAX`] of each address family. They may repeat.
-async fn instances(collections: &Collections, service: &[u8]) -> Result<Vec<SocketAddr>, CollectionError> {
-    let KeyListing { mut items, has_more: is_more, .. } =
-        list(collections, &[service, b"/"].concat()).await?;
-    if is_more {
-        // IPv6 addresses sort last. Without this read, a large service would seem to have none.
-        items.extend(list(collections, &[service, b"/["].concat()).await?.items);
+/// What the transports answer from.
+#[derive(Debug)]
+pub(super) struct Registry {
+    pub(super) zone: Zone,
+    pub(super) catalog: Arc<Catalog>,
+    /// The age up to which the catalog is used without a quorum read.
+    pub(super) age_max: Duration,
+    pub(super) traffic: Arc<Traffic>,
+}
+
+impl Registry {
+    /// The catalog, unless it is too old.
+    pub(super) fn usable_view(&self) -> Option<View> {
+        self.catalog.last_known().filter(|view| view.age < self.age_max)
     }
-    let address = |key: &Key| Some(instance_of(core::str::from_utf8(key.as_bytes()).ok()?)?.1);
-    Ok(items.iter().filter_map(|item| address(&item.key)).collect())
+
+    /// The encoded response. It waits for a quorum if the query needs the catalog and that is too old.
+    pub(super) async fn respond(&self, request: &Request) -> Option<Vec<u8>> {
+        let mut view = self.usable_view();
+        if view.is_none() && self.zone.is_about_service(&request.query) {
+            match timeout(LOOKUP_TIMEOUT, self.catalog.sync()).await {
+                Ok(Ok(current)) => view = Some(current),
+                error => debug!(?error, "cannot read the services; the DNS response is SERVFAIL"),
+            }
+        }
+        self.respond_from(view.as_ref(), request)
+    }
+
+    /// The encoded response from this view of the services.
+    pub(super) fn respond_from(&self, view: Option<&View>, request: &Request) -> Option<Vec<u8>> {
+        let mut outcome = None;
+        let mut answer = self.zone.answer(&request.query, request.local_ip, |selector| {
+            let instances = view.map_or(Instances::Unknown, |view| look_up(view, selector));
+            outcome = Some(match instances {
+                Instances::Unknown => LookupOutcome::Failed,
+                Instances::Known(_) | Instances::OnlyBelow if view.is_some_and(View::is_stale) => {
+                    LookupOutcome::Stale
+                }
+                Instances::Known(_) | Instances::OnlyBelow => LookupOutcome::Current,
+            });
+            instances
+        });
+        outcome.into_iter().for_each(|outcome| self.traffic.record_dns_lookup(outcome));
+        answer.is_stale = outcome == Some(LookupOutcome::Stale);
+        let encoded = response::encode(&request.query, answer, request.transport);
+        encoded.inspect_err(|error| debug!(%error, "cannot encode a DNS response")).ok()
+    }
 }
 
-async fn list(collections: &Collections, prefix: &[u8]) -> Result<KeyListing, CollectionError> {
-    let limit = u64::try_from(RECORDS_MAX).unwrap_or(u64::MAX);
-    let range =
-        RangeQuery { projection: Projection::Keys, limit, ..RangeQuery::of(KeyRange::prefix(prefix)) };
-    collections.list(&Key::new(COLLECTION.as_bytes()), &range).await
+/// Only a current and complete catalog can tell that there are no instances.
+pub(super) fn look_up(view: &View, selector: &Selector<'_>) -> Instances {
+    let addresses = addresses(&view.snapshot, selector);
+    if !addresses.is_empty() {
+        Instances::Known(addresses)
+    } else if has_longer_tag(&view.snapshot, selector) {
+        Instances::OnlyBelow
+    } else if view.is_stale() || !view.snapshot.is_complete() {
+        Instances::Unknown
+    } else {
+        Instances::Known(addresses)
+    }
+}
+
+/// Up to [`RECORDS_MAX`] addresses of each family.
+fn addresses(snapshot: &Snapshot, selector: &Selector<'_>) -> Vec<SocketAddr> {
+    let Some(service) = snapshot.service(selector.service) else { return Vec::new() };
+    let is_selected =
+        |instance: &&Instance| selector.tag.as_ref().is_none_or(|tag| instance.details.has_tag(tag));
+    let family = |is_ipv4| service.instances_of_family(is_ipv4).filter(is_selected).take(RECORDS_MAX);
+    family(true).chain(family(false)).map(|instance| instance.address).collect()
+}
+
+/// Whether a tag with dots lies below the selected one, as `v1.2` does below `2`.
+fn has_longer_tag(snapshot: &Snapshot, selector: &Selector<'_>) -> bool {
+    let (Some(service), Some(tag)) = (snapshot.service(selector.service), &selector.tag) else {
+        return false;
+    };
+    let suffix = [b".", tag.as_slice()].concat();
+    service.instances().flat_map(|instance| &instance.details.tags).any(|own| {
+        let start = own.len().checked_sub(suffix.len());
+        start.is_some_and(|start| own.as_bytes()[start..].eq_ignore_ascii_case(&suffix))
+    })
 }

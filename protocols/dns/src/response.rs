@@ -9,12 +9,16 @@ use super::query::Query;
 use super::zone::Answer;
 use hickory_proto::ProtoError;
 use hickory_proto::op::{Edns, Header, Message, Metadata};
+use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
 
 /// The UDP payload that every client accepts.
 const UDP_BYTES_MIN: u16 = 512;
 /// The largest UDP payload that is not fragmented at IPv6's minimum MTU.
 const UDP_BYTES_MAX: u16 = 1232;
+/// The EDNS option "Extended DNS Error", and its code "Stale Answer" (RFC 8914).
+const EXTENDED_ERROR: u16 = 15;
+const STALE_ANSWER: u16 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Transport {
@@ -43,6 +47,9 @@ pub(super) fn encode(query: &Query, answer: Answer, transport: Transport) -> Res
     message.edns = query.opt.map(|opt| {
         let mut edns = Edns::new();
         edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(opt.dnssec_ok);
+        if answer.is_stale {
+            edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, STALE_ANSWER.to_be_bytes().into()));
+        }
         edns
     });
 

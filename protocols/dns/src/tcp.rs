@@ -4,13 +4,12 @@
 //! delay the others. A client that half-closes still gets every response.
 
 use super::query::Query;
-use super::registry::respond;
+use super::registry::{Registry, Request};
 use super::response::Transport;
 use core::pin::pin;
 use core::time::Duration;
 use futures_util::{StreamExt, stream};
 use runtime::task;
-use service::collections::Collections;
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,14 +27,14 @@ const PIPELINE_DEPTH_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
-pub(super) async fn serve(listener: &TcpListener, collections: &Collections) {
+pub(super) async fn serve(listener: &TcpListener, registry: &Arc<Registry>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, client)) => {
-                let collections = collections.clone();
+                let registry = Arc::clone(registry);
                 task::spawn(async move {
-                    if let Err(error) = serve_connection(stream, &collections).await {
+                    if let Err(error) = serve_connection(stream, &registry).await {
                         debug!(%error, %client, "a DNS connection failed");
                     }
                     drop(permit);
@@ -49,7 +48,7 @@ pub(super) async fn serve(listener: &TcpListener, collections: &Collections) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, collections: &Collections) -> io::Result<()> {
+async fn serve_connection(stream: TcpStream, registry: &Registry) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let local_ip = stream.local_addr()?.ip();
     let (reader, mut writer) = stream.into_split();
@@ -58,7 +57,9 @@ async fn serve_connection(stream: TcpStream, collections: &Collections) -> io::R
         Some((Query::parse(&message)?, reader))
     });
     let responses = queries
-        .map(|query| async move { respond(collections, &query, local_ip, Transport::Tcp).await })
+        .map(|query| async move {
+            registry.respond(&Request { query, local_ip, transport: Transport::Tcp }).await
+        })
         .buffer_unordered(PIPELINE_DEPTH_MAX);
     let mut responses = pin!(responses);
     while let Some(Some(response)) = responses.next().await {

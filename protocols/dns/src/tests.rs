@@ -1,14 +1,20 @@
 //! Conformance of `query`, `zone` and `response`, from the bytes of a query to the bytes of its response.
 
 use super::query::Query;
+use super::registry::look_up;
 use super::response::{self, Transport};
-use super::zone::{self, RECORDS_MAX};
+use super::zone::{Answer, Instances, RECORDS_MAX, Zone};
+use config::discovery::{DiscoverySettings, NAME_BYTES_MAX};
+use core::time::Duration;
 use hickory_proto::op::ResponseCode::{FormErr, NXDomain, NoError, NotImp, Refused, ServFail};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Record;
 use hickory_proto::rr::RecordType::{self, A, AAAA, ANY, AXFR, HTTPS, IXFR, NS, OPT, SOA, SRV};
 use proptest::prelude::*;
+use service::discovery::{Details, Snapshot, View};
 use std::net::SocketAddr;
+use store::collection::CollectionItem;
+use store::{Key, LeaseId};
 
 const WEB: &str = "web.service.kvnode";
 const ONE: &[&str] = &["10.2.1.7:80"];
@@ -37,9 +43,23 @@ fn with_opt(mut message: Vec<u8>, payload_bytes: u16, version: u8, flags: u16, o
     message
 }
 
+fn zone(name: &str) -> Zone {
+    Zone::new(&DiscoverySettings { zone: name.to_owned(), ..DiscoverySettings::default() })
+}
+
 fn respond(message: &[u8], instances: Option<&[SocketAddr]>, transport: Transport) -> Vec<u8> {
+    respond_in(&zone("kvnode"), message, instances, transport)
+}
+
+fn respond_in(
+    zone: &Zone,
+    message: &[u8],
+    instances: Option<&[SocketAddr]>,
+    transport: Transport,
+) -> Vec<u8> {
     let query = Query::parse(message).expect("a query");
-    let answer = zone::answer(&query, instances, "::ffff:10.2.1.3".parse().unwrap());
+    let instances = instances.map_or(Instances::Unknown, |known| Instances::Known(known.to_vec()));
+    let answer = zone.answer(&query, "::ffff:10.2.1.3".parse().unwrap(), |_| instances);
     response::encode(&query, answer, transport).unwrap()
 }
 
@@ -77,7 +97,7 @@ fn a_service_has_address_and_srv_records_without_duplicates() {
 fn rfc_2782_names_have_srv_records_with_a_weight() {
     for name in ["_web._tcp.service.kvnode", "_Web._UDP.service.kvnode"] {
         let message = query(name, SRV);
-        assert_eq!(zone::service(&Query::parse(&message).unwrap()), Some(b"web".to_vec()));
+        assert!(zone("kvnode").is_about_service(&Query::parse(&message).unwrap()));
         assert_eq!(data(&respond_to(&message, ONE).answers), ["0 1 80 0a020107.addr.kvnode."]);
     }
 }
@@ -120,7 +140,7 @@ fn negative_answers_distinguish_nodata_from_nxdomain_and_carry_the_soa() {
         (WEB, A, &[], NXDomain),
         ("_web._tcp.service.kvnode", SRV, &[], NXDomain),
         ("web._tcp.service.kvnode", SRV, ONE, NXDomain),
-        ("a.web.service.kvnode", A, ONE, NXDomain),
+        ("web.other.kvnode", A, ONE, NXDomain),
         ("0a0201.addr.kvnode", A, &[], NXDomain),
     ];
     let soa = respond_to(&query("kvnode", SOA), &[]).answers;
@@ -279,9 +299,81 @@ fn tc_is_set_only_when_the_answer_section_does_not_fit() {
 #[test]
 fn the_largest_rrset_fits_a_tcp_message() {
     let instances: Vec<SocketAddr> = (0..600).map(|n| (std::net::Ipv6Addr::from(n), 80).into()).collect();
-    let message = with_opt(query(&format!("_{}._tcp.service.kvnode", "x".repeat(62)), SRV), 512, 0, 0, &[]);
-    let response = Message::from_vec(&respond(&message, Some(&instances), Transport::Tcp)).unwrap();
+    let apex = "z".repeat(NAME_BYTES_MAX);
+    let message = with_opt(query(&format!("_{}._tcp.service.{apex}", "x".repeat(62)), SRV), 512, 0, 0, &[]);
+    let response =
+        Message::from_vec(&respond_in(&zone(&apex), &message, Some(&instances), Transport::Tcp)).unwrap();
     assert_eq!((response.answers.len(), response.truncation), (RECORDS_MAX, false));
+}
+
+/// The code and the answer records for a name, from a catalog of this age.
+fn resolve(zone: &Zone, name: &str, record_type: RecordType, age_s: u64) -> (ResponseCode, Vec<String>) {
+    let mut snapshot = Snapshot::new(1, 1 << 20);
+    for (key, tags) in [("web/10.2.1.7:80", &["Blue", "v1.2"][..]), ("web/10.2.1.8:80", &[])] {
+        let details = Details { tags: tags.iter().map(ToString::to_string).collect(), ..Details::default() };
+        let (key, value) = (Key::new(key.as_bytes()), Some(details.to_value()));
+        snapshot.apply(&CollectionItem {
+            key,
+            value,
+            create_revision: 1,
+            mod_revision: 1,
+            version: 1,
+            lease: LeaseId::NONE,
+        });
+    }
+    let view = View { snapshot: snapshot.into(), age: Duration::from_secs(age_s) };
+    let query = Query::parse(&query(name, record_type)).unwrap();
+    let answer = zone.answer(&query, [10, 2, 1, 3].into(), |selector| look_up(&view, selector));
+    (answer.code, data(&answer.records))
+}
+
+#[test]
+fn tags_select_instances_and_a_stale_catalog_denies_no_service() {
+    let cases: [(&str, RecordType, ResponseCode, &[&str]); 10] = [
+        (WEB, A, NoError, &["10.2.1.7", "10.2.1.8"]),
+        (WEB, AAAA, NoError, &[]),
+        ("bLUE.web.service.kvnode", A, NoError, &["10.2.1.7"]),
+        ("v1.2.web.service.kvnode", A, NoError, &["10.2.1.7"]),
+        ("2.web.service.kvnode", A, NoError, &[]),
+        ("_web._blue.service.kvnode", SRV, NoError, &["0 1 80 0a020107.addr.kvnode."]),
+        ("_blue.service.kvnode", A, NoError, &[]),
+        ("green.web.service.kvnode", A, NXDomain, &[]),
+        ("_web._green.service.kvnode", SRV, NXDomain, &[]),
+        ("db.service.kvnode", A, NXDomain, &[]),
+    ];
+    for (name, record_type, code, records) in cases {
+        let stale_code = if code == NXDomain { ServFail } else { code };
+        for (age_s, code) in [(0, code), (60, stale_code)] {
+            let got = resolve(&zone("kvnode"), name, record_type, age_s);
+            assert!(got.0 == code && got.1 == records, "{name} {record_type} after {age_s} s: {got:?}");
+        }
+    }
+}
+
+#[test]
+fn the_zone_can_be_renamed_and_names_may_have_the_datacenter() {
+    for apex in ["consul", "sd.example.internal"] {
+        let resolve =
+            |name: &str, record_type| resolve(&zone(apex), &format!("{name}{apex}"), record_type, 0);
+        assert_eq!(resolve("blue.web.service.", SRV).1, [format!("0 0 80 0a020107.addr.{apex}.")]);
+        assert_eq!(resolve("blue.web.service.DC1.", A).1, ["10.2.1.7"]);
+        assert_eq!(resolve("0a020107.addr.dc1.", A).1, ["10.2.1.7"]);
+        assert_eq!(resolve("", NS).1, [format!("ns.{apex}.")]);
+        assert_eq!(
+            [resolve("dc1.", SOA), resolve("web.service.dc2.", A)],
+            [(NoError, vec![]), (NXDomain, vec![])]
+        );
+    }
+    assert_eq!(resolve(&zone("consul"), WEB, A, 0).0, Refused);
+    assert_eq!(resolve(&zone("sd.example.internal"), "example.internal", A, 0).0, Refused);
+}
+
+#[test]
+fn a_stale_answer_has_an_extended_error() {
+    let query = Query::parse(&with_opt(query(WEB, A), 1232, 0, 0, &[])).unwrap();
+    let bytes =
+        response::encode(&query, Answer { is_stale: true, ..Answer::default() }, Transport::Udp).unwrap();
+    assert!(bytes.ends_with(&[0, 6, 0, 15, 0, 2, 0, 3]), "{bytes:?}");
 }
 
 proptest! {

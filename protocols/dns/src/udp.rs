@@ -4,12 +4,11 @@
 //! would choose the source by route, and clients discard a response from another address.
 
 use super::query::Query;
-use super::registry::respond;
+use super::registry::{Registry, Request};
 use super::response::Transport;
 use core::time::Duration;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use runtime::task;
-use service::collections::Collections;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::debug;
 
-/// Queries in progress. Further ones are dropped, and their clients retry.
+/// Queries that wait for a quorum. Further ones are dropped, and their clients retry.
 const QUERIES_MAX: usize = 512;
 /// The kernel may coalesce datagrams of one sender up to this size (UDP_GRO).
 const BUFFER_BYTES: usize = 1 << 16;
@@ -47,14 +46,18 @@ impl Socket {
         Ok(meta[0])
     }
 
-    async fn reply(&self, to: &RecvMeta, contents: &[u8]) -> io::Result<()> {
+    async fn reply(&self, to: &RecvMeta, response: Option<Vec<u8>>) {
+        let Some(contents) = &response else { return };
         let transmit =
             Transmit { destination: to.addr, src_ip: to.dst_ip, contents, ecn: None, segment_size: None };
-        self.io.async_io(Interest::WRITABLE, || self.state.try_send((&self.io).into(), &transmit)).await
+        let send = || self.state.try_send((&self.io).into(), &transmit);
+        if let Err(error) = self.io.async_io(Interest::WRITABLE, send).await {
+            debug!(%error, client = %to.addr, "cannot send a DNS response");
+        }
     }
 }
 
-pub(super) async fn serve(socket: Socket, collections: &Collections) {
+pub(super) async fn serve(socket: Socket, registry: &Arc<Registry>) {
     let socket = Arc::new(socket);
     let permits = Arc::new(Semaphore::new(QUERIES_MAX));
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -69,16 +72,22 @@ pub(super) async fn serve(socket: Socket, collections: &Collections) {
         };
         let datagrams = buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1));
         for datagram in datagrams {
-            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { break };
             let Some(query) = Query::parse(datagram) else { continue };
-            let (socket, collections) = (Arc::clone(&socket), collections.clone());
+            let request = Request {
+                query,
+                local_ip: meta.dst_ip.unwrap_or(socket.bound_ip),
+                transport: Transport::Udp,
+            };
+            if let Some(response) =
+                registry.usable_view().map(|view| registry.respond_from(Some(&view), &request))
+            {
+                socket.reply(&meta, response).await;
+                continue;
+            }
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { break };
+            let (socket, registry) = (Arc::clone(&socket), Arc::clone(registry));
             task::spawn(async move {
-                let local_ip = meta.dst_ip.unwrap_or(socket.bound_ip);
-                if let Some(response) = respond(&collections, &query, local_ip, Transport::Udp).await
-                    && let Err(error) = socket.reply(&meta, &response).await
-                {
-                    debug!(%error, client = %meta.addr, "cannot send a DNS response");
-                }
+                socket.reply(&meta, registry.respond(&request).await).await;
                 drop(permit);
             });
         }

@@ -1,4 +1,4 @@
-//! The names and records of the zone `kvnode`.
+//! The names and records of the zone, which is `kvnode` in these comments.
 //!
 //! Invariants:
 //! 1. NXDOMAIN means that neither the name nor any name below it exists (RFC 8020). Resolvers that minimise query names
@@ -7,6 +7,7 @@
 //! 3. An RRset has one TTL and no duplicates, and NS and SRV targets have address records (RFC 2181, RFC 2782).
 
 use super::query::Query;
+use config::discovery::DiscoverySettings;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
@@ -18,17 +19,34 @@ pub(super) const RECORDS_MAX: usize = 500;
 /// The TTL of every record and of negative answers.
 const TTL_S: u32 = 1;
 
-/// What a name stands for.
+/// The instances that a name asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Selector<'a> {
+    pub(super) service: &'a str,
+    pub(super) tag: Option<Vec<u8>>,
+}
+
+/// What the registry knows about a [`Selector`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Instances {
+    /// Their addresses, which may repeat. If there are none, the name does not exist.
+    Known(Vec<SocketAddr>),
+    /// There are none, but a name below this one has some.
+    OnlyBelow,
+    Unknown,
+}
+
+/// What a name stands for. Below the apex, the datacenter may precede the zone: `NAME.service.dc1.kvnode`.
 #[derive(Debug)]
-enum Owner {
+enum Owner<'a> {
     /// `kvnode`.
     Apex,
     /// `ns.kvnode`.
     NameServer,
-    /// `NAME.service.kvnode`.
-    Service(Vec<u8>),
-    /// `_NAME._tcp.service.kvnode`, or the same with `_udp`: a registration has no protocol.
-    Rfc2782Service(Vec<u8>),
+    /// `[TAG.]NAME.service.kvnode`.
+    Service(Selector<'a>),
+    /// `_NAME._TAG.service.kvnode`. The tags `tcp` and `udp` select all instances: a registration has no protocol.
+    Rfc2782Service(Selector<'a>),
     /// `HEX.addr.kvnode`, the target of an SRV record.
     Address(IpAddr),
     EmptyNonTerminal,
@@ -40,97 +58,173 @@ enum Owner {
 pub(super) struct Answer {
     pub(super) code: ResponseCode,
     pub(super) is_authoritative: bool,
+    /// It has the last known instances, which no quorum has confirmed.
+    pub(super) is_stale: bool,
     pub(super) records: Vec<Record>,
     pub(super) authorities: Vec<Record>,
     pub(super) additionals: Vec<Record>,
 }
 
-/// The service whose instances [`answer`] needs, if any.
-pub(super) fn service(query: &Query) -> Option<Vec<u8>> {
-    if let Ok((_, Owner::Service(name) | Owner::Rfc2782Service(name))) = classify(query) {
-        Some(name)
-    } else {
-        None
-    }
+/// The zone that a node serves.
+#[derive(Debug)]
+pub(super) struct Zone {
+    apex: Name,
+    datacenter: Vec<u8>,
 }
 
-/// Answers a query that arrived at `local_ip`. `instances` are those of its [`service`], or `None` if they are unknown.
-pub(super) fn answer(query: &Query, instances: Option<&[SocketAddr]>, local_ip: IpAddr) -> Answer {
-    let (question, owner) = match classify(query) {
-        Ok(classified) => classified,
-        Err(code) => return Answer { code, ..Answer::default() },
-    };
-    // A dual-stack socket reports IPv4 addresses as IPv4-mapped.
-    let local_ip = local_ip.to_canonical();
-    let wants = |record_type| [RecordType::ANY, record_type].contains(&question.query_type);
-    // Records repeat the question's name, so its case is preserved.
-    let name = &question.name;
-    let mut answer = Answer {
-        // RFC 1034, section 3.7.1: never for QCLASS=*.
-        is_authoritative: question.query_class == DNSClass::IN,
-        ..Answer::default()
-    };
-    match (&owner, instances) {
-        (Owner::Service(_) | Owner::Rfc2782Service(_), None) => {
-            return Answer { code: ResponseCode::ServFail, ..Answer::default() };
+impl Zone {
+    pub(super) fn new(settings: &DiscoverySettings) -> Zone {
+        Zone {
+            apex: fqdn(settings.zone.split('.').map(str::as_bytes)),
+            datacenter: settings.datacenter.clone().into(),
         }
-        (Owner::Service(_) | Owner::Rfc2782Service(_), Some([])) | (Owner::Nonexistent, _) => {
-            answer.code = ResponseCode::NXDomain;
-        }
-        (Owner::Service(_), Some(instances)) => {
-            for (record_type, is_ipv4) in [(RecordType::A, true), (RecordType::AAAA, false)] {
-                if wants(record_type) {
-                    let ips = instances.iter().map(SocketAddr::ip).filter(|ip| ip.is_ipv4() == is_ipv4);
-                    answer.records.extend(rrset(ips, query).into_iter().map(|ip| address(name, ip)));
+    }
+
+    /// Whether [`Zone::answer`] will look up instances.
+    pub(super) fn is_about_service(&self, query: &Query) -> bool {
+        question(query).is_ok_and(|question| {
+            matches!(
+                self.owner(&question.name.to_lowercase()),
+                Some(Owner::Service(_) | Owner::Rfc2782Service(_))
+            )
+        })
+    }
+
+    /// Answers a query that arrived at `local_ip`.
+    pub(super) fn answer(
+        &self,
+        query: &Query,
+        local_ip: IpAddr,
+        look_up: impl FnOnce(&Selector<'_>) -> Instances,
+    ) -> Answer {
+        let failure = |code| Answer { code, ..Answer::default() };
+        let question = match question(query) {
+            Ok(question) => question,
+            Err(code) => return failure(code),
+        };
+        let lowercase = question.name.to_lowercase();
+        let Some(owner) = self.owner(&lowercase) else { return failure(ResponseCode::Refused) };
+        // A dual-stack socket reports IPv4 addresses as IPv4-mapped.
+        let local_ip = local_ip.to_canonical();
+        let wants = |record_type| [RecordType::ANY, record_type].contains(&question.query_type);
+        // Records repeat the question's name, so its case is preserved.
+        let name = &question.name;
+        let mut answer = Answer {
+            // RFC 1034, section 3.7.1: never for QCLASS=*.
+            is_authoritative: question.query_class == DNSClass::IN,
+            ..Answer::default()
+        };
+        match &owner {
+            Owner::Service(selector) | Owner::Rfc2782Service(selector) => match look_up(selector) {
+                Instances::Unknown => return failure(ResponseCode::ServFail),
+                Instances::OnlyBelow => {}
+                Instances::Known(instances) if instances.is_empty() => answer.code = ResponseCode::NXDomain,
+                Instances::Known(instances) => {
+                    let is_rfc_2782 = matches!(owner, Owner::Rfc2782Service(_));
+                    for (record_type, is_ipv4) in [(RecordType::A, true), (RecordType::AAAA, false)] {
+                        if wants(record_type) && !is_rfc_2782 {
+                            let ips =
+                                instances.iter().map(SocketAddr::ip).filter(|ip| ip.is_ipv4() == is_ipv4);
+                            answer.records.extend(rrset(ips, query).into_iter().map(|ip| address(name, ip)));
+                        }
+                    }
+                    if wants(RecordType::SRV) {
+                        // HAProxy, which uses only the form of RFC 2782, sends no traffic to a target of weight 0.
+                        self.add_srv(&mut answer, query, name, &instances, is_rfc_2782.into());
+                    }
+                }
+            },
+            Owner::Apex => {
+                answer.records = vec![self.soa(name), record(name, RData::NS(NS(self.name_server())))];
+                if wants(RecordType::NS) {
+                    answer.additionals.push(address(&self.name_server(), local_ip));
                 }
             }
-            if wants(RecordType::SRV) {
-                add_srv(&mut answer, query, name, instances, 0);
-            }
+            Owner::NameServer => answer.records.push(address(name, local_ip)),
+            Owner::Address(ip) => answer.records.push(address(name, *ip)),
+            Owner::EmptyNonTerminal => {}
+            Owner::Nonexistent => answer.code = ResponseCode::NXDomain,
         }
-        // HAProxy, which uses only this form, sends no traffic to a target of weight 0.
-        (Owner::Rfc2782Service(_), Some(instances)) => add_srv(&mut answer, query, name, instances, 1),
-        (Owner::Apex, _) => {
-            answer.records = vec![soa(name), record(name, RData::NS(NS(name_server())))];
-            if wants(RecordType::NS) {
-                answer.additionals.push(address(&name_server(), local_ip));
-            }
+        answer.records.retain(|record| wants(record.record_type()));
+        if answer.records.is_empty() {
+            answer.authorities.push(self.soa(&self.apex));
+            answer.additionals.clear();
         }
-        (Owner::NameServer, _) => answer.records.push(address(name, local_ip)),
-        (Owner::Address(ip), _) => answer.records.push(address(name, *ip)),
-        (Owner::EmptyNonTerminal, _) => {}
+        answer
     }
-    answer.records.retain(|record| wants(record.record_type()));
-    if answer.records.is_empty() {
-        answer.authorities.push(soa(&fqdn(&["kvnode"])));
-        answer.additionals.clear();
+
+    /// What a lowercase name stands for; `None` if it is outside the zone.
+    fn owner<'a>(&self, name: &'a Name) -> Option<Owner<'a>> {
+        let mut labels: Vec<&[u8]> = name.iter().collect();
+        if !self.apex.iter().rev().all(|label| labels.pop() == Some(label)) {
+            return None;
+        }
+        let has_datacenter = labels.pop_if(|label| *label == self.datacenter).is_some();
+        let selector = |service, tag| Some(Selector { service: core::str::from_utf8(service).ok()?, tag });
+        let owner = match labels[..] {
+            [] if !has_datacenter => Some(Owner::Apex),
+            [b"ns"] if !has_datacenter => Some(Owner::NameServer),
+            [] | [b"service" | b"addr"] | [[b'_', ..], b"service"] => Some(Owner::EmptyNonTerminal),
+            [[b'_', service @ ..], [b'_', tag @ ..], b"service"] => {
+                let tag = (tag != b"tcp" && tag != b"udp").then(|| tag.to_vec());
+                selector(service, tag).map(Owner::Rfc2782Service)
+            }
+            [.., [b'_', ..], b"service"] => None,
+            [ref tag @ .., service, b"service"] => {
+                selector(service, (!tag.is_empty()).then(|| tag.join(&b'.'))).map(Owner::Service)
+            }
+            [hex, b"addr"] => parse_hex_address(hex).map(Owner::Address),
+            _ => None,
+        };
+        Some(owner.unwrap_or(Owner::Nonexistent))
     }
-    answer
+
+    /// Adds an SRV record for each instance, and the targets' addresses as additional records.
+    fn add_srv(
+        &self,
+        answer: &mut Answer,
+        query: &Query,
+        name: &Name,
+        instances: &[SocketAddr],
+        weight: u16,
+    ) {
+        let mut targets = BTreeSet::new();
+        for (ip, port) in rrset(instances.iter().map(|instance| (instance.ip(), instance.port())), query) {
+            let target = self.address_name(ip);
+            if targets.insert(ip) {
+                answer.additionals.push(address(&target, ip));
+            }
+            answer.records.push(record(name, RData::SRV(SRV::new(0, weight, port, target))));
+        }
+    }
+
+    fn address_name(&self, ip: IpAddr) -> Name {
+        let hex = match ip {
+            IpAddr::V4(ip) => format!("{:08x}", u32::from(ip)),
+            IpAddr::V6(ip) => format!("{:032x}", u128::from(ip)),
+        };
+        fqdn([hex.as_bytes(), b"addr"].into_iter().chain(self.apex.iter()))
+    }
+
+    fn name_server(&self) -> Name {
+        fqdn([b"ns".as_slice()].into_iter().chain(self.apex.iter()))
+    }
+
+    /// The zone cannot be transferred, so only the last field, the TTL of negative answers, has an effect.
+    fn soa(&self, owner: &Name) -> Record {
+        let mailbox = fqdn(["nobody", "invalid"].map(str::as_bytes));
+        record(owner, RData::SOA(SOA::new(self.name_server(), mailbox, 1, 60, 60, 60, TTL_S)))
+    }
 }
 
-/// The question and what its name stands for, or the code with which the query is rejected.
-fn classify(query: &Query) -> Result<(&hickory_proto::op::Query, Owner), ResponseCode> {
+/// The question, or the code with which the query is rejected.
+fn question(query: &Query) -> Result<&hickory_proto::op::Query, ResponseCode> {
     let question = query.validate()?;
     let is_transfer = matches!(question.query_type, RecordType::AXFR | RecordType::IXFR);
     if is_transfer || !matches!(question.query_class, DNSClass::IN | DNSClass::ANY) {
         return Err(ResponseCode::Refused);
     }
-    let name = question.name.to_lowercase();
-    let owner = match name.iter().collect::<Vec<&[u8]>>().as_slice() {
-        [b"kvnode"] => Owner::Apex,
-        [b"ns", b"kvnode"] => Owner::NameServer,
-        [b"service" | b"addr", b"kvnode"] | [b"_tcp" | b"_udp", b"service", b"kvnode"] => {
-            Owner::EmptyNonTerminal
-        }
-        [service, b"service", b"kvnode"] => Owner::Service(service.to_vec()),
-        [[b'_', service @ ..], b"_tcp" | b"_udp", b"service", b"kvnode"] => {
-            Owner::Rfc2782Service(service.to_vec())
-        }
-        [hex, b"addr", b"kvnode"] => parse_hex_address(hex).map_or(Owner::Nonexistent, Owner::Address),
-        [.., b"kvnode"] => Owner::Nonexistent,
-        _ => return Err(ResponseCode::Refused),
-    };
-    Ok((question, owner))
+    Ok(question)
 }
 
 /// The first [`RECORDS_MAX`] distinct values, rotated by the query's id because many clients use only the first record.
@@ -139,18 +233,6 @@ fn rrset<T: Ord>(values: impl Iterator<Item = T>, query: &Query) -> Vec<T> {
     let first = usize::from(query.header.id).checked_rem(values.len()).unwrap_or(0);
     values.rotate_left(first);
     values
-}
-
-/// Adds an SRV record for each instance, and the targets' addresses as additional records.
-fn add_srv(answer: &mut Answer, query: &Query, name: &Name, instances: &[SocketAddr], weight: u16) {
-    let mut targets = BTreeSet::new();
-    for (ip, port) in rrset(instances.iter().map(|instance| (instance.ip(), instance.port())), query) {
-        let target = address_name(ip);
-        if targets.insert(ip) {
-            answer.additionals.push(address(&target, ip));
-        }
-        answer.records.push(record(name, RData::SRV(SRV::new(0, weight, port, target))));
-    }
 }
 
 fn parse_hex_address(label: &[u8]) -> Option<IpAddr> {
@@ -162,20 +244,8 @@ fn parse_hex_address(label: &[u8]) -> Option<IpAddr> {
     }
 }
 
-fn address_name(ip: IpAddr) -> Name {
-    let hex = match ip {
-        IpAddr::V4(ip) => format!("{:08x}", u32::from(ip)),
-        IpAddr::V6(ip) => format!("{:032x}", u128::from(ip)),
-    };
-    fqdn(&[&hex, "addr", "kvnode"])
-}
-
-fn name_server() -> Name {
-    fqdn(&["ns", "kvnode"])
-}
-
-fn fqdn(labels: &[&str]) -> Name {
-    Name::from_labels(labels.iter().map(|label| label.as_bytes())).expect("our own labels have 1 to 32 bytes")
+fn fqdn<'a>(labels: impl IntoIterator<Item = &'a [u8]>) -> Name {
+    Name::from_labels(labels).expect("the settings bound the zone, and our own labels have 1 to 32 bytes")
 }
 
 fn record(name: &Name, data: RData) -> Record {
@@ -184,9 +254,4 @@ fn record(name: &Name, data: RData) -> Record {
 
 fn address(name: &Name, ip: IpAddr) -> Record {
     record(name, ip.into())
-}
-
-/// The zone cannot be transferred, so only the last field, the TTL of negative answers, has an effect.
-fn soa(apex: &Name) -> Record {
-    record(apex, RData::SOA(SOA::new(name_server(), fqdn(&["nobody", "invalid"]), 1, 60, 60, 60, TTL_S)))
 }

@@ -6,6 +6,7 @@
 
 mod auto;
 mod derived;
+pub mod discovery;
 mod effective;
 mod environment;
 pub mod erlang;
@@ -112,6 +113,27 @@ pub const SETTINGS: &[Setting] = &[
         "ADDR[:PORT]",
         "",
         "Address to bind for DNS service discovery (NAME.service.kvnode, over UDP and TCP); off unless set",
+    ),
+    setting(
+        "dns-zone",
+        &["KVNODE_DNS_ZONE"],
+        "NAME",
+        discovery::ZONE,
+        "DNS zone of the services; 'consul' keeps the names and resolver rules of a Consul deployment",
+    ),
+    setting(
+        "dns-stale-max",
+        &["KVNODE_DNS_STALE_MAX"],
+        "TIME",
+        "24h",
+        "How long DNS answers with the last known instances when there is no quorum; 0 makes every lookup a quorum read",
+    ),
+    setting(
+        "datacenter",
+        &["KVNODE_DATACENTER"],
+        "NAME",
+        discovery::DATACENTER,
+        "Datacenter name in Consul's API and in DNS names such as web.service.dc1.kvnode; it has no effect on replication",
     ),
     setting(
         "http-names",

@@ -3,6 +3,7 @@
 use super::{
     CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, Origin, PEER_PORT, SETTINGS, memory, parse,
 };
+use crate::discovery::DiscoverySettings;
 use crate::erlang::ErlangSettings;
 use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
@@ -34,6 +35,8 @@ pub struct Settings {
     pub http_advertise: Option<SocketAddr>,
     /// The address for DNS service discovery, if enabled.
     pub dns_listen: Option<SocketAddr>,
+    /// How services are published.
+    pub discovery: DiscoverySettings,
     /// Public host names under which browsers open this node's dashboard.
     pub http_names: Vec<String>,
     /// The path of the users file.
@@ -163,6 +166,7 @@ impl Settings {
             http_listen: checked(layers, "http-listen", client(CLIENT_PORT))?,
             http_advertise: checked(layers, "http-advertise", advertised)?,
             dns_listen: checked(layers, "dns-listen", client(DNS_PORT))?,
+            discovery: DiscoverySettings::from_layers(layers)?,
             http_names: checked(layers, "http-names", names)?,
             users: path("users"),
             etcd_listen: checked(layers, "etcd-listen", client(ETCD_PORT))?,

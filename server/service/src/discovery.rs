@@ -1,10 +1,17 @@
 //! The data model of service discovery.
 //!
 //! An instance is a key `NAME/ADDRESS:PORT` in the collection [`COLLECTION`], attached to the lease of the
-//! process that registered it. The key exists while the instance is healthy.
+//! process that registered it. The key exists while the instance is healthy. Its value holds the [`Details`].
+//! Each node answers lookups from its [`Catalog`].
 
-use client::{Data, Value};
-use std::collections::BTreeMap;
+mod catalog;
+mod details;
+mod snapshot;
+
+pub use catalog::{CATALOG_BYTES_MAX, Catalog, View};
+pub use details::{DETAILS_BYTES_MAX, Details, parse_meta, parse_tag};
+pub use snapshot::{Instance, Service, Snapshot};
+
 use std::net::SocketAddr;
 
 /// The collection that holds service instances.
@@ -35,17 +42,6 @@ pub fn instance_of(key: &str) -> Option<(&str, SocketAddr)> {
     Some((name, address.parse().ok()?))
 }
 
-/// The value of an instance's key, which records its health check.
-pub fn value_of(check: &str) -> Value {
-    Value::encode(&Data::Object(BTreeMap::from([("check".to_owned(), Data::String(check.to_owned()))])))
-}
-
-/// The health check recorded in an instance's value; empty if there is none.
-pub fn check_of(value: &Value) -> String {
-    let Data::Object(mut members) = value.decode() else { return String::new() };
-    if let Some(Data::String(check)) = members.remove("check") { check } else { String::new() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,8 +53,6 @@ mod tests {
             assert_eq!(instance_of(&key_of("web", address)), Some(("web", address)));
         }
         assert_eq!(instance_of("web/somewhere"), None);
-        assert_eq!(check_of(&value_of("http://x/")), "http://x/");
-        assert_eq!(check_of(&Value::int(1)), "");
     }
 
     #[test]

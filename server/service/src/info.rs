@@ -77,6 +77,8 @@ pub struct ServerInfo {
     pub allows_bench: bool,
     /// The collection that the etcd API serves.
     pub etcd_collection: String,
+    /// The ring's name in Consul's API and in DNS names.
+    pub datacenter: String,
     /// Authentication and authorization.
     pub access: Arc<AccessControl>,
     /// Ends watches and other long-lived calls: the process is about to exit, or the node has left its ring.
@@ -117,6 +119,7 @@ impl ServerInfo {
             log: LogTail::default(),
             allows_bench: false,
             etcd_collection: "etcd".to_owned(),
+            datacenter: config::discovery::DATACENTER.to_owned(),
             access: Arc::default(),
             shutdown: CancellationToken::new(),
             drain: Drain::default(),

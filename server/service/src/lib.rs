@@ -3,7 +3,7 @@
 //! [`Api`] submits requests to the core with a caller's permissions. [`collections`] adds paging, leases and watches,
 //! [`cluster`] the administrative calls, and [`error`] turns the core's failures into errors for clients.
 //!
-//! [`discovery`], [`json`], [`load`] and [`status`] need no running node. The command line uses them too.
+//! [`json`], [`load`], [`status`] and the data model in [`discovery`] need no running node. The command line uses them too.
 
 pub mod backup;
 pub mod cluster;
@@ -28,6 +28,7 @@ pub mod virtual_nodes;
 
 use auth::Caller;
 use collections::Collections;
+use discovery::Catalog;
 use info::ServerInfo;
 use runtime::handle::NodeHandle;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 pub struct Api {
     handle: NodeHandle,
     collections: Collections,
+    catalog: Arc<Catalog>,
     info: Arc<ServerInfo>,
 }
 
@@ -44,7 +46,7 @@ impl Api {
     /// The API of the node behind `handle`.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
         let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.memory_budget));
-        Api { collections, handle, info }
+        Api { catalog: Arc::new(Catalog::new(collections.clone())), collections, handle, info }
     }
 
     /// The ring's collections.
@@ -53,11 +55,18 @@ impl Api {
         &self.collections
     }
 
+    /// This node's copy of the registered services. It checks no permissions.
+    #[inline]
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.catalog
+    }
+
     /// A handle that acts with the permissions of `caller`.
     pub fn on_behalf_of(&self, caller: Caller) -> Api {
         Api {
             handle: self.handle.on_behalf_of(caller.clone()),
             info: Arc::clone(&self.info),
+            catalog: Arc::clone(&self.catalog),
             collections: self.collections.on_behalf_of(caller),
         }
     }

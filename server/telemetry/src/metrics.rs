@@ -14,4 +14,6 @@ pub use registry::{METRICS, Metric, MetricKind, find};
 pub use scrape::resident_bytes;
 pub use scrape::{CoreState, scrape};
 pub use traffic::outcome;
-pub use traffic::{IntervalStats, LATENCY_BOUNDS_SECONDS, Latency, OperationKind, OutcomeKind, Traffic};
+pub use traffic::{
+    IntervalStats, LATENCY_BOUNDS_SECONDS, Latency, LookupOutcome, OperationKind, OutcomeKind, Traffic,
+};

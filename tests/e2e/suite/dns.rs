@@ -73,7 +73,7 @@ fn lone_node(ip: IpAddr) -> Res<Node> {
 }
 
 /// A query for the A records of `name`.
-fn query(id: u8, name: &str) -> Vec<u8> {
+pub(crate) fn query(id: u8, name: &str) -> Vec<u8> {
     let mut message = vec![0, id, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.').chain([""]) {
         message.push(u8::try_from(label.len()).expect("a short label"));
@@ -153,11 +153,13 @@ pub(crate) fn large_service() -> Res<()> {
         ensure(status == 200, || format!("a registration got {status}: {body}"))?;
     }
     register(&node.endpoint(), "web/[fd00::7]:80")?;
+    until("the last instance resolves", TIMEOUT, || {
+        expect(server, "web.service.kvnode AAAA", "NOERROR", &["fd00::7"])
+    })?;
     // Without `+ignore`, dig retries a truncated response over TCP.
     expect_count(server, "web.service.kvnode SRV +ignore", 29)?;
     expect_count(server, "web.service.kvnode A", 500)?;
     expect_count(server, "_web._tcp.service.kvnode SRV", 500)?;
-    expect(server, "web.service.kvnode AAAA", "NOERROR", &["fd00::7"])?;
 
     let mut responses = pipeline(server, &["web.service.kvnode", "gone.service.kvnode"].repeat(10))?;
     responses.sort_unstable();

@@ -80,7 +80,16 @@ fn check_zone(ring: &Ring) -> Res<()> {
     register(&endpoint, "web/10.2.1.7:80")?;
     register(&endpoint, "six/[fd00::7]:80")?;
     (0..MANY).try_for_each(|n| register(&endpoint, &format!("many/10.2.2.{n}:80")))?;
-    let cases: [(&str, &str, &[&str]); 12] = [
+    let tagged = ["blue/10.2.1.4:80", "--json", r#"{"tags": ["v1.2"]}"#];
+    ring.administer(&[&["put", "--collection", "services"], &tagged[..]].concat())?;
+    for index in 0..NODES {
+        until("every node knows the last service", TIMEOUT, || {
+            expect((ring.ip(index), PORT).into(), "blue.service.kvnode A", "NOERROR", &["10.2.1.4"])
+        })?;
+    }
+    let cases: [(&str, &str, &[&str]); 14] = [
+        ("v1.2.blue.service.dc1.kvnode A", "NOERROR", &["10.2.1.4"]),
+        ("_blue._v1.service.kvnode SRV", "NXDOMAIN", &[]),
         ("kvnode NS", "NOERROR", &["ns.kvnode."]),
         ("kvnode SOA", "NOERROR", &["ns.kvnode. nobody.invalid. 1 60 60 60 1"]),
         ("web.service.kvnode AAAA", "NOERROR", &[]),
@@ -103,23 +112,57 @@ fn check_zone(ring: &Ring) -> Res<()> {
     })
 }
 
-/// Registers a new service, which cannot be cached, and waits until it resolves. Until then only failures are allowed.
+/// Registers a new service, which cannot be cached, and waits until it resolves.
 fn check_new_service(endpoint: &str, name: &str) -> Res<()> {
     register(endpoint, &format!("{name}/10.2.1.9:80"))?;
-    let query = format!("{name}.service.kvnode A");
-    let answer = until(&format!("{name} resolves"), TIMEOUT, || {
-        let answer = dig(RESOLVER, &query)?;
-        ensure(answer.0 != "SERVFAIL", || "SERVFAIL".to_owned()).map(|()| answer)
-    })?;
-    ensure(answer.1 == ["10.2.1.9"], || format!("{query} got {answer:?}"))
+    until(&format!("{name} resolves"), TIMEOUT, || {
+        expect(RESOLVER, &format!("{name}.service.kvnode A"), "NOERROR", &["10.2.1.9"])
+    })
 }
 
-/// A node without a quorum fails its lookups, and they do not delay a pipelined query that needs none.
+/// A node without a quorum answers with the instances that it knows, and denies no service.
 fn check_no_quorum(ring: &Ring, index: usize) -> Res<()> {
     let node = SocketAddr::from((ring.ip(index), PORT));
-    let responses = pipeline(node, &["web.service.kvnode", "gone.service.kvnode", "ns.kvnode"])?;
-    let codes: Vec<u8> = responses.iter().map(|(_, code)| *code).collect();
-    ensure(codes == [0, 2, 2], || format!("without a quorum, the ids and codes are {responses:?}"))
+    until("the node notices that it has no quorum", TIMEOUT, || {
+        let mut responses = pipeline(node, &["web.service.kvnode", "gone.service.kvnode", "ns.kvnode"])?;
+        responses.sort_unstable();
+        ensure(responses == [(0, 0), (1, 2), (2, 0)], || format!("the ids and codes are {responses:?}"))
+    })
+}
+
+/// The resolver gets a service from the other nodes that a cut-off one does not know, and never denies it.
+fn check_partition(ring: &Ring, index: usize) -> Res<()> {
+    check_no_quorum(ring, index)?;
+    let others = [1, 2].map(|offset| (index + offset) % NODES);
+    register(&ring.endpoint(others[0]), "majority/10.2.1.9:80")?;
+    let resolves = |server| expect(server, "majority.service.kvnode A", "NOERROR", &["10.2.1.9"]);
+    for other in others {
+        until("the majority knows the service", TIMEOUT, || resolves((ring.ip(other), PORT).into()))?;
+    }
+    let answer = until("the resolver answers", TIMEOUT, || {
+        let answer = dig(RESOLVER, "majority.service.kvnode A")?;
+        ensure(answer.0 != "SERVFAIL", || "SERVFAIL".to_owned()).map(|()| answer)
+    })?;
+    ensure(answer.1 == ["10.2.1.9"], || format!("the resolver answers {answer:?}"))
+}
+
+/// With two nodes paused, the resolver gets a service that nobody has asked for before.
+fn check_outage(ring: &mut Ring) -> Res<()> {
+    register(&ring.endpoint(0), "unasked/10.2.1.5:80")?;
+    // The catalog is updated in order, so it has both services then.
+    register(&ring.endpoint(0), "marker/10.2.1.6:80")?;
+    until("the node knows the services", TIMEOUT, || {
+        expect((ring.ip(0), PORT).into(), "marker.service.kvnode A", "NOERROR", &["10.2.1.6"])
+    })?;
+    ring.inject(Fault::Pause, 1)?;
+    ring.inject(Fault::Pause, 2)?;
+    check_no_quorum(ring, 0)?;
+    until("the resolver answers without a quorum", TIMEOUT, || {
+        expect(RESOLVER, "unasked.service.kvnode A", "NOERROR", &["10.2.1.5"])
+    })?;
+    ring.node(1)?.signal("CONT")?;
+    ring.recover(Fault::Pause, 2)?;
+    check_new_service(&ring.endpoint(0), "outage")
 }
 
 /// Runs `action` while querying the resolver. A query may fail, but must never get a wrong answer.
@@ -146,23 +189,13 @@ fn run_faults(ring: &mut Ring) -> Res<()> {
         ring.inject(fault, index)?;
         check_new_service(&ring.endpoint((index + 1) % NODES), &format!("{fault:?}").to_lowercase())?;
         if fault == Fault::Partition {
-            check_no_quorum(ring, index)?;
+            check_partition(ring, index)?;
         }
         ring.recover(fault, index)?;
     }
     ring.rolling_restart()?;
     check_new_service(&ring.endpoint(0), "restart")?;
-
-    ring.inject(Fault::Pause, 1)?;
-    ring.inject(Fault::Pause, 2)?;
-    check_no_quorum(ring, 0)?;
-    let uncached = dig(RESOLVER, "kill.service.kvnode A");
-    ensure(!uncached.as_ref().is_ok_and(|(status, _)| status != "SERVFAIL"), || {
-        format!("without a quorum, the resolver answered {uncached:?}")
-    })?;
-    ring.node(1)?.signal("CONT")?;
-    ring.recover(Fault::Pause, 2)?;
-    check_new_service(&ring.endpoint(0), "outage")
+    check_outage(ring)
 }
 
 pub(crate) fn unbound() -> Res<()> {
@@ -180,7 +213,9 @@ pub(crate) fn dnsmasq() -> Res<()> {
     let dnsmasq = Daemon::start("dnsmasq", Command::new("dnsmasq").args(["--no-daemon", "-C", &config]))?;
     check_zone(&ring)
         .and_then(|()| ring.inject(Fault::Partition, 0))
-        .and_then(|()| check_new_service(&ring.endpoint(1), "partition"))
+        .and_then(|()| check_partition(&ring, 0))
+        .and_then(|()| ring.recover(Fault::Partition, 0))
+        .and_then(|()| check_outage(&mut ring))
         .map_err(|e| dnsmasq.explain(&e))
 }
 

@@ -26,7 +26,7 @@ fn lacks_previous(event: &KeyEvent) -> bool {
 
 impl Collections {
     /// The first changes after a revision. If there are none, the leader waits a few seconds for one.
-    pub(super) async fn changes(
+    pub(crate) async fn changes(
         &self,
         collection: &Key,
         after: u64,

@@ -77,7 +77,7 @@ impl Collections {
     }
 
     /// Reads one page.
-    pub(super) async fn page(
+    pub(crate) async fn page(
         &self,
         collection: &Key,
         range: &RangeQuery,

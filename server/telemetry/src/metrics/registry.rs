@@ -212,6 +212,12 @@ pub const METRICS: &[Metric] = &[
         &["outcome"],
         "Quorum reads by the node's readiness probe: done or failed",
     ),
+    metric(
+        Counter,
+        "kvnode_dns_lookups_total",
+        &["outcome"],
+        "DNS lookups of services by answer: current, stale (the last known instances, without a quorum) or failed (SERVFAIL)",
+    ),
     metric(Counter, "kvnode_rounds_total", &["kind"], "Consensus rounds started on this node, by kind"),
     metric(
         Counter,

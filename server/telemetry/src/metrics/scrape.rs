@@ -2,8 +2,8 @@
 
 use super::exposition::Exposition;
 use super::traffic::{
-    ABORT_REASONS, FAILURE_REASONS, LATENCY_BOUNDS_SECONDS, MEMBER_EVENTS, OperationKind, OutcomeKind,
-    Traffic,
+    ABORT_REASONS, FAILURE_REASONS, LATENCY_BOUNDS_SECONDS, LOOKUP_OUTCOMES, MEMBER_EVENTS, OperationKind,
+    OutcomeKind, Traffic,
 };
 use crate::disk::DiskStats;
 use messages::api::{MemberView, NodeStats, NodeStatus, Phase};
@@ -53,6 +53,9 @@ pub fn scrape(
     let last_backup_s = traffic.last_backup.lock().map_or(0, |moment| moment.unix_ms() / 1000);
     e.count("kvnode_backup_last_success_timestamp_seconds", &[], last_backup_s);
     operations(&mut e, traffic);
+    for (outcome, count) in LOOKUP_OUTCOMES.into_iter().zip(&traffic.dns_lookups) {
+        e.count("kvnode_dns_lookups_total", &[outcome], count.load(Ordering::Relaxed));
+    }
     member_events(&mut e, traffic);
     peers(&mut e, traffic);
     e

@@ -71,6 +71,18 @@ impl OutcomeKind {
     }
 }
 
+/// How a DNS lookup of a service was answered, as a metric label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LookupOutcome {
+    /// From a catalog that a quorum has just confirmed.
+    Current,
+    /// With the last known instances, for lack of a quorum.
+    Stale,
+    /// With SERVFAIL.
+    Failed,
+}
+
+pub(super) const LOOKUP_OUTCOMES: [&str; 3] = ["current", "stale", "failed"];
 pub(super) const ABORT_REASONS: [&str; 8] =
     ["exists", "not_found", "version", "value", "type", "size", "locked", "conflict"];
 pub(super) const FAILURE_REASONS: [&str; 7] =
@@ -247,6 +259,8 @@ pub struct Traffic {
     pub(super) received: PerKind,
     pub(super) received_bytes: AtomicU64,
     pub(super) last_backup: Mutex<Option<Moment>>,
+    /// In the order of `LOOKUP_OUTCOMES`.
+    pub(super) dns_lookups: [AtomicU64; LOOKUP_OUTCOMES.len()],
     /// Counts of exported and dropped trace spans.
     pub spans: SpanCounts,
     sent_bytes_taken: AtomicU64,
@@ -268,6 +282,7 @@ impl Default for Traffic {
             received: PerKind::default(),
             received_bytes: AtomicU64::new(0),
             last_backup: Mutex::default(),
+            dns_lookups: Default::default(),
             spans: SpanCounts::default(),
             sent_bytes_taken: AtomicU64::new(0),
         }
@@ -278,6 +293,17 @@ impl Traffic {
     /// Records that a client has just stored a backup.
     pub fn backup_succeeded(&self) {
         *self.last_backup.lock() = Some(Moment::now());
+    }
+
+    /// Records a DNS lookup of a service.
+    pub fn record_dns_lookup(&self, outcome: LookupOutcome) {
+        let [current, stale, failed] = &self.dns_lookups;
+        let counter = match outcome {
+            LookupOutcome::Current => current,
+            LookupOutcome::Stale => stale,
+            LookupOutcome::Failed => failed,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records a completed operation.

@@ -14,7 +14,7 @@ def collected(context):
     run("put", "mail/1", "to ann", "--collection", "jobs")
     run("put", "mail/2", "to bob", "--collection", "jobs", "--ttl", "60s")
     quiet = subprocess.DEVNULL
-    command = [program, "--endpoint", nodes[1][0], "register", "web", "10.9.8.7:80"]
+    command = [program, "--endpoint", nodes[1][0], "register", "web", "10.9.8.7:80", "--tag", "<b>v2</b>", "--meta", "zone=a"]
     service = subprocess.Popen(command, stdout=quiet, stderr=quiet)
     try:
         tab = watched(context, nodes[0][0], "collections")
@@ -32,6 +32,8 @@ def collected(context):
         expect(tab.get_by_role("table", name="Leases")).to_contain_text("mail/2")
         services = tab.get_by_role("table", name="Services")
         expect(services).to_contain_text("10.9.8.7:80")
+        expect(services).to_contain_text("<b>v2</b>")
+        expect(services).to_contain_text("zone=a")
     finally:
         service.terminate()
         service.wait()

@@ -1,0 +1,53 @@
+//! Turns the results of single checks into a state of health that does not flap.
+
+use super::registration::Health;
+
+/// Counts consecutive results.
+#[derive(Debug)]
+pub(super) struct Thresholds {
+    successes_needed: u32,
+    failures_needed: u32,
+    is_healthy: bool,
+    /// Consecutive results that contradict `is_healthy`.
+    streak: u32,
+}
+
+impl Thresholds {
+    /// A service starts as unhealthy.
+    pub(super) fn new(successes_needed: u32, failures_needed: u32) -> Thresholds {
+        Thresholds { successes_needed, failures_needed, is_healthy: false, streak: 0 }
+    }
+
+    /// Records a result. Returns it if it is the service's health now, and `None` while it is below its threshold.
+    pub(super) fn record(&mut self, result: Result<(), String>) -> Health {
+        if result.is_ok() != self.is_healthy {
+            self.streak += 1;
+            if self.streak < if self.is_healthy { self.failures_needed } else { self.successes_needed } {
+                return None;
+            }
+        }
+        (self.is_healthy, self.streak) = (result.is_ok(), 0);
+        Some(result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `+` is a success and `-` a failure. In the output, `.` means no change.
+    fn states(successes: u32, failures: u32, results: &str) -> String {
+        let mut thresholds = Thresholds::new(successes, failures);
+        let mut record = |result| thresholds.record(if result == '+' { Ok(()) } else { Err(String::new()) });
+        results
+            .chars()
+            .map(|result| record(result).map_or('.', |state| if state.is_ok() { '+' } else { '-' }))
+            .collect()
+    }
+
+    #[test]
+    fn only_consecutive_results_change_the_health() {
+        assert_eq!(states(1, 1, "+-+--"), "+-+--");
+        assert_eq!(states(2, 3, "+-++--+---+-++"), ".-.+..+..-.-.+");
+    }
+}

@@ -1,0 +1,215 @@
+//! The registered services at one revision, indexed by name.
+//!
+//! Invariants:
+//! 1. Its size is bounded. An instance that does not fit is left out, and the snapshot is then marked as incomplete.
+//! 2. [`Snapshot::index_of`] rises whenever the instances of that service change.
+//!
+//! A clone shares the services, and a change copies only the service that it touches.
+
+use super::{Details, instance_of};
+use std::collections::BTreeMap;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use store::collection::CollectionItem;
+
+/// The approximate memory of an instance without its texts, and of each text without its bytes.
+const INSTANCE_BYTES: usize = 256;
+const TEXT_BYTES: usize = 48;
+
+/// A healthy instance of a service.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Instance {
+    /// Its key in the collection.
+    pub key: String,
+    /// The name of its service.
+    pub service: String,
+    /// Where clients reach it.
+    pub address: SocketAddr,
+    /// Its check, tags and metadata.
+    pub details: Details,
+    /// The revision that created its key.
+    pub create_revision: u64,
+    /// The revision that last wrote its key.
+    pub mod_revision: u64,
+}
+
+impl Instance {
+    /// Its approximate size in memory.
+    pub fn size_bytes(&self) -> usize {
+        let Details { check, tags, meta } = &self.details;
+        let meta = meta.iter().flat_map(|(name, value)| [name, value]);
+        let texts = [&self.key, &self.key, &self.service, check].into_iter().chain(tags).chain(meta);
+        INSTANCE_BYTES + texts.map(|text| TEXT_BYTES + text.len()).sum::<usize>()
+    }
+}
+
+/// A service with at least one instance.
+#[derive(Clone, Debug, Default)]
+pub struct Service {
+    index: u64,
+    /// By address and key: two keys can spell the same IPv6 address.
+    instances: BTreeMap<(SocketAddr, String), Arc<Instance>>,
+}
+
+impl Service {
+    /// Its instances in the order of their addresses, IPv4 first.
+    pub fn instances(&self) -> impl Iterator<Item = &Instance> {
+        self.instances.values().map(Arc::as_ref)
+    }
+
+    /// Its instances of one address family, in the order of their addresses.
+    pub fn instances_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = &Instance> {
+        let first_ipv6 = (SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), String::new());
+        let range =
+            if is_ipv4 { self.instances.range(..first_ipv6) } else { self.instances.range(first_ipv6..) };
+        range.map(|(_, instance)| instance.as_ref())
+    }
+}
+
+/// All services at one revision of the collection.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    revision: u64,
+    services: BTreeMap<String, Arc<Service>>,
+    /// The last revision at which a service may have lost its last instance.
+    removed_at: u64,
+    bytes_left: usize,
+    is_complete: bool,
+}
+
+impl Snapshot {
+    /// An empty snapshot that holds up to `bytes_max`.
+    pub fn new(revision: u64, bytes_max: usize) -> Snapshot {
+        Snapshot {
+            revision,
+            services: BTreeMap::new(),
+            removed_at: revision,
+            bytes_left: bytes_max,
+            is_complete: true,
+        }
+    }
+
+    /// The revision of the collection.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether every instance has fitted.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// The service with exactly this name.
+    pub fn service(&self, name: &str) -> Option<&Service> {
+        self.services.get(name).map(Arc::as_ref)
+    }
+
+    /// All services, in the order of their names.
+    pub fn services(&self) -> impl Iterator<Item = (&str, &Service)> {
+        self.services.iter().map(|(name, service)| (name.as_str(), service.as_ref()))
+    }
+
+    /// A revision since which this service has not changed. The service need not exist.
+    pub fn index_of(&self, name: &str) -> u64 {
+        self.service(name).map_or(self.removed_at, |service| service.index)
+    }
+
+    /// Moves to a later revision, to which the following calls of [`Snapshot::apply`] belong.
+    pub fn advance(&mut self, revision: u64) {
+        self.revision = self.revision.max(revision);
+    }
+
+    /// Adds or replaces an instance, or removes it if the item has no value. Keys that name no instance are ignored.
+    pub fn apply(&mut self, item: &CollectionItem) {
+        let Ok(key) = core::str::from_utf8(item.key.as_bytes()) else { return };
+        let Some((name, address)) = instance_of(key) else { return };
+        let service = Arc::make_mut(self.services.entry(name.to_owned()).or_default());
+        service.index = self.revision;
+        let position = (address, key.to_owned());
+        self.bytes_left += service.instances.remove(&position).map_or(0, |old| old.size_bytes());
+        if let Some(value) = &item.value {
+            let instance = Instance {
+                key: key.to_owned(),
+                service: name.to_owned(),
+                address,
+                details: Details::from_value(value),
+                create_revision: item.create_revision,
+                mod_revision: item.mod_revision,
+            };
+            match self.bytes_left.checked_sub(instance.size_bytes()) {
+                Some(left) => {
+                    self.bytes_left = left;
+                    service.instances.insert(position, Arc::new(instance));
+                }
+                None => self.is_complete = false,
+            }
+        }
+        if service.instances.is_empty() {
+            self.services.remove(name);
+            self.removed_at = self.revision;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store::{Key, LeaseId, Value};
+
+    /// Writes or deletes a key in the next revision.
+    fn change(snapshot: &mut Snapshot, key: &str, exists: bool) {
+        let revision = snapshot.revision() + 1;
+        snapshot.advance(revision);
+        snapshot.apply(&CollectionItem {
+            key: Key::new(key.as_bytes()),
+            value: exists.then(|| Value::string("")),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: LeaseId::NONE,
+        });
+    }
+
+    fn keys(snapshot: &Snapshot, is_ipv4: bool) -> Vec<&str> {
+        snapshot.service("web").unwrap().instances_of_family(is_ipv4).map(|i| i.key.as_str()).collect()
+    }
+
+    #[test]
+    fn the_index_of_a_service_rises_only_with_its_own_changes() {
+        let mut snapshot = Snapshot::new(5, 1 << 20);
+        let mut indexes = vec![snapshot.index_of("web")];
+        for (key, exists) in
+            [("web/10.0.0.1:80", true), ("db/10.0.0.1:5", true), ("web/10.0.0.1:80", false), ("x", true)]
+        {
+            change(&mut snapshot, key, exists);
+            indexes.push(snapshot.index_of("web"));
+        }
+        assert_eq!(indexes, [5, 6, 6, 8, 8]);
+        assert_eq!(snapshot.services().map(|(name, _)| name).collect::<Vec<_>>(), ["db"]);
+    }
+
+    #[test]
+    fn two_spellings_of_an_address_are_two_instances_and_clones_do_not_change() {
+        let mut snapshot = Snapshot::new(1, 1 << 20);
+        for key in ["web/[fd00::3]:80", "web/[fd00:0::3]:80", "web/10.0.0.10:80", "web/10.0.0.9:80"] {
+            change(&mut snapshot, key, true);
+        }
+        let before = snapshot.clone();
+        change(&mut snapshot, "web/[fd00::3]:80", false);
+        assert_eq!(keys(&snapshot, true), ["web/10.0.0.9:80", "web/10.0.0.10:80"]);
+        assert_eq!((keys(&snapshot, false), keys(&before, false).len()), (vec!["web/[fd00:0::3]:80"], 2));
+    }
+
+    #[test]
+    fn an_instance_beyond_the_bound_makes_it_incomplete() {
+        let mut snapshot = Snapshot::new(1, 1000);
+        for exists in [true, true, false].repeat(10) {
+            change(&mut snapshot, "web/10.0.0.1:80", exists);
+        }
+        change(&mut snapshot, "web/10.0.0.1:80", true);
+        change(&mut snapshot, "web/10.0.0.2:80", true);
+        assert!(snapshot.is_complete(), "replaced and removed instances free their space");
+        change(&mut snapshot, "web/10.0.0.3:80", true);
+        assert_eq!((snapshot.is_complete(), keys(&snapshot, true).len()), (false, 2));
+    }
+}
