@@ -15,4 +15,4 @@ use http_server::protocol::Constructor;
 
 /// The protocols of the client port. The first that claims a path serves it.
 pub const PROTOCOLS: &[Constructor] =
-    &[grpc::protocol, etcd::protocol, scalaris::protocol, dashboard::protocol];
+    &[grpc::protocol, etcd::protocol, scalaris::protocol, consul::protocol, dashboard::protocol];

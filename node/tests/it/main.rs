@@ -11,6 +11,7 @@ mod collections;
 mod common;
 mod connection_limits;
 mod connections;
+mod consul;
 mod csrf;
 mod data_commands;
 mod draining;

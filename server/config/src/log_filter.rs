@@ -10,7 +10,7 @@ use crate::suggestion;
 use errors::text::trimmed;
 
 /// The crates of the server. In a filter, `kvnode` stands for all of them.
-const SERVER_CRATES: [&str; 12] = [
+const SERVER_CRATES: [&str; 13] = [
     "auth",
     "telemetry",
     "storage",
@@ -21,6 +21,7 @@ const SERVER_CRATES: [&str; 12] = [
     "etcd",
     "scalaris",
     "dns",
+    "consul",
     "erlang",
     "dashboard",
 ];

@@ -1,0 +1,85 @@
+//! Consul's API on a real node: blocking queries, tokens and errors. `tests/e2e/suite/consul` compares it with Consul.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::common::http1::{self, Headers, Response};
+use crate::processes::{Node, address, kvnode, wait};
+use std::thread;
+use std::time::{Duration, Instant};
+
+fn request(node: &Node, method: &str, path: &str, headers: Headers<'_>) -> Response {
+    http1::block_on(http1::request((node.ip, 8000).into(), method, path, headers, "")).unwrap()
+}
+
+fn get(node: &Node, path: &str) -> Response {
+    request(node, "GET", path, &[])
+}
+
+fn edit(node: &Node, args: &[&str]) {
+    assert_eq!(node.run_cli(&[args, &["--collection", "services"]].concat()).0, Some(0));
+}
+
+#[test]
+fn a_blocking_query_ends_with_a_change_of_its_service_or_at_its_timeout() {
+    let node = Node::start(217, 217, "");
+    let watch =
+        |index: &str, wait: &str| get(&node, &format!("/v1/health/service/web?index={index}&wait={wait}"));
+    let empty = get(&node, "/v1/health/service/web");
+    assert_eq!((empty.status, &*empty.body), (200, "[]"));
+    let mut index = empty.header("x-consul-index").to_owned();
+
+    for (change, instances) in [(&["put", "web/10.2.1.7:80", ""][..], 1), (&["del", "web/10.2.1.7:80"], 0)] {
+        edit(&node, &["put", "db/10.2.1.8:5432", ""]);
+        let began = Instant::now();
+        assert_eq!(watch(&index, "200ms").header("x-consul-index"), index, "another service has changed");
+        assert!(began.elapsed() >= Duration::from_millis(200));
+
+        let changed = thread::scope(|scope| {
+            let waiting = scope.spawn(|| watch(&index, "60s"));
+            edit(&node, change);
+            waiting.join().unwrap()
+        });
+        assert_eq!(changed.body.matches("\"Port\":80").count(), instances, "{changed:?}");
+        assert!(began.elapsed() < Duration::from_secs(60));
+        assert_eq!(watch(&index, "60s").body, changed.body, "an old index does not block");
+        index = changed.header("x-consul-index").to_owned();
+    }
+
+    let unsupported = request(&node, "PUT", "/v1/kv/a", &[]);
+    assert!(
+        unsupported.status == 501 && unsupported.body.contains("/v1/kv/a is not supported"),
+        "{unsupported:?}"
+    );
+}
+
+#[test]
+fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
+    let dir = std::env::temp_dir().join(format!("kvnode-consul-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
+    let users = dir.join("users.toml").display().to_string();
+    let user = |args: &[&str]| {
+        let out = kvnode().args(["user", "--users", &users]).args(args).output().unwrap();
+        assert!(out.status.success(), "{out:?}");
+        String::from_utf8(out.stdout).unwrap().trim().to_owned()
+    };
+    let (reader, other) =
+        (user(&["add", "reader", "--read", "services"]), user(&["add", "other", "--write", "jobs"]));
+    let node = Node::spawn(218, address(218).to_string(), "", &["--users", &users]);
+    wait("the node is ready", || node.is_ready());
+
+    for path in ["/v1/catalog/services", "/v1/health/state/any", "/v1/agent/self", "/v1/status/peers"] {
+        for (token, status) in [(&*reader, 200), (&other, 403), ("wrong", 403), ("", 403)] {
+            assert_eq!(get(&node, &format!("{path}?stale&token={token}")).status, status, "{path}");
+            for header in [("x-consul-token", token), ("authorization", &format!("Bearer {token}"))] {
+                assert_eq!(request(&node, "GET", path, &[header]).status, status, "{path} with {}", header.0);
+            }
+        }
+    }
+    let revoked = thread::scope(|scope| {
+        let waiting =
+            scope.spawn(|| get(&node, &format!("/v1/catalog/services?index=1000&wait=60s&token={reader}")));
+        user(&["remove", "reader"]);
+        waiting.join().unwrap()
+    });
+    assert!(revoked.status == 403 && revoked.body.starts_with("ACL not found\n"), "{revoked:?}");
+    std::fs::remove_dir_all(dir).unwrap();
+}

@@ -1,0 +1,106 @@
+//! The read side of Consul's HTTP API, under `/v1/` on the client port (`docs/consul.md`).
+//!
+//! Invariants:
+//! 1. A request without `stale` is linearizable.
+//! 2. Every route needs read permission on the collection `services`, and a blocking query checks it again before it answers.
+//! 3. What is not supported is an error with status 501. Clients would take a 404 for a missing key, and an ignored filter for a match.
+//!
+//! `endpoint` and `params` parse a request, `read` waits for the catalog, and `catalog` and `agent` build the JSON.
+
+mod agent;
+mod catalog;
+mod endpoint;
+mod params;
+mod read;
+mod response;
+
+use auth::{Caller, Permission};
+use endpoint::Endpoint;
+use errors::Diagnostic;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http_server::body::{ClientBody, drain_request};
+use http_server::pages;
+use http_server::protocol::{Protocol, ProtocolSetup, ResponseFuture, Route};
+use params::Params;
+use response::Error;
+use runtime::offload;
+use service::Api;
+use service::discovery::{COLLECTION, Instance};
+use std::io;
+use tonic::body::Body;
+
+struct ConsulProtocol(Api);
+
+/// Consul's API on a node's client port.
+pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    Ok(Box::new(ConsulProtocol(setup.api.clone())))
+}
+
+impl Protocol for ConsulProtocol {
+    /// The router does not authenticate, because Consul's clients have their own ways to send a token.
+    fn route(&self, path: &str) -> Option<Route> {
+        path.starts_with("/v1/").then(Route::default)
+    }
+
+    fn call(&self, _: Caller, request: Request<ClientBody>) -> ResponseFuture {
+        let api = self.0.clone();
+        Box::pin(offload::run_call(async move {
+            let (head, body) = request.into_parts();
+            let response = answer(&api, &head).await.unwrap_or_else(Error::into_response);
+            Ok(drain_request(response, body))
+        }))
+    }
+
+    fn error_response(&self, _: &str, report: &Diagnostic) -> Response<Body> {
+        Error::from(report.clone()).into_response()
+    }
+}
+
+async fn answer(api: &Api, head: &Parts) -> Result<Response<Body>, Error> {
+    let endpoint = Endpoint::parse(head.uri.path())?;
+    match head.method {
+        Method::GET | Method::HEAD => {}
+        Method::OPTIONS => return Ok(pages::options()),
+        _ => return Err(Error::method_not_allowed(&head.method)),
+    }
+    let params = Params::parse(head.uri.query().unwrap_or_default())?;
+    let caller = authenticate(api, head, &params)?;
+    authorize(&caller)?;
+    let datacenter = api.info().datacenter.as_str();
+    if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter)) {
+        return Err(Error::unknown_datacenter(other, datacenter));
+    }
+    match endpoint {
+        Endpoint::Catalog(selection) => {
+            let view = read::read(api, &caller, &selection, &params).await?;
+            let instances = selection.instances(&view.snapshot, &params);
+            offload::charge(instances.iter().copied().map(Instance::size_bytes).sum()).await;
+            let mut response = catalog::render(&selection, &instances, datacenter, &params)?;
+            response::add_query_headers(&mut response, selection.index(&view.snapshot), &view, &params);
+            Ok(response)
+        }
+        Endpoint::Datacenters => response::json(&[datacenter], &params),
+        Endpoint::AgentSelf => response::json(&agent::describe(api).await?, &params),
+        Endpoint::Leader => response::json(&agent::leader(api).await?, &params),
+        Endpoint::Peers => response::json(&agent::peers(api).await?, &params),
+    }
+}
+
+/// As in Consul, the parameter `token` wins over `X-Consul-Token`, and that over `Authorization`.
+fn authenticate(api: &Api, head: &Parts, params: &Params) -> Result<Caller, Diagnostic> {
+    let header =
+        head.headers.get("x-consul-token").map(HeaderValue::as_bytes).filter(|token| !token.is_empty());
+    let Some(token) = params.token.as_deref().map(str::as_bytes).or(header) else {
+        return api.info().access.authenticate(&head.headers, &head.extensions);
+    };
+    // A token that cannot be a header is nobody's.
+    let bearer =
+        HeaderValue::from_bytes(&[b"Bearer ", token].concat()).unwrap_or(HeaderValue::from_static("Bearer "));
+    api.info().access.authenticate(&HeaderMap::from_iter([(AUTHORIZATION, bearer)]), &head.extensions)
+}
+
+fn authorize(caller: &Caller) -> Result<(), Diagnostic> {
+    caller.authorize(Permission::Read(COLLECTION.as_bytes()))
+}

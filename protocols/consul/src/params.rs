@@ -1,0 +1,148 @@
+//! The query parameters of a request. Unknown ones are ignored, as in Consul.
+
+use crate::response::{malformed, not_supported};
+use core::time::Duration;
+use errors::{Diagnostic, abbreviate};
+use percent_encoding::percent_decode_str;
+
+/// Consul's default and limit for `wait`.
+const WAIT_DEFAULT: Duration = Duration::from_secs(300);
+const WAIT_MAX: Duration = Duration::from_secs(600);
+/// Each `tag` is compared with every instance.
+const TAGS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// Linearizable, which is more than Consul's default promises.
+    #[default]
+    Default,
+    Consistent,
+    /// From the node's catalog, if that is no older than this.
+    Stale(Duration),
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Params {
+    /// The query blocks until its index exceeds this one. 0 does not block.
+    pub(crate) index: u64,
+    pub(crate) wait: Duration,
+    pub(crate) consistency: Consistency,
+    /// An instance must have all of them.
+    pub(crate) tags: Vec<String>,
+    pub(crate) has_node_meta: bool,
+    pub(crate) datacenter: Option<String>,
+    pub(crate) token: Option<String>,
+    pub(crate) is_pretty: bool,
+}
+
+impl Params {
+    pub(crate) fn parse(query: &str) -> Result<Params, Diagnostic> {
+        let mut params = Params::default();
+        let (mut is_stale, mut is_consistent, mut age_max) = (false, false, Duration::ZERO);
+        for pair in query.split('&') {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let (name, value) = (decode(name), decode(value));
+            let invalid = |expected: &str| {
+                malformed(format!("{name} is \"{}\", which is not {expected}", abbreviate(&value)))
+            };
+            let duration = || config::duration(&value).map_err(|_| invalid("a duration such as 30s"));
+            match (name.as_str(), value.as_str()) {
+                // A flag counts whatever its value.
+                ("stale", _) => is_stale = true,
+                ("consistent", _) => is_consistent = true,
+                ("pretty", _) => params.is_pretty = true,
+                (_, "") | ("ns" | "partition", "default") => {}
+                ("index", _) => params.index = value.parse().map_err(|_| invalid("a number"))?,
+                ("wait", _) => params.wait = duration()?.min(WAIT_MAX),
+                ("max_stale", _) => age_max = duration()?,
+                // Every registered instance is passing.
+                ("passing", _) if !is_boolean(&value) => return Err(invalid("true or false")),
+                ("tag", _) if params.tags.len() == TAGS_MAX => {
+                    return Err(invalid(&format!("among the first {TAGS_MAX} tags")));
+                }
+                ("tag", _) => params.tags.push(value),
+                ("node-meta", _) => params.has_node_meta = true,
+                ("dc", _) => params.datacenter = Some(value),
+                ("token", _) => params.token = Some(value),
+                ("filter", _) => {
+                    return Err(not_supported(
+                        "the parameter filter",
+                        "select instances with the parameter tag",
+                    ));
+                }
+                ("ns" | "partition" | "peer" | "sameness-group", _) => {
+                    return Err(not_supported(
+                        &format!("the parameter {name}"),
+                        "leave it out: a ring has one catalog",
+                    ));
+                }
+                _ => {}
+            }
+        }
+        if params.wait.is_zero() {
+            params.wait = WAIT_DEFAULT;
+        }
+        params.consistency = match (is_stale || !age_max.is_zero(), is_consistent) {
+            (true, true) => return Err(malformed("stale and consistent exclude each other".to_owned())),
+            (true, false) if age_max.is_zero() => Consistency::Stale(Duration::MAX),
+            (true, false) => Consistency::Stale(age_max),
+            (false, true) => Consistency::Consistent,
+            (false, false) => Consistency::Default,
+        };
+        Ok(params)
+    }
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
+}
+
+/// The spellings that Go accepts.
+fn is_boolean(text: &str) -> bool {
+    ["1", "0", "t", "f", "true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn the_queries_of_real_clients_are_understood() {
+        let params =
+            Params::parse("index=7&stale=&wait=120000ms&tag=a%3Db+c&tag=d&passing=1&filter=&near=_agent")
+                .unwrap();
+        assert_eq!((params.index, params.wait), (7, Duration::from_secs(120)));
+        assert_eq!(
+            (params.consistency, params.tags),
+            (Consistency::Stale(Duration::MAX), vec!["a=b c".into(), "d".into()])
+        );
+        for (query, wait_s) in
+            [("", 300), ("wait=0s", 300), ("wait=15.0s", 15), ("wait=1m30s", 90), ("wait=2h", 600)]
+        {
+            assert_eq!(Params::parse(query).unwrap().wait, Duration::from_secs(wait_s), "{query}");
+        }
+        assert_eq!(
+            Params::parse("max_stale=5s").unwrap().consistency,
+            Consistency::Stale(Duration::from_secs(5))
+        );
+    }
+
+    #[test]
+    fn invalid_and_unsupported_parameters_are_errors() {
+        let status = |query: &str| Params::parse(query).unwrap_err().code.http;
+        for query in ["index=-1", "wait=5", "passing=x", "stale&consistent", &"tag=a&".repeat(65)] {
+            assert_eq!(status(query), 400, "{query}");
+        }
+        for query in ["filter=Service.Port==80", "ns=team", "peer=other"] {
+            assert_eq!(status(query), 501, "{query}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_query_has_a_bounded_wait_or_an_error(query in "((wait|index|max_stale|tag|%|.)=?[0-9a-z%.+-]{0,24}&?){0,4}") {
+            prop_assert!(Params::parse(&query).ok().is_none_or(|params| params.wait <= WAIT_MAX));
+        }
+    }
+}
