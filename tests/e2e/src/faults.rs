@@ -82,13 +82,7 @@ impl Ring {
     /// Builds the network, but starts no node yet.
     pub fn prepare(flags: &[&str]) -> Res<Ring> {
         for (index, address) in ADDRESSES.iter().enumerate() {
-            let name = namespace(index);
-            ip(&format!("netns add {name}"))?;
-            ip(&format!("link add {name} type veth peer name eth0 netns {name}"))?;
-            ip(&format!("link set {name} master machines up"))?;
-            ip(&format!("-n {name} address add {address}/24 dev eth0"))?;
-            ip(&format!("-n {name} link set eth0 up"))?;
-            ip(&format!("-n {name} link set lo up"))?;
+            add_namespace(&namespace(index), *address)?;
         }
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let program = kvnode()?.to_owned();
@@ -214,14 +208,7 @@ impl Ring {
         match fault {
             Fault::Kill => self.take(index)?.kill(),
             Fault::Pause => self.node(index)?.signal("STOP"),
-            // Packets to and from the bridge's own address do not pass the forward hook.
-            Fault::Partition => nft(&format!(
-                "add table bridge faults; \
-                 add chain bridge faults cut {{ type filter hook forward priority 0; }}; \
-                 add rule bridge faults cut ip saddr {0} drop; \
-                 add rule bridge faults cut ip daddr {0} drop",
-                self.ip(index)
-            )),
+            Fault::Partition => cut_off(self.ip(index)),
         }
     }
 
@@ -230,7 +217,7 @@ impl Ring {
         match fault {
             Fault::Kill => self.spawn(index)?,
             Fault::Pause => self.node(index)?.signal("CONT")?,
-            Fault::Partition => nft("delete table bridge faults")?,
+            Fault::Partition => reconnect()?,
         }
         self.wait_healthy()
     }
@@ -289,6 +276,32 @@ impl Ring {
 /// Why faults cannot be injected on this machine, if so.
 pub fn missing() -> Option<String> {
     crate::machines::network_missing().or_else(|| output(Command::new("nft").arg("--version")).err())
+}
+
+/// Adds a network namespace with this address on the bridge, for `ip netns exec`.
+pub fn add_namespace(name: &str, address: Ipv4Addr) -> Res<()> {
+    ip(&format!("netns add {name}"))?;
+    ip(&format!("link add {name} type veth peer name eth0 netns {name}"))?;
+    ip(&format!("link set {name} master machines up"))?;
+    ip(&format!("-n {name} address add {address}/24 dev eth0"))?;
+    ip(&format!("-n {name} link set eth0 up"))?;
+    ip(&format!("-n {name} link set lo up"))
+}
+
+/// Drops the packets between this address and all other namespaces, until [`reconnect`].
+pub fn cut_off(address: Ipv4Addr) -> Res<()> {
+    // Packets to and from the bridge's own address do not pass the forward hook.
+    nft(&format!(
+        "add table bridge faults; \
+         add chain bridge faults cut {{ type filter hook forward priority 0; }}; \
+         add rule bridge faults cut ip saddr {address} drop; \
+         add rule bridge faults cut ip daddr {address} drop"
+    ))
+}
+
+/// Ends every [`cut_off`].
+pub fn reconnect() -> Res<()> {
+    nft("delete table bridge faults")
 }
 
 /// The name of a node's network namespace, and of its port on the bridge.

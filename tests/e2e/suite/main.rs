@@ -9,6 +9,7 @@ mod backup;
 mod browser;
 mod clocks;
 mod connections;
+mod consul;
 mod containers;
 mod copy_command;
 mod copy_from_etcd;
@@ -16,6 +17,7 @@ mod debian;
 mod deployment;
 mod discovery;
 mod dns;
+mod dns_outages;
 mod erlang_clients;
 mod erlang_frames;
 mod etcd;
@@ -67,6 +69,8 @@ enum Need {
     Dig,
     /// A private network, `dig`, and the program whose version this command prints, if any.
     Dns(&'static [&'static str]),
+    /// The same as `Dns`, and `curl`.
+    Consul(&'static [&'static str]),
     /// A private network, `erl`, a JDK and JInterface.
     Erlang,
     /// Machines with systemd.
@@ -117,6 +121,7 @@ impl Need {
             self,
             Need::Network
                 | Need::Dns(_)
+                | Need::Consul(_)
                 | Need::Erlang
                 | Need::Engines
                 | Need::Systemd
@@ -210,6 +215,27 @@ const CASES: &[Case] = &[
     concurrent("dns::unbound_resolves_through_faults", resolvers::unbound, Need::Dns(&["unbound", "-V"])),
     concurrent("dns::dnsmasq_resolves_and_fails_over", resolvers::dnsmasq, Need::Dns(&["dnsmasq", "-v"])),
     concurrent("dns::haproxy_follows_srv_records", resolvers::haproxy, Need::Dns(&["haproxy", "-v"])),
+    concurrent(
+        "dns::answers_continue_with_two_of_three_nodes_down",
+        dns_outages::two_of_three,
+        Need::Dns(&[]),
+    ),
+    case("dns::a_cut_off_node_without_a_replica_answers", dns_outages::one_of_seven, Need::Dns(&[])),
+    concurrent(
+        "consul::requests_are_answered_as_consul_does",
+        consul::compared::routes,
+        Need::Consul(&["consul", "version"]),
+    ),
+    concurrent(
+        "consul::prometheus_scrapes_through_the_loss_of_nodes",
+        consul::clients::prometheus,
+        Need::Consul(&[consul::clients::PROMETHEUS, "--version"]),
+    ),
+    concurrent(
+        "consul::traefik_routes_through_the_loss_of_nodes",
+        consul::clients::traefik,
+        Need::Consul(&["traefik", "version"]),
+    ),
     case("backup::a_bank_is_restored_to_its_total_despite_kills", backup::bank, Need::Nothing),
     concurrent(
         "backup::etcd_snapshots_of_both_releases_are_restored",
@@ -300,6 +326,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Engines => machines::engine_missing(),
         Need::Dig => discovery::missing(),
         Need::Dns(program) => dns::missing(program),
+        Need::Consul(program) => dns::missing(program).or_else(|| dns::missing(&["curl", "--version"])),
         Need::Erlang => erlang_clients::missing(),
         Need::Systemd => machines::systemd_missing(),
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| binary::previous_release().err()),

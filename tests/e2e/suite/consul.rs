@@ -1,0 +1,6 @@
+//! Consul's HTTP API, beside the real Consul and under its real clients.
+//!
+//! They run in a private network without a default route, and with their update checks and usage reports turned off.
+
+pub(crate) mod clients;
+pub(crate) mod compared;
