@@ -291,7 +291,7 @@ fn value() -> Value {
 }
 
 fn read_of(key: String) -> GetRequest {
-    GetRequest { key }
+    GetRequest { key, stale: None }
 }
 
 fn write_of(key: String) -> PutRequest {

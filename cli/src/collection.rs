@@ -2,11 +2,12 @@
 
 use super::client_error::diagnose;
 use super::output::{Format, Output, print_stderr, rows};
+use super::stale::StaleFlags;
 use super::{ClientOptions, cannot_print, json};
 use clap::Args;
 use client::{
-    Client, Collection, Compare, Condition, Deleted, Edit, EditOutcome, Entry, Item, Range, Revision, Span,
-    Summary, Value,
+    Client, Collection, Compare, Condition, Deleted, Edit, EditOutcome, Entry, Item, Page, Range, Revision,
+    Span, Stale, Summary, Value,
 };
 use errors::{Diagnostic, Exit, key_text};
 use serde_json::{Value as Json, json};
@@ -19,9 +20,28 @@ const PAGE_KEYS: u64 = 1000;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Reads a key of a collection, in the same form as a plain key.
-pub(super) async fn get(kv: &Client, collection: &str, key: &str) -> Result<Option<Entry>, Diagnostic> {
-    let item = kv.collection(collection).get(key).await.map_err(diagnose)?;
-    Ok(item.and_then(|i| Some(Entry { value: i.value?, version: i.changed })))
+pub(super) async fn get(
+    kv: &Client,
+    collection: &str,
+    key: &str,
+    stale: StaleFlags,
+) -> Result<Stale<Option<Entry>>, client::Error> {
+    let page = read_page(&kv.collection(collection), Range::of(Span::key(key)), stale).await?;
+    Ok(page
+        .map(|mut page| page.items.pop().and_then(|i| Some(Entry { value: i.value?, version: i.changed }))))
+}
+
+/// Reads a range as the flags say. Only a stale read has an age.
+pub(super) async fn read_page(
+    collection: &Collection,
+    range: Range,
+    stale: StaleFlags,
+) -> Result<Stale<Page>, client::Error> {
+    if stale.is_set() {
+        collection.range_stale(range, stale.max_age).await
+    } else {
+        Ok(Stale { value: collection.range(range).await?, age: None })
+    }
 }
 
 fn compare(key: &str, condition: Condition) -> Option<Compare> {
@@ -127,14 +147,18 @@ pub(super) struct Ls {
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
+    #[command(flatten)]
+    stale: StaleFlags,
 }
 
 impl Ls {
     /// Returns the keys, the revision they were read at, and whether there are more.
-    async fn read(&self, collection: &Collection) -> Result<(Vec<Item>, u64, bool), client::Error> {
+    async fn read(&self, collection: &Collection) -> Result<Stale<(Vec<Item>, u64, bool)>, client::Error> {
         let limit = self.limit.unwrap_or(u64::MAX).max(1);
         let prefix = self.prefix.as_deref().unwrap_or_default();
         let (mut items, mut revision): (Vec<Item>, u64) = (Vec::new(), self.revision);
+        // The first page fixes the revision, and thereby the age.
+        let mut first_age = None;
         loop {
             let found = u64::try_from(items.len()).unwrap_or(u64::MAX);
             let mut range =
@@ -145,21 +169,28 @@ impl Ls {
             if let Some(last) = items.last() {
                 range = range.after(&last.key);
             }
-            let page = collection.range(range).await?;
+            let Stale { value: page, age } = read_page(collection, range, self.stale).await?;
+            let age = *first_age.get_or_insert(age);
             revision = page.revision;
             items.extend(page.items);
             let found = u64::try_from(items.len()).unwrap_or(u64::MAX);
             if !page.is_more || found >= limit {
-                return Ok((items, revision, page.is_more));
+                return Ok(Stale { value: (items, revision, page.is_more), age });
             }
         }
     }
 
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        if self.stale.is_set() && self.collection.is_none() {
+            let (message, cause) =
+                ("a stale read needs a collection", "only their leaders list the collections");
+            return Err(Diagnostic::new(errors::USAGE, message, cause, "add --collection NAME"));
+        }
         let kv = target.connect().await?;
         let Some(name) = &self.collection else { return list_collections(&kv).await };
         let collection = kv.collection(name);
-        let (items, revision, is_more) = self.read(&collection).await.map_err(diagnose)?;
+        let Stale { value: (items, revision, is_more), age } =
+            self.read(&collection).await.map_err(diagnose)?;
         let mut plain = String::new();
         let mut table = Vec::new();
         for item in &items {
@@ -185,7 +216,7 @@ impl Ls {
         if items.is_empty() {
             output.notes.push(format!("no matching keys in the collection \"{}\"", key_text(name)));
         }
-        Ok(output)
+        Ok(self.stale.annotate(output, age))
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::client_error::{diagnose, not_found};
 use super::output::{Output, rows};
+use super::stale::StaleFlags;
 use super::{ClientOptions, collection, json};
 use clap::Args;
-use client::{Client, Condition, Data, Error, Value};
+use client::{Client, Condition, Data, Error, Stale, Value};
 use errors::Diagnostic;
 use errors::text::decode;
 use serde_json::json;
@@ -81,13 +82,16 @@ impl ClientOptions {
 
 /// Read a key.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode get greeting\n  kvnode get greeting -o json")]
+#[command(after_help = "Examples:\n  kvnode get greeting\n  kvnode get greeting -o json\n  \
+    kvnode get greeting --stale --max-age 5m")]
 pub(super) struct Get {
     /// The key
     key: String,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
+    #[command(flatten)]
+    stale: StaleFlags,
 }
 
 /// Write a key.
@@ -202,11 +206,13 @@ fn written(what: &str, key: &str, version: u64) -> Output {
 impl Get {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let kv = target.connect().await?;
-        let entry = match &self.collection {
-            Some(name) => collection::get(&kv, name, &self.key).await?,
-            None => kv.get(&self.key).await.map_err(diagnose)?,
+        let read = match (&self.collection, self.stale.is_set()) {
+            (Some(name), _) => collection::get(&kv, name, &self.key, self.stale).await,
+            (None, true) => kv.get_stale(&self.key, self.stale.max_age).await,
+            (None, false) => kv.get(&self.key).await.map(|value| Stale { value, age: None }),
         };
-        let Some(entry) = entry else { return Err(not_found(&self.key)) };
+        let Stale { value: entry, age } = read.map_err(diagnose)?;
+        let Some(entry) = entry else { return Err(self.stale.annotate_error(not_found(&self.key), age)) };
         let data = entry.value.decode();
         let kind = entry.value.type_name();
         let shown = json::to_json(&data);
@@ -214,7 +220,7 @@ impl Get {
         let row =
             vec![errors::key_text(&self.key), entry.version.to_string(), kind.to_owned(), shown.to_string()];
         let table = rows(&["KEY", "VERSION", "TYPE", "VALUE"], vec![row]);
-        Ok(Output { plain: plain(&data), ..Output::new("", json, table) })
+        Ok(self.stale.annotate(Output { plain: plain(&data), ..Output::new("", json, table) }, age))
     }
 }
 

@@ -29,6 +29,7 @@ mod restore;
 mod salvage;
 mod services;
 mod show;
+mod stale;
 #[doc(hidden)]
 pub mod transfer;
 mod txn;

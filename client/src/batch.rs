@@ -24,7 +24,7 @@ impl Operation {
 
     /// As [`Client::get`].
     pub fn get(key: &str) -> Operation {
-        Operation::new(Op::Get(v1::GetRequest { key: key.to_owned() }))
+        Operation::new(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
     }
 
     /// As [`Client::put_if`].

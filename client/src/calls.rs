@@ -22,7 +22,7 @@ fn list(values: &[Value]) -> Vec<v1::Value> {
 impl Client {
     /// Returns the value and version of `key`, or `None` if it does not exist. Linearizable.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
-        let request = v1::GetRequest { key: key.to_owned() };
+        let request = v1::GetRequest { key: key.to_owned(), stale: None };
         let call = |c| {
             let request = request.clone();
             async move { kv(c).get(request).await }

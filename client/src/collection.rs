@@ -14,7 +14,9 @@ pub use watch::{Event, Revision, Watch};
 
 use crate::channel::Channel;
 use crate::error::Error;
+use crate::hedge::Retry;
 use crate::pool::Node;
+use crate::stale::{self, Stale};
 use crate::{Client, Value};
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
@@ -133,24 +135,64 @@ impl Collection {
 
     /// Reads keys at a single revision.
     pub async fn range(&self, range: Range) -> Result<Page, Error> {
-        let request = v1::RangeRequest { collection: self.name.to_string(), ..range.0 };
-        let (answer, node) = call!(self, true, range, request)?;
-        Page::of(answer, &node.address)
+        Ok(self.read_page(range, None).await?.value)
     }
 
     /// Reads all keys in `span` at a single revision, paginating as needed.
     pub async fn list(&self, span: Span) -> Result<Page, Error> {
+        Ok(self.read_all(span, None).await?.value)
+    }
+
+    /// Like [`Collection::get`], as a stale read: see [`Client::get_stale`].
+    pub async fn get_stale(
+        &self,
+        key: &str,
+        age_max: Option<Duration>,
+    ) -> Result<Stale<Option<Item>>, Error> {
+        Ok(self.range_stale(Range::of(Span::key(key)), age_max).await?.map(|mut page| page.items.pop()))
+    }
+
+    /// Like [`Collection::range`], as a stale read: see [`Client::get_stale`].
+    pub async fn range_stale(&self, range: Range, age_max: Option<Duration>) -> Result<Stale<Page>, Error> {
+        self.read_page(range, Some(v1::StaleRead::within(age_max))).await
+    }
+
+    /// Like [`Collection::list`], as a stale read: see [`Client::get_stale`].
+    pub async fn list_stale(&self, span: Span, age_max: Option<Duration>) -> Result<Stale<Page>, Error> {
+        self.read_all(span, Some(v1::StaleRead::within(age_max))).await
+    }
+
+    async fn read_page(&self, range: Range, stale: Option<v1::StaleRead>) -> Result<Stale<Page>, Error> {
+        let request = v1::RangeRequest { collection: self.name.to_string(), stale, ..range.0 };
+        let call = |channel| {
+            let request = request.clone();
+            async move {
+                CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).range(request).await
+            }
+        };
+        let (answer, node) = match stale {
+            Some(_) => self.client.hedge(stale::HEDGE_DELAY, Retry::UntilResponse, &self.name, call).await?,
+            None => self.run(true, call).await?,
+        };
+        let answer = answer.into_inner();
+        let staleness = answer.stale;
+        Ok(Stale::of(Page::of(answer, &node.address)?, staleness))
+    }
+
+    /// The first page fixes the revision, and thereby the age.
+    async fn read_all(&self, span: Span, stale: Option<v1::StaleRead>) -> Result<Stale<Page>, Error> {
         let range = Range::of(span).limit(PAGE_KEYS);
-        let mut all = self.range(range.clone()).await?;
+        let Stale { value: mut all, age } = self.read_page(range.clone(), stale).await?;
+        let any_age = stale.map(|_| v1::StaleRead::default());
         while all.is_more
             && let Some(last) = all.items.last()
         {
-            let next = self.range(range.clone().after(&last.key).at(all.revision)).await?;
+            let next = self.read_page(range.clone().after(&last.key).at(all.revision), any_age).await?.value;
             all.items.extend(next.items);
             all.is_more = next.is_more;
         }
         all.count = u64::try_from(all.items.len()).unwrap_or(u64::MAX);
-        Ok(all)
+        Ok(Stale { value: all, age })
     }
 
     /// Applies a conditional change to any number of keys atomically, in one revision, like etcd's `Txn`.

@@ -17,11 +17,34 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+/// How long a hedged call goes on after failures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retry {
+    UntilDeadline,
+    /// Once a node has responded with an error, each of the others gets one more attempt, and that error is reported.
+    UntilResponse,
+}
+
 impl Client {
     /// Runs an idempotent `call`, and adds an attempt at another node after every `delay` without an answer.
     pub(crate) async fn run_hedged<T, F, A>(
         &self,
         delay: Duration,
+        key: &str,
+        call: F,
+    ) -> Result<(T, Arc<Node>), Error>
+    where
+        F: Fn(Channel) -> A,
+        A: Future<Output = Result<T, Status>>,
+    {
+        self.hedge(delay, Retry::UntilDeadline, key, call).await
+    }
+
+    /// Like [`Client::run_hedged`], with a choice of when to give up.
+    pub(crate) async fn hedge<T, F, A>(
+        &self,
+        delay: Duration,
+        retry: Retry,
         key: &str,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
@@ -39,6 +62,7 @@ impl Client {
         let mut attempts = FuturesUnordered::new();
         let (mut next_start, mut backoff) = (begin, BACKOFF_MIN);
         let mut error = Error::CannotConnect { tried: Vec::new() };
+        let mut is_final = false;
         loop {
             if next_start <= Instant::now()
                 && let Some(node) = idle.pop_front()
@@ -55,7 +79,7 @@ impl Client {
                 Some(done) = attempts.next() => done,
                 () = sleep_until(deadline) => {
                     let silent = busy.first().map(|(node, _)| Error::timed_out(&node.address, begin.elapsed()));
-                    return Err(silent.unwrap_or(error));
+                    return Err(silent.filter(|_| !is_final).unwrap_or(error));
                 }
                 () = sleep_until(next_start), if !idle.is_empty() => continue,
             };
@@ -75,11 +99,14 @@ impl Client {
             if failed.is_connection {
                 node.start_cooldown();
             }
+            is_final |= retry == Retry::UntilResponse && !failed.is_connection;
             // Retrying cannot fix a wrong certificate or port.
-            if failed.is_safe_to_retry && !failed.error.is_tls_failure() {
+            if failed.is_safe_to_retry && !failed.error.is_tls_failure() && !is_final {
                 idle.push_back(node);
             }
-            error = failed.error;
+            if !is_final || !failed.is_connection {
+                error = failed.error;
+            }
             next_start = Instant::now();
             if untried == 0 {
                 next_start += jittered(backoff).min(delay);

@@ -29,6 +29,7 @@ mod hedge;
 mod pool;
 mod replication;
 mod route;
+mod stale;
 mod tls_connector;
 mod transaction;
 
@@ -42,6 +43,7 @@ pub use collection::{
 };
 pub use error::{Detail, Error, Outcome};
 pub use proto::v1;
+pub use stale::Stale;
 pub use store::{Condition, Data, Value};
 pub use tls::Files;
 pub use transaction::Transaction;

@@ -44,6 +44,8 @@ pub struct Config {
     pub rejoin_probe_interval: Duration,
     /// How often a leader checks for lagging members.
     pub leader_tick_interval: Duration,
+    /// The interval between freshness checks, which is the highest age of a replica on a healthy ring.
+    pub freshness_interval: Duration,
     /// The upper bound of the random delay before an election, without backoff.
     pub election_wait_max: Duration,
     /// How often a leader rechecks partitions that have not reached their target placement.
@@ -114,6 +116,7 @@ impl Default for Config {
             probation: Duration::from_millis(600),
             rejoin_probe_interval: Duration::from_millis(150),
             leader_tick_interval: Duration::from_millis(150),
+            freshness_interval: Duration::from_secs(1),
             election_wait_max: Duration::from_millis(150),
             rebalance_interval: Duration::from_millis(100),
             rebalance_delay: Duration::from_millis(50),

@@ -150,6 +150,22 @@ impl Gateway {
         partition: PartitionId,
         operation: GatewayOp,
     ) {
+        self.start(ctx, waiter, partition, operation);
+    }
+
+    /// Ends a read whose result is no longer needed, unless it has ended already.
+    pub(crate) fn cancel_read(&mut self, ctx: &mut Context, op_id: u64) {
+        self.complete(ctx, op_id, OperationResult::Unavailable(Duration::ZERO));
+    }
+
+    /// Like `begin`, and returns the operation's id.
+    pub(crate) fn start(
+        &mut self,
+        ctx: &mut Context,
+        waiter: Waiter,
+        partition: PartitionId,
+        operation: GatewayOp,
+    ) -> u64 {
         // A query of a collection may be a long poll.
         let poll_timeout = if matches!(operation, GatewayOp::Query(..)) {
             ctx.config.watch_poll_timeout
@@ -188,6 +204,7 @@ impl Gateway {
         }
         self.count += 1;
         self.send_attempt(ctx, op_id);
+        op_id
     }
 
     /// Reserves the sequence number of a transaction's decision, which is its id. `None` until the session

@@ -15,6 +15,7 @@ pub mod partition;
 mod rebalance;
 mod reclaim;
 mod replication;
+mod stale;
 mod txn;
 
 pub use config::Config;

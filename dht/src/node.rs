@@ -34,11 +34,14 @@ use crate::rebalance::Rebalancer;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::reclaim::Reclaim;
 use crate::replication::Replicas;
+use crate::stale::freshness::FreshnessChecks;
+use crate::stale::{Components, StaleReads};
 use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
 use messages::api::{Effect, Failure, Phase, Reply, Request, RequestId};
 use messages::backup::{BackupError, BackupRequest};
 use messages::message::Message;
+use messages::stale::{StaleTarget, Staleness};
 use messages::trace::Trace;
 use messages::tx::report::TxReport;
 use rand_chacha::ChaCha8Rng;
@@ -72,6 +75,8 @@ pub struct DhtNode {
     pub(crate) tx_recovery: TxnRecovery,
     inspections: Inspections,
     listings: Listings,
+    stale_reads: StaleReads,
+    freshness: FreshnessChecks,
     recovery: ForcedRecovery,
     reclaim: Reclaim,
     eligibility: LeaderEligibility,
@@ -145,6 +150,8 @@ impl DhtNode {
             tx_recovery: TxnRecovery::default(),
             inspections: Inspections::default(),
             listings: Listings::default(),
+            stale_reads: StaleReads::default(),
+            freshness: FreshnessChecks::default(),
             recovery: ForcedRecovery::default(),
             reclaim: Reclaim::default(),
             eligibility: LeaderEligibility::default(),
@@ -286,7 +293,7 @@ impl DhtNode {
                 let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
                 self.begin_operation(id, refused, at, operation(collection, query));
             }
-            Request::QueryLocal { collection, query } => self.query_local(id, &collection, &query),
+            Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(tx_request) => match self.not_ready() {
                 None => self.tx.begin(&mut self.ctx, &mut self.gateway, id, *tx_request),
                 Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
@@ -380,6 +387,12 @@ impl DhtNode {
         self.tx_recovery.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
         self.inspections.handle_timeout(ctx);
         self.listings.handle_timeout(ctx);
+        self.freshness.handle_timeout(ctx, &mut self.replicas);
+        self.stale_reads.handle_timeout(Components {
+            ctx,
+            replicas: &mut self.replicas,
+            gateway: &mut self.gateway,
+        });
         self.recovery.handle_timeout(ctx);
         self.upgrade.handle_timeout(ctx);
         if ctx.phase == Phase::Leaving || ctx.peers.is_stopping {
@@ -428,7 +441,8 @@ impl DhtNode {
         }
         if ctx.phase == Phase::Left {
             // Operations that clients have already started still run to completion.
-            let requests = [self.stopping.next_timeout(), self.upgrade.next_timeout()];
+            let requests =
+                [self.stopping.next_timeout(), self.upgrade.next_timeout(), self.stale_reads.next_timeout()];
             return requests
                 .into_iter()
                 .chain([self.gateway.next_timeout(), self.tx.next_timeout()])
@@ -442,7 +456,7 @@ impl DhtNode {
     }
 
     /// The next timeout of each component.
-    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 20] {
+    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 22] {
         let ctx = &self.ctx;
         [
             ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
@@ -458,6 +472,8 @@ impl DhtNode {
             ("tx_recovery", self.tx_recovery.next_timeout()),
             ("inspections", self.inspections.next_timeout()),
             ("listings", self.listings.next_timeout()),
+            ("stale_reads", self.stale_reads.next_timeout()),
+            ("freshness", self.freshness.next_timeout()),
             ("forced_recovery", self.recovery.next_timeout()),
             ("leaving", self.leaving.next_timeout(ctx)),
             ("stopping", self.stopping.next_timeout()),
@@ -502,16 +518,15 @@ impl DhtNode {
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
     }
 
-    /// Answers a query from this node's replica, without a quorum.
-    fn query_local(&mut self, id: RequestId, collection: &store::Key, query: &messages::collections::Query) {
-        let replica = self.replicas.get(self.ctx.partition(collection));
-        let reply =
-            match (self.not_ready(), replica.and_then(|p| p.query_local(&self.ctx, collection, query))) {
-                (Some(failure), _) => Reply::Failed(failure),
-                (None, Some(result)) => Reply::Queried(Box::new(result)),
-                (None, None) => Reply::Failed(Failure::Unavailable { waited: core::time::Duration::ZERO }),
-            };
-        self.ctx.reply(id, reply);
+    fn begin_stale_read(&mut self, id: RequestId, target: StaleTarget, staleness: Staleness) {
+        // A gateway that is full of operations which wait for a quorum can still serve this.
+        match self.not_ready().or_else(|| limits::check(&self.ctx.config, target.name(), None)) {
+            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+            None => {
+                let (ctx, replicas, gateway) = (&mut self.ctx, &mut self.replicas, &mut self.gateway);
+                self.stale_reads.begin(Components { ctx, replicas, gateway }, id, target, staleness);
+            }
+        }
     }
 
     fn begin_backup_step(&mut self, id: RequestId, request: BackupRequest) {

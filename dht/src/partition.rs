@@ -14,6 +14,7 @@ mod query;
 mod reads;
 
 use crate::context::Context;
+use crate::stale::freshness::Freshness;
 use backup::Holds;
 use core::time::Duration;
 use messages::backup::BackupOp;
@@ -130,6 +131,8 @@ pub struct Partition {
     /// The state that results from applying the log.
     pub records: Records,
     pending: PendingRequests,
+    /// When this replica was last known to be current.
+    pub(crate) freshness: Freshness,
     /// The expiry timers, which only the leader has.
     expiry: Option<Box<ExpiryTimers>>,
     /// Whether entries were proposed and not sent yet.
@@ -170,6 +173,7 @@ impl Partition {
             log,
             records,
             pending: PendingRequests::default(),
+            freshness: Freshness::default(),
             expiry: None,
             has_unsent: false,
             trace: None,

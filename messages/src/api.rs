@@ -11,6 +11,7 @@ pub use status::{
 use crate::backup::{BackupError, BackupReply, BackupRequest};
 use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::message::{JoinRefusal, Message};
+use crate::stale::{StaleTarget, Staleness};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
 use core::time::Duration;
@@ -65,13 +66,12 @@ pub enum Request {
         /// What to read.
         query: Query,
     },
-    /// Like `Query`, but served at once from this node's replica, which may be stale. Fails without a
-    /// replica.
-    QueryLocal {
-        /// The collection's name.
-        collection: Key,
-        /// A range, or the list of leases.
-        query: Query,
+    /// A read from any reachable replica, without a quorum.
+    ReadStale {
+        /// What to read.
+        target: Box<StaleTarget>,
+        /// Which answers are acceptable.
+        staleness: Staleness,
     },
     /// Executes operations of a transaction, and optionally commits it.
     Transact(Box<TxRequest>),
@@ -164,9 +164,16 @@ pub enum Reply {
     },
     /// To `Edit`.
     Edited(Box<Result<EditResult, StoreError>>),
-    /// To `Query` and `QueryLocal`.
+    /// To `Query`.
     Queried(Box<Result<QueryResult, StoreError>>),
-    /// To `Get`, `Change`, `Edit`, `Query`, `Transact` or `FinishUpgrade`: the request failed without a result.
+    /// To `ReadStale`.
+    Stale {
+        /// The age of the data, if it is known: see [`crate::stale`].
+        age: Option<Duration>,
+        /// `Value` or `Queried`.
+        read: Box<Reply>,
+    },
+    /// To a read, a write, `Transact` or `FinishUpgrade`: the request failed without a result.
     Failed(Failure),
     /// To `Transact`.
     Transacted(Box<TxResponse>),
@@ -211,6 +218,14 @@ pub enum Reply {
     Upgrade(Box<UpgradeReport>),
     /// To `Backup`.
     Backup(Box<Result<BackupReply, BackupError>>),
+}
+
+impl Reply {
+    /// The reply itself, or the read inside the reply to a stale read.
+    #[inline]
+    pub fn without_age(&self) -> &Reply {
+        if let Reply::Stale { read, .. } = self { read } else { self }
+    }
 }
 
 /// One call of a transaction: operations to execute against its log, optionally followed by the commit.
@@ -270,6 +285,13 @@ pub enum Failure {
     Unavailable {
         /// How long the gateway retried.
         waited: Duration,
+    },
+    /// Every replica that a stale read reached is too old, and no quorum responded.
+    TooStale {
+        /// The age of the youngest, if it is known.
+        age: Option<Duration>,
+        /// The caller's limit.
+        age_max: Duration,
     },
     /// Not applied: a queue is full.
     Busy,

@@ -62,6 +62,21 @@ pub struct Totals {
     pub snapshot_keys_sent: u64,
     /// Snapshots that this node installed.
     pub snapshots_installed: u64,
+    /// Stale reads of this node's clients.
+    pub stale_reads: StaleReadCounts,
+}
+
+/// Stale reads, by the source of their answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StaleReadCounts {
+    /// This node's replica.
+    pub local: u64,
+    /// Another node's replica.
+    pub remote: u64,
+    /// A linearizable read.
+    pub leader: u64,
+    /// There was no answer.
+    pub failed: u64,
 }
 
 /// The category of a peer message.
@@ -69,7 +84,7 @@ pub struct Totals {
 pub enum MessageKind {
     /// Joining, rejoin probes, identity probes and dissolving a ring.
     Join,
-    /// Failure detection, membership updates and Chord.
+    /// Failure detection, membership updates, freshness checks and Chord.
     Gossip,
     /// Elections.
     Elect,
@@ -112,6 +127,8 @@ impl MessageKind {
             | Message::IdentityReply { .. }
             | Message::Dissolve { .. } => MessageKind::Join,
             Message::Gossip(_) | Message::Greeting(_) | Message::Chord(_) => MessageKind::Gossip,
+            Message::FreshnessCheck { .. } | Message::FreshnessCheckReply { .. } => MessageKind::Gossip,
+            Message::StaleRead { .. } | Message::StaleReadReply { .. } => MessageKind::Operation,
             Message::Log { message, .. } => match &message.body {
                 PaxosBody::Prepare { .. }
                 | PaxosBody::Promise { .. }

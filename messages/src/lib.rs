@@ -10,6 +10,7 @@ pub mod collections;
 pub mod counters;
 pub mod greeting;
 pub mod message;
+pub mod stale;
 pub mod storage;
 pub mod trace;
 pub mod tx;

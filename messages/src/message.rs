@@ -6,6 +6,7 @@
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
+//! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
@@ -15,6 +16,8 @@
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::greeting::Greeting;
+use crate::stale::{StaleAnswer, StaleTarget};
+use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeRef, PartitionId, Position, RingId};
@@ -337,6 +340,36 @@ pub enum Message {
     JoinAcceptedAtLevel(Box<JoinGrant>, u32),
     /// The sender's version, boot and feature level. Needs protocol 3.
     Greeting(Box<Greeting>),
+    /// Asks where the receiver's votes end, in all partitions that it shares with the sender. Needs protocol 3.
+    FreshnessCheck {
+        /// Echoed in the reply.
+        check_id: u64,
+    },
+    /// Replies to a `FreshnessCheck`.
+    FreshnessCheckReply {
+        /// The id of the check.
+        check_id: u64,
+        /// For each partition, the highest index that may have been decided with the sender's vote.
+        votes_ends: Vec<(PartitionId, Index)>,
+    },
+    /// Asks for data from the receiver's replica, without a quorum. Needs protocol 3.
+    StaleRead {
+        /// Echoed in the reply.
+        read: u64,
+        /// The partition.
+        partition: PartitionId,
+        /// The limit on the age of the data.
+        age_max: Option<Duration>,
+        /// What to read.
+        target: Box<StaleTarget>,
+    },
+    /// Replies to a `StaleRead`.
+    StaleReadReply {
+        /// The id of the read.
+        read: u64,
+        /// The data, or why there is none.
+        answer: StaleAnswer,
+    },
 }
 
 impl Message {
@@ -344,6 +377,7 @@ impl Message {
     pub fn partition(&self) -> Option<PartitionId> {
         if let Message::Log { partition, .. }
         | Message::Attempt { partition, .. }
+        | Message::StaleRead { partition, .. }
         | Message::SnapshotRequest { partition }
         | Message::SnapshotChunk { partition, .. }
         | Message::SnapshotAck { partition, .. }
@@ -360,6 +394,10 @@ impl Message {
             self,
             Message::JoinAcceptedAtLevel(..)
                 | Message::Greeting(_)
+                | Message::FreshnessCheck { .. }
+                | Message::FreshnessCheckReply { .. }
+                | Message::StaleRead { .. }
+                | Message::StaleReadReply { .. }
                 | Message::JoinDenied(JoinRefusal::UpgradeNotFinished)
         );
         if is_new { 3 } else { 2 }

@@ -42,6 +42,9 @@ pub enum WireError {
     /// Nested too deeply.
     #[error("a value nested deeper than {DEPTH_MAX} levels")]
     TooDeep,
+    /// A transaction or an edit asks for a stale read.
+    #[error("a stale read inside a transaction")]
+    StaleInTransaction,
     /// `absent: false`, or a condition without a kind.
     #[error("a condition that is neither absent = true nor a version")]
     BadCondition,

@@ -90,6 +90,7 @@ fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
             include_previous: p.shows_before,
         }),
         Operation::Delete(d) => Op::Delete { span: span_from_wire(d.span), include_previous: d.shows_before },
+        Operation::Range(r) if r.stale.is_some() => return Err(WireError::StaleInTransaction),
         Operation::Range(r) => Op::Range(range_from_wire(r)?),
         Operation::Edit(e) => Op::Txn(Box::new(edit_from_wire(e)?)),
     })
@@ -125,6 +126,7 @@ fn range_to_wire(ranged: &RangeResult) -> v1::RangeResponse {
         count: ranged.count,
         is_more: ranged.has_more,
         revision: ranged.revision,
+        stale: None,
     }
 }
 

@@ -8,6 +8,7 @@ pub mod collections;
 pub mod framing;
 pub mod peer;
 pub mod scan;
+pub mod stale;
 pub mod transaction_log;
 pub mod unary;
 

@@ -119,7 +119,7 @@ pub struct Page {
 
 impl Page {
     pub(super) fn of(answer: v1::RangeResponse, endpoint: &str) -> Result<Page, Error> {
-        let v1::RangeResponse { items, count, is_more, revision } = answer;
+        let v1::RangeResponse { items, count, is_more, revision, stale: _ } = answer;
         Ok(Page { items: Item::all(items, endpoint)?, count, is_more, revision })
     }
 }

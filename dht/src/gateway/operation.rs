@@ -27,6 +27,8 @@ pub(crate) enum Waiter {
     Ack,
     /// A phase of a backup or restore that this node coordinates, and the operation's partition.
     Backup(u64, PartitionId),
+    /// The stale read with this id, which also accepts a current answer.
+    StaleRead(u64),
 }
 
 /// An operation on one partition.

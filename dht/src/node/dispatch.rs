@@ -12,6 +12,7 @@ use crate::membership::leaving;
 use crate::partition::Caller;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
+use crate::stale::{self, Components, freshness};
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
 use messages::greeting::Greeting;
@@ -27,6 +28,7 @@ const DRAIN_STEPS_MAX: usize = 8192;
 const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DhtNode {
+    #[allow(clippy::too_many_lines, reason = "it has one arm per message")]
     pub(super) fn dispatch(&mut self, from: NodeRef, message: Message) {
         let ctx = &mut self.ctx;
         // No valid peer names a partition that the ring does not have, or any partition to a node without a
@@ -86,6 +88,18 @@ impl DhtNode {
             }
             Message::AttemptReply { operation, attempt, result } => {
                 self.gateway.on_attempt_reply(ctx, from, operation, attempt, result);
+            }
+            Message::FreshnessCheck { check_id } => freshness::on_check(ctx, &self.replicas, from, check_id),
+            Message::FreshnessCheckReply { check_id, votes_ends } => {
+                freshness::on_check_reply(&mut self.replicas, from.id, check_id, &votes_ends);
+            }
+            Message::StaleRead { read, partition, age_max, target } => {
+                let answer = stale::replica::answer(ctx, &mut self.replicas, partition, &target, age_max);
+                ctx.send(from, Message::StaleReadReply { read, answer });
+            }
+            Message::StaleReadReply { read, answer } => {
+                let node = Components { ctx, replicas: &mut self.replicas, gateway: &mut self.gateway };
+                self.stale_reads.on_reply(node, from.id, read, answer);
             }
             Message::SnapshotRequest { partition } => {
                 self.snapshots.start_sending(ctx, &mut self.replicas, partition, from);
@@ -216,6 +230,10 @@ impl DhtNode {
             Waiter::Backup(job, partition) => {
                 self.backups.on_result(ctx, &mut self.gateway, (job, partition), result)
             }
+            Waiter::StaleRead(read) => {
+                let node = Components { ctx, replicas: &mut self.replicas, gateway: &mut self.gateway };
+                self.stale_reads.on_linearizable(node, read, result);
+            }
             Waiter::Session(_) | Waiter::Ack => {}
         }
     }
@@ -229,6 +247,7 @@ impl DhtNode {
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);
                 self.rebalancer.schedule_stray_check(ctx);
+                self.freshness.on_partition_changed(ctx, &self.replicas, partition);
             }
             PartitionNotice::Transactions(partition) => self.tx_recovery.enqueue(ctx, partition),
         }

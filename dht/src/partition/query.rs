@@ -130,25 +130,6 @@ impl Partition {
         Some(page.map(|data| QueryResult { revision: collection.revision(), data }))
     }
 
-    /// Answers a query from this replica's state, which may be stale. Only ranges and the list of leases need
-    /// no leader.
-    pub(crate) fn query_local(
-        &self,
-        ctx: &Context,
-        name: &Key,
-        query: &Query,
-    ) -> Option<Result<QueryResult, StoreError>> {
-        if !self.log.is_member(&ctx.process) || self.records.is_restoring() {
-            return None;
-        }
-        if *query != Query::Leases {
-            return self.page(name, query);
-        }
-        let collection = self.records.collections().get(name);
-        let data = QueryData::Leases(collection.leases().map(|(id, _)| id).collect());
-        Some(Ok(QueryResult { revision: collection.revision(), data }))
-    }
-
     /// Answers the parked watches whose collection has changed.
     pub(super) fn notify_watches(&mut self, ctx: &mut Context) {
         if self.records.is_restoring() {

@@ -196,7 +196,7 @@ async fn invalid_requests_get_clear_errors_and_change_nothing() {
         let e = kv.put(put("k", string(size))).await.unwrap_err();
         assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::ResourceExhausted, "KV-VAL-001"));
     }
-    let e = kv.get(v1::GetRequest { key: "k".into() }).await.unwrap_err();
+    let e = kv.get(v1::GetRequest { key: "k".into(), stale: None }).await.unwrap_err();
     assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::NotFound, "KV-KEY-001"));
     assert_eq!(node.changes.load(Ordering::SeqCst), 0);
 }
@@ -337,7 +337,7 @@ async fn an_expired_deadline_reports_an_unknown_outcome() {
 #[tokio::test]
 async fn connections_beyond_the_limit_are_rejected_until_one_closes() {
     let node = fake_node_with_connection_limit(2).await;
-    let get = || v1::GetRequest { key: "k".into() };
+    let get = || v1::GetRequest { key: "k".into(), stale: None };
     let (mut a, b) = (KvClient::new(channel(node.addr).await), channel(node.addr).await);
     let mut c = KvClient::new(channel(node.addr).await);
     assert_eq!(a.get(get()).await.unwrap_err().code(), Code::NotFound);

@@ -148,7 +148,7 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     }
     assert!(has_home, "the second node leads one of twelve keys");
 
-    kv.get(of_trace(100, "01", v1::GetRequest { key: "secret 1".into() })).await.unwrap();
+    kv.get(of_trace(100, "01", v1::GetRequest { key: "secret 1".into(), stale: None })).await.unwrap();
     whole(&spans, 100, |all| names(all).contains("kvnode get")).await;
 
     let operations =

@@ -21,7 +21,7 @@ async fn service(at: &str) -> TransactionsClient<Channel> {
 }
 
 fn get(key: &str) -> v1::Operation {
-    v1::Operation { kind: Some(Op::Get(v1::GetRequest { key: key.into() })) }
+    v1::Operation { kind: Some(Op::Get(v1::GetRequest { key: key.into(), stale: None })) }
 }
 
 fn put(key: &str, value: i64) -> v1::Operation {

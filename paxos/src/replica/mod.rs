@@ -18,6 +18,7 @@
 
 mod election;
 mod follower;
+mod freshness;
 mod leader;
 mod persistence;
 mod reconfiguration;

@@ -2708,6 +2708,29 @@ pub struct GetRequest {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
+    /// If set, this is a stale read. Not allowed in a transaction.
+    #[prost(message, optional, tag = "2")]
+    pub stale: ::core::option::Option<StaleRead>,
+}
+/// Asks for a stale read: any reachable replica answers, without a quorum.
+/// The error is UNAVAILABLE if no replica is reachable or young enough. A node of
+/// an earlier release ignores this, and makes a linearizable read.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StaleRead {
+    /// The limit on the age of the answer. If unset, any age is accepted, even an
+    /// unknown one.
+    #[prost(uint64, optional, tag = "1")]
+    pub max_age_milliseconds: ::core::option::Option<u64>,
+}
+/// Says that an answer may be stale. NOT_FOUND has the same in the metadata of
+/// its ErrorInfo: "stale" is "true", and "age_milliseconds" is set if known.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Staleness {
+    /// The answer reflects every write that was acknowledged more than this long
+    /// before the request was sent. Unset if the age is unknown, as at a node that
+    /// has not reached a quorum since it restarted.
+    #[prost(uint64, optional, tag = "1")]
+    pub age_milliseconds: ::core::option::Option<u64>,
 }
 /// A key's value.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2718,6 +2741,9 @@ pub struct GetResponse {
     /// The key's version, which increases with each write.
     #[prost(uint64, tag = "2")]
     pub version: u64,
+    /// Set in the response to a stale read.
+    #[prost(message, optional, tag = "3")]
+    pub stale: ::core::option::Option<Staleness>,
 }
 /// Writes a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2956,6 +2982,7 @@ pub mod kv_client {
     use tonic::codegen::http::Uri;
     /// Operations on single keys. Each is linearizable: it takes effect exactly
     /// once, at one point between request and response, for all clients and nodes.
+    /// The exception is a get that asks for a stale read.
     ///
     /// Field numbers 1 to 7 are specific to each request; 8 to 15 are reserved for
     /// future fields that all operations share.
@@ -3261,6 +3288,7 @@ pub mod kv_server {
     }
     /// Operations on single keys. Each is linearizable: it takes effect exactly
     /// once, at one point between request and response, for all clients and nodes.
+    /// The exception is a get that asks for a stale read.
     ///
     /// Field numbers 1 to 7 are specific to each request; 8 to 15 are reserved for
     /// future fields that all operations share.
@@ -3810,6 +3838,9 @@ pub struct RangeRequest {
     /// What to return for each key.
     #[prost(enumeration = "Shows", tag = "6")]
     pub shows: i32,
+    /// If set, this is a stale read. Not allowed in an edit.
+    #[prost(message, optional, tag = "7")]
+    pub stale: ::core::option::Option<StaleRead>,
 }
 /// One page of a range, in key order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3827,6 +3858,9 @@ pub struct RangeResponse {
     /// The revision that was read.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
+    /// Set in the response to a stale read.
+    #[prost(message, optional, tag = "5")]
+    pub stale: ::core::option::Option<Staleness>,
 }
 /// A transaction: runs "then" if all conditions hold, and "otherwise" if not.
 #[derive(Clone, PartialEq, ::prost::Message)]

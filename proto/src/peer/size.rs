@@ -3,6 +3,7 @@
 use messages::Message;
 use messages::collections::QueryResult;
 use messages::message::{AttemptResult, PartitionOp};
+use messages::stale::StaleAnswer;
 use paxos::{Entry, EntryPayload, PaxosBody};
 use ring::ChordMessage;
 use ring::members::Gossip;
@@ -76,6 +77,9 @@ pub fn size_estimate(message: &Message) -> usize {
                 ChordMessage::Found { successors, .. } | ChordMessage::Neighbours { successors, .. },
             ) => successors.len() * PEER,
             Message::RecoverySurveyReply { summaries: holdings, .. } => holdings.len() * MEMBER,
+            Message::FreshnessCheckReply { votes_ends, .. } => votes_ends.len() * 8,
+            Message::StaleRead { target, .. } => target.name().as_bytes().len(),
+            Message::StaleReadReply { answer: StaleAnswer::Data(data, _), .. } => data.size_bytes(),
             Message::LeaderHint { partitions } => partitions.len() * 5,
             Message::Inspect { key, .. } => key.as_bytes().len(),
             Message::ListCollectionsReply { collections: listed, .. } => {
@@ -91,6 +95,8 @@ pub fn size_estimate(message: &Message) -> usize {
             | Message::IdentityReply { .. }
             | Message::LeadershipCheck { .. }
             | Message::LeadershipCheckReply { .. }
+            | Message::FreshnessCheck { .. }
+            | Message::StaleReadReply { .. }
             | Message::SnapshotRequest { .. }
             | Message::SnapshotAck { .. }
             | Message::InspectReply { .. }

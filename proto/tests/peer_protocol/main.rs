@@ -7,6 +7,7 @@
 mod backup;
 mod log;
 mod samples;
+mod stale;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
@@ -70,6 +71,12 @@ fn every_message_keeps_its_bytes() {
 fn the_messages_of_version_3_keep_their_bytes_and_need_it() {
     assert_frames("message-3", &samples::version_3());
     assert!(samples::version_3().iter().all(|(_, message)| message.protocol_min() == 3));
+}
+
+#[test]
+fn stale_reads_keep_their_bytes_and_need_version_3() {
+    assert_frames("stale", &stale::all());
+    assert!(stale::all().iter().all(|(_, message)| message.protocol_min() == 3));
 }
 
 /// Only a ring at feature level 1 sends these. Its commands and snapshots are also stored in data directories.

@@ -42,7 +42,7 @@ impl Dump {
 
 impl Etcd {
     async fn query_serializable(&self, query: &Query) -> Result<QueryResult, Status> {
-        self.read_serializable(|c| async move { c.query(&self.collection, query.clone()).await }).await
+        self.serializable().query(&self.collection, query.clone()).await.map_err(to_status)
     }
 
     /// Returns the current revision, and a hash of all keys at `revision` that is the same on every node.
@@ -71,14 +71,10 @@ impl Etcd {
             projection: Projection::Count,
             ..RangeQuery::of(KeyRange::one(store::Key::new(b"\0")))
         };
-        let range = &range;
-        self.read_serializable(|c| async move {
-            match c.range(&self.collection, range).await {
-                Ok(_) => Ok(None),
-                Err(CollectionError::Store(StoreError::Compacted(first))) => Ok(Some(first)),
-                Err(e) => Err(e),
-            }
-        })
-        .await
+        match self.serializable().range(&self.collection, &range).await {
+            Ok(_) => Ok(None),
+            Err(CollectionError::Store(StoreError::Compacted(first))) => Ok(Some(first)),
+            Err(e) => Err(to_status(e)),
+        }
     }
 }

@@ -50,8 +50,8 @@ impl EtcdEndpoint {
         is_service(path) || JsonGateway::serves(path)
     }
 
-    /// Whether the event loop may answer calls itself. It cannot wait for the node's identity, and it handles neither
-    /// `hasleader` nor serializable reads without a leader.
+    /// Whether the event loop may answer calls itself. It cannot wait for the node's identity, and it does not
+    /// handle `hasleader`.
     pub(crate) fn has_fast_path(&self) -> bool {
         self.etcd.identity.initialized() && self.etcd.leadership.is_present()
     }

@@ -16,7 +16,9 @@ use proto::etcd::etcdserverpb::RangeRequest;
 use runtime::event_loop::{DeadlineExpired, EventLoop};
 use runtime::handle::HandleError;
 use runtime::{offload, task};
-use service::collections::{CollectionError, edit_result, first_page, page_result, read_only_txn};
+use service::collections::{
+    CollectionError, edit_result, first_page, page_result, query_request, read_only_txn,
+};
 use service::error::deadline_exceeded;
 use std::sync::Arc;
 use store::StoreError;
@@ -132,13 +134,13 @@ impl EtcdCall<'_> {
 
     fn range(self, message: Bytes) {
         let decoded = RangeRequest::decode(message).map_err(|e| codec::malformed(&e));
-        let range = match decoded.and_then(|r| request::range(&r)) {
-            Ok(range) => range,
+        let (range, staleness) = match decoded.and_then(|r| Ok((request::range(&r)?, kv::staleness(&r)))) {
+            Ok(decoded) => decoded,
             Err(status) => return self.responder.send_status(status),
         };
         let (identity, endpoint) = (self.identity, Arc::clone(self.endpoint));
         let (caller, collection) = (self.context.caller.clone(), endpoint.etcd.collection.clone());
-        let page_request = Request::Query { collection, query: first_page(range.clone()) };
+        let page_request = query_request(collection, first_page(range.clone()), staleness);
         self.submit(page_request, move |reply, mut responder| match page_result(reply) {
             Ok(page) if page.next.is_none() => {
                 let (is_expensive, bytes) = (
@@ -153,7 +155,8 @@ impl EtcdCall<'_> {
             Ok(page) => {
                 task::spawn_on(&responder.runtime().clone(), async move {
                     let etcd = endpoint.etcd.on_behalf_of(caller);
-                    let all = etcd.collections().range_after(&etcd.collection, &range, Some(page));
+                    let collections = etcd.collections().clone().with_staleness(staleness);
+                    let all = collections.range_after(&etcd.collection, &range, Some(page));
                     let ranged = tokio::select! {
                         ranged = all => ranged,
                         () = responder.cancelled() => return,

@@ -2,15 +2,25 @@
 
 use super::errors::to_status;
 use super::{Etcd, request, responses};
+use messages::stale::Staleness;
 use proto::etcd::etcdserverpb::kv_server::Kv;
 use proto::etcd::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use service::collections::CollectionError;
+use service::collections::{CollectionError, Collections};
 use store::collection::{Op, Txn, TxnOpResult, TxnResult};
 use store::{Edit, EditResult};
 use tonic::{Request, Response, Status, async_trait};
+
+/// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it stays with one
+/// member, so these prefer a current answer.
+const SERIALIZABLE: Staleness = Staleness { age_max: None, prefers_current: true };
+
+/// How stale the response to a range may be.
+pub(super) fn staleness(r: &RangeRequest) -> Option<Staleness> {
+    r.serializable.then_some(SERIALIZABLE)
+}
 
 /// A write call, converted to an edit of the collection.
 pub(super) struct PreparedEdit<T> {
@@ -63,6 +73,11 @@ pub(super) fn txn(r: &TxnRequest) -> Result<PreparedEdit<TxnResponse>, Status> {
 }
 
 impl Etcd {
+    /// The handle for reads that etcd serves from a member's own state.
+    pub(super) fn serializable(&self) -> Collections {
+        self.collections().clone().with_staleness(Some(SERIALIZABLE))
+    }
+
     pub(super) async fn edit(&self, edit: Edit) -> Result<EditResult, Status> {
         self.collections().edit(&self.collection, edit).await.map_err(to_status)
     }
@@ -85,12 +100,8 @@ impl Etcd {
 impl Kv for Etcd {
     async fn range(&self, r: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let range = request::range(r.get_ref())?;
-        let range = &range;
-        let ranged = if r.get_ref().serializable {
-            self.read_serializable(|c| async move { c.range(&self.collection, range).await }).await?
-        } else {
-            self.collections().range(&self.collection, range).await.map_err(to_status)?
-        };
+        let collections = self.collections().clone().with_staleness(staleness(r.get_ref()));
+        let ranged = collections.range(&self.collection, &range).await.map_err(to_status)?;
         Ok(Response::new(responses::range(self.header(ranged.revision).await?, &ranged)))
     }
 

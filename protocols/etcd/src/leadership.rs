@@ -232,25 +232,4 @@ impl Etcd {
             }
         }
     }
-
-    /// Runs a read that etcd serves from local state. It is linearizable while there is a leader. Without one it is served
-    /// from this node's replica, if the node has one.
-    pub(super) async fn read_serializable<T, F>(&self, read: impl Fn(Collections) -> F) -> Result<T, Status>
-    where
-        F: Future<Output = Result<T, CollectionError>>,
-    {
-        let local = async {
-            self.leadership.missing().await;
-            match read(self.collections().clone().local()).await {
-                Err(CollectionError::Failure(Failure::Unavailable { .. })) => pending().await,
-                result => result,
-            }
-        };
-        let result = tokio::select! {
-            biased;
-            result = local => result,
-            result = read(self.collections().clone()) => result,
-        };
-        result.map_err(to_status)
-    }
 }

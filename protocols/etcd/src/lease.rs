@@ -115,8 +115,7 @@ impl Lease for Etcd {
         &self,
         _: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let (revision, leases) =
-            self.read_serializable(|c| async move { c.leases(&self.collection).await }).await?;
+        let (revision, leases) = self.serializable().leases(&self.collection).await.map_err(to_status)?;
         let leases = leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect();
         Ok(Response::new(LeaseLeasesResponse { header: self.header(revision).await?, leases }))
     }

@@ -7,6 +7,7 @@ use super::{Etcd, TERM};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use messages::api::NodeStatus;
+use messages::stale::Staleness;
 use messages::{Reply, Request as CoreRequest};
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcd::etcdserverpb::maintenance_server::Maintenance;
@@ -80,8 +81,9 @@ impl Etcd {
                 return Ok((revision.map_err(to_status)?, self.leader().await?));
             }
         }
-        let local = collections.local().revision(&self.collection).await.unwrap_or(0);
-        Ok((local.max(self.leadership.last_revision()), 0))
+        let collections = collections.with_staleness(Some(Staleness::default()));
+        let stale = collections.revision(&self.collection).await.unwrap_or(0);
+        Ok((stale.max(self.leadership.last_revision()), 0))
     }
 
     /// A NOSPACE alarm for each member whose memory or disk is full.

@@ -79,13 +79,21 @@ impl Service for GrpcApi {
     async fn range(&self, r: Request<v1::RangeRequest>) -> Result<Response<v1::RangeResponse>, Status> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        let range = range_from_wire(r).map_err(malformed)?;
-        let listed = self.collections().list(&name, &range).await.map_err(|t| collection_error(&name, t))?;
+        let (stale, range) = (r.stale, range_from_wire(r).map_err(malformed)?);
+        let read = match stale {
+            None => self.collections().list(&name, &range).await.map(|listed| (listed, None)),
+            Some(stale) => {
+                let read = self.collections().list_stale(&name, &range, stale.age_max()).await;
+                read.map(|read| (read.value, Some(v1::Staleness::of(read.age))))
+            }
+        };
+        let (listed, stale) = read.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::RangeResponse {
             items: listed.items.iter().map(item_to_wire).collect(),
             count: listed.count,
             is_more: listed.has_more,
             revision: listed.revision,
+            stale,
         }))
     }
 

@@ -13,7 +13,7 @@ use http_server::unary::{RequestContext, Responder, UnaryCall};
 use messages::Reply;
 use prost::Message;
 use proto::codec;
-use proto::v1::{BatchRequest, BatchResponse};
+use proto::v1::{BatchRequest, BatchResponse, GetResponse, Staleness};
 use runtime::event_loop::{DeadlineExpired, EventLoop};
 use runtime::memory_budget::Reservation;
 use runtime::{offload, request_budget};
@@ -117,17 +117,22 @@ impl KvCall<'_> {
             let Ok(reply) = reply else {
                 return responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into());
             };
-            if let Reply::Value { value: Some(value), version } = &reply
-                && offload::is_large(value.as_bytes().len())
-                && let Some(parts) = encode_shared(value, *version)
-            {
-                return responder.send_parts(parts);
-            }
             let is_expensive = offload::is_expensive(&reply);
-            if is_expensive && let Reply::Value { value: Some(value), version } = reply {
-                return responder.encode_and_send(move |quota| {
-                    encode_nested(&value, version, |bytes| quota.reserve(bytes))
-                });
+            if let Reply::Value { value: Some(value), version } = reply.without_age() {
+                let stale =
+                    if let Reply::Stale { age, .. } = reply { Some(Staleness::of(age)) } else { None };
+                let tail = GetResponse { value: None, version: *version, stale };
+                if offload::is_large(value.as_bytes().len())
+                    && let Some(parts) = encode_shared(value, &tail)
+                {
+                    return responder.send_parts(parts);
+                }
+                if is_expensive {
+                    let value = value.clone();
+                    return responder.encode_and_send(move |quota| {
+                        encode_nested(&value, tail, |bytes| quota.reserve(bytes))
+                    });
+                }
             }
             responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));
         };
@@ -253,7 +258,7 @@ impl PendingBatch {
 }
 
 fn value_bytes(reply: &Reply) -> usize {
-    if let Reply::Value { value: Some(value), .. } = reply { value.as_bytes().len() } else { 0 }
+    if let Reply::Value { value: Some(value), .. } = reply.without_age() { value.as_bytes().len() } else { 0 }
 }
 
 /// Builds a batch's response. Its lists and objects are charged to `trees`, and omitted if they do not fit.

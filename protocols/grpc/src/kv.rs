@@ -5,8 +5,10 @@
 
 use crate::GrpcApi;
 use errors::{Diagnostic, size_text};
+use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request as CoreRequest};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
+use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
@@ -82,10 +84,14 @@ impl GrpcApi {
 
     pub(super) fn prepare_get(&self, r: v1::GetRequest) -> Result<Prepared<v1::GetResponse>, ApiError> {
         let key = self.check_key(&r.key)?;
-        Ok(Prepared {
-            request: CoreRequest::Get { key: key.clone() },
-            finish: Finish { key, make: finish_get },
-        })
+        let request = match r.stale {
+            None => CoreRequest::Get { key: key.clone() },
+            Some(stale) => CoreRequest::ReadStale {
+                target: Box::new(StaleTarget::Key(key.clone())),
+                staleness: Staleness { age_max: stale.age_max(), prefers_current: false },
+            },
+        };
+        Ok(Prepared { request, finish: Finish { key, make: finish_get } })
     }
 
     pub(super) fn prepare_put(&self, r: v1::PutRequest) -> Result<Prepared<v1::PutResponse>, ApiError> {
@@ -309,7 +315,7 @@ impl BatchResults {
 
 /// Subtracts a reply's value from the bytes left, and returns whether it fits. Once one does not, none does.
 pub(super) fn fits(bytes_left: &mut Option<usize>, reply: &Reply) -> bool {
-    let Reply::Value { value: Some(value), .. } = reply else { return true };
+    let Reply::Value { value: Some(value), .. } = reply.without_age() else { return true };
     *bytes_left = bytes_left.and_then(|r| r.checked_sub(value.as_bytes().len()));
     bytes_left.is_some()
 }
@@ -370,9 +376,21 @@ fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, ApiError> {
 fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
     match reply {
         Reply::Value { value: Some(v), version } => {
-            Ok(v1::GetResponse { value: Some(value_to_wire(&v)), version })
+            Ok(v1::GetResponse { value: Some(value_to_wire(&v)), version, stale: None })
         }
         Reply::Value { value: None, version } => Err(not_found(key, version).into()),
+        Reply::Stale { age, read } => {
+            let stale = v1::Staleness::of(age);
+            if matches!(*read, Reply::Value { value: None, .. }) {
+                let report = not_found(key, 0).with(STALE_METADATA, true);
+                return Err(stale
+                    .age_milliseconds
+                    .into_iter()
+                    .fold(report, |r, ms| r.with(AGE_METADATA, ms))
+                    .into());
+            }
+            Ok(v1::GetResponse { stale: Some(stale), ..finish_get(key, *read)? })
+        }
         Reply::Failed(f) => Err(failure(&f, key)),
         // A transaction held the key's lock for too long.
         Reply::Refused { refusal: r, version, value } => Err(refusal(&r, key, version, value.as_ref())),
@@ -425,7 +443,7 @@ impl Kv for GrpcApi {
         for op in operations {
             waiting.push(match self.operation(op) {
                 Ok(PreparedOperation { request, finish }) => {
-                    let is_get = matches!(request, CoreRequest::Get { .. });
+                    let is_get = matches!(request, CoreRequest::Get { .. } | CoreRequest::ReadStale { .. });
                     let pending = self.handle().submit_in(parent, request).await.map_err(closed);
                     pending.map(|pending| (is_get, pending, finish))
                 }

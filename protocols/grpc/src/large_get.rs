@@ -23,9 +23,9 @@ impl AsRef<[u8]> for SharedValue {
     }
 }
 
-/// A framed `GetResponse` in three buffers, of which the second is the stored value. Returns `None` unless
-/// the value is a string or bytes.
-pub(super) fn encode_shared(value: &Value, version: u64) -> Option<[Bytes; 3]> {
+/// A framed `GetResponse` in three buffers, of which the second is the stored value. `tail` has its other
+/// fields. Returns `None` unless the value is a string or bytes.
+pub(super) fn encode_shared(value: &Value, tail: &GetResponse) -> Option<[Bytes; 3]> {
     let kind = match value.type_name() {
         "string" => 1,
         "bytes" => 2,
@@ -33,33 +33,28 @@ pub(super) fn encode_shared(value: &Value, version: u64) -> Option<[Bytes; 3]> {
     };
     let content = Bytes::from_owner(SharedValue(value.clone()));
     let length = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-    let (mut wrapped, mut head, mut tail) = (BytesMut::new(), BytesMut::new(), BytesMut::new());
+    let (mut wrapped, mut head, tail) = (BytesMut::new(), BytesMut::new(), tail.encode_to_vec());
     encode_key(kind, WireType::LengthDelimited, &mut wrapped);
     encode_varint(length(content.len()), &mut wrapped);
-    if version != 0 {
-        encode_key(2, WireType::Varint, &mut tail);
-        encode_varint(version, &mut tail);
-    }
     let value_bytes = wrapped.len() + content.len();
     let size = 1 + encoded_len_varint(length(value_bytes)) + value_bytes + tail.len();
     put_prefix(&mut head, size);
     encode_key(1, WireType::LengthDelimited, &mut head);
     encode_varint(length(value_bytes), &mut head);
     head.extend_from_slice(&wrapped);
-    Some([head.freeze(), content, tail.freeze()])
+    Some([head.freeze(), content, tail.into()])
 }
 
 /// A `GetResponse` with any other value, and what `reserve` returned for its length before it was allocated.
 pub(super) fn encode_nested<R, E>(
     value: &Value,
-    version: u64,
+    tail: GetResponse,
     reserve: impl FnOnce(usize) -> Result<R, E>,
 ) -> Result<(Bytes, R), E> {
     if !(1..=INLINE_DEPTH_MAX).contains(&value.shape().depth) {
         let reserved = reserve(value.as_bytes().len())?;
-        return Ok((framed(&GetResponse { value: Some(value_to_wire(value)), version }), reserved));
+        return Ok((framed(&GetResponse { value: Some(value_to_wire(value)), ..tail }), reserved));
     }
-    let tail = GetResponse { value: None, version };
     let mut counted = Count(0);
     counted.put_delimited(1, &value.view());
     let size = counted.0 + tail.encoded_len();
@@ -197,18 +192,21 @@ mod tests {
         #[test]
         fn lists_and_objects_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
             let value = Value::encode(&data);
-            let (message, _) = encode_nested(&value, version, Ok::<_, ()>).expect("the reservation succeeds");
-            prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version }));
+            let tail = GetResponse { version, ..GetResponse::default() };
+            let (message, _) = encode_nested(&value, tail, Ok::<_, ()>).expect("the reservation succeeds");
+            prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version, stale: None }));
         }
 
         #[test]
         fn strings_and_bytes_are_encoded_as_prost_encodes_them(text in ".{0,300}", bytes: Vec<u8>, version: u64) {
             for (value, version) in [(Value::string(&text), version), (Value::bytes(&bytes), 0)] {
-                let answer = GetResponse { value: Some(value_to_wire(&value)), version };
-                let parts = encode_shared(&value, version).expect("a string or bytes");
+                let stale = (version % 2 == 1).then_some(proto::v1::Staleness { age_milliseconds: Some(version) });
+                let tail = GetResponse { value: None, version, stale };
+                let parts = encode_shared(&value, &tail).expect("a string or bytes");
+                let answer = GetResponse { value: Some(value_to_wire(&value)), ..tail };
                 prop_assert_eq!(parts.concat(), framed(&answer));
             }
-            prop_assert!(encode_shared(&Value::int(5), version).is_none());
+            prop_assert!(encode_shared(&Value::int(5), &GetResponse::default()).is_none());
         }
     }
 }

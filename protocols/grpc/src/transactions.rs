@@ -44,11 +44,11 @@ impl GrpcApi {
         let step = match request {
             CoreRequest::Get { key } => Step { key, change: None },
             CoreRequest::Change { key, change } => Step { key, change: Some(change) },
+            CoreRequest::ReadStale { .. } => return Err(malformed(WireError::StaleInTransaction)),
             CoreRequest::Start { .. }
             | CoreRequest::Seeds(_)
             | CoreRequest::Edit { .. }
             | CoreRequest::Query { .. }
-            | CoreRequest::QueryLocal { .. }
             | CoreRequest::Transact(_)
             | CoreRequest::Status
             | CoreRequest::Stats

@@ -117,9 +117,8 @@ impl Caller {
             Request::Query { collection, query: Query::Renew(_) } | Request::Edit { collection, .. } => {
                 Permission::Write(collection.as_bytes())
             }
-            Request::Query { collection, .. } | Request::QueryLocal { collection, .. } => {
-                Permission::Read(collection.as_bytes())
-            }
+            Request::Query { collection, .. } => Permission::Read(collection.as_bytes()),
+            Request::ReadStale { target, .. } => Permission::Read(target.name().as_bytes()),
             Request::Backup(step) => return self.authorize_backup(step),
             Request::Scan { .. } | Request::ListCollections => Permission::Read(&[]),
             Request::Status

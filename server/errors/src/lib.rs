@@ -170,6 +170,8 @@ catalogue! {
     NODE_BUSY = "KV-OP-003", ResourceExhausted, 429, Timeout, NotDone;
     /// A node that holds the key's partition has reached its memory limit, or its disk is nearly full.
     MEMORY_FULL = "KV-OP-004", ResourceExhausted, 507, Timeout, NotDone;
+    /// The replicas that a stale read reached are older than its limit, and no quorum responded.
+    TOO_STALE = "KV-OP-005", Unavailable, 503, Timeout, NotDone;
     /// The node is not in a ring.
     NODE_NOT_READY = "KV-NODE-001", Unavailable, 503, Timeout, NotDone;
     /// The node stopped before it accepted the request.

@@ -117,6 +117,7 @@ pub fn conversion_bytes(reply: &Reply) -> usize {
         Reply::Value { value, .. } | Reply::Changed { value, .. } | Reply::Refused { value, .. } => {
             value.as_ref().map_or(0, structured_bytes)
         }
+        Reply::Stale { read, .. } => conversion_bytes(read),
         Reply::Transacted(done) => done.results.iter().map(conversion_bytes).sum(),
         Reply::Scanned { keys: held, .. } => held.iter().map(|h| structured_bytes(&h.value)).sum(),
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),

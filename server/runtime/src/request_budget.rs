@@ -88,6 +88,7 @@ pub(crate) fn reserve_reply(reply: &Reply) -> Result<(), Diagnostic> {
 
 /// The memory for the lists and objects of a reply as `kvnode.v1.Value`.
 pub fn reply_tree_bytes(reply: &Reply) -> usize {
+    let reply = reply.without_age();
     if let Reply::Value { value, .. } = reply {
         value.as_ref().map_or(0, wire_tree_bytes)
     } else if let Reply::Refused { value, .. } = reply {

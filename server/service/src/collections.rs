@@ -9,21 +9,25 @@ mod cursor;
 mod hub;
 mod list;
 mod range;
+mod stale;
 mod watch;
 
 pub use changes::WatchBatch;
 pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
+pub use stale::{Stale, query_request};
 pub use watch::Watch;
 
 use auth::{Caller, Permission};
 use core::time::Duration;
 use hub::WatchHubs;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
+use messages::stale::Staleness;
 use messages::{Failure, Reply, Request};
 use runtime::handle::{HandleError, NodeHandle};
 use runtime::memory_budget::MemoryBudget;
+use stale::OldestAge;
 use std::sync::Arc;
 use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn};
 use store::{Edit, EditResult, Key, LeaseId, StoreError};
@@ -75,6 +79,7 @@ pub fn read_only_txn(edit: &Edit) -> Option<&Txn> {
 
 /// Extracts the result of a query from the core's reply.
 fn query_result(reply: Reply) -> Result<QueryResult, CollectionError> {
+    let reply = if let Reply::Stale { read, .. } = reply { *read } else { reply };
     if let Reply::Queried(result) = reply { Ok((*result)?) } else { Err(CollectionError::from_reply(reply)) }
 }
 
@@ -121,8 +126,10 @@ pub struct Collections {
     /// The node's memory budget, which determines how large a response may be.
     memory: Arc<MemoryBudget>,
     unlimited_bytes_max: usize,
-    /// Reads go to this node's replica instead of the leader.
-    is_local: bool,
+    /// If set, ranges and the list of leases are stale reads.
+    staleness: Option<Staleness>,
+    /// Collects the ages of the pages of one stale read.
+    oldest: Option<Arc<OldestAge>>,
 }
 
 impl Collections {
@@ -139,13 +146,14 @@ impl Collections {
             large_ranges: Arc::new(Semaphore::new(LARGE_RANGES_MAX)),
             memory,
             unlimited_bytes_max: range::UNLIMITED_BYTES_MAX,
-            is_local: false,
+            staleness: None,
+            oldest: None,
         }
     }
 
-    /// A handle whose reads are served by this node's replica, without a quorum. They may be stale.
-    pub fn local(self) -> Collections {
-        Collections { is_local: true, ..self }
+    /// A handle whose ranges and lists of leases are stale reads.
+    pub fn with_staleness(self, staleness: Option<Staleness>) -> Collections {
+        Collections { staleness, ..self }
     }
 
     /// A handle for responses that are converted to JSON, which takes several times their size.
@@ -201,12 +209,11 @@ impl Collections {
 
     /// Runs a single query, without paging.
     pub async fn query(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
-        let collection = collection.clone();
-        let request = match self.is_local {
-            true => Request::QueryLocal { collection, query },
-            false => Request::Query { collection, query },
-        };
-        query_result(self.handle.request(request).await?)
+        let reply = self.handle.request(query_request(collection.clone(), query, self.staleness)).await?;
+        if let (Reply::Stale { age, .. }, Some(oldest)) = (&reply, &self.oldest) {
+            oldest.record(*age);
+        }
+        query_result(reply)
     }
 
     /// The collection's current revision.

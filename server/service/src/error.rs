@@ -151,6 +151,16 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             format!("too few replicas responded within {}", duration_text(*waited)),
             "retry; 'kvnode status' and 'kvnode locate KEY' show which nodes are missing".into(),
         ),
+        Failure::TooStale { age, age_max } => r(
+            errors::TOO_STALE,
+            format!("no replica of key \"{}\" is recent enough, and there is no quorum", key_text(key)),
+            format!(
+                "the limit is {}, and the age of the most recent reachable replica is {}",
+                duration_text(*age_max),
+                age.map_or_else(|| "unknown".to_owned(), duration_text)
+            ),
+            "raise or omit the limit (--max-age), or use another node; 'kvnode status' shows missing nodes".into(),
+        ),
         Failure::Busy => r(
             errors::NODE_BUSY,
             "too many operations are in flight; nothing was applied".into(),

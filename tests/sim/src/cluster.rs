@@ -25,6 +25,7 @@ use crate::process::{Clock, Input, Process, ProcessKind};
 use crate::queue::Queue;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
+use crate::stale::StaleChecker;
 use crate::sync_rules::SyncChecker;
 use crate::transcript::Transcript;
 use crate::volume::{Exit, Volume, VolumeId};
@@ -39,6 +40,8 @@ use std::net::SocketAddr;
 pub enum SimTimer {
     /// A client's next operation.
     Client(usize),
+    /// The next stale read.
+    StaleRead,
     /// The next fault.
     Nemesis,
     /// The end of fault number n.
@@ -105,6 +108,7 @@ pub struct Cluster<M> {
     volumes: BTreeMap<VolumeId, Volume>,
     disk_draw: SimRng,
     sync_rules: SyncChecker,
+    stale_checker: StaleChecker,
     serial_last: u64,
     /// Whether any process was not a memory-only node of this release. Until then handshakes are left out.
     has_handshakes: bool,
@@ -164,6 +168,7 @@ impl<M: Machine> Cluster<M> {
             volumes: BTreeMap::new(),
             disk_draw: SimRng::new(seed, RngStream::Disks),
             sync_rules: SyncChecker::default(),
+            stale_checker: StaleChecker::new(settings.clock_drift_per_mille),
             serial_last: 0,
             has_handshakes: false,
             announcements: None,
@@ -195,6 +200,11 @@ impl<M: Machine> Cluster<M> {
     /// The coverage counters.
     pub fn coverage(&mut self) -> &mut Coverage {
         &mut self.coverage
+    }
+
+    /// The checker of stale reads.
+    pub fn stale_checker(&self) -> &StaleChecker {
+        &self.stale_checker
     }
 
     /// The transcript so far.
@@ -306,6 +316,7 @@ impl<M: Machine> Cluster<M> {
         self.request_next += 1;
         let id = RequestId(self.request_next);
         self.requests.insert(id, (node, self.now));
+        self.stale_checker.on_request(id, self.now, &request);
         if let Request::Remove { node } = request {
             self.sync_rules.on_removal(node);
         }
@@ -571,6 +582,7 @@ impl<M: Machine> Cluster<M> {
         }
         self.transcript.note(self.now, core::mem::discriminant(&reply), &[node.0, id.0]);
         self.transcript.line(self.now, format_args!("reply {} of {node}: {reply:?}", id.0));
+        self.stale_checker.on_reply(id, self.now, &reply)?;
         let has_left = (reply == Reply::Left { is_clean: true }).then_some(Exit::Left);
         let has_stopped = (reply == Reply::Stopped { is_clean: true }).then_some(Exit::Stopped);
         if reply == (Reply::Left { is_clean: false }) {

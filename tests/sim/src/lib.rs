@@ -28,6 +28,7 @@ pub mod report;
 pub mod rng;
 pub mod run;
 pub mod settings;
+pub mod stale;
 pub mod swarm;
 pub mod sync_rules;
 pub mod transactions;

@@ -23,6 +23,7 @@ use dht::partition::Partition;
 use dht::{DhtNode, Replay, RestoreError};
 use durable::EarlySync;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
+use messages::stale::StaleAnswer;
 use messages::storage::WriteBatch;
 use messages::{Effect, Message, Request, RequestId};
 use paxos::{Ballot, EntryPayload, Index, Membership, PaxosBody};
@@ -244,6 +245,16 @@ impl MutantNode {
                     ));
                     return None;
                 }
+            }
+            Message::StaleReadReply { answer: StaleAnswer::Data(_, Some(age)), .. }
+                if self.rule == Rule::AgesTrue =>
+            {
+                *age /= 2;
+            }
+            Message::FreshnessCheck { check_id } if self.rule == Rule::FreshnessByQuorum => {
+                let (check_id, votes_ends) = (*check_id, self.node.partitions().map(|p| (p.id, 0)).collect());
+                self.injected_inbound.push_back((to, Message::FreshnessCheckReply { check_id, votes_ends }));
+                return None;
             }
             Message::LeadershipCheckReply { promise_count: number, .. } if self.rule == Rule::NumbersGrow => {
                 *number = 0

@@ -45,6 +45,10 @@ pub const MESSAGES: &[&str] = &[
     "message TransferLeadership",
     "message JoinAcceptedAtLevel",
     "message Greeting",
+    "message FreshnessCheck",
+    "message FreshnessCheckReply",
+    "message StaleRead",
+    "message StaleReadReply",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -77,6 +81,10 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::Chord(_) => 24,
         Message::JoinAcceptedAtLevel(..) => 35,
         Message::Greeting(_) => 36,
+        Message::FreshnessCheck { .. } => 37,
+        Message::FreshnessCheckReply { .. } => 38,
+        Message::StaleRead { .. } => 39,
+        Message::StaleReadReply { .. } => 40,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,
@@ -107,6 +115,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 37);
+        assert_eq!(MESSAGES.len(), 41);
     }
 }

@@ -3,6 +3,7 @@
 use crate::cluster::Residue;
 use crate::coverage::Coverage;
 use crate::run::SimOutcome;
+use crate::stale::StaleCounts;
 use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ pub struct Totals {
     failed: u64,
     ops: [u64; 4],
     transactions: [u64; 3],
+    stale_reads: StaleCounts,
     undisturbed: (u64, u64),
     faults: BTreeMap<&'static str, u64>,
     messages: u64,
@@ -36,6 +38,9 @@ impl Totals {
         for (a, b) in self.transactions.iter_mut().zip(o.transactions) {
             *a += b;
         }
+        self.stale_reads.answers += o.stale_reads.answers;
+        self.stale_reads.outdated += o.stale_reads.outdated;
+        self.stale_reads.not_found += o.stale_reads.not_found;
         self.undisturbed.0 += o.undisturbed.0;
         self.undisturbed.1 += o.undisturbed.1;
         for (k, n) in &o.faults {
@@ -98,6 +103,8 @@ impl fmt::Display for Totals {
                 committed + aborted + lost
             )?;
         }
+        let StaleCounts { answers, outdated, not_found } = self.stale_reads;
+        writeln!(f, "stale answers: {answers}; outdated {outdated}, not found {not_found}")?;
         writeln!(
             f,
             "simulated node-hours: {}, of these under faults {}; messages {}, events {}; inconclusive keys: {}",

@@ -31,6 +31,8 @@ pub enum RngStream {
     DurableSettings,
     /// Restarts, disk faults and upgrades.
     Operator,
+    /// The client that makes stale reads.
+    StaleReads,
 }
 
 /// A seeded random number generator.
@@ -52,6 +54,7 @@ impl SimRng {
             RngStream::Disks => 8,
             RngStream::DurableSettings => 9,
             RngStream::Operator => 10,
+            RngStream::StaleReads => 11,
         });
         SimRng(rng)
     }

@@ -10,6 +10,7 @@
 mod clients;
 mod healed;
 mod scripts;
+mod stale_reader;
 
 use crate::cluster::{Cluster, Residue, SimTimer};
 use crate::collections;
@@ -24,12 +25,14 @@ use crate::operator::Operator;
 use crate::order;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::{Scenario, Settings};
+use crate::stale::StaleCounts;
 use crate::transactions::workload::{PendingTxn, TxnClients};
 use crate::workload::Workload;
 use core::time::Duration;
 use dht::DhtNode;
 use messages::api::RecoveryReport;
 use messages::{Request, RequestId};
+use stale_reader::StaleReader;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
 
@@ -54,6 +57,8 @@ pub struct SimOutcome {
     pub ops: [u64; 4],
     /// Transactions by outcome: committed, aborted, unknown.
     pub transactions: [u64; 3],
+    /// The stale answers that were checked.
+    pub stale_reads: StaleCounts,
     /// Operations outside outage windows: (total, answered).
     pub undisturbed: (u64, u64),
     /// Faults of the nemesis that took effect.
@@ -111,6 +116,7 @@ struct Run<M> {
     collections: collections::CollectionClients,
     /// The open requests of clients of collections.
     open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
+    stale_reader: StaleReader,
     issued: usize,
     /// Operations during an upgrade. They do not count as issued, so that the load outlasts it.
     issued_extra: usize,
@@ -144,6 +150,7 @@ impl<M: Machine> Run<M> {
             next_calls: Vec::new(),
             collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
             open_collection_calls: BTreeMap::new(),
+            stale_reader: StaleReader::new(seed),
             issued: 0,
             issued_extra: 0,
             is_loading: false,
@@ -226,6 +233,7 @@ impl<M: Machine> Run<M> {
         for client in 0..self.settings.clients {
             self.schedule_client(client);
         }
+        self.schedule_stale_read();
         self.cluster.schedule(self.settings.fault_interval, SimTimer::Nemesis);
     }
 
@@ -329,6 +337,7 @@ impl<M: Machine> Run<M> {
                 return Ok(true);
             }
             Some(SimTimer::Client(client)) => self.issue_next(client)?,
+            Some(SimTimer::StaleRead) => self.issue_stale_read()?,
             Some(SimTimer::Nemesis) if self.is_loading => {
                 if self.operate(Operator::act)? != Some(true) {
                     self.nemesis.act(&mut self.cluster)?;
@@ -384,6 +393,7 @@ impl<M: Machine> Run<M> {
             violation,
             ops,
             transactions: self.clients.outcome_counts,
+            stale_reads: self.cluster.stale_checker().counts,
             undisturbed: self.undisturbed(),
             faults,
             network: self.cluster.network().tally(),

@@ -287,7 +287,7 @@ impl Map {
                 }
             }
             // Collections are tested with whole rings.
-            Request::Edit { .. } | Request::Query { .. } | Request::QueryLocal { .. } => {
+            Request::Edit { .. } | Request::Query { .. } | Request::ReadStale { .. } => {
                 Reply::Failed(Failure::Busy)
             }
             Request::Status => Reply::Status(Box::new(self.status())),

@@ -45,7 +45,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Query { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
             Some(OperationKind::Probe)
         }
-        Request::Query { .. } | Request::QueryLocal { .. } => Some(OperationKind::Get),
+        Request::Query { .. } | Request::ReadStale { .. } => Some(OperationKind::Get),
         Request::Start { .. }
         | Request::Seeds(_)
         | Request::Status

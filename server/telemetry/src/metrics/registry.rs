@@ -230,6 +230,12 @@ pub const METRICS: &[Metric] = &[
     metric(Counter, "kvnode_handover_keys_total", &[], "Keys in the snapshots sent to other nodes"),
     metric(
         Counter,
+        "kvnode_stale_reads_total",
+        &["source"],
+        "Stale reads by the source of the answer: local or remote replica, leader (linearizable), or none (failed)",
+    ),
+    metric(
+        Counter,
         "kvnode_member_events_total",
         &["event"],
         "Membership events seen by this node: up, suspected, dead or left",

@@ -133,6 +133,12 @@ fn node_stats(e: &mut Exposition, i: &NodeStats) {
     e.count("kvnode_replacements_total", &[], i.totals.snapshots_installed);
     e.count("kvnode_handovers_total", &[], i.totals.snapshots_sent);
     e.count("kvnode_handover_keys_total", &[], i.totals.snapshot_keys_sent);
+    let stale = i.totals.stale_reads;
+    for (source, n) in
+        [("local", stale.local), ("remote", stale.remote), ("leader", stale.leader), ("none", stale.failed)]
+    {
+        e.count("kvnode_stale_reads_total", &[source], n);
+    }
     for (kind, n) in i.rounds.iter() {
         e.count("kvnode_rounds_total", &[kind.name()], n);
     }

@@ -104,7 +104,7 @@ fn abort_reason(r: &ChangeRefusal) -> &'static str {
 fn failure_reason(f: &Failure) -> &'static str {
     match f {
         Failure::NotReady { .. } => "not_ready",
-        Failure::Unavailable { .. } => "unavailable",
+        Failure::Unavailable { .. } | Failure::TooStale { .. } => "unavailable",
         Failure::Busy => "busy",
         Failure::Full => "full",
         Failure::KeyTooLong { .. }

@@ -154,6 +154,9 @@ impl<M: Machine> Cluster<M> {
     pub fn jump_clock(&mut self, node: NodeId, by: Duration, is_forward: bool) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         p.clock.jump(self.now, by, is_forward);
+        if !is_forward {
+            self.stale_checker.on_freeze(self.now, by);
+        }
         // Force the timer to be rescheduled.
         p.wake = None;
         self.transcript.note(self.now, "clock", &[node.0, u64::from(is_forward)]);

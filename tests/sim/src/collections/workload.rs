@@ -332,6 +332,13 @@ impl CollectionClients {
         }
     }
 
+    /// Records a range that another client has read.
+    pub fn saw_range(&mut self, collection: &Key, range: SeenRange) {
+        if let Some(n) = (0..COLLECTIONS).find(|n| name(*n) == *collection) {
+            self.seen.entry(n).or_default().ranges.push(range);
+        }
+    }
+
     /// How long to wait for every lease to expire: the longest TTL plus a margin.
     pub fn lease_expiry_wait(&self) -> Duration {
         Duration::from_secs(TTLS_S.1 + 2)

@@ -36,6 +36,8 @@ pub enum Rule {
     EventsOrdered,
     RangesOneMoment,
     LeasesLast,
+    AgesTrue,
+    FreshnessByQuorum,
     BatchSynced,
     PrepareSynced,
     PromiseSynced,
@@ -102,7 +104,7 @@ const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profil
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 41] = [
+pub const RULES: [Mutation; 43] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -233,6 +235,13 @@ pub const RULES: [Mutation; 41] = [
     collection_mutation(Rule::EventsOrdered, "events-ordered", "a watch batch is reversed"),
     collection_mutation(Rule::RangesOneMoment, "ranges-one-moment", "half of a range read is stale"),
     collection_mutation(Rule::LeasesLast, "leases-last", "every lease expires after one second"),
+    mutation(Rule::AgesTrue, "ages-true", "a replica reports half of its age", Profile::Messages),
+    mutation(
+        Rule::FreshnessByQuorum,
+        "freshness-by-quorum",
+        "a replica counts as current without a quorum",
+        Profile::Messages,
+    ),
     sync_mutation(
         Rule::BatchSynced,
         "batch-synced",

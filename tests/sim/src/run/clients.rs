@@ -143,6 +143,7 @@ impl<M: Machine> Run<M> {
             if let Some(operator) = &mut self.operator {
                 operator.on_reply(done.id, done.reply.as_ref());
             }
+            self.on_stale_reply(done.id, done.reply.as_ref());
             if let Some(messages::Reply::Recovered(report)) = done.reply {
                 self.recovery_report = Some(*report);
                 continue;

@@ -19,5 +19,6 @@ mod routing;
 mod rules;
 mod slow;
 mod split_brain;
+mod stale;
 mod start;
 mod totals;

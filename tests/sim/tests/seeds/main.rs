@@ -6,5 +6,6 @@ mod leaving;
 mod load;
 mod mutation;
 mod regressions;
+mod stale;
 mod storage_rules;
 mod transactions;

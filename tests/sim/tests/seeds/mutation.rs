@@ -75,6 +75,15 @@ fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
 }
 
 #[test]
+fn wrong_ages_of_stale_reads_are_detected() {
+    for name in ["ages-true", "freshness-by-quorum"] {
+        let seen = first_seen(find(name).expect("the mutation exists"));
+        println!("{name:20} {seen:?}");
+        assert_eq!(seen.map(|s| s.1).as_deref(), Some("stale reads"), "{name}");
+    }
+}
+
+#[test]
 #[ignore = "takes minutes: cargo test --release -p kvnode-sim --test seeds mutation -- --ignored --nocapture"]
 fn all_but_the_rare_mutations_are_detected() {
     assert_detected(|name| !RARE.contains(&name));

@@ -1,0 +1,55 @@
+//! The flags of stale reads, and how a command reports the age of what it has read.
+
+use super::output::Output;
+use clap::Args;
+use errors::{Diagnostic, duration_text};
+use proto::stale::{AGE_METADATA, STALE_METADATA};
+use proto::v1::Staleness;
+use std::time::Duration;
+
+/// Turns a command's reads into stale reads.
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct StaleFlags {
+    /// Read from any reachable replica, even without a quorum
+    #[arg(long)]
+    stale: bool,
+    /// Like --stale, but fail if the data may be older than this
+    #[arg(long, value_name = "TIME", value_parser = super::time)]
+    pub(super) max_age: Option<Duration>,
+}
+
+impl StaleFlags {
+    /// Whether a stale read was asked for.
+    pub(super) fn is_set(self) -> bool {
+        self.stale || self.max_age.is_some()
+    }
+
+    /// Adds the age to the result of a stale read.
+    pub(super) fn annotate(self, mut output: Output, age: Option<Duration>) -> Output {
+        if self.is_set() {
+            output.notes.push(note(age));
+            if let Some(object) = output.json.as_object_mut() {
+                object.insert(STALE_METADATA.to_owned(), true.into());
+                object.insert(AGE_METADATA.to_owned(), Staleness::of(age).age_milliseconds.into());
+            }
+        }
+        output
+    }
+
+    /// Adds the age to the error for something that a stale read has not found.
+    pub(super) fn annotate_error(self, mut report: Diagnostic, age: Option<Duration>) -> Diagnostic {
+        if !self.is_set() {
+            return report;
+        }
+        report.cause = format!("{} ({})", report.cause, note(age));
+        let report = report.with(STALE_METADATA, true);
+        Staleness::of(age).age_milliseconds.into_iter().fold(report, |r, ms| r.with(AGE_METADATA, ms))
+    }
+}
+
+fn note(age: Option<Duration>) -> String {
+    match age {
+        Some(age) => format!("stale read: at most {} old", duration_text(age)),
+        None => "stale read: the age is unknown".to_owned(),
+    }
+}

@@ -1,0 +1,295 @@
+//! Stale reads at the gateway: finds a replica that may answer, without a quorum.
+//!
+//! The local replica answers at once if it can. Otherwise the nodes that should have a replica are asked in turn, with
+//! hedging, and if none of them has one, some other members. A linearizable read runs beside that once a replica has
+//! turned out too old or the candidates are used up. Its answer has the age zero.
+//!
+//! Invariants:
+//! 1. Every answer, "not found" included, comes from a replica or from a linearizable read. Otherwise the read fails.
+//! 2. A read gets one reply, within the operation deadline, and its linearizable read ends with it.
+//!
+//! Source: `docs/protocol.md`, "Stale reads".
+
+pub(crate) mod freshness;
+pub(crate) mod replica;
+
+use crate::context::Context;
+use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::collections::Query;
+use messages::message::AttemptResult;
+use messages::stale::{StaleAnswer, StaleData, StaleTarget, Staleness};
+use messages::{Failure, Message, Reply, RequestId};
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The next candidate is asked if the previous one has not answered within this time.
+const HEDGE_DELAY: Duration = Duration::from_millis(15);
+/// How long a read that prefers a current answer waits for its linearizable read alone.
+const CURRENT_WAIT: Duration = Duration::from_millis(30);
+/// It does not wait if the local replica has missed this many freshness checks, since there is no quorum then.
+const MISSED_CHECKS_MAX: u32 = 3;
+/// The most members outside the target placement that are asked. A partition without a quorum cannot follow it.
+const OTHER_MEMBERS_MAX: usize = 16;
+
+/// Whom a read has started to ask.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Only the leader, by a linearizable read.
+    Leader,
+    /// The local replica, and then the nodes that should have one.
+    Replicas,
+    /// Other members of the ring.
+    Others,
+}
+
+#[derive(Debug)]
+struct PendingRead {
+    id: u64,
+    request: RequestId,
+    partition: PartitionId,
+    target: StaleTarget,
+    staleness: Staleness,
+    stage: Stage,
+    /// The nodes that are still to be asked, last first.
+    untried: Vec<NodeRef>,
+    awaited: Vec<NodeRef>,
+    /// Whether a replica was too old, and the lowest known age of those that were.
+    is_behind: bool,
+    age_min: Option<Duration>,
+    /// The gateway's id for the linearizable read.
+    linearizable: Option<u64>,
+    began: Time,
+    deadline: Time,
+    wake_at: Time,
+}
+
+/// The stale reads of this node's clients that wait for other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct StaleReads {
+    pending: BTreeMap<u64, PendingRead>,
+    wakeups: BTreeSet<(Time, u64)>,
+}
+
+/// The components of the node that a stale read uses.
+pub(crate) struct Components<'a> {
+    pub(crate) ctx: &'a mut Context,
+    pub(crate) replicas: &'a mut Replicas,
+    pub(crate) gateway: &'a mut Gateway,
+}
+
+/// Whether a node is a live peer that knows the messages of stale reads.
+fn can_ask(ctx: &Context, id: NodeId) -> bool {
+    id != ctx.me.id && ctx.is_live(id) && !ctx.peers.old.contains(&id)
+}
+
+/// The nodes that should have a replica, with the one to ask first at the end.
+fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
+    let mut all = node.ctx.table_placement(partition);
+    // Start with the preferred leader, as other operations do.
+    let first = usize::try_from(partition.0).unwrap_or(0) % all.len().max(1);
+    all.rotate_left(first);
+    for member in node.replicas.get(partition).into_iter().flat_map(|p| &p.log.members().nodes) {
+        if all.iter().all(|n| n.id != member.id) {
+            all.push(*member);
+        }
+    }
+    all.reverse();
+    all.sort_by_key(|n| node.ctx.is_responsive(n.id));
+    all
+}
+
+impl PendingRead {
+    fn ask(&mut self, ctx: &mut Context, to: NodeRef) {
+        let (read, partition, age_max) = (self.id, self.partition, self.staleness.age_max);
+        ctx.send(to, Message::StaleRead { read, partition, age_max, target: Box::new(self.target.clone()) });
+        self.awaited.push(to);
+    }
+
+    fn start_linearizable(&mut self, node: &mut Components<'_>) {
+        if self.linearizable.is_some() || node.gateway.count() >= node.ctx.config.operations_max {
+            return;
+        }
+        let operation = match self.target.clone() {
+            StaleTarget::Key(key) => GatewayOp::Read(key),
+            StaleTarget::Leases(collection) => GatewayOp::Query(collection, Query::Leases),
+            StaleTarget::Page(collection, range, budget) => {
+                let query = Query::Page(range, budget);
+                match node.replicas.get(self.partition).is_some_and(|p| p.prefers_follower_read(&query)) {
+                    true => GatewayOp::FollowerRead(collection, query),
+                    false => GatewayOp::Query(collection, query),
+                }
+            }
+        };
+        let waiter = Waiter::StaleRead(self.id);
+        self.linearizable = Some(node.gateway.start(node.ctx, waiter, self.partition, operation));
+    }
+
+    /// Records one node's answer. Returns the client's reply if it has the data.
+    fn on_answer(&mut self, answer: StaleAnswer) -> Option<Reply> {
+        match answer {
+            StaleAnswer::Data(data, age) => return Some(data.into_reply(age)),
+            StaleAnswer::Behind(age) => {
+                self.is_behind = true;
+                self.age_min = self.age_min.into_iter().chain(age).min();
+            }
+            StaleAnswer::NoReplica => {}
+        }
+        None
+    }
+
+    /// Asks the next source, and sets the time of the step after that. Returns the reply of the local replica.
+    fn advance(&mut self, node: &mut Components<'_>) -> Option<Reply> {
+        if self.stage == Stage::Leader {
+            let (partition, age_max) = (self.partition, self.staleness.age_max);
+            let local = replica::answer(node.ctx, node.replicas, partition, &self.target, age_max);
+            if let Some(reply) = self.on_answer(local) {
+                node.ctx.totals.stale_reads.local += 1;
+                return Some(reply);
+            }
+            (self.stage, self.untried) = (Stage::Replicas, candidates(node, partition));
+        }
+        self.untried.retain(|n| can_ask(node.ctx, n.id));
+        if self.is_behind || self.untried.is_empty() {
+            self.start_linearizable(node);
+        }
+        let ctx = &mut *node.ctx;
+        self.wake_at = ctx.now + ctx.config.attempt_timeout;
+        if let Some(next) = self.untried.pop() {
+            self.ask(ctx, next);
+            self.wake_at = ctx.now + HEDGE_DELAY;
+            return None;
+        }
+        self.awaited.retain(|n| can_ask(ctx, n.id));
+        if self.awaited.is_empty() && self.stage == Stage::Replicas && !self.is_behind {
+            self.stage = Stage::Others;
+            let asked = ctx.table_placement(self.partition);
+            let members = ctx.members.iter().map(|m| m.info.node).filter(|n| can_ask(ctx, n.id));
+            let others: Vec<NodeRef> =
+                members.filter(|n| !asked.contains(n)).take(OTHER_MEMBERS_MAX).collect();
+            others.into_iter().for_each(|other| self.ask(ctx, other));
+        }
+        if self.awaited.is_empty() {
+            // Only the linearizable read is left.
+            if !ctx.members.iter().any(|m| m.info.node.id != ctx.me.id && ctx.is_live(m.info.node.id)) {
+                self.deadline = self.deadline.min(ctx.now + HEDGE_DELAY);
+            } else if !self.staleness.prefers_current {
+                self.deadline = self.deadline.min(self.wake_at);
+            }
+        }
+        None
+    }
+
+    fn failure(&self, now: Time) -> Failure {
+        match self.staleness.age_max {
+            Some(age_max) if self.is_behind && self.age_min.is_none_or(|age| age > age_max) => {
+                Failure::TooStale { age: self.age_min, age_max }
+            }
+            Some(_) | None => Failure::Unavailable { waited: now.since(self.began) },
+        }
+    }
+}
+
+impl StaleReads {
+    /// Starts a client's read.
+    pub(crate) fn begin(
+        &mut self,
+        mut node: Components<'_>,
+        request: RequestId,
+        target: StaleTarget,
+        staleness: Staleness,
+    ) {
+        let ctx = &mut *node.ctx;
+        let (id, partition, now) = (ctx.next_id(), ctx.partition(target.name()), ctx.now);
+        let mut read = PendingRead {
+            id,
+            request,
+            partition,
+            target,
+            staleness,
+            stage: Stage::Leader,
+            untried: Vec::new(),
+            awaited: Vec::new(),
+            is_behind: false,
+            age_min: None,
+            linearizable: None,
+            began: now,
+            deadline: now + ctx.config.operation_deadline,
+            wake_at: now + CURRENT_WAIT,
+        };
+        let mut has_lost_quorum = || {
+            let age = node.replicas.get_mut(partition).and_then(|p| p.age(ctx, None));
+            age.is_some_and(|age| age > ctx.config.freshness_interval * MISSED_CHECKS_MAX)
+        };
+        let mut reply = None;
+        if staleness.prefers_current && !has_lost_quorum() {
+            read.start_linearizable(&mut node);
+        } else {
+            reply = read.advance(&mut node);
+        }
+        let is_full = self.pending.len() >= node.ctx.config.operations_max;
+        self.keep_or_finish(&mut node, read, reply.or(is_full.then_some(Reply::Failed(Failure::Busy))));
+    }
+
+    fn take(&mut self, id: u64) -> Option<PendingRead> {
+        let read = self.pending.remove(&id)?;
+        self.wakeups.remove(&(read.wake_at, id));
+        Some(read)
+    }
+
+    fn keep_or_finish(&mut self, node: &mut Components<'_>, mut read: PendingRead, reply: Option<Reply>) {
+        let Some(reply) = reply else {
+            read.wake_at = read.wake_at.min(read.deadline);
+            self.wakeups.insert((read.wake_at, read.id));
+            self.pending.insert(read.id, read);
+            return;
+        };
+        if let Some(operation) = read.linearizable {
+            node.gateway.cancel_read(node.ctx, operation);
+        }
+        node.ctx.totals.stale_reads.failed += u64::from(matches!(reply, Reply::Failed(_)));
+        node.ctx.reply(read.request, reply);
+    }
+
+    /// Handles another node's answer.
+    pub(crate) fn on_reply(&mut self, mut node: Components<'_>, from: NodeId, id: u64, answer: StaleAnswer) {
+        let Some(mut read) = self.take(id) else { return };
+        read.awaited.retain(|n| n.id != from);
+        let reply = read.on_answer(answer);
+        node.ctx.totals.stale_reads.remote += u64::from(reply.is_some());
+        let reply = reply.or_else(|| read.advance(&mut node));
+        self.keep_or_finish(&mut node, read, reply);
+    }
+
+    /// Handles the end of a linearizable read. If it has failed, a replica may still answer.
+    pub(crate) fn on_linearizable(&mut self, mut node: Components<'_>, id: u64, result: OperationResult) {
+        let data = if let OperationResult::Answered(AttemptResult::Read { version, value }) = result {
+            StaleData::Key(value.map(|value| (version, value)))
+        } else if let OperationResult::Answered(AttemptResult::Queried(queried)) = result {
+            StaleData::Queried(queried)
+        } else {
+            return;
+        };
+        let Some(read) = self.take(id) else { return };
+        node.ctx.totals.stale_reads.leader += 1;
+        self.keep_or_finish(&mut node, read, Some(data.into_reply(Some(Duration::ZERO))));
+    }
+
+    pub(crate) fn handle_timeout(&mut self, mut node: Components<'_>) {
+        let now = node.ctx.now;
+        while let Some((_, id)) = self.wakeups.first().copied().filter(|(at, _)| *at <= now) {
+            let Some(mut read) = self.take(id) else { return };
+            let reply = if now >= read.deadline && read.stage != Stage::Leader {
+                Some(Reply::Failed(read.failure(now)))
+            } else {
+                read.advance(&mut node)
+            };
+            self.keep_or_finish(&mut node, read, reply);
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.wakeups.first().map(|(at, _)| *at)
+    }
+}

@@ -1,0 +1,82 @@
+//! Stale reads: what they ask for, and what a replica answers.
+//!
+//! The *age* of an answer bounds its staleness: it reflects every write that was acknowledged more than that long before
+//! the request was sent. An age of `None` is unknown, and exceeds every limit.
+//!
+//! Source: `docs/protocol.md`, "Stale reads".
+
+use crate::api::Reply;
+use crate::collections::QueryResult;
+use core::time::Duration;
+use paxos::Index;
+use serde::{Deserialize, Serialize};
+use store::collection::{PageBudget, RangeQuery};
+use store::{Key, StoreError, Value};
+
+/// What a stale read asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StaleTarget {
+    /// A plain key.
+    Key(Key),
+    /// A page of a collection.
+    Page(Key, RangeQuery, PageBudget),
+    /// The leases of a collection.
+    Leases(Key),
+}
+
+impl StaleTarget {
+    /// The plain key or the collection's name, which determines the partition and the permission.
+    pub fn name(&self) -> &Key {
+        let (StaleTarget::Key(name) | StaleTarget::Page(name, ..) | StaleTarget::Leases(name)) = self;
+        name
+    }
+}
+
+/// Which answers a stale read accepts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Staleness {
+    /// The limit on the age. `None` accepts any, even an unknown one.
+    pub age_max: Option<Duration>,
+    /// Whether to wait briefly for a linearizable read first, so that clients of a healthy ring read their own writes.
+    pub prefers_current: bool,
+}
+
+/// The data that a replica has for a [`StaleTarget`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StaleData {
+    /// The version and value of a plain key, if it exists.
+    Key(Option<(Index, Value)>),
+    /// The result of a query of a collection.
+    Queried(Box<Result<QueryResult, StoreError>>),
+}
+
+impl StaleData {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            StaleData::Key(found) => found.as_ref().map_or(0, |(_, value)| value.as_bytes().len()),
+            StaleData::Queried(result) => result.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
+        }
+    }
+
+    /// The reply to a client.
+    pub fn into_reply(self, age: Option<Duration>) -> Reply {
+        let read = match self {
+            StaleData::Key(Some((version, value))) => Reply::Value { value: Some(value), version },
+            StaleData::Key(None) => Reply::Value { value: None, version: 0 },
+            StaleData::Queried(result) => Reply::Queried(result),
+        };
+        Reply::Stale { age, read: Box::new(read) }
+    }
+}
+
+/// One node's answer to a stale read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StaleAnswer {
+    /// The data, and its age.
+    Data(StaleData, Option<Duration>),
+    /// The replica has this age, which exceeds the limit; or it has not reached the requested revision.
+    Behind(Option<Duration>),
+    /// The node has no replica that may answer.
+    NoReplica,
+}
