@@ -194,7 +194,7 @@ fn plain(data: &Data) -> Vec<u8> {
     out
 }
 
-fn written(what: &str, key: &str, version: u64) -> Output {
+pub(super) fn written(what: &str, key: &str, version: u64) -> Output {
     let json = json!({ "key": key, "version": version });
     let table = rows(&["KEY", "VERSION"], vec![vec![errors::key_text(key), version.to_string()]]);
     let mut output = Output::new("", json, table);

@@ -24,6 +24,7 @@ mod lock;
 #[doc(hidden)]
 pub mod operation;
 mod output;
+mod patch;
 mod remove;
 mod restore;
 mod salvage;
@@ -211,6 +212,8 @@ enum Command {
     Cas(kv::Cas),
     /// Increment a number
     Incr(kv::Incr),
+    /// Change a part of a JSON document
+    Patch(patch::Patch),
     /// List the keys of a collection in order, or list the collections
     #[command(alias = "list")]
     Ls(collection::Ls),
@@ -352,6 +355,7 @@ fn run(
         Command::Del(c) => block_on(false, c.run(&target))??,
         Command::Cas(c) => block_on(false, c.run(&target))??,
         Command::Incr(c) => block_on(false, c.run(&target))??,
+        Command::Patch(c) => block_on(false, c.run(&target))??,
         Command::Ls(c) => block_on(false, c.run(&target))??,
         Command::Services(c) => block_on(false, c.run(&target))??,
         Command::Watch(c) => return block_on(false, c.run(&target, format))?,

@@ -2,12 +2,13 @@
 
 use crate::channel::Channel;
 use crate::error::Error;
-use crate::{Client, Condition, Deleted, Entry, Value};
+use crate::{Client, Condition, Deleted, Entry, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::collections_client::CollectionsClient;
 use proto::v1::kv_client::KvClient;
+use proto::v1::patch_request::Format;
 use std::time::Duration;
 use tonic::{Response, Status};
 
@@ -122,6 +123,28 @@ impl Client {
         let call = |c| {
             let request = request.clone();
             async move { kv(c).add_del_on_list(request).await }
+        };
+        Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
+    }
+
+    /// Changes a part of the document at `key`, atomically and exactly once, and returns its version. Concurrent patches
+    /// of different fields do not conflict. Fails with [`Error::Conflict`] if a JSON Patch fails a `test` or names a
+    /// missing path.
+    pub async fn patch(&self, key: &str, patch: &Patch) -> Result<u64, Error> {
+        self.patch_if(key, patch, Condition::Always).await
+    }
+
+    /// Like [`Client::patch`], if `condition` holds.
+    pub async fn patch_if(&self, key: &str, patch: &Patch, condition: Condition) -> Result<u64, Error> {
+        let format = Some(match patch {
+            Patch::Merge(value) => Format::MergePatch(value_to_wire(value)),
+            Patch::Operations(value) => Format::JsonPatch(value_to_wire(value)),
+        });
+        let request =
+            v1::PatchRequest { key: key.to_owned(), format, condition: condition_to_wire(condition) };
+        let call = |c| {
+            let request = request.clone();
+            async move { kv(c).patch(request).await }
         };
         Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
     }

@@ -44,6 +44,7 @@ pub use collection::{
 pub use error::{Detail, Error, Outcome};
 pub use proto::v1;
 pub use stale::Stale;
+pub use store::patch::Patch;
 pub use store::{Condition, Data, Value};
 pub use tls::Files;
 pub use transaction::Transaction;

@@ -273,6 +273,8 @@ impl DhtNode {
             }
             Request::Change { key, change } => {
                 let (refused, at) = (limits::check(&ctx.config, &key, Some(&change)), ctx.partition(&key));
+                let refused =
+                    refused.or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
                 let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
                 self.begin_operation(
                     id,

@@ -307,7 +307,7 @@ impl Partition {
             self.pending.holds.waiting.push((Some(caller), command));
             return AttemptEffect::Nothing;
         }
-        let (name, bytes) = (ProposalKey::of(&command), command.size_bytes());
+        let (name, bytes) = (ProposalKey::of(&command), command.size_bytes() + command.amplification_bytes());
         if self.log.propose(command).is_none() {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
@@ -335,8 +335,9 @@ impl Partition {
         is_proposed
     }
 
-    fn count_decided(&mut self, index: Index, bytes: usize) {
-        self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
+    fn count_decided(&mut self, index: Index, command: &Command) {
+        let bytes = command.size_bytes();
+        self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes + command.amplification_bytes());
         if bytes > LARGE_ENTRY_BYTES {
             self.large_entries.push_back((index, bytes));
         } else {
@@ -348,7 +349,7 @@ impl Partition {
     pub(crate) fn replay_decided(&mut self) {
         while let Some((index, entry)) = self.log.next_decided() {
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
-            self.count_decided(index, command.size_bytes());
+            self.count_decided(index, command);
             if !self.log.is_stale(&entry) {
                 self.records.apply(index, command);
             }
@@ -359,7 +360,7 @@ impl Partition {
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) {
         while let Some((index, entry)) = self.log.next_decided() {
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
-            self.count_decided(index, command.size_bytes());
+            self.count_decided(index, command);
             if self.log.is_stale(&entry) {
                 continue;
             }

@@ -297,6 +297,8 @@ pub enum Failure {
     Busy,
     /// Not applied: a member of the partition has reached its memory limit, or has a nearly full disk.
     Full,
+    /// Not applied: the operation needs a feature level that the ring does not have yet.
+    UpgradeNotFinished,
     /// Not applied: the key is reserved for internal use.
     KeyReserved,
     /// Not applied: a commit with an id names a key that is not in the transaction's log.

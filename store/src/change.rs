@@ -2,6 +2,7 @@
 //!
 //! Source: Scalaris' single-key operations.
 
+use crate::patch::{Patch, PatchError};
 use crate::record::Record;
 use crate::value::{Data, Value};
 use num_bigint::{BigInt, Sign};
@@ -73,6 +74,13 @@ pub enum Change {
         /// The list of elements to remove.
         remove: Value,
     },
+    /// Changes a part of a document, and restarts the key's TTL if it has one. Needs feature level 1.
+    Patch {
+        /// The patch.
+        patch: Patch,
+        /// The precondition.
+        condition: Condition,
+    },
 }
 
 /// The name of a value type.
@@ -107,6 +115,8 @@ pub enum ChangeRefusal {
     },
     /// A transaction has locked the key.
     Locked,
+    /// The patch does not apply to the document.
+    Patch(PatchError),
 }
 
 /// Serializes a type name as its index in a fixed list.
@@ -175,6 +185,7 @@ impl Change {
             Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
             Change::TestAndSet { old, new } => len(old) + len(new),
             Change::AddOnNumber { by } => len(by),
+            Change::Patch { patch, .. } => len(patch.value()),
             Change::AddDelOnList { add, remove } => len(add) + len(remove),
         }
     }
@@ -219,6 +230,8 @@ impl Change {
             },
             Change::AddOnNumber { by } => add_number(record.value.as_ref(), by),
             Change::AddDelOnList { add, remove } => edit_list(record.value.as_ref(), add, remove),
+            Change::Patch { patch, condition } => check_condition(*condition, record)
+                .map_or_else(|| patch.apply(record.value.as_ref()), refused),
         }
     }
 }

@@ -204,6 +204,11 @@ impl CommandResult {
 }
 
 impl Command {
+    /// How much more than its own size it may add to the data.
+    pub fn amplification_bytes(&self) -> usize {
+        if let Command::Execute { action, .. } = self { action.amplification_bytes() } else { 0 }
+    }
+
     /// Approximate size in the log and on the wire.
     pub fn size_bytes(&self) -> usize {
         match self {
@@ -233,6 +238,15 @@ impl Action {
             Action::Decide { participants, .. } => 8 * participants.len(),
             Action::Restore { step, .. } => step.size_bytes(),
             Action::Abort { .. } | Action::Resolve { .. } | Action::RaiseRevision { .. } => 0,
+        }
+    }
+
+    /// How much more than its own size it may add to the data.
+    pub fn amplification_bytes(&self) -> usize {
+        if let Action::Change { change: Change::Patch { patch, .. }, .. } = self {
+            patch.amplification_bytes()
+        } else {
+            0
         }
     }
 

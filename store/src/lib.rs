@@ -10,6 +10,7 @@ pub mod collections;
 pub mod command;
 pub mod expiry;
 pub mod key;
+pub mod patch;
 pub mod record;
 pub mod records;
 pub mod restore;

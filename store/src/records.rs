@@ -253,9 +253,10 @@ impl Records {
                 match change.apply(record, limit) {
                     ChangeOutcome::Write(new) => {
                         let value = new.clone().filter(|_| change.returns_value());
+                        let ttl_ms = self.ttl_after(key, change);
                         self.write(index, key, new);
-                        if let Change::PutFor { ttl_ms, .. } = change {
-                            self.expiring.insert(key.clone(), (index, *ttl_ms));
+                        if let Some(ttl_ms) = ttl_ms {
+                            self.expiring.insert(key.clone(), (index, ttl_ms));
                         }
                         CommandResult::Done { version: index, value }
                     }
@@ -324,6 +325,17 @@ impl Records {
                 if *was_committed { CommandResult::Committed } else { CommandResult::Aborted }
             }
         }
+    }
+
+    /// The TTL that a key has once this change has written it.
+    fn ttl_after(&self, key: &Key, change: &Change) -> Option<u64> {
+        if let Change::PutFor { ttl_ms, .. } = change {
+            return Some(*ttl_ms);
+        }
+        matches!(change, Change::Patch { .. })
+            .then(|| self.expiring.get(key))
+            .flatten()
+            .map(|(_, ttl_ms)| *ttl_ms)
     }
 
     fn commit(

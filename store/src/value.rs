@@ -22,15 +22,15 @@ use std::sync::Arc;
 /// The deepest nesting of lists and objects.
 pub const DEPTH_MAX: usize = 128;
 
-const NULL: u8 = 0;
+pub(crate) const NULL: u8 = 0;
 const FALSE: u8 = 1;
 const TRUE: u8 = 2;
 const INT: u8 = 3;
 const DOUBLE: u8 = 4;
 const STRING: u8 = 5;
 const BYTES: u8 = 6;
-const LIST: u8 = 7;
-const OBJECT: u8 = 8;
+pub(crate) const LIST: u8 = 7;
+pub(crate) const OBJECT: u8 = 8;
 
 /// A decoded value.
 #[derive(Clone, Debug, PartialEq)]
@@ -207,15 +207,20 @@ impl core::fmt::Debug for Value {
     }
 }
 
-fn put_len(out: &mut Vec<u8>, len: usize) {
+pub(crate) fn put_len(out: &mut Vec<u8>, len: usize) {
     varint::put(out, varint::of_len(len));
+}
+
+/// Writes bytes with their length, as [`take_slice`] reads them.
+pub(crate) fn put_slice(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_len(out, bytes.len());
+    out.extend_from_slice(bytes);
 }
 
 fn put_sized(out: &mut Vec<u8>, data: &Data) {
     let mut inner = Vec::new();
     put(&mut inner, data);
-    put_len(out, inner.len());
-    out.extend_from_slice(&inner);
+    put_slice(out, &inner);
 }
 
 fn put(out: &mut Vec<u8>, data: &Data) {
@@ -277,7 +282,7 @@ fn take_len(rest: &mut &[u8]) -> Result<usize, ValueError> {
     Err(ValueError::Malformed)
 }
 
-fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError> {
+pub(crate) fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError> {
     let len = take_len(rest)?;
     if len > rest.len() {
         return Err(ValueError::Malformed);

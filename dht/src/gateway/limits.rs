@@ -46,6 +46,11 @@ fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
     (size_bytes > limit_bytes).then_some(Failure::ValueTooLong { size_bytes, limit_bytes })
 }
 
+/// The reason to reject a change that not every node of a ring at this feature level can apply.
+pub(crate) fn check_feature_level(level: u32, change: &Change) -> Option<Failure> {
+    (level == 0 && matches!(change, Change::Patch { .. })).then_some(Failure::UpgradeNotFinished)
+}
+
 /// The reason to reject a client's operation on this key, if there is one.
 pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Option<Failure> {
     if key.is_reserved() {
@@ -61,6 +66,7 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
         Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
         Change::TestAndSet { old, new } => len(old).max(len(new)),
         Change::AddOnNumber { by } => len(by),
+        Change::Patch { patch, .. } => len(patch.value()),
         Change::AddDelOnList { add, remove } => len(add).max(len(remove)),
     };
     let items = change.removed_items();

@@ -163,10 +163,10 @@ impl Partition {
     pub(super) fn track_expiry(&mut self, ctx: &Context, index: Index, command: &Command) {
         let collection = match command {
             Command::Execute {
-                action: Action::Change { key, change: Change::PutFor { ttl_ms, .. }, .. },
+                action: Action::Change { key, change: Change::PutFor { .. } | Change::Patch { .. }, .. },
                 ..
             } => {
-                if self.records.expiring().get(key).is_some_and(|(v, _)| *v == index) {
+                if let Some((_, ttl_ms)) = self.records.expiring().get(key).filter(|(v, _)| *v == index) {
                     let expiring = Expiring::Key(key.clone(), index);
                     let timers = self.expiry.get_or_insert_default();
                     timers.schedule(ctx.running_time, expiring, Duration::from_millis(*ttl_ms));

@@ -60,7 +60,7 @@ impl Replicas {
     /// Admission control at the leader: why a write is not proposed now. Gateways retry [`Rejection::Busy`].
     pub(super) fn admit(&mut self, ctx: &Context, id: PartitionId, action: &Action) -> Option<Rejection> {
         let p = self.all.get(id).filter(|p| p.log.is_leader())?;
-        let (size, headroom) = (action.size_bytes(), self.headroom_bytes(ctx));
+        let (size, headroom) = (action.size_bytes() + action.amplification_bytes(), self.headroom_bytes(ctx));
         if ctx.is_disk_stalled() {
             return Some(Rejection::Busy);
         }

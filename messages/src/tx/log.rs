@@ -62,6 +62,7 @@ impl Step {
                 Change::Delete { .. }
                 | Change::TestAndSet { .. }
                 | Change::AddOnNumber { .. }
+                | Change::Patch { .. }
                 | Change::AddDelOnList { .. },
             ) => true,
         }

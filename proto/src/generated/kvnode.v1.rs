@@ -2847,6 +2847,40 @@ pub struct AddDelOnListResponse {
     #[prost(uint64, tag = "1")]
     pub version: u64,
 }
+/// Changes a part of a document. A TTL of the key starts again.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PatchRequest {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The precondition. If unset, the patch is unconditional.
+    #[prost(message, optional, tag = "4")]
+    pub condition: ::core::option::Option<Condition>,
+    /// The patch.
+    #[prost(oneof = "patch_request::Format", tags = "2, 3")]
+    pub format: ::core::option::Option<patch_request::Format>,
+}
+/// Nested message and enum types in `PatchRequest`.
+pub mod patch_request {
+    /// The patch.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Format {
+        /// A JSON Merge Patch (RFC 7396). It creates a missing key.
+        #[prost(message, tag = "2")]
+        MergePatch(super::Value),
+        /// A JSON Patch (RFC 6902): a list of at most 1000 objects. The key must
+        /// exist.
+        #[prost(message, tag = "3")]
+        JsonPatch(super::Value),
+    }
+}
+/// The patch was applied.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PatchResponse {
+    /// The version of the document. It is unchanged if the document is.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+}
 /// One operation of a batch or transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
@@ -3201,6 +3235,29 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "AddDelOnList"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Changes a part of a document, atomically and without a read by the client.
+        /// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
+        /// metadata "operation" has the index of that operation. Returns
+        /// FAILED_PRECONDITION if the value is a string or bytes, or if the ring is at
+        /// feature level 0.
+        pub async fn patch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PatchRequest>,
+        ) -> std::result::Result<tonic::Response<super::PatchResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Patch");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Patch"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Runs independent operations, each with its own result. A batch is not
         /// atomic, and its operations may run in any order.
         pub async fn batch(
@@ -3279,6 +3336,15 @@ pub mod kv_server {
             tonic::Response<super::AddDelOnListResponse>,
             tonic::Status,
         >;
+        /// Changes a part of a document, atomically and without a read by the client.
+        /// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
+        /// metadata "operation" has the index of that operation. Returns
+        /// FAILED_PRECONDITION if the value is a string or bytes, or if the ring is at
+        /// feature level 0.
+        async fn patch(
+            &self,
+            request: tonic::Request<super::PatchRequest>,
+        ) -> std::result::Result<tonic::Response<super::PatchResponse>, tonic::Status>;
         /// Runs independent operations, each with its own result. A batch is not
         /// atomic, and its operations may run in any order.
         async fn batch(
@@ -3629,6 +3695,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddDelOnListSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Kv/Patch" => {
+                    #[allow(non_camel_case_types)]
+                    struct PatchSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::PatchRequest>
+                    for PatchSvc<T> {
+                        type Response = super::PatchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::patch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PatchSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -6,6 +6,7 @@
 
 mod backup;
 mod log;
+mod patch;
 mod samples;
 mod stale;
 
@@ -83,6 +84,11 @@ fn stale_reads_keep_their_bytes_and_need_version_3() {
 #[test]
 fn a_restore_and_a_backup_keep_their_bytes() {
     assert_frames("backup", &backup::all());
+}
+
+#[test]
+fn patches_keep_their_bytes_and_their_effect() {
+    assert_frames("patch", &patch::all());
 }
 
 /// Old and new replicas apply the same log, so the effect of a command is part of the protocol.

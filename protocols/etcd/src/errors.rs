@@ -69,6 +69,7 @@ fn failure_status(failure: &Failure) -> Status {
         Failure::KeyTooLong { .. } | Failure::ValueTooLong { .. } => Status::invalid_argument(TOO_LARGE),
         Failure::KeyReserved
         | Failure::KeyNotInLog
+        | Failure::UpgradeNotFinished
         | Failure::TooMuchEdited { .. }
         | Failure::TooManyRemoved { .. }
         | Failure::TooManyKeys { .. } => Status::internal(format!("{failure:?}")),

@@ -31,6 +31,7 @@ pub(crate) enum KvMethod {
     TestAndSet,
     AddOnNumber,
     AddDelOnList,
+    Patch,
     Batch,
 }
 
@@ -44,6 +45,7 @@ impl KvMethod {
             "TestAndSet" => Some(KvMethod::TestAndSet),
             "AddOnNumber" => Some(KvMethod::AddOnNumber),
             "AddDelOnList" => Some(KvMethod::AddDelOnList),
+            "Patch" => Some(KvMethod::Patch),
             "Batch" => Some(KvMethod::Batch),
             _ => None,
         }
@@ -77,6 +79,7 @@ impl GrpcApi {
             KvMethod::TestAndSet => call.unary(message, GrpcApi::prepare_test_and_set),
             KvMethod::AddOnNumber => call.unary(message, GrpcApi::prepare_add_on_number),
             KvMethod::AddDelOnList => call.unary(message, GrpcApi::prepare_add_del_on_list),
+            KvMethod::Patch => call.unary(message, GrpcApi::prepare_patch),
             KvMethod::Batch => call.batch(message),
         }
     }

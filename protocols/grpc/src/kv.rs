@@ -12,11 +12,14 @@ use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
+use proto::v1::patch_request::Format;
 use proto::v1::{self, BatchRequest, BatchResponse};
 use service::error::{
-    ApiError, closed, failure, not_found, refusal, unexpected, value_too_long, version_of_missing_key,
+    ApiError, closed, failure, not_found, patch_error, refusal, unexpected, value_too_long,
+    version_of_missing_key,
 };
 use service::limits::VALUES_BYTES_MAX;
+use store::patch::Patch;
 use store::{Change, ChangeRefusal, Condition, Key, Value};
 use telemetry::traces::TraceParent;
 use tonic::{Request, Response, Status, async_trait};
@@ -166,6 +169,25 @@ impl GrpcApi {
             let (version, _) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
             Ok(v1::AddDelOnListResponse { version })
         })
+    }
+
+    pub(super) fn prepare_patch(&self, r: v1::PatchRequest) -> Result<Prepared<v1::PatchResponse>, ApiError> {
+        let patch = match r.format.ok_or_else(|| malformed(WireError::NoKind("PatchRequest")))? {
+            Format::MergePatch(value) => Patch::Merge(self.decode_value(Some(value))?),
+            Format::JsonPatch(value) => Patch::Operations(self.decode_value(Some(value))?),
+        };
+        patch.validate().map_err(|error| patch_error(error, &r.key))?;
+        let condition = condition_from_wire(r.condition).map_err(malformed)?;
+        let finish: fn(&str, Reply) -> Result<v1::PatchResponse, ApiError> = match condition {
+            Condition::Version(_) => {
+                |key, reply| Ok(v1::PatchResponse { version: finish_put(key, reply)?.version })
+            }
+            Condition::Always | Condition::Absent => |key, reply| {
+                let (version, _) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
+                Ok(v1::PatchResponse { version })
+            },
+        };
+        self.change(&r.key, Change::Patch { patch, condition }, finish)
     }
 
     async fn run<T>(
@@ -431,6 +453,10 @@ impl Kv for GrpcApi {
         r: Request<v1::AddDelOnListRequest>,
     ) -> Result<Response<v1::AddDelOnListResponse>, Status> {
         self.run(self.parent(&r), self.prepare_add_del_on_list(r.into_inner())).await
+    }
+
+    async fn patch(&self, r: Request<v1::PatchRequest>) -> Result<Response<v1::PatchResponse>, Status> {
+        self.run(self.parent(&r), self.prepare_patch(r.into_inner())).await
     }
 
     async fn batch(&self, r: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {

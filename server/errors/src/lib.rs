@@ -134,6 +134,8 @@ catalogue! {
     VALUE_MALFORMED = "KV-VAL-002", InvalidArgument, 400, Usage, NotDone;
     /// The operation does not apply to the type of the stored value.
     VALUE_WRONG_TYPE = "KV-VAL-003", FailedPrecondition, 409, Condition, NotDone;
+    /// The patch exceeds a limit on its operations, copies, work or depth.
+    PATCH_TOO_LARGE = "KV-VAL-004", ResourceExhausted, 413, Usage, NotDone;
     /// The key exists, but the condition requires it to be absent.
     KEY_EXISTS = "KV-CON-001", Aborted, 409, Condition, NotDone;
     /// The key's version differs from the expected one.
@@ -142,6 +144,10 @@ catalogue! {
     VALUE_DIFFERS = "KV-CON-003", Aborted, 409, Condition, NotDone;
     /// The key is locked by a transaction.
     KEY_LOCKED = "KV-CON-004", Aborted, 409, Condition, NotDone;
+    /// A `test` operation of a JSON Patch found another value.
+    PATCH_TEST_FAILED = "KV-CON-005", Aborted, 409, Condition, NotDone;
+    /// A JSON Patch names a path that the document does not have.
+    PATCH_PATH_NOT_FOUND = "KV-CON-006", Aborted, 409, Condition, NotDone;
     /// The transaction was aborted because its keys were modified or locked concurrently.
     TRANSACTION_CONFLICT = "KV-TX-001", Aborted, 409, Condition, NotDone;
     /// The transaction log is malformed.
@@ -290,7 +296,7 @@ catalogue! {
     RESTORE_SUPERSEDED = "KV-BAK-011", FailedPrecondition, 409, Condition, NotDone;
     /// The requested version or revision exceeds the limit.
     VERSION_TOO_HIGH = "KV-BAK-012", InvalidArgument, 400, Usage, NotDone;
-    /// Backup, restore and raising a revision need `kvnode upgrade finish` first.
+    /// Backup, restore, patches and raising a revision need `kvnode upgrade finish` first.
     UPGRADE_UNFINISHED = "KV-BAK-013", FailedPrecondition, 409, Condition, NotDone;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;

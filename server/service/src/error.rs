@@ -14,6 +14,7 @@ use proto::v1;
 use runtime::handle::HandleError;
 use std::collections::{BTreeMap, HashMap};
 use store::change::NUMBER_BYTES_MAX;
+use store::patch::{PatchError, PatchReason};
 use store::{ChangeRefusal, Key, StoreError, Value};
 use tonic::Status;
 use tonic_types::pb;
@@ -133,6 +134,7 @@ pub fn unexpected(reply: &Reply) -> ApiError {
 }
 
 /// The error for an operation on `key` that the core could not complete.
+#[allow(clippy::too_many_lines, reason = "it has one arm per failure")]
 pub fn failure(f: &Failure, key: &str) -> ApiError {
     let r = |code: &'static Code, message: String, cause: String, fix: String| {
         Diagnostic::new(code, message, cause, fix)
@@ -180,6 +182,12 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "the key is too long".into(),
             format!("it has {size_bytes} bytes, the limit is {}", size_of(*limit_bytes)),
             "use a shorter key, or raise --key-bytes-max (KVNODE_KEY_BYTES_MAX) on all nodes".into(),
+        ),
+        Failure::UpgradeNotFinished => r(
+            errors::UPGRADE_UNFINISHED,
+            "the ring does not support this yet; nothing was applied".into(),
+            "it is at feature level 0, so that it can be rolled back".into(),
+            "upgrade all nodes and run 'kvnode upgrade finish'".into(),
         ),
         Failure::KeyReserved => r(
             errors::KEY_RESERVED,
@@ -297,6 +305,7 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
             "use an operation that fits the type, or put a value of the right type first",
         ),
         ChangeRefusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
+        ChangeRefusal::Patch(error) => patch_error(*error, key),
         ChangeRefusal::Locked => Diagnostic::new(
             errors::KEY_LOCKED,
             format!("key \"{name}\" is locked by a transaction"),
@@ -316,6 +325,36 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
     });
     let conflicts = conflict.into_iter().filter(|c| c.key.len() <= CONFLICT_VALUE_BYTES_MAX).collect();
     ApiError(Box::new(Inner { diagnostic: report, conflicts }))
+}
+
+/// The error for a patch that is malformed, too large, or does not fit the document.
+pub fn patch_error(error: PatchError, key: &str) -> Diagnostic {
+    let reread = "read the document, and adapt the patch";
+    let (code, fix) = match error.reason {
+        PatchReason::NotOperations
+        | PatchReason::UnknownOp
+        | PatchReason::InvalidPath
+        | PatchReason::InvalidFrom
+        | PatchReason::NoValue
+        | PatchReason::MovedIntoItself
+        | PatchReason::RootRemoved => (errors::VALUE_MALFORMED, "correct the patch; RFC 6902 has the format"),
+        PatchReason::PathNotFound | PatchReason::FromNotFound => (errors::PATCH_PATH_NOT_FOUND, reread),
+        PatchReason::TestFailed => (errors::PATCH_TEST_FAILED, reread),
+        PatchReason::TooManyOperations
+        | PatchReason::TooMuchCopied
+        | PatchReason::TooMuchWork
+        | PatchReason::TooDeep => {
+            (errors::PATCH_TOO_LARGE, "send smaller patches, or put the whole document")
+        }
+    };
+    let message = format!("key \"{}\" was not patched", key_text(key));
+    match error.operation {
+        Some(index) => {
+            let cause = format!("in the operation at index {index}, {}", error.reason);
+            Diagnostic::new(code, message, cause, fix).with("operation", index)
+        }
+        None => Diagnostic::new(code, message, error.reason.to_string(), fix),
+    }
 }
 
 /// The error for a transaction that was aborted by a conflict.

@@ -51,7 +51,7 @@ pub struct Shape {
 
 impl<'a> View<'a> {
     /// `encoding` is a [`Value`] or a part of one, so it is known to be valid.
-    fn of(encoding: &'a [u8]) -> View<'a> {
+    pub(crate) fn of(encoding: &'a [u8]) -> View<'a> {
         match encoding.split_first() {
             Some((&STRING, rest)) => View::String(core::str::from_utf8(rest).unwrap_or_default()),
             Some((&BYTES, rest)) => View::Bytes(rest),

@@ -236,12 +236,14 @@ fn expected_version(change: &Change) -> Option<u64> {
     match change {
         Change::Put { condition: Condition::Version(v), .. }
         | Change::PutFor { condition: Condition::Version(v), .. }
+        | Change::Patch { condition: Condition::Version(v), .. }
         | Change::Delete { condition: Condition::Version(v) } => Some(*v),
         Change::Put { .. }
         | Change::PutFor { .. }
         | Change::Delete { .. }
         | Change::TestAndSet { .. }
         | Change::AddOnNumber { .. }
+        | Change::Patch { .. }
         | Change::AddDelOnList { .. } => None,
     }
 }

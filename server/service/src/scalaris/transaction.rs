@@ -237,6 +237,7 @@ pub fn refused(edit: &Edit, refusal: &ChangeRefusal, present: Option<Value>, key
         ChangeRefusal::Exists
         | ChangeRefusal::VersionDiffers
         | ChangeRefusal::Locked
+        | ChangeRefusal::Patch(_)
         | ChangeRefusal::TooLarge { .. } => Outcome::Abort(vec![key.to_owned()]),
     }
 }

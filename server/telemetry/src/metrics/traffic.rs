@@ -94,7 +94,7 @@ fn abort_reason(r: &ChangeRefusal) -> &'static str {
         ChangeRefusal::Exists => "exists",
         ChangeRefusal::NotFound => "not_found",
         ChangeRefusal::VersionDiffers => "version",
-        ChangeRefusal::ValueDiffers => "value",
+        ChangeRefusal::ValueDiffers | ChangeRefusal::Patch(_) => "value",
         ChangeRefusal::WrongType { .. } => "type",
         ChangeRefusal::TooLarge { .. } => "size",
         ChangeRefusal::Locked => "locked",
@@ -103,7 +103,7 @@ fn abort_reason(r: &ChangeRefusal) -> &'static str {
 
 fn failure_reason(f: &Failure) -> &'static str {
     match f {
-        Failure::NotReady { .. } => "not_ready",
+        Failure::NotReady { .. } | Failure::UpgradeNotFinished => "not_ready",
         Failure::Unavailable { .. } | Failure::TooStale { .. } => "unavailable",
         Failure::Busy => "busy",
         Failure::Full => "full",

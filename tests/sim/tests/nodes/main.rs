@@ -12,6 +12,7 @@ mod growing;
 mod hot;
 mod memory;
 mod outcomes;
+mod patches;
 mod random_bootstrap;
 mod rejoin;
 mod restarts;

@@ -1,0 +1,36 @@
+//! JSON Merge Patch (RFC 7396), as a merge of two sorted lists of members.
+
+use super::{Budget, PatchError};
+use crate::value::{NULL, OBJECT, put_slice, take_slice};
+
+/// The name and the encoded value of each member. Anything but an object has none.
+fn members(encoding: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut rest = encoding.strip_prefix(&[OBJECT]).unwrap_or_default();
+    core::iter::from_fn(move || Some((take_slice(&mut rest).ok()?, take_slice(&mut rest).ok()?)))
+}
+
+fn put_member(out: &mut Vec<u8>, (name, value): (&[u8], &[u8])) {
+    put_slice(out, name);
+    put_slice(out, value);
+}
+
+/// The encoding of `target` with `patch` merged into it. It recurses as deep as the patch is nested.
+pub(super) fn apply(target: Option<&[u8]>, patch: &[u8], work: &mut Budget) -> Result<Vec<u8>, PatchError> {
+    if patch.first() != Some(&OBJECT) {
+        return Ok(patch.to_vec());
+    }
+    let target = target.unwrap_or_default();
+    work.spend(target.len().max(patch.len()))?;
+    let (mut out, mut old) = (vec![OBJECT], members(target).peekable());
+    for (name, change) in members(patch) {
+        while let Some(kept) = old.next_if(|(other, _)| *other < name) {
+            put_member(&mut out, kept);
+        }
+        let replaced = old.next_if(|(other, _)| *other == name).map(|(_, value)| value);
+        if change != [NULL] {
+            put_member(&mut out, (name, &apply(replaced, change, work)?));
+        }
+    }
+    old.for_each(|kept| put_member(&mut out, kept));
+    Ok(out)
+}

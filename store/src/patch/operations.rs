@@ -1,0 +1,165 @@
+//! JSON Patch (RFC 6902). Each operation turns the document's encoding into the next one.
+
+use super::pointer::Pointer;
+use super::{Budget, COPIED_BYTES_MAX, OPERATIONS_MAX, PatchError, PatchReason};
+use crate::value::{LIST, OBJECT, Value, View, take_slice};
+use num_bigint::BigInt;
+use std::borrow::Cow;
+
+/// One operation, with its encoded value or its source.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Operation<'a> {
+    Add(&'a [u8]),
+    Remove,
+    Replace(&'a [u8]),
+    Move(Pointer<'a>),
+    Copy(Pointer<'a>),
+    Test(&'a [u8]),
+}
+
+/// The operations of a patch, each with its path.
+pub(super) fn parse(list: &Value) -> Result<Vec<(Pointer<'_>, Operation<'_>)>, PatchError> {
+    let mut rest = list.as_bytes().strip_prefix(&[LIST]).ok_or(PatchReason::NotOperations)?;
+    let mut all = Vec::new();
+    while let Ok(object) = take_slice(&mut rest) {
+        if all.len() == OPERATIONS_MAX {
+            return Err(PatchReason::TooManyOperations.into());
+        }
+        all.push(parse_one(object).map_err(|reason| PatchError { operation: Some(all.len()), reason })?);
+    }
+    Ok(all)
+}
+
+pub(super) fn has_copy(list: &Value) -> bool {
+    parse(list).is_ok_and(|all| all.iter().any(|(_, operation)| matches!(operation, Operation::Copy(_))))
+}
+
+fn text(encoding: Option<&[u8]>) -> Option<&str> {
+    if let View::String(text) = View::of(encoding?) { Some(text) } else { None }
+}
+
+fn parse_one(object: &[u8]) -> Result<(Pointer<'_>, Operation<'_>), PatchReason> {
+    let mut rest = object.strip_prefix(&[OBJECT]).ok_or(PatchReason::NotOperations)?;
+    let (mut op, mut path, mut from, mut value) = (None, None, None, None);
+    while let Ok(name) = take_slice(&mut rest) {
+        let member = take_slice(&mut rest).ok();
+        match name {
+            b"op" => op = text(member),
+            b"path" => path = text(member),
+            b"from" => from = text(member),
+            b"value" => value = member,
+            // The RFC requires other members to be ignored.
+            _ => {}
+        }
+    }
+    let from = from.and_then(Pointer::parse).ok_or(PatchReason::InvalidFrom);
+    let value = value.ok_or(PatchReason::NoValue);
+    let operation = match op {
+        Some("add") => Operation::Add(value?),
+        Some("remove") => Operation::Remove,
+        Some("replace") => Operation::Replace(value?),
+        Some("move") => Operation::Move(from?),
+        Some("copy") => Operation::Copy(from?),
+        Some("test") => Operation::Test(value?),
+        Some(_) | None => return Err(PatchReason::UnknownOp),
+    };
+    let path = path.and_then(Pointer::parse).ok_or(PatchReason::InvalidPath)?;
+    if matches!(operation, Operation::Remove) && path.is_root() {
+        Err(PatchReason::RootRemoved)
+    } else if matches!(operation, Operation::Move(from) if from.is_ancestor_of(path)) {
+        Err(PatchReason::MovedIntoItself)
+    } else {
+        Ok((path, operation))
+    }
+}
+
+/// The encoding of `document` after all operations of `list`.
+pub(super) fn apply(document: &[u8], list: &Value, work: &mut Budget) -> Result<Vec<u8>, PatchError> {
+    let mut copies = Budget { bytes_left: COPIED_BYTES_MAX, exceeded: PatchReason::TooMuchCopied };
+    let mut document = Cow::Borrowed(document);
+    for (index, (path, operation)) in parse(list)?.into_iter().enumerate() {
+        let next =
+            work.spend(document.len()).and_then(|()| apply_one(&document, path, operation, &mut copies));
+        if let Some(next) = next.map_err(|reason| PatchError { operation: Some(index), reason })? {
+            document = Cow::Owned(next);
+        }
+    }
+    Ok(document.into_owned())
+}
+
+/// The next document, or `None` if it is the same.
+fn apply_one(
+    document: &[u8],
+    path: Pointer<'_>,
+    operation: Operation<'_>,
+    copies: &mut Budget,
+) -> Result<Option<Vec<u8>>, PatchReason> {
+    let add = |document: &[u8], value: &[u8]| path.locate(document).map(|place| place.add(value));
+    let next = match operation {
+        Operation::Add(value) => add(document, value),
+        Operation::Remove => path.locate(document).and_then(|place| place.replace(None)),
+        Operation::Replace(value) => path.locate(document).and_then(|place| place.replace(Some(value))),
+        Operation::Move(from) => {
+            let source = from.locate(document).ok_or(PatchReason::FromNotFound)?;
+            let value = source.value().ok_or(PatchReason::FromNotFound)?;
+            if from == path {
+                return Ok(None);
+            }
+            source.replace(None).and_then(|without| add(&without, value))
+        }
+        Operation::Copy(from) => {
+            let value =
+                from.locate(document).and_then(|place| place.value()).ok_or(PatchReason::FromNotFound)?;
+            copies.spend(value.len())?;
+            add(document, value)
+        }
+        Operation::Test(expected) => {
+            let found =
+                path.locate(document).and_then(|place| place.value()).ok_or(PatchReason::PathNotFound)?;
+            return if is_equal(View::of(found), View::of(expected)) {
+                Ok(None)
+            } else {
+                Err(PatchReason::TestFailed)
+            };
+        }
+    };
+    next.map(Some).ok_or(PatchReason::PathNotFound)
+}
+
+/// Equality as the RFC defines it: 1 equals 1.0. It recurses as deep as `expected` is nested.
+fn is_equal(found: View<'_>, expected: View<'_>) -> bool {
+    match (found, expected) {
+        (View::Null, View::Null) => true,
+        (View::Bool(a), View::Bool(b)) => a == b,
+        (View::Int(a), View::Int(b)) => a == b,
+        (View::Double(a), View::Double(b)) => a == b || a.is_nan() && b.is_nan(),
+        (View::Int(int), View::Double(double)) | (View::Double(double), View::Int(int)) => {
+            exact_integer(double) == Some(int)
+        }
+        (View::String(a), View::String(b)) => a == b,
+        (View::Bytes(a), View::Bytes(b)) => a == b,
+        (View::List(mut a), View::List(mut b)) => {
+            b.all(|b| a.next().is_some_and(|a| is_equal(a, b))) && a.next().is_none()
+        }
+        (View::Object(mut a), View::Object(mut b)) => {
+            b.all(|b| a.next().is_some_and(|a| a.0 == b.0 && is_equal(a.1, b.1))) && a.next().is_none()
+        }
+        _ => false,
+    }
+}
+
+/// The integer that a double is exactly equal to, if there is one.
+pub(super) fn exact_integer(double: f64) -> Option<BigInt> {
+    const MANTISSA_BITS: u64 = 52;
+    const EXPONENT_BIAS: u64 = 1023;
+    if double == 0.0 {
+        return Some(BigInt::ZERO);
+    } else if double.fract() != 0.0 {
+        // The fraction of an infinity or a NaN is a NaN.
+        return None;
+    }
+    let bits = double.abs().to_bits();
+    let mantissa = BigInt::from(bits & ((1 << MANTISSA_BITS) - 1) | 1 << MANTISSA_BITS);
+    let magnitude = mantissa << ((bits >> MANTISSA_BITS) - EXPONENT_BIAS) >> MANTISSA_BITS;
+    Some(if double < 0.0 { -magnitude } else { magnitude })
+}
