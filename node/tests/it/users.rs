@@ -68,9 +68,14 @@ fn permissions_are_enforced_and_a_denial_does_not_reveal_whether_a_key_exists() 
     assert_eq!(ring.client(&ring.root, &["put", "r/1", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.shop, &["get", "r/1"]), (Some(0), "v".to_owned()));
     assert_eq!(ring.client(&ring.shop, &["put", "w/1", "v"]).0, Some(0));
+    assert_eq!(ring.client(&ring.shop, &["patch", "w/document", "{}"]).0, Some(0));
+    assert_eq!(ring.client(&ring.shop, &["get", "r/1", "--stale"]).0, Some(0));
     for (args, permission) in [
         (&["put", "r/1", "v"][..], "write \"r/1\""),
         (&["txn", "get r/1", "put x/1 v"], "write \"x/1\""),
+        (&["patch", "r/1", "{}"], "write \"r/1\""),
+        (&["get", "x/there", "--stale"], "read \"x/there\""),
+        (&["ls", "--collection", "x/there", "--stale"], "read \"x/there\""),
         (&["status"], "watch the ring"),
         (&["leave"], "watch the ring"),
     ] {

@@ -39,6 +39,7 @@ mod resolvers;
 mod runner;
 mod scalaris;
 mod scalaris_clients;
+mod stale_reads;
 mod status_counts;
 mod upgrade_paths;
 mod usage_errors;
@@ -270,6 +271,12 @@ const CASES: &[Case] = &[
     case("browser::cross_site_requests_fail_and_a_login_persists", browser::csrf_and_login, Need::Browser),
     concurrent("monitoring::alert_rules_fire_when_they_should", monitoring::rules, Need::Prometheus),
     concurrent("monitoring::every_panel_has_data", monitoring::panels, Need::Prometheus),
+    concurrent("stale_reads::a_lone_survivor_answers", stale_reads::two_of_three_down, Need::Etcdctl),
+    case(
+        "stale_reads::a_cut_off_node_answers_for_its_replicas",
+        stale_reads::one_of_seven_cut_off,
+        Need::Etcdctl,
+    ),
     concurrent("etcd::its_command_line_works_unchanged", etcd::commands, Need::Etcdctl),
     case("etcd::watches_locks_and_writes_outlive_a_node", etcd::kill_one, Need::Etcdctl),
     quick("etcd::leader_election_works_over_the_json_gateway", etcd_gateway::leader, Need::Nothing),

@@ -1,0 +1,50 @@
+//! Stale reads through the Rust client and `kvnode.v1`. The system tests have the command line and etcd's.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::common::in_process_ring::ring;
+use client::v1::kv_client::KvClient;
+use client::v1::transactions_client::TransactionsClient;
+use client::v1::{self, operation, operation_result};
+use client::{Client, Data, Edit, Span, Value};
+use std::time::Duration;
+use tonic::Code;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
+    let ring = ring().await;
+    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    // No replica can be this young, so the answers must be current.
+    let (current, any) = (Some(Duration::ZERO), None);
+    // Each of these has an encoder of its own.
+    let list = Value::encode(&Data::List(vec![Data::Null; 20_000]));
+    for value in [Value::int(1), Value::bytes(&vec![7; 1 << 20]), list] {
+        let version = kv.put("k", value.clone()).await.unwrap();
+        let read = kv.get_stale("k", current).await.unwrap();
+        assert_eq!((read.value.map(|e| (e.value, e.version)), read.age), (Some((value, version)), current));
+    }
+    let missing = kv.get_stale("missing", current).await.unwrap();
+    assert_eq!((missing.value, missing.age), (None, current));
+    assert_ne!(kv.get_stale("missing", any).await.unwrap().age, current, "a replica has answered");
+
+    let items = kv.collection("items");
+    let mut revision = 0;
+    for half in 0..2 {
+        let edit = (0..600).fold(Edit::new(), |edit, n| edit.put(&format!("{half}/{n}"), &Value::int(n)));
+        revision = items.edit(edit).await.unwrap().revision;
+    }
+    let all = items.list_stale(Span::all(), current).await.unwrap();
+    assert_eq!((all.value.items.len(), all.value.revision, all.age), (1200, revision, current));
+    assert_ne!(items.get_stale("missing", any).await.unwrap().age, current);
+
+    let url = format!("http://{}", ring.clients[0]);
+    let channel = tonic::transport::Endpoint::from_shared(url).unwrap().connect_lazy();
+    let get = v1::GetRequest { key: "ready".to_owned(), stale: Some(v1::StaleRead::within(current)) };
+    let operations = vec![v1::Operation { kind: Some(operation::Kind::Get(get)) }];
+    let batch =
+        KvClient::new(channel.clone()).batch(v1::BatchRequest { operations: operations.clone() }).await;
+    let result = batch.unwrap().into_inner().results.remove(0).kind;
+    assert!(matches!(&result, Some(operation_result::Kind::Get(got)) if got.stale.is_some()), "{result:?}");
+    let transaction = v1::ExecuteRequest { operations, ..Default::default() };
+    let refused = TransactionsClient::new(channel).execute(transaction).await.unwrap_err();
+    assert!(refused.code() == Code::InvalidArgument && refused.message().contains("stale"), "{refused}");
+}
