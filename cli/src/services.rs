@@ -9,8 +9,9 @@ use super::ClientOptions;
 use super::child::{Forward, Progress, Running};
 use super::client_error::diagnose;
 use super::output::{Output, rows};
+use super::stale::StaleFlags;
 use clap::{Args, value_parser};
-use client::{Error, Span, Value};
+use client::{Error, Span, Stale, Value};
 use errors::{Diagnostic, Exit, abbreviate, key_text};
 use health::HealthCheck;
 use registration::{Health, Registration};
@@ -177,13 +178,19 @@ pub(super) struct Services {
     /// Only list instances with this tag; may be repeated
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
+    #[command(flatten)]
+    stale: StaleFlags,
 }
 
 impl Services {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let services = target.connect().await?.collection(COLLECTION);
         let span = self.name.as_ref().map_or_else(Span::all, |name| Span::prefix(&format!("{name}/")));
-        let found = services.list(span).await.map_err(diagnose)?;
+        let read = match self.stale.is_set() {
+            true => services.list_stale(span, self.stale.max_age).await,
+            false => services.list(span).await.map(|value| Stale { value, age: None }),
+        };
+        let Stale { value: found, age } = read.map_err(diagnose)?;
         let (mut plain, mut all, mut table) = (String::new(), Vec::new(), Vec::new());
         for item in &found.items {
             let Some((name, address)) = instance_of(&item.key) else { continue };
@@ -205,13 +212,15 @@ impl Services {
                 false => "no healthy instance has these tags",
             };
             let fix = "'kvnode services' lists all services; 'kvnode register' registers one";
-            return Err(Diagnostic::new(errors::SERVICE_NOT_FOUND, message, cause, fix));
+            return Err(self
+                .stale
+                .annotate_error(Diagnostic::new(errors::SERVICE_NOT_FOUND, message, cause, fix), age));
         }
         let mut output =
             Output::new(plain, json!(all), rows(&["NAME", "ADDRESS", "CHECK", "TAGS", "META"], table));
         if all.is_empty() {
             output.notes.push("there are no services; 'kvnode register' registers one".to_owned());
         }
-        Ok(output)
+        Ok(self.stale.annotate(output, age))
     }
 }

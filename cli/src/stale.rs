@@ -5,6 +5,7 @@ use clap::Args;
 use errors::{Diagnostic, duration_text};
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::Staleness;
+use serde_json::Value as Json;
 use std::time::Duration;
 
 /// Turns a command's reads into stale reads.
@@ -24,11 +25,14 @@ impl StaleFlags {
         self.stale || self.max_age.is_some()
     }
 
-    /// Adds the age to the result of a stale read.
+    /// Adds the age to the result of a stale read. If its JSON is a list, each element gets it.
     pub(super) fn annotate(self, mut output: Output, age: Option<Duration>) -> Output {
         if self.is_set() {
             output.notes.push(note(age));
-            if let Some(object) = output.json.as_object_mut() {
+            let json = &mut output.json;
+            let results =
+                if let Json::Array(all) = json { all.as_mut_slice() } else { core::slice::from_mut(json) };
+            for object in results.iter_mut().filter_map(Json::as_object_mut) {
                 object.insert(STALE_METADATA.to_owned(), true.into());
                 object.insert(AGE_METADATA.to_owned(), Staleness::of(age).age_milliseconds.into());
             }

@@ -70,6 +70,7 @@ fn expect_answers(node: &Node) -> Res<Option<u64>> {
     let listed = json(node, &["ls", "--collection", "etcd", "--stale"])?;
     ensure(listed["items"][0]["key"] == "k" && listed["stale"] == true, || listed.to_string())?;
     expect_error(node, &["get", "other", "--stale"], "KV-KEY-001")?;
+    expect_error(node, &["services", "web", "--stale"], "KV-COL-007")?;
     Ok(plain["age_milliseconds"].as_u64())
 }
 
