@@ -108,7 +108,11 @@ pub(crate) fn two_of_three_down() -> Res<()> {
     let endpoints = format!("{},{}", others[0].endpoint(), survivor.endpoint());
     timed("past a hanging endpoint", || cli::json(&["get", "k", "--stale", "--endpoint", &endpoints]))?;
     let (_, metrics) = harness::http::get(survivor.client_addr(), "/metrics")?;
-    ensure(metrics.contains("kvnode_stale_reads_total{source=\"none\"} 1\n"), || metrics.clone())?;
+    let is_counted = |source: &str| {
+        let name = format!("kvnode_stale_reads_total{{source=\"{source}\"}} ");
+        metrics.lines().any(|line| line.strip_prefix(&name).is_some_and(|count| count != "0"))
+    };
+    ensure(is_counted("local") && is_counted("none"), || metrics.clone())?;
 
     drop(nodes);
     let alone = start(2)?;

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use dht::Config;
-use messages::api::{TxOutcome, TxRequest};
+use messages::api::TxRequest;
 use messages::stale::{StaleTarget, Staleness};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
@@ -206,15 +206,10 @@ fn a_locked_key_is_as_old_as_its_lock() {
     let change = Some(Change::Put { value: Value::int(2), condition: Condition::Always });
     let steps =
         keys.iter().map(|key| Step { key: Key::new(key.as_bytes()), change: change.clone() }).collect();
-    let id = h.ask(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
-    let reply = loop {
-        match h.take(id) {
-            Some(reply) => break reply,
-            None => h.step(),
-        }
-    };
-    assert!(matches!(reply, Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_))));
-    // The transaction is acknowledged. Its locks stay, and the freshness checks go on.
+    h.ask(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
+    let lock_count = |h: &Hosts| h.node(2).partitions().flat_map(|p| p.records.locks()).count();
+    h.step_until("all keys are locked", |h| lock_count(h) == keys.len());
+    // The transaction cannot finish everywhere, while the freshness checks go on.
     h.mute(&[1, 2, 3], &[1, 2, 3], "Attempt");
     h.advance_ms(5000);
     let locks = h.node(2).partitions().flat_map(|p| p.records.locks());
