@@ -72,13 +72,16 @@ impl Partition {
 #[derive(Debug, Default)]
 pub(crate) struct FreshnessChecks {
     next: Option<Time>,
+    last: Time,
 }
 
 impl FreshnessChecks {
     /// Brings the next check forward if the replica of a partition has no age yet.
     pub(crate) fn on_partition_changed(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId) {
         if replicas.get(id).is_some_and(|p| p.freshness.latest.is_none() && p.log.is_member(&ctx.process)) {
-            let soon = ctx.now + ctx.config.freshness_interval / FIRST_CHECK_DIVISOR;
+            // A check replaces the previous one, whose replies need time to arrive while a ring is busy forming.
+            let interval = ctx.config.freshness_interval;
+            let soon = (ctx.now + interval / FIRST_CHECK_DIVISOR).max(self.last + interval / 2);
             self.next = Some(self.next.map_or(soon, |at| at.min(soon)));
         }
     }
@@ -87,7 +90,7 @@ impl FreshnessChecks {
         if replicas.is_empty() || ctx.config.peer_protocol_max < 3 {
             self.next = None;
         } else if self.next.is_none_or(|at| at <= ctx.now) {
-            self.next = Some(ctx.now + ctx.config.freshness_interval);
+            (self.last, self.next) = (ctx.now, Some(ctx.now + ctx.config.freshness_interval));
             send_check(ctx, replicas);
         }
     }
