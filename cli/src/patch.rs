@@ -21,16 +21,12 @@ enum PatchFormat {
 }
 
 /// Change a part of a JSON document.
-///
-/// An object is a JSON Merge Patch: its members are set, and null removes one.
-/// A list is a JSON Patch. The patch is applied atomically to the current
-/// value, so concurrent patches of different fields never conflict.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  kvnode patch user/7 '{\"email\": \"ann@example.com\", \"phone\": null}'\n  \
+#[command(after_help = "An object is a JSON Merge Patch: its members are set, and null removes one.\n\
+    A list is a JSON Patch. Concurrent patches of different fields never conflict.\n\n\
+    Examples:\n  kvnode patch user/7 '{\"city\": \"Oslo\", \"phone\": null}'\n  \
     kvnode patch user/7 '[{\"op\": \"add\", \"path\": \"/tags/-\", \"value\": \"admin\"}]'\n  \
-    kvnode patch user/7 --file change.json --if-version 12"
-)]
+    kvnode patch user/7 --file change.json --if-version 12")]
 pub(super) struct Patch {
     /// The key
     key: String,
