@@ -1,6 +1,8 @@
 //! Damaged files and old copies cost no more than what they hit.
 
-use crate::support::{ALL, assert_has_all, config, hosts, ring, segments, write_and_stop, write_keys};
+use crate::support::{
+    ALL, assert_has_all, assert_no_stale_answer, config, hosts, ring, segments, write_and_stop, write_keys,
+};
 use dht::Config;
 use messages::Reply;
 use ring::PartitionId;
@@ -49,6 +51,17 @@ fn damaged_snapshots_on_all_nodes_cost_nothing_if_they_are_of_different_partitio
     for host in ALL {
         assert_eq!(h.stored(host).summary().damaged, []);
     }
+}
+
+#[test]
+fn a_damaged_replica_answers_no_stale_read() {
+    let mut h = ring(hosts(), 3);
+    let keys = write_keys(&mut h, 1, "key", 60);
+    h.advance_ms(1000);
+    h.cut_all_power();
+    damage_snapshot(&mut h, 2, PartitionId(0));
+    h.restart(&[2]);
+    assert_no_stale_answer(&mut h, 2, &keys[0]);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! A restore is complete or invisible, can be repeated, and never issues a version twice.
 
 use crate::support::{
-    ALL, FIRST_VERSION, back_up, backup_step, begin_restore, empty_ring, load, populate, put_item, restore,
-    revision, write_keys,
+    ALL, FIRST_VERSION, assert_no_stale_answer, back_up, backup_step, begin_restore, empty_ring, load,
+    populate, put_item, restore, revision, write_keys,
 };
 use messages::backup::{BackupError, BackupReply, BackupRequest};
 use messages::collections::Query;
@@ -11,7 +11,7 @@ use sim::hosts::{Hosts, get, put};
 use std::sync::LazyLock;
 use store::backup::BackupEntry;
 use store::restore::RestoreState;
-use store::{Key, StoreError};
+use store::{Key, StoreError, Value};
 
 static BACKUP: LazyLock<Vec<BackupEntry>> = LazyLock::new(|| {
     let mut h = empty_ring(1, 3, 3);
@@ -194,4 +194,16 @@ fn a_ring_that_was_written_before_a_restore_had_closed_it_is_opened_again() {
     h.advance_ms(500);
     assert_eq!(closed(&h), 0);
     assert_eq!(back_up(&mut h, 1).map(|all| all.len()), Ok(1));
+}
+
+#[test]
+fn a_half_restored_ring_answers_no_stale_read() {
+    let mut h = empty_ring(1, 3, 3);
+    let (restore, _) = begin_restore(&mut h, 1, 1).expect("the ring is empty");
+    let entry = BackupEntry::Key { key: Key::new(b"loaded"), value: Value::int(1), version: 5, ttl_ms: None };
+    load(&mut h, 1, restore, &[entry]).expect("it loads");
+    h.advance_ms(1000);
+    for key in ["loaded", "missing"] {
+        assert_no_stale_answer(&mut h, 2, key);
+    }
 }

@@ -3,8 +3,9 @@
 use dht::Config;
 use messages::api::NodeStats;
 use messages::backup::{BackupError, BackupReply, BackupRequest};
+use messages::stale::{StaleTarget, Staleness};
 use messages::storage::NodeRecord;
-use messages::{Reply, Request, RequestId};
+use messages::{Failure, Reply, Request, RequestId};
 use sim::Machine;
 use sim::hosts::{Hosts, durable_config};
 use sim::mutation::{self, MutantNode};
@@ -57,6 +58,13 @@ pub(crate) fn assert_has_all<M: Machine>(h: &mut Hosts<M>, host: u16, keys: &[St
     for key in keys {
         assert!(h.has(host, key), "{key} is lost");
     }
+}
+
+/// Demands that no replica answers a stale read of this key.
+pub(crate) fn assert_no_stale_answer(h: &mut Hosts, host: u16, key: &str) {
+    let target = Box::new(StaleTarget::Key(Key::new(key.as_bytes())));
+    let reply = h.call(host, Request::ReadStale { target, staleness: Staleness::default() });
+    assert!(matches!(reply, Reply::Failed(Failure::Unavailable { .. })), "{reply:?}");
 }
 
 /// Runs until the event that answers a request, so that a fault can follow at the same instant.
