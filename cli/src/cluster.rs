@@ -80,6 +80,15 @@ fn durability_fields(d: &v1::Durability) -> Vec<(&'static str, String)> {
     fields
 }
 
+fn zone_text(zone: &str) -> String {
+    if zone.is_empty() { "-" } else { zone }.to_owned()
+}
+
+fn zone_fields(z: &v1::Zones) -> [(&'static str, String); 3] {
+    let tolerated = z.tolerated_failures.map_or_else(|| "-".to_owned(), |n| n.to_string());
+    [("zone", zone_text(&z.zone)), ("zones", z.count.to_string()), ("tolerated_zone_failures", tolerated)]
+}
+
 /// A member's release for a table: `old` if it predates the reporting of versions, `-` if it is not known.
 pub(super) fn version_text(m: &v1::Member) -> &str {
     match m.version.as_str() {
@@ -142,6 +151,7 @@ impl Status {
         let mut table: Vec<Vec<String>> = fields.into_iter().map(|(n, v)| vec![n.to_owned(), v]).collect();
         table.extend(status::durability_summary(&s).map(|summary| vec!["durability".to_owned(), summary]));
         table.extend(s.durability.iter().flat_map(durability_fields).map(|(n, v)| vec![n.to_owned(), v]));
+        table.extend(s.zones.iter().flat_map(zone_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
         table.extend(notes.into_iter().map(|n| vec!["note".to_owned(), n]));
         let mut output = Output::new(plain, json, rows(&["WHAT", "VALUE"], table));
@@ -172,10 +182,12 @@ impl Members {
                 m.end.clone(),
                 kind_name(m.kind()).to_owned(),
                 version_text(m).to_owned(),
+                zone_text(&m.zone),
             ]);
         }
         let head = &[
             "NODE", "OVERLAY", "CLIENTS", "STATE", "KEYS", "BYTES", "HEARD", "RTT", "END", "KIND", "VERSION",
+            "ZONE",
         ];
         let table = rows(head, table);
         Ok(Output::new(columns(&table), status::members(&members), table))

@@ -1,6 +1,7 @@
 //! The limits and timeouts of the core, with their defaults.
 
 use core::time::Duration;
+use ring::{NodeId, Profile, Zone};
 
 /// The settings of one node's core.
 #[derive(Clone, Debug)]
@@ -9,7 +10,7 @@ pub struct Config {
     pub replication_factor: u8,
     /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// Above this many members, placement comes from Chord lookups instead of the member table.
+    /// Above this many members, Chord lookups help to find partitions. At feature level 0 they give the placement.
     pub table_members_max: usize,
     /// The length of Chord's successor list, at least twice the replication factor.
     pub successors: usize,
@@ -21,6 +22,17 @@ pub struct Config {
     pub value_bytes_max: usize,
     /// The memory limit for data. Above it, only writes that shrink the data are accepted.
     pub memory_bytes_max: usize,
+    /// This node's failure domain.
+    pub zone: Option<Zone>,
+    /// If this is a virtual node, the first node of its process.
+    pub process: Option<NodeId>,
+    /// A node sheds partitions above this share of its memory for data. It is well below the limit, because the data
+    /// keeps growing during a move.
+    pub shed_above_per_mille: u64,
+    /// The collections of a partition are busy at this rate. Leaders of busy collections spread over the nodes.
+    pub busy_operations_per_second: u64,
+    /// How long a partition keeps a placement override that it no longer needs.
+    pub override_hold: Duration,
     /// The approximate total of log retained for lagging members. Beyond it, they get a snapshot instead.
     pub log_bytes_max: usize,
     /// The time within which a client's operation gets a reply.
@@ -94,6 +106,14 @@ pub struct Config {
     pub peer_protocol_max: u32,
 }
 
+impl Config {
+    /// The profile of the node `id` with these settings.
+    pub(crate) fn profile(&self, id: NodeId) -> Profile {
+        let memory_bytes_max = u64::try_from(self.memory_bytes_max).unwrap_or(u64::MAX);
+        Profile { zone: self.zone.clone(), process: self.process.unwrap_or(id), memory_bytes_max }
+    }
+}
+
 impl Default for Config {
     fn default() -> Config {
         Config {
@@ -105,6 +125,11 @@ impl Default for Config {
             key_bytes_max: 64 << 10,
             value_bytes_max: 16 << 20,
             memory_bytes_max: usize::MAX,
+            zone: None,
+            process: None,
+            shed_above_per_mille: 600,
+            busy_operations_per_second: 100,
+            override_hold: Duration::from_secs(60),
             log_bytes_max: 64 << 20,
             operation_deadline: Duration::from_secs(5),
             attempt_timeout: Duration::from_millis(700),

@@ -2,7 +2,9 @@
 
 pub(crate) mod boots;
 pub(crate) mod journal;
+pub(crate) mod overrides;
 pub(crate) mod peers;
+mod placement;
 pub(crate) mod refusals;
 
 use crate::config::Config;
@@ -14,15 +16,16 @@ use messages::api::{Degradation, Effect, Event, Phase, Reply, RequestId};
 use messages::counters::{Rounds, Totals};
 use messages::message::Message;
 use messages::trace::Trace;
+use overrides::Overrides;
 use paxos::{BOOT_SHIFT, ProcessState};
 use peers::Peers;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use ring::lookup_cache::LookupCache;
-use ring::members::{MemberState, Members, find_degraded};
-use ring::placement::{HashRing, compute_placement};
+use ring::members::{MemberState, Members};
+use ring::placement::{HashRing, Placement};
 use ring::{NodeId, NodeKind, NodeRef, PartitionId, Partitions, RingId, Time};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use store::{CommandResult, Key, SessionSeq};
 
 /// A node that has been dead for this long is no longer expected to return.
@@ -43,9 +46,10 @@ pub(crate) struct Context {
     pub(crate) partitions: Partitions,
     pub(crate) ring: Option<RingId>,
     pub(crate) members: Members,
-    /// The live members that are not leaving, by position. The target placement is computed from it.
-    pub(crate) hash_ring: HashRing,
-    /// Results of Chord lookups, which give the target placement in rings too large for the member table.
+    /// The computed placement on the members that hold replicas.
+    pub(crate) placement: Placement,
+    pub(crate) overrides: Overrides,
+    /// Results of Chord lookups, which are made only in large rings.
     pub(crate) lookup_cache: LookupCache,
     /// Members that should not lead partitions, each with the reason.
     pub(crate) degraded: Vec<(NodeRef, Degradation)>,
@@ -98,7 +102,8 @@ impl Context {
             partitions,
             ring: None,
             members,
-            hash_ring: HashRing::new(),
+            placement: Placement::new(partitions, HashRing::new(), BTreeMap::new()),
+            overrides: Overrides::default(),
             lookup_cache: LookupCache::default(),
             degraded: Vec::new(),
             placement_changed_at: now,
@@ -298,59 +303,6 @@ impl Context {
     /// The partition of a key, or of a collection by its name.
     pub(crate) fn partition(&self, key: &Key) -> PartitionId {
         self.partitions.locate(key.as_bytes()).0
-    }
-
-    /// Whether the ring is small enough to compute the placement from the member table. A durable ring always
-    /// does, because Chord knows nothing about absent members.
-    pub(crate) fn uses_member_table(&self) -> bool {
-        self.has_durable || self.hash_ring.len() <= self.config.table_members_max
-    }
-
-    /// A partition's placement according to the member table. Good enough for display at any ring size.
-    pub(crate) fn table_placement(&self, partition: PartitionId) -> Vec<NodeRef> {
-        compute_placement(&self.partitions, partition, &self.hash_ring)
-    }
-
-    /// A partition's target members in slot order. Empty if they still have to be looked up through Chord.
-    pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
-        if self.uses_member_table() {
-            return self.table_placement(partition);
-        }
-        let slots = usize::from(self.partitions.space().replicas());
-        let state = |id: NodeId| {
-            let other = || self.members.get(id).map_or(MemberState::Alive, |m| m.info.state);
-            if id == self.me.id { self.members.me().state } else { other() }
-        };
-        match self.lookup_cache.target_members(partition, slots, |id| state(id) == MemberState::Alive) {
-            // A lookup can miss a new node or return a leaving one. That must not reduce the replica count.
-            Some(stay) if stay.len() < slots.min(self.hash_ring.len()) => self.table_placement(partition),
-            found => found.unwrap_or_default(),
-        }
-    }
-
-    /// Updates the hash ring and the list of degraded members from the member table.
-    pub(crate) fn refresh_placement(&mut self) {
-        let degraded = find_degraded(self.members.live_infos());
-        let mut has_changed = degraded != self.degraded;
-        let before = core::mem::replace(&mut self.degraded, degraded.clone());
-        for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
-            self.announce(Event::MemberDegraded(node, why));
-        }
-        self.has_durable = self.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
-        let replicas = usize::from(self.partitions.space().replicas());
-        let holders = self.members.poll_hash_ring(self.now, replicas, self.config.replace_after);
-        if let Some(hash_ring) = holders.filter(|c| *c != self.hash_ring) {
-            (self.hash_ring, has_changed) = (hash_ring, true);
-        }
-        if has_changed {
-            self.recheck_placement();
-        }
-    }
-
-    /// Makes the leaders on this node check their members and their own eligibility.
-    pub(crate) fn recheck_placement(&mut self) {
-        self.placement_changed_at = self.now;
-        self.placement_version += 1;
     }
 
     /// `base` plus a random amount of up to half of it, so that nodes do not act in lockstep.

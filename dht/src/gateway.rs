@@ -314,10 +314,7 @@ impl Gateway {
         if let Some(leader) = self.sessions.leader(partition).filter(|l| ctx.is_live(l.id)) {
             return Some(leader);
         }
-        let targets = ctx.target_members(partition);
-        if !ctx.uses_member_table() {
-            ctx.lookup_cache.request_lookup(partition, ctx.now);
-        }
+        let targets = ctx.nodes_to_ask(partition, last.is_some());
         let live: Vec<NodeRef> = targets.iter().copied().filter(|n| ctx.has_joined(n.id)).collect();
         let from = match last {
             // Round robin, starting with the preferred leader.

@@ -10,6 +10,7 @@ mod dispatch;
 mod durable;
 mod stalls;
 mod status;
+mod zones;
 
 use crate::admin::forced_recovery::ForcedRecovery;
 use crate::admin::inspection::Inspections;
@@ -31,6 +32,7 @@ use crate::membership::routing::Routing;
 use crate::membership::stopping::Stopping;
 use crate::node::stalls::{LATE_AFTER, Stalls};
 use crate::rebalance::Rebalancer;
+use crate::rebalance::load::LoadBalancer;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::reclaim::Reclaim;
 use crate::replication::Replicas;
@@ -49,6 +51,7 @@ use rand_core::{RngCore, SeedableRng};
 use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use store::Action;
 
 /// The most nodes of peer protocol 2 that are remembered as such.
@@ -62,6 +65,7 @@ pub struct DhtNode {
     pub(crate) gateway: Gateway,
     pub(crate) snapshots: SnapshotTransfers,
     pub(crate) rebalancer: Rebalancer,
+    balancer: LoadBalancer,
     pub(crate) joining: Joining,
     leaving: Leaving,
     stopping: Stopping,
@@ -121,6 +125,8 @@ impl DhtNode {
             is_full: false,
             scheduling_delay_ms: 0,
             packet_bytes_max: 0,
+            profile: (config.peer_protocol_max >= 3).then(|| Arc::new(config.profile(me.id))),
+            load: ring::Load::default(),
         };
         let members = Members::new(detector, info, rng.next_u64());
         // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.
@@ -137,6 +143,7 @@ impl DhtNode {
             gateway: Gateway::default(),
             snapshots: SnapshotTransfers::default(),
             rebalancer: Rebalancer::default(),
+            balancer: LoadBalancer::default(),
             joining: Joining::default(),
             leaving: Leaving::default(),
             stopping: Stopping::default(),

@@ -94,7 +94,8 @@ impl ProposalKey {
             | Command::ForgetCommits { .. }
             | Command::Expire { .. }
             | Command::ExpireLease { .. }
-            | Command::Compact { .. } => None,
+            | Command::Compact { .. }
+            | Command::OverridePlacement { .. } => None,
         }
     }
 }
@@ -143,6 +144,8 @@ pub struct Partition {
     pub(crate) sent_since_tick: bool,
     /// This partition's contribution to the node's total usage.
     pub(crate) counted: ReplicaUsage,
+    /// The operations on collections that this leader has received since the load was last measured.
+    pub(crate) collection_operations: u64,
     /// Whether the journal lists this replica as having unwritten state.
     pub(crate) is_dirty: bool,
     /// The last batch with a record of this replica.
@@ -179,6 +182,7 @@ impl Partition {
             trace: None,
             sent_since_tick: false,
             counted: ReplicaUsage::default(),
+            collection_operations: 0,
             is_dirty: false,
             written_in: 0,
             proposed_bytes: 0,
@@ -262,6 +266,10 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             return AttemptEffect::Nothing;
         }
+        self.collection_operations += u64::from(matches!(
+            op,
+            PartitionOp::Query(..) | PartitionOp::ReadIndex | PartitionOp::Execute(_, Action::Edit { .. })
+        ));
         match op {
             PartitionOp::Read(key) => self.handle_read(ctx, caller, ReadTarget::Key(key)),
             PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),

@@ -8,9 +8,12 @@
 //! 1. A member that is proved dead is removed at once, without waiting for a snapshot transfer.
 //! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
 //! 3. Leadership moves to the preferred leader if that node is caught up, responsive and not degraded.
+//! 4. While all members respond, no step makes them share more failure domains than before or after the move.
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/protocol.md`, "Reconfiguration".
 
+pub(crate) mod load;
+mod overrides;
 pub(crate) mod snapshot_transfer;
 
 use crate::context::Context;
@@ -40,6 +43,8 @@ pub(crate) struct Rebalancer {
     checked_version: u64,
     transfer_started: BTreeMap<PartitionId, Time>,
     next_hint: Time,
+    /// Whether an override has changed since they were last announced.
+    has_new_override: bool,
     /// When to check strays, which are local replicas of partitions whose target placement excludes this
     /// node.
     next_stray_check: Option<Time>,
@@ -105,11 +110,16 @@ impl Rebalancer {
             self.checked_version = ctx.placement_version;
             self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
             self.next_hint = ctx.now;
+            // There may be a new node, which knows none.
+            self.has_new_override = true;
         }
         for id in core::mem::take(&mut self.pending) {
             if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Pending {
                 self.pending.insert(id);
             }
+        }
+        if core::mem::take(&mut self.has_new_override) {
+            overrides::announce(ctx, replicas);
         }
         if !self.pending.is_empty() {
             self.send_leader_hints(ctx, replicas);
@@ -146,14 +156,22 @@ impl Rebalancer {
         if !p.log.is_leader() {
             return RebalanceProgress::Done;
         }
-        if !p.log.is_serving() {
+        if !p.log.is_serving() || overrides::is_proposed(p) {
             return RebalanceProgress::Pending;
         }
+        self.has_new_override |= overrides::refresh(ctx, p);
         let present = p.log.members().nodes.clone();
         let targets = targets_with_absent(ctx, id, &present);
         let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
         let has_dead = present.iter().any(|n| ctx.process.is_dead(n.id));
-        if targets.is_empty() {
+        let can_wait = || {
+            let holds = |n: &NodeRef| ctx.placement.holder(n.id).is_some();
+            !has_dead
+                && present.len() == targets.len()
+                && present.iter().all(holds)
+                && !ctx.avoids_leading(ctx.me.id)
+        };
+        if targets.is_empty() || ctx.is_placement_provisional() && can_wait() {
             return RebalanceProgress::Done;
         }
         let learners: Vec<NodeRef> = p.log.ready_learners().collect();
@@ -181,7 +199,13 @@ impl Rebalancer {
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         // A node that is still receiving its snapshot cannot become a member.
         let is_healthy = |n: NodeId| ctx.is_responsive(n) && !transfers.is_sending(id, n);
-        if p.log.reconfigure_towards(&ctx.process, &targets, is_healthy).is_some() {
+        let is_proposed = match zone_preserving_steps(ctx, &present, &targets).filter(|_| !has_dead) {
+            Some(steps) => {
+                steps.into_iter().any(|next| p.log.propose_members(&ctx.process, next, is_healthy).is_ok())
+            }
+            None => p.log.reconfigure_towards(&ctx.process, &targets, is_healthy).is_some(),
+        };
+        if is_proposed {
             ctx.rounds.record(RoundKind::Reconfigure);
             replicas.mark_unsent(id);
         }
@@ -243,4 +267,25 @@ fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> V
         }
     }
     targets
+}
+
+/// The replacements of one member that keep a partition's spread over failure domains. `None` if any order will do,
+/// or if a member is down: a new replica is then more urgent than its zone.
+fn zone_preserving_steps(
+    ctx: &Context,
+    present: &[NodeRef],
+    targets: &[NodeRef],
+) -> Option<Vec<Vec<NodeRef>>> {
+    if present.len() != targets.len() || !present.iter().all(|n| ctx.is_responsive(n.id)) {
+        return None;
+    }
+    let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
+    let limit = ctx.overlap(present).max(ctx.overlap(targets));
+    let steps = targets.iter().filter(|n| !is_in(present, n)).flat_map(|new| {
+        let replace = move |old: &NodeRef| present.iter().map(|n| if n == old { *new } else { *n }).collect();
+        present.iter().filter(|n| !is_in(targets, n)).map(replace)
+    });
+    let (kept, weaker): (Vec<Vec<NodeRef>>, Vec<_>) =
+        steps.partition(|next: &Vec<NodeRef>| ctx.overlap(next) <= limit);
+    (!kept.is_empty() && !weaker.is_empty()).then_some(kept)
 }

@@ -25,7 +25,7 @@ use flush::FlushQueue;
 use messages::api::Phase;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, PaxosBody, Replica, ReplicaEvent};
-use ring::{HashRing, NodeId, NodeRef, PartitionId, PartitionMap, Time};
+use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
 
@@ -124,9 +124,9 @@ impl Replicas {
     }
 
     /// Creates this founder's share of the initial replicas of a new ring.
-    pub(crate) fn bootstrap(&mut self, ctx: &mut Context, founders: &HashRing) {
+    pub(crate) fn bootstrap(&mut self, ctx: &mut Context, placement: &Placement) {
         for id in ctx.partitions.all() {
-            let nodes = ring::placement::compute_placement(&ctx.partitions, id, founders);
+            let nodes = placement.members(id);
             if nodes.iter().all(|n| n.id != ctx.me.id) {
                 continue;
             }

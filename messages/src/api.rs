@@ -5,7 +5,7 @@ mod status;
 pub use ring::members::Degradation;
 pub use status::{
     DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats, NodeStatus,
-    PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport,
+    PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport, ZoneStatus,
 };
 
 use crate::backup::{BackupError, BackupReply, BackupRequest};
@@ -492,4 +492,37 @@ pub enum Event {
     AwaitingSeeds(Vec<SocketAddr>),
     /// The disk has stalled, so this node gives up leadership; or it has been fast again for a while.
     DiskStalled(bool),
+    /// This node, as a partition's leader, has proposed a change of its placement override.
+    PlacementOverridden(PartitionId, OverrideReason),
+}
+
+/// Why a partition's placement override changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OverrideReason {
+    /// A replica moves away from a node that is short of memory.
+    Memory {
+        /// That node.
+        from: NodeId,
+        /// The node that has room.
+        to: NodeId,
+    },
+    /// The leadership of a busy collection moves.
+    Leadership {
+        /// The member that leads fewer of them.
+        to: NodeId,
+    },
+    /// The partition returns to its computed placement.
+    Removed,
+}
+
+impl core::fmt::Display for OverrideReason {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            OverrideReason::Memory { from, to } => {
+                write!(f, "moves from {from}, which is short of memory, to {to}")
+            }
+            OverrideReason::Leadership { to } => write!(f, "is busy, and its leadership moves to {to}"),
+            OverrideReason::Removed => write!(f, "returns to its computed placement"),
+        }
+    }
 }

@@ -147,7 +147,8 @@ impl MessageKind {
             Message::SnapshotRequest { .. }
             | Message::SnapshotChunk { .. }
             | Message::SnapshotAck { .. }
-            | Message::LeaderHint { .. } => MessageKind::CatchUp,
+            | Message::LeaderHint { .. }
+            | Message::Balance(_) => MessageKind::CatchUp,
             Message::Inspect { .. }
             | Message::InspectReply { .. }
             | Message::ListCollections { .. }

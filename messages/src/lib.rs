@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod backup;
+pub mod balance;
 pub mod bounded;
 pub mod collections;
 pub mod counters;

@@ -7,20 +7,21 @@
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
-//! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck` |
+//! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `Balance` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
 use crate::backup::{BackupOp, BackupOpResult};
+use crate::balance::BalanceMessage;
 use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::greeting::Greeting;
 use crate::stale::{StaleAnswer, StaleTarget};
 use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo};
-use ring::{ChordMessage, NodeRef, PartitionId, Position, RingId};
+use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use store::{
@@ -336,8 +337,8 @@ pub enum Message {
         /// The index at which the new recovery epoch starts.
         start_index: Index,
     },
-    /// Like `JoinAccepted`, for a ring above feature level 0. Needs protocol 3.
-    JoinAcceptedAtLevel(Box<JoinGrant>, u32),
+    /// Like `JoinAccepted`, with a feature level above 0 and the founders' profiles at bootstrap. Needs protocol 3.
+    JoinAcceptedAtLevel(Box<JoinGrant>, u32, Vec<(NodeId, Profile)>),
     /// The sender's version, boot and feature level. Needs protocol 3.
     Greeting(Box<Greeting>),
     /// Asks where the receiver's votes end, in all partitions that it shares with the sender. Needs protocol 3.
@@ -370,6 +371,8 @@ pub enum Message {
         /// The data, or why there is none.
         answer: StaleAnswer,
     },
+    /// Moves a replica or a leader away from its computed place, or announces such moves. Needs protocol 3.
+    Balance(Box<BalanceMessage>),
 }
 
 impl Message {
@@ -398,9 +401,30 @@ impl Message {
                 | Message::FreshnessCheckReply { .. }
                 | Message::StaleRead { .. }
                 | Message::StaleReadReply { .. }
+                | Message::Balance(_)
                 | Message::JoinDenied(JoinRefusal::UpgradeNotFinished)
         );
-        if is_new { 3 } else { 2 }
+        if is_new || self.members().iter().any(|m| m.profile.is_some()) { 3 } else { 2 }
+    }
+
+    /// The member table entries in a message of protocol 2.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "protocol 2 is frozen")]
+    fn members(&self) -> &[MemberInfo] {
+        match self {
+            Message::Join { info, .. } => core::slice::from_ref(info),
+            Message::JoinAccepted(grant) => &grant.members,
+            Message::Gossip(gossip) => gossip.members(),
+            _ => &[],
+        }
+    }
+
+    /// Adapts the message to a connection's protocol, and returns whether it can be sent there. A joining node cannot
+    /// know the receiver's release, so its profile is left out here if necessary.
+    pub fn adapt_to(&mut self, protocol: u32) -> bool {
+        if let (Message::Join { info, .. }, ..3) = (&mut *self, protocol) {
+            info.profile = None;
+        }
+        self.protocol_min() <= protocol
     }
 
     /// Whether the message is a request on behalf of an operation, and so carries its trace context. Replies

@@ -13,11 +13,11 @@ use crate::greeting::BootMark;
 use crate::message::RingInfo;
 use paxos::{Index, LogSnapshot, LogUpdate};
 use ring::members::MemberInfo;
-use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
+use ring::{NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use store::{Command, SnapshotChunk};
 
 /// The newest feature level that this release supports. Level 0 is that of peer protocol 2, and level 1 adds
-/// durable nodes.
+/// durable nodes and the placement by zones and memory limits.
 pub const FEATURE_LEVEL_MAX: u32 = 1;
 
 /// The records of one group commit.
@@ -105,6 +105,8 @@ pub struct RingRecord {
     pub position: Position,
     /// The nodes that created the ring's initial replicas, with their positions at bootstrap.
     pub founders: Vec<(Position, NodeRef)>,
+    /// The profiles that the founders had then.
+    pub founder_profiles: Vec<(NodeId, Profile)>,
     /// The other members, with their last known addresses.
     pub members: Vec<MemberInfo>,
     /// The latest point that each durable peer has reported.

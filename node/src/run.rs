@@ -148,7 +148,7 @@ impl NodeProcess {
             kind: if dir.is_some() { NodeKind::Gateway } else { NodeKind::Memory },
             overlay: node.addr,
             client: sockets.client_addr,
-            core: settings.core.clone(),
+            core: dht::Config { process: Some(node.id), ..settings.core.clone() },
             peers: settings.peers.clone(),
         });
         let mut info = server_info(&settings, &sockets, &peers);

@@ -10,6 +10,7 @@ pub mod members;
 pub mod partition;
 mod partition_map;
 pub mod placement;
+pub mod profile;
 pub mod space;
 pub mod time;
 
@@ -17,8 +18,7 @@ pub use chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
 pub use ident::{NodeId, NodeKind, NodeRef, RingId};
 pub use partition::{PartitionId, Partitions};
 pub use partition_map::PartitionMap;
-pub use placement::{
-    HashRing, choose_position, compute_placement, partitions_placed_on, pick_preferred_leader,
-};
+pub use placement::{HashRing, Placement, choose_position, compute_placement, pick_preferred_leader};
+pub use profile::{Load, Profile, Zone};
 pub use space::{Extent, Offset, Position, Slot, Space};
 pub use time::Time;

@@ -1,6 +1,7 @@
-//! Replica placement by consistent hashing, and the choice of a joining node's position for even load.
+//! Replica placement. [`Placement`] has the rule of feature level 1, which knows zones and memory limits. This file has
+//! the hash ring, the choice of a joining node's position on it, and the rule of level 0.
 //!
-//! Replica i of a partition belongs on the first live node clockwise from the partition's position in slot i
+//! At level 0, replica i of a partition belongs on the first live node clockwise from the partition's position in slot i
 //! that holds no other replica of the partition. A node's load is therefore the arc from its predecessor to
 //! itself, and a partition's replicas are all on different nodes. This *target placement* is a hint that each
 //! node computes from the members it knows. A partition's log is the authority on its actual members.
@@ -13,6 +14,12 @@
 //!
 //! Source: Stoica et al. 2001, Chord, section 4 (successors); Ghodsi 2006, symmetric replication; de Bruijn
 //! and Erdős 1949, Sequences of points on a circle (where to split so that arcs stay even for every N).
+
+mod assignment;
+mod domains;
+mod target;
+
+pub use target::Placement;
 
 use crate::ident::{NodeId, NodeRef};
 use crate::partition::{PartitionId, Partitions};
@@ -98,7 +105,7 @@ pub fn compute_placement(partitions: &Partitions, partition: PartitionId, nodes:
 
 /// The partitions whose target placement includes `node`. While no arc is longer than a slot, these all have
 /// a position in the node's own arc, so only those partitions are checked.
-pub fn partitions_placed_on(partitions: &Partitions, node: NodeId, nodes: &HashRing) -> Vec<PartitionId> {
+fn partitions_placed_on(partitions: &Partitions, node: NodeId, nodes: &HashRing) -> Vec<PartitionId> {
     let space = partitions.space();
     let Some(end) = nodes.position(node) else { return Vec::new() };
     let is_even =

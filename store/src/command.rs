@@ -84,6 +84,11 @@ pub enum Command {
         /// The oldest revision that stays readable.
         first: Index,
     },
+    /// Records the members that the partition should have instead of its computed ones. Needs feature level 1.
+    OverridePlacement {
+        /// The members in slot order. If there are none, the computed placement applies again.
+        members: Vec<NodeId>,
+    },
 }
 
 /// An operation that runs in a client session.
@@ -220,7 +225,8 @@ impl Command {
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::ExpireLease { .. }
-            | Command::Compact { .. } => 48,
+            | Command::Compact { .. }
+            | Command::OverridePlacement { .. } => 48,
         }
     }
 }

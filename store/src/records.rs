@@ -21,7 +21,7 @@ use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
-use ring::PartitionId;
+use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -45,6 +45,7 @@ pub struct Records {
     pub(crate) collections: Collections,
     bytes: usize,
     pub(crate) versioning: Versioning,
+    pub(crate) placement_override: Vec<NodeId>,
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
     pub(crate) pins: Vec<Pin>,
 }
@@ -151,6 +152,11 @@ impl Records {
         &self.sessions
     }
 
+    /// The members that the partition should have instead of its computed ones. Empty if there is no override.
+    pub fn placement_override(&self) -> &[NodeId] {
+        &self.placement_override
+    }
+
     /// The locks of transactions.
     pub fn locks(&self) -> impl Iterator<Item = (&Key, &Lock)> {
         self.locks.iter()
@@ -209,6 +215,10 @@ impl Records {
                 let on_changed = change_tracker(&mut self.outgoing, collection, index);
                 self.collections.expire(index, collection, (*lease, *granted), on_changed);
                 self.save_items(collection, index);
+                CommandResult::Done { version: index, value: None }
+            }
+            Command::OverridePlacement { members } => {
+                self.placement_override.clone_from(members);
                 CommandResult::Done { version: index, value: None }
             }
             Command::Compact { collection, first } => {

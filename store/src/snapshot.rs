@@ -17,6 +17,7 @@ use crate::sessions::{ClientSession, ClientSessions};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, KeyLock};
 use core::ops::Bound;
+use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -73,12 +74,14 @@ pub struct SnapshotMetadata {
     collections_dropped: Index,
     #[serde(skip)]
     versioning: Versioning,
+    #[serde(skip)]
+    placement_override: Vec<NodeId>,
 }
 
 /// The metadata's encoding is frozen as that of an `Option`. A partition that was restored or raised needs one more
-/// field, and gets a third variant.
+/// field, and gets a third variant. One with a placement override gets a fourth.
 mod metadata_encoding {
-    use super::{SnapshotMetadata, Versioning};
+    use super::{NodeId, SnapshotMetadata, Versioning};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
@@ -86,6 +89,7 @@ mod metadata_encoding {
         None,
         Some(M),
         WithVersioning(M, Versioning),
+        WithOverride(M, Versioning, Vec<NodeId>),
     }
 
     pub(super) fn serialize<S: Serializer>(
@@ -94,6 +98,9 @@ mod metadata_encoding {
     ) -> Result<S::Ok, S::Error> {
         match metadata {
             None => Encoded::None,
+            Some(m) if !m.placement_override.is_empty() => {
+                Encoded::WithOverride(m, m.versioning, m.placement_override.clone())
+            }
             Some(m) if m.versioning == Versioning::default() => Encoded::Some(m),
             Some(m) => Encoded::WithVersioning(m, m.versioning),
         }
@@ -107,6 +114,9 @@ mod metadata_encoding {
             Encoded::None => None,
             Encoded::Some(m) => Some(m),
             Encoded::WithVersioning(m, versioning) => Some(Box::new(SnapshotMetadata { versioning, ..*m })),
+            Encoded::WithOverride(m, versioning, placement_override) => {
+                Some(Box::new(SnapshotMetadata { versioning, placement_override, ..*m }))
+            }
         })
     }
 }
@@ -227,6 +237,7 @@ impl Records {
             collections: self.collections.metadata(),
             collections_dropped: self.collections.dropped,
             versioning: self.versioning,
+            placement_override: self.placement_override.clone(),
         }
     }
 }
@@ -267,6 +278,7 @@ impl IncomingSnapshot {
         records.commits = metadata.commits.into_iter().collect();
         records.removed = metadata.removed;
         records.versioning = metadata.versioning;
+        records.placement_override = metadata.placement_override;
         records.expiring = metadata.expiring.into_iter().collect();
         records.collections.finish_snapshot(metadata.collections, metadata.collections_dropped);
         records.recount_bytes();

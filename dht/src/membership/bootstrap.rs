@@ -24,9 +24,12 @@ use messages::api::Phase;
 use messages::message::{JoinGrant, Message, RingInfo};
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
-use ring::{HashRing, NodeId, NodeKind, NodeRef, Position, RingId, Time, choose_position};
+use ring::{
+    HashRing, NodeId, NodeKind, NodeRef, Placement, Position, Profile, RingId, Time, choose_position,
+};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// The most applicants that are remembered. The others retry by themselves.
 const APPLICANTS_MAX: usize = 64;
@@ -52,6 +55,8 @@ struct Applicant {
 pub(crate) struct Bootstrap {
     /// The founders of this node's ring and their initial positions. The bootstrapping node is the first.
     founders: Vec<(Position, NodeRef)>,
+    /// Their profiles at that time. Every founder must derive the same initial members from them.
+    founder_profiles: Vec<(NodeId, Profile)>,
     /// Empty rings that this node's ring, or one that it was in before, has replaced.
     replaced: Vec<RingId>,
     /// Rings for which this process has created initial replicas.
@@ -132,16 +137,20 @@ impl Bootstrap {
         let now = ctx.now;
         ctx.members.update_me(now, |m| (m.position, m.state) = (position_of(m.node.id), MemberState::Alive));
         ctx.members.set_has_data(false);
+        let is_balanced = ctx.is_balanced();
         let new = |o: MemberInfo| MemberInfo {
             position: position_of(o.node.id),
             incarnation: 1,
             state: MemberState::Alive,
             replicas: 0,
+            profile: o.profile.filter(|_| is_balanced),
             ..o
         };
         ctx.members.merge(now, others.into_iter().map(new).collect());
         ctx.refresh_placement();
-        self.enter_ring(ctx, replicas, founders.clone());
+        let profile = |m: &MemberInfo| Some((m.node.id, m.profile.as_deref()?.clone()));
+        let profiles = ctx.members.live_infos().filter_map(profile).collect();
+        self.enter_ring(ctx, replicas, founders.clone(), profiles);
         for (position, node) in founders.into_iter().skip(1) {
             self.send_join_accepted(ctx, node, position);
         }
@@ -153,14 +162,15 @@ impl Bootstrap {
         ctx: &mut Context,
         replicas: &mut Replicas,
         founders: Vec<(Position, NodeRef)>,
+        profiles: Vec<(NodeId, Profile)>,
     ) {
         let is_founder = founders.iter().any(|f| f.1.id == ctx.me.id);
         if is_founder && ctx.ring.is_some_and(|r| self.bootstrapped.insert(r)) {
-            replicas.bootstrap(ctx, &initial_holders(ctx, &founders));
+            replicas.bootstrap(ctx, &initial_placement(ctx, &founders, &profiles));
             let count = u32::try_from(replicas.iter().count()).unwrap_or(u32::MAX);
             ctx.members.update_me(ctx.now, |m| m.replicas = count);
         }
-        self.founders = founders;
+        (self.founders, self.founder_profiles) = (founders, profiles);
         self.lost_since = None;
     }
 
@@ -180,6 +190,10 @@ impl Bootstrap {
         &self.founders
     }
 
+    pub(crate) fn founder_profiles(&self) -> &[(NodeId, Profile)] {
+        &self.founder_profiles
+    }
+
     /// The rings for which this node has created initial replicas.
     pub(crate) fn history(&self) -> impl Iterator<Item = RingId> {
         self.bootstrapped.iter().copied()
@@ -189,8 +203,13 @@ impl Bootstrap {
         self.bootstrapped.extend(bootstrapped);
     }
 
-    pub(crate) fn restore_ring(&mut self, founders: Vec<(Position, NodeRef)>, replaced: Vec<RingId>) {
-        (self.founders, self.replaced) = (founders, replaced);
+    pub(crate) fn restore_ring(
+        &mut self,
+        founders: Vec<(Position, NodeRef)>,
+        profiles: Vec<(NodeId, Profile)>,
+        replaced: Vec<RingId>,
+    ) {
+        (self.founders, self.founder_profiles, self.replaced) = (founders, profiles, replaced);
     }
 
     /// The address of the node that bootstrapped this ring.
@@ -213,7 +232,10 @@ impl Bootstrap {
         let grant = JoinGrant { info, position, members, founders };
         match ctx.peers.feature_level {
             0 => ctx.send(to, Message::JoinAccepted(grant)),
-            level => ctx.send(to, Message::JoinAcceptedAtLevel(Box::new(grant), level)),
+            level => ctx.send(
+                to,
+                Message::JoinAcceptedAtLevel(Box::new(grant), level, self.founder_profiles.clone()),
+            ),
         }
     }
 
@@ -278,15 +300,21 @@ impl Bootstrap {
     }
 }
 
-/// The founders that get replicas: the durable ones if there are enough, and never a gateway.
-fn initial_holders(ctx: &Context, founders: &[(Position, NodeRef)]) -> HashRing {
+/// The placement on the founders that get replicas: the durable ones if there are enough, and never a gateway.
+fn initial_placement(
+    ctx: &Context,
+    founders: &[(Position, NodeRef)],
+    profiles: &[(NodeId, Profile)],
+) -> Placement {
     let durable = founders.iter().filter(|f| f.1.id.is_durable()).count();
     let holds = |id: NodeId| match id.kind() {
         NodeKind::Durable => true,
         NodeKind::Memory => durable < usize::from(ctx.partitions.space().replicas()),
         NodeKind::Gateway => false,
     };
-    founders.iter().copied().filter(|f| holds(f.1.id)).collect()
+    let holders = founders.iter().copied().filter(|f| holds(f.1.id)).collect();
+    let profiles = profiles.iter().filter(|(id, _)| holds(*id)).map(|(id, p)| (*id, Arc::new(p.clone())));
+    Placement::new(ctx.partitions, holders, profiles.collect())
 }
 
 /// Whether the partition cannot elect a leader while its missing members stay away.

@@ -22,7 +22,7 @@ const PROBERS_MAX: usize = 16;
 
 /// The number of extra intervals between probes in a ring of this size.
 fn probe_slowdown(ctx: &Context) -> u32 {
-    u32::try_from(ctx.hash_ring.len() / PROBERS_MAX).unwrap_or(u32::MAX)
+    u32::try_from(ctx.hash_ring().len() / PROBERS_MAX).unwrap_or(u32::MAX)
 }
 
 #[derive(Debug)]

@@ -40,7 +40,7 @@ pub(crate) struct Greetings {
 impl Greetings {
     /// Schedules a round, because a member may not be up to date.
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
-        let is_needed = ctx.has_durable || ctx.peers.revision > 1 || ctx.hash_ring.len() <= ROUND_MAX;
+        let is_needed = ctx.has_durable || ctx.peers.revision > 1 || ctx.hash_ring().len() <= ROUND_MAX;
         if is_needed && ctx.config.peer_protocol_max >= 3 {
             self.next_round = Some(ctx.now + delay);
         }
@@ -201,7 +201,8 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
 /// Adopts a feature level that every member supports.
 pub(crate) fn raise_feature_level(ctx: &mut Context, level: u32) {
     if level > ctx.peers.feature_level {
-        ctx.peers.feature_level = level;
+        ctx.set_feature_level(level);
+        ctx.refresh_placement();
         ctx.peers.revision += 1;
         ctx.barrier();
         ctx.announce(Event::FeatureLevelRaised { level });

@@ -26,7 +26,7 @@ use messages::api::{Event, Phase};
 use messages::message::{JoinGrant, JoinRefusal, Message};
 use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::{MemberInfo, MemberState};
-use ring::{NodeId, NodeRef, Partitions, RingId, Space, Time};
+use ring::{NodeId, NodeRef, Partitions, Profile, RingId, Space, Time};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -109,7 +109,7 @@ impl Joining {
         self.seeds = seeds;
         self.seeds.retain(|a| *a != ctx.me.addr);
         self.replication_factor = replication_factor;
-        ctx.peers.feature_level = if ctx.config.peer_protocol_max >= 3 { FEATURE_LEVEL_MAX } else { 0 };
+        ctx.set_feature_level(if ctx.config.peer_protocol_max >= 3 { FEATURE_LEVEL_MAX } else { 0 });
         if skip_probation {
             self.bootstrap.create_ring(ctx, replicas, Vec::new());
             self.become_member(ctx, true);
@@ -232,6 +232,7 @@ impl Joining {
         by: SocketAddr,
         grant: JoinGrant,
         feature_level: u32,
+        founder_profiles: Vec<(NodeId, Profile)>,
     ) -> bool {
         let JoinGrant { info, position, members, founders } = grant;
         if self.bootstrap.is_obsolete(&info) {
@@ -269,7 +270,7 @@ impl Joining {
             ctx.halt(Event::FeatureLevelUnsupported { level: feature_level });
             return false;
         }
-        ctx.peers.feature_level = feature_level;
+        ctx.set_feature_level(feature_level);
         ctx.partitions = partitions;
         ctx.ring = Some(info.ring);
         let now = ctx.now;
@@ -284,7 +285,7 @@ impl Joining {
         self.join_pending_until = now;
         self.bootstrap.add_replaced(&info.replaced);
         self.become_member(ctx, false);
-        self.bootstrap.enter_ring(ctx, replicas, founders);
+        self.bootstrap.enter_ring(ctx, replicas, founders, founder_profiles);
         true
     }
 

@@ -1,8 +1,8 @@
-//! Drives Chord, which provides the target placement in rings that are too large for the member table.
+//! Drives Chord, which finds the nodes at a partition's positions in large rings.
 //!
-//! In a ring of ordinary size a node knows all members and computes the placement locally. In a larger ring
-//! it looks up the positions of partitions: periodically for those that it has or should have, and on demand
-//! for those that its clients use.
+//! In a ring of ordinary size a node knows all members and needs no lookups. In a larger ring, a gateway looks up
+//! a partition whose target members did not answer. At feature level 0, lookups are also the source of the placement
+//! there: a node makes them periodically for the partitions that it has or should have.
 //!
 //! Invariants:
 //! 1. A lookup result is only a proposal. A partition's actual membership is recorded in its log.
@@ -195,7 +195,9 @@ fn peer(info: &MemberInfo) -> Peer {
 
 /// Caches the successors of a partition's position in one slot.
 fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
-    if ctx.lookup_cache.record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect()) {
+    if ctx.lookup_cache.record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect())
+        && !ctx.is_balanced()
+    {
         ctx.recheck_placement();
     }
 }

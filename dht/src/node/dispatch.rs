@@ -5,6 +5,7 @@ use crate::admin::forced_recovery;
 use crate::admin::inspection;
 use crate::admin::listing;
 use crate::context::GONE_AFTER;
+use crate::context::overrides::Overrides;
 use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
 use crate::membership::greetings;
@@ -18,7 +19,7 @@ use messages::api::{Event, Failure, Phase, Reply};
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, Rejection};
 use ring::members::{MemberEvent, MembersOutput};
-use ring::{NodeId, NodeRef};
+use ring::{Load, NodeId, NodeRef, Profile};
 use store::CommandResult;
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
@@ -43,8 +44,13 @@ impl DhtNode {
                     self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
                 }
             }
-            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, 0),
-            Message::JoinAcceptedAtLevel(grant, level) => self.on_join_accepted(from, *grant, level),
+            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, 0, Vec::new()),
+            Message::JoinAcceptedAtLevel(grant, level, profiles) => {
+                self.on_join_accepted(from, *grant, level, profiles)
+            }
+            Message::Balance(message) => {
+                self.balancer.on_message(ctx, &mut self.replicas, &mut self.rebalancer, from, *message);
+            }
             Message::Greeting(greeting) => self.on_greeting(from, *greeting),
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
             Message::RejoinProbe { info, members } => {
@@ -142,8 +148,15 @@ impl DhtNode {
         }
     }
 
-    fn on_join_accepted(&mut self, from: NodeRef, grant: JoinGrant, level: u32) {
-        if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, level) {
+    fn on_join_accepted(
+        &mut self,
+        from: NodeRef,
+        grant: JoinGrant,
+        level: u32,
+        profiles: Vec<(NodeId, Profile)>,
+    ) {
+        if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, level, profiles)
+        {
             self.forget_ring();
         }
     }
@@ -165,6 +178,7 @@ impl DhtNode {
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
         self.snapshots = SnapshotTransfers::default();
+        self.ctx.overrides = Overrides::default();
         self.ctx.peers.states.clear();
         self.greetings.schedule(&self.ctx, Duration::ZERO);
     }
@@ -360,7 +374,7 @@ impl DhtNode {
         }
     }
 
-    /// Gossips this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
+    /// Gossips and balances this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
     pub(super) fn periodic_maintenance(&mut self) {
         let ctx = &mut self.ctx;
         if ctx.now < self.next_load_report || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
@@ -388,9 +402,11 @@ impl DhtNode {
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now || ctx.is_disk_full;
         let (late_ms, packet_bytes) =
             (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
+        self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);
+        let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
         ctx.members.update_me(ctx.now, |m| {
             (m.keys, m.bytes, m.replicas, m.is_full) = (keys, bytes, replicas, is_full);
-            (m.scheduling_delay_ms, m.packet_bytes_max) = (late_ms, packet_bytes);
+            (m.scheduling_delay_ms, m.packet_bytes_max, m.load) = (late_ms, packet_bytes, load);
         });
         ctx.refresh_placement();
         if self.joining.rebootstrap_if_lost(ctx, &mut self.replicas) {

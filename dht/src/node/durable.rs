@@ -11,7 +11,7 @@ use messages::api::Phase;
 use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord, RingRecord, WriteBatch};
 use rand_core::RngCore;
 use ring::members::{Member, MemberInfo, MemberState};
-use ring::{NodeId, NodeRef, Partitions, Space, Time};
+use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};
 use std::net::SocketAddr;
 
 impl DhtNode {
@@ -65,7 +65,7 @@ impl DhtNode {
     }
 
     fn rejoin(&mut self, ring: RingRecord, replay: Replay) -> Result<(), RestoreError> {
-        let RingRecord { info, position, founders, members, peer_marks, removed_at } = ring;
+        let RingRecord { info, position, founders, founder_profiles, members, peer_marks, removed_at } = ring;
         let ctx = &mut self.ctx;
         ctx.partitions = Space::new(info.replication_factor)
             .and_then(|space| Partitions::new(space, info.partitions))
@@ -80,7 +80,7 @@ impl DhtNode {
         for (id, mark) in peer_marks {
             ctx.peers.states.entry(id).or_default().mark = Some(mark);
         }
-        self.joining.bootstrap.restore_ring(founders, info.replaced);
+        self.joining.bootstrap.restore_ring(founders, founder_profiles, info.replaced);
         self.joining.become_member(ctx, false);
         self.replicas.restore_removals(removed_at);
         for r in replay.replicas.into_values() {
@@ -140,6 +140,7 @@ impl DhtNode {
             let is_expected = m.is_in_ring() || m.is_expected(ctx.now, ctx.config.replace_after);
             MemberInfo {
                 state: if is_expected { MemberState::Alive } else { m.info.state },
+                load: Load::default(),
                 ..m.info.clone()
             }
         };
@@ -155,6 +156,7 @@ impl DhtNode {
             info,
             position: ctx.members.me().position,
             founders: self.joining.bootstrap.founders().to_vec(),
+            founder_profiles: self.joining.bootstrap.founder_profiles().to_vec(),
             members: ctx.members.iter().filter(is_stored).map(entry).collect(),
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),

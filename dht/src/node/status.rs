@@ -26,7 +26,7 @@ struct FaultTolerance {
 
 fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> FaultTolerance {
     let mut s = FaultTolerance { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
-    let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring.len());
+    let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len());
     let is_absent = |n: &NodeRef| n.id.is_durable() && !ctx.is_live(n.id) && !ctx.process.is_dead(n.id);
     for members in partitions {
         let members = members.as_ref();
@@ -49,7 +49,8 @@ impl DhtNode {
     /// placement. If all nodes are live, a single remote partition represents all remote ones.
     fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
         let answers = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
-        let all_answer = !self.ctx.hash_ring.is_empty() && self.ctx.hash_ring.iter().all(|(_, n)| answers(n));
+        let all_answer =
+            !self.ctx.hash_ring().is_empty() && self.ctx.hash_ring().iter().all(|(_, n)| answers(n));
         let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
         let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
         let elsewhere = elsewhere.take(if all_answer { 1 } else { usize::MAX });
@@ -63,8 +64,8 @@ impl DhtNode {
         if ctx.partitions.all().all(is_local) {
             return 0;
         }
-        if ctx.uses_member_table() {
-            let targets = ring::partitions_placed_on(&ctx.partitions, ctx.me.id, &ctx.hash_ring);
+        if ctx.uses_member_table() && ctx.overrides.iter().next().is_none() {
+            let targets = ctx.placement.partitions_on(ctx.me.id);
             return targets.into_iter().filter(|id| !is_local(*id)).count();
         }
         let is_target = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
@@ -108,6 +109,7 @@ impl DhtNode {
                 .max()
                 .unwrap_or(0),
             durability: self.durability_status(),
+            zones: self.zone_status(),
         }
     }
 
@@ -238,18 +240,18 @@ impl DhtNode {
         let space = self.ctx.partitions.space();
         let mut held: BTreeMap<(Position, Key), (&Partition, &Record)> = BTreeMap::new();
         let mut has_more = false;
-        let held_here: Vec<(&Partition, Vec<NodeRef>)> =
-            self.replicas.iter().map(|p| (p, self.members_by_slot(p.id))).collect();
         for slot in space.slots() {
-            let is_local = |slots: &Vec<NodeRef>| slots.get(usize::from(slot)) == Some(&self.ctx.me);
-            for (p, _) in held_here.iter().filter(|(_, slots)| is_local(slots)) {
+            for p in self.replicas.iter() {
                 let extent = self.ctx.partitions.extent(p.id);
                 let (lo, hi) = (space.position(slot, extent.lo), space.position(slot, extent.hi));
                 let is_past =
                     held.len() >= SCAN_MAX && held.last_key_value().is_some_and(|((last, _), _)| *last < lo);
-                if hi < from || lo > to || after.is_some_and(|(a, _)| hi < *a) || is_past {
-                    has_more |= is_past;
+                let is_local = || self.members_by_slot(p.id).get(usize::from(slot)) == Some(&self.ctx.me);
+                if hi < from || lo > to || after.is_some_and(|(a, _)| hi < *a) || !is_local() {
                     continue;
+                } else if is_past {
+                    has_more = true;
+                    break;
                 }
                 for (key, record) in p.records.iter() {
                     let offset: Offset = self.ctx.partitions.locate(key.as_bytes()).2;
@@ -257,7 +259,7 @@ impl DhtNode {
                     if at.0 < from || at.0 > to || after.is_some_and(|a| at <= *a) {
                         continue;
                     }
-                    held.insert(at, (*p, record));
+                    held.insert(at, (p, record));
                     if held.len() > SCAN_MAX {
                         held.pop_last();
                         has_more = true;

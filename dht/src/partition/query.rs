@@ -200,6 +200,7 @@ impl Partition {
             | Command::FinishTxn { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
+            | Command::OverridePlacement { .. }
             | Command::Expire { .. } => return,
         };
         let all = self.records.collections();

@@ -15,6 +15,11 @@ use store::{Action, Command, Edit, Key};
 const OVERHEAD_FACTOR: usize = 9;
 
 impl ReplicaUsage {
+    /// The bytes that no compaction can free.
+    pub(crate) fn live_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.history_bytes)
+    }
+
     /// Replaces a partition's contribution to a node's total.
     pub(super) fn replace(&mut self, before: ReplicaUsage, now: ReplicaUsage) {
         self.keys = self.keys + now.keys - before.keys;
@@ -36,12 +41,16 @@ impl Replicas {
         self.usage.history_bytes + self.usage.log_bytes
     }
 
+    /// Bytes of all records, without their history.
+    pub(crate) fn live_bytes(&self) -> usize {
+        self.usage.live_bytes()
+    }
+
     /// The headroom: the memory limit minus live data, requests and responses.
     fn headroom_bytes(&self, ctx: &Context) -> usize {
-        let live = self.usage.bytes.saturating_sub(self.usage.history_bytes);
         ctx.config
             .memory_bytes_max
-            .saturating_sub(live + ctx.in_flight_bytes)
+            .saturating_sub(self.live_bytes() + ctx.in_flight_bytes)
             .saturating_sub(ctx.external_bytes)
     }
 

@@ -5,7 +5,7 @@ use crate::counters::{Rounds, Totals};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
 use ring::members::{Degradation, MemberInfo};
-use ring::{Extent, NodeRef, PartitionId, Position, RingId, Slot};
+use ring::{Extent, NodeRef, PartitionId, Position, RingId, Slot, Zone};
 use std::net::SocketAddr;
 use store::{Key, Value};
 
@@ -86,6 +86,19 @@ pub struct DurabilityStatus {
     pub is_disk_stalled: bool,
 }
 
+/// The zones of a ring, as one node sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ZoneStatus {
+    /// This node's zone.
+    pub zone: Option<Zone>,
+    /// The number of zones with a live node that holds replicas.
+    pub zones: usize,
+    /// The live nodes that hold replicas and have published no zone.
+    pub members_without_zone: usize,
+    /// How many zones may fail at once without any key losing its quorum; `None` if some node's zone is unknown.
+    pub tolerated_failures: Option<usize>,
+}
+
 /// What dissolving a ring discards. It was dissolved if the request named `ring` and `other` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DissolveReport {
@@ -149,6 +162,8 @@ pub struct NodeStatus {
     pub recovery_epoch: u64,
     /// What is stored on disk.
     pub durability: DurabilityStatus,
+    /// The failure domains.
+    pub zones: ZoneStatus,
 }
 
 /// Replicas in this node's memory by state.

@@ -81,6 +81,7 @@ impl NodeProcess {
                 )
             }
             Event::DiskStalled(false) => info!("the disk is responsive again"),
+            Event::PlacementOverridden(partition, why) => info!("partition {partition} {why}"),
             Event::PartitionRecovered { partition, recovery_epoch: lineage, keys } => {
                 warn!(partition = %partition, lineage, keys, "forced recovery of a partition without a quorum from its remaining data");
             }

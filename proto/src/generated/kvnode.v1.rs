@@ -878,6 +878,27 @@ pub struct StatusResponse {
     /// What the ring stores on disk. Unset if the node is too old to say.
     #[prost(message, optional, tag = "21")]
     pub durability: ::core::option::Option<Durability>,
+    /// The ring's failure domains. Unset if the node is too old to say.
+    #[prost(message, optional, tag = "22")]
+    pub zones: ::core::option::Option<Zones>,
+}
+/// The zones of a ring, as one node sees them. Only live nodes that hold
+/// replicas count.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Zones {
+    /// The zone of the responding node; empty if it has none.
+    #[prost(string, tag = "1")]
+    pub zone: ::prost::alloc::string::String,
+    /// The number of zones.
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    /// The number of nodes whose zone is unknown.
+    #[prost(uint32, tag = "3")]
+    pub members_without_zone: u32,
+    /// How many zones may fail at once without any key losing its quorum. Unset if
+    /// the zone of some node is unknown.
+    #[prost(uint32, optional, tag = "4")]
+    pub tolerated_failures: ::core::option::Option<u32>,
 }
 /// What a ring stores on disk, as one node sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -992,6 +1013,13 @@ pub struct Member {
     /// Whether it is a durable member that is down and was not removed.
     #[prost(bool, tag = "13")]
     pub is_absent: bool,
+    /// Its zone; empty if it is unknown.
+    #[prost(string, tag = "14")]
+    pub zone: ::prost::alloc::string::String,
+    /// Its memory limit, to which its share of the partitions is proportional; 0
+    /// if it is unknown.
+    #[prost(uint64, tag = "15")]
+    pub bytes_max: u64,
 }
 /// Nested message and enum types in `Member`.
 pub mod member {

@@ -1,6 +1,7 @@
 //! Sizes of messages, estimated without encoding them, for bounding queues.
 
 use messages::Message;
+use messages::balance::BalanceMessage;
 use messages::collections::QueryResult;
 use messages::message::{AttemptResult, PartitionOp};
 use messages::stale::StaleAnswer;
@@ -63,7 +64,14 @@ pub fn size_estimate(message: &Message) -> usize {
             },
             Message::SnapshotChunk { chunk: part, .. } => part.size_bytes(),
             Message::JoinAccepted(w) => (w.members.len() + w.founders.len()) * MEMBER,
-            Message::JoinAcceptedAtLevel(w, _) => (w.members.len() + w.founders.len()) * MEMBER,
+            Message::JoinAcceptedAtLevel(w, ..) => (w.members.len() + w.founders.len()) * MEMBER,
+            Message::Balance(message) => {
+                if let BalanceMessage::Overrides(all) = message.as_ref() {
+                    all.len() * PEER
+                } else {
+                    0
+                }
+            }
             Message::Greeting(g) => 2 * MEMBER + g.retired.len() * 10,
             Message::Gossip(gossip) => match gossip {
                 Gossip::Ping { updates, .. }

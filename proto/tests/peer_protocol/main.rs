@@ -91,6 +91,19 @@ fn patches_keep_their_bytes_and_their_effect() {
     assert_frames("patch", &patch::all());
 }
 
+#[test]
+fn a_placement_override_keeps_its_bytes() {
+    assert_frames("override", &samples::placement_override());
+}
+
+#[test]
+fn a_join_request_reaches_a_node_of_version_2_without_its_profile() {
+    let (_, mut join) =
+        samples::version_3().into_iter().find(|s| s.0 == "join-with-profile").expect("a sample");
+    assert!(join.adapt_to(3) && join.protocol_min() == 3);
+    assert!(join.adapt_to(2) && join.protocol_min() == 2);
+}
+
 /// Old and new replicas apply the same log, so the effect of a command is part of the protocol.
 #[test]
 fn a_log_yields_the_same_responses_and_snapshot() {

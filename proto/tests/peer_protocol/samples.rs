@@ -3,6 +3,7 @@
 //! Fields of the same type have different values, so that swapping two of them changes the bytes.
 
 use messages::Message;
+use messages::balance::{BalanceMessage, PlacementOverride};
 use messages::collections::CollectionListing;
 use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
 use messages::greeting::{BootMark, Greeting};
@@ -11,7 +12,7 @@ use messages::message::{
 };
 use paxos::{Ballot, Entry, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo, MemberState};
-use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Peer, RingId};
+use ring::{ChordMessage, Load, NodeId, NodeRef, PartitionId, Peer, Profile, RingId, Zone};
 use std::sync::Arc;
 use store::collection::{
     CollectionItem, Compare, CompareOperand, KeyEvent, KeyRange, Op, OrderBy, PageBudget, Projection, Put,
@@ -103,6 +104,8 @@ fn member(state: MemberState) -> MemberInfo {
         is_full: true,
         scheduling_delay_ms: 800,
         packet_bytes_max: 1448,
+        profile: None,
+        load: Load::default(),
     }
 }
 
@@ -138,12 +141,53 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
             wants_reply: flag == 2,
         }))
     };
+    let zone = Zone::try_from("rack-1".to_owned()).ok();
+    let profile = Profile { zone, process: NodeId(21), memory_bytes_max: 22 };
+    let load = Load { data_bytes: 23, data_bytes_max: 24, busy_leaders: 25 };
+    let info = MemberInfo { profile: Some(profile.clone().into()), load, ..member(MemberState::Alive) };
+    let (partition, balance) = (PARTITION, |message| Message::Balance(Box::new(message)));
+    let overrides = vec![PlacementOverride { partition, index: 26, members: vec![NodeId(27), NodeId(28)] }];
     let samples = [
-        ("join-accepted-at-level", Message::JoinAcceptedAtLevel(Box::new(grant), 1)),
+        (
+            "join-accepted-at-level",
+            Message::JoinAcceptedAtLevel(Box::new(grant), 1, vec![(NodeId(7), profile)]),
+        ),
+        ("join-with-profile", Message::Join { info: info.clone(), replication_factor: None, has_ring: true }),
+        ("gossip-with-profile", Message::Gossip(Gossip::Table { members: vec![info], has_data: true })),
+        (
+            "offer-replica",
+            balance(BalanceMessage::OfferReplica { partition, leader: node(1), bytes: 2, used_per_mille: 3 }),
+        ),
+        ("move-replica", balance(BalanceMessage::MoveReplica { partition, from: NodeId(4) })),
+        (
+            "offer-leadership",
+            balance(BalanceMessage::OfferLeadership { partition, rate: 5, busy_leaders: 6 }),
+        ),
+        ("move-leadership", balance(BalanceMessage::MoveLeadership { partition })),
+        ("overrides", balance(BalanceMessage::Overrides(overrides))),
         ("upgrade-not-finished", Message::JoinDenied(JoinRefusal::UpgradeNotFinished)),
         ("greeting-avoids-leading", greeting(0)),
         ("greeting-verified", greeting(1)),
         ("greeting-wants-reply", greeting(2)),
+    ];
+    samples.map(|(label, message)| (label.to_owned(), message)).to_vec()
+}
+
+/// The command that overrides a placement, and the snapshot that results from it.
+pub(crate) fn placement_override() -> Vec<(String, Message)> {
+    let command = Command::OverridePlacement { members: vec![NodeId(1), NodeId(2)] };
+    let mut records = store::Records::default();
+    records.apply(1, &command);
+    records.begin_snapshot(3);
+    let chunk = records.next_chunk(3, usize::MAX).expect("a chunk");
+    let entry = Entry { created_by: Ballot::default(), command: paxos::EntryPayload::Apply(command) };
+    let body = PaxosBody::Decided { after: 0, entries: vec![entry.into()], chosen: 1 };
+    let samples = [
+        (
+            "command",
+            Message::Log { partition: PARTITION, message: paxos::PaxosMessage { membership: 0, body } },
+        ),
+        ("snapshot", Message::SnapshotChunk { partition: PARTITION, transfer: 3, chunk, snapshot: None }),
     ];
     samples.map(|(label, message)| (label.to_owned(), message)).to_vec()
 }

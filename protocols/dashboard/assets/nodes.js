@@ -27,7 +27,7 @@ export function nodeTable(look, choose) {
   });
 
   const nameOf = (m) => {
-    const notes = [m.is_self && "this node", look.partners.has(m.node) && "shares data"].filter(Boolean);
+    const notes = [m.zone && `zone ${m.zone}`, m.is_self && "this node", look.partners.has(m.node) && "shares data"].filter(Boolean);
     return {
       text: brief(m.overlay_address) + (notes.length ? ` (${notes.join(", ")})` : ""), title: `${m.overlay_address}, ${m.kind}, version ${m.is_old ? "old" : m.version || "unknown"}`,
       dot: members.length > COLOURED_MAX ? undefined : colour(m.node),

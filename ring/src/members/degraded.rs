@@ -58,6 +58,8 @@ mod tests {
             is_full: false,
             scheduling_delay_ms: *late_ms,
             packet_bytes_max: *packet_bytes,
+            profile: None,
+            load: crate::Load::default(),
         };
         let all: Vec<MemberInfo> = (0..).zip(all).map(member_info).collect();
         find_degraded(all.iter()).into_iter().map(|(n, why)| (n.id.0, why)).collect()

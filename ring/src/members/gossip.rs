@@ -64,6 +64,19 @@ pub enum Gossip {
     },
 }
 
+impl Gossip {
+    /// The member table entries that it carries.
+    pub fn members(&self) -> &[MemberInfo] {
+        match self {
+            Gossip::Ping { updates, .. }
+            | Gossip::Ack { updates, .. }
+            | Gossip::PingRequest { updates, .. } => updates,
+            Gossip::Table { members, .. } => members,
+            Gossip::IndirectAck { .. } | Gossip::Digest { .. } => &[],
+        }
+    }
+}
+
 /// The members whose updates still have to be disseminated, in priority order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UpdateQueue {

@@ -1,9 +1,11 @@
 //! The information that a node gossips about itself. All of it is advisory.
 
 use crate::ident::NodeRef;
+use crate::profile::{Load, Profile};
 use crate::space::Position;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// A member's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,6 +22,7 @@ pub enum MemberState {
 
 /// A node's entry in the member table. An entry with a higher (incarnation, state) supersedes a lower one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Encoded", into = "Encoded")]
 pub struct MemberInfo {
     /// The node's id and peer address.
     pub node: NodeRef,
@@ -43,4 +46,79 @@ pub struct MemberInfo {
     pub scheduling_delay_ms: u16,
     /// The largest packet that gets through between it and most peers, or 0 if no limit was detected.
     pub packet_bytes_max: u16,
+    /// The inputs to its placement. A node publishes them from feature level 1, and they need peer protocol 3.
+    pub profile: Option<Arc<Profile>>,
+    /// Its load. It is sent only together with a profile.
+    pub load: Load,
+}
+
+/// The encoding of [`MemberInfo`], which peer protocol 2 has frozen.
+#[derive(Serialize, Deserialize)]
+struct Encoded {
+    node: NodeRef,
+    optional: Optional,
+    incarnation: u64,
+    state: MemberState,
+    position: Position,
+    replicas: u32,
+    keys: u64,
+    bytes: u64,
+    is_full: bool,
+    scheduling_delay_ms: u16,
+    packet_bytes_max: u16,
+}
+
+/// The first two variants have the encoding of protocol 2's optional client address.
+#[derive(Serialize, Deserialize)]
+enum Optional {
+    None,
+    ClientAddr(SocketAddr),
+    WithProfile(Option<SocketAddr>, Arc<Profile>, Load),
+}
+
+impl From<MemberInfo> for Encoded {
+    fn from(m: MemberInfo) -> Encoded {
+        let optional = match m.profile {
+            Some(profile) => Optional::WithProfile(m.client_addr, profile, m.load),
+            None => m.client_addr.map_or(Optional::None, Optional::ClientAddr),
+        };
+        Encoded {
+            node: m.node,
+            optional,
+            incarnation: m.incarnation,
+            state: m.state,
+            position: m.position,
+            replicas: m.replicas,
+            keys: m.keys,
+            bytes: m.bytes,
+            is_full: m.is_full,
+            scheduling_delay_ms: m.scheduling_delay_ms,
+            packet_bytes_max: m.packet_bytes_max,
+        }
+    }
+}
+
+impl From<Encoded> for MemberInfo {
+    fn from(m: Encoded) -> MemberInfo {
+        let (client_addr, profile, load) = match m.optional {
+            Optional::None => (None, None, Load::default()),
+            Optional::ClientAddr(addr) => (Some(addr), None, Load::default()),
+            Optional::WithProfile(addr, profile, load) => (addr, Some(profile), load),
+        };
+        MemberInfo {
+            node: m.node,
+            client_addr,
+            incarnation: m.incarnation,
+            state: m.state,
+            position: m.position,
+            replicas: m.replicas,
+            keys: m.keys,
+            bytes: m.bytes,
+            is_full: m.is_full,
+            scheduling_delay_ms: m.scheduling_delay_ms,
+            packet_bytes_max: m.packet_bytes_max,
+            profile,
+            load,
+        }
+    }
 }

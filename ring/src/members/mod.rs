@@ -128,7 +128,9 @@ impl Members {
             return;
         }
         self.me.incarnation = self.me.incarnation.max(before.incarnation.saturating_add(1));
-        let is_load = self.me.state == before.state && self.me.position == before.position;
+        let is_load = self.me.state == before.state
+            && self.me.position == before.position
+            && self.me.profile == before.profile;
         if !is_load {
             self.table.has_changed = true;
             self.schedule.is_stale = true;

@@ -150,7 +150,7 @@ pub(super) enum MergeOutcome {
 #[derive(Clone, Debug)]
 pub(super) struct MemberTable {
     pub(super) others: BTreeMap<NodeId, Member>,
-    /// Whether the members, a state or a position have changed since the hash ring was last built.
+    /// Whether the members, a state, a position or a profile have changed since the hash ring was last built.
     pub(super) has_changed: bool,
 }
 
@@ -171,8 +171,10 @@ impl MemberTable {
         if was_in && info.state == MemberState::Dead && has_recent_contact {
             return MergeOutcome::Disputed;
         }
-        let is_load =
-            m.info.state == info.state && m.info.position == info.position && m.info.node == info.node;
+        let is_load = m.info.state == info.state
+            && m.info.position == info.position
+            && m.info.node == info.node
+            && m.info.profile == info.profile;
         let state_before = core::mem::replace(&mut m.info, info).state;
         if state_before != m.info.state {
             m.since = now;

@@ -28,6 +28,8 @@ fn info(i: u64, incarnation: u64, state: MemberState) -> MemberInfo {
         is_full: false,
         scheduling_delay_ms: 0,
         packet_bytes_max: 0,
+        profile: None,
+        load: crate::Load::default(),
     }
 }
 

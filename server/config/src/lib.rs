@@ -253,6 +253,13 @@ pub const SETTINGS: &[Setting] = &[
         "70%",
         "Memory limit for data: a size such as 2GiB, or a percentage of the container's or machine's memory",
     ),
+    setting(
+        "zone",
+        &["KVNODE_ZONE"],
+        "NAME",
+        "",
+        "This node's failure domain, such as its host or rack; a key's replicas go to different zones",
+    ),
     setting("key-bytes-max", &["KVNODE_KEY_BYTES_MAX"], "SIZE", "64KiB", "Maximum key size"),
     setting("value-bytes-max", &["KVNODE_VALUE_BYTES_MAX"], "SIZE", "16MiB", "Maximum value size"),
     setting(

@@ -203,6 +203,12 @@ pub(super) fn per_million(text: &str) -> Result<u32, String> {
     if all > 1_000_000 { Err(wrong()) } else { Ok(all) }
 }
 
+/// A zone's name, or none.
+pub(super) fn zone(text: &str) -> Result<Option<ring::Zone>, String> {
+    let name = Some(text.to_owned()).filter(|name| !name.is_empty());
+    name.map(ring::Zone::try_from).transpose().map_err(|e| format!("\"{text}\" is not valid: {e}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,6 +9,7 @@ use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
 use errors::text::trimmed;
 use errors::{Diagnostic, SETTING_INVALID};
+use ring::Zone;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub struct Settings {
     pub replication_factor_is_given: bool,
     /// The memory limit for data.
     pub max_memory_bytes: u64,
+    /// The node's failure domain.
+    pub zone: Option<Zone>,
     /// The maximum key size.
     pub key_bytes_max: usize,
     /// The maximum value size.
@@ -176,6 +179,7 @@ impl Settings {
             replication_factor: checked(layers, "replication-factor", factor)?,
             replication_factor_is_given: *layers.get("replication-factor").1 != Origin::Default,
             max_memory_bytes,
+            zone: checked(layers, "zone", parse::zone)?,
             key_bytes_max: bytes("key-bytes-max")?,
             value_bytes_max: bytes("value-bytes-max")?,
             jsonrpc_bytes_max: bytes("jsonrpc-bytes-max")?,
@@ -265,6 +269,7 @@ impl Settings {
             key_bytes_max: self.key_bytes_max,
             value_bytes_max: self.value_bytes_max,
             memory_bytes_max,
+            zone: self.zone.clone(),
             log_bytes_max: core.log_bytes_max.min(memory_bytes_max / 4),
             operation_deadline: self.operation_deadline,
             operations_max: self.requests_max,
@@ -396,6 +401,7 @@ mod tests {
             ("replication-factor", "2"),
             ("listen", "somewhere"),
             ("join", "a/b"),
+            ("zone", "two words"),
             ("max-memory", "lots"),
             ("max-memory", "50"),
             ("max-memory", "0.5"),

@@ -7,13 +7,13 @@ use crate::durability;
 use crate::slot_ranges::{self, SlotRange};
 use crate::status::{contents, node_list};
 use errors::Diagnostic;
-use messages::api::{Degradation, MemberView, NodeStatus, Phase};
+use messages::api::{Degradation, MemberView, NodeStatus, Phase, ZoneStatus};
 use messages::{Reply, Request};
 use proto::v1::member::State;
 use proto::v1::{self, HistoryResponse};
 use ring::NodeKind;
 use ring::members::MemberState;
-use ring::{NodeRef, Position, RingId};
+use ring::{NodeRef, Position, RingId, Zone};
 use runtime::peer::{PACKETS_FIX, PeerError};
 use store::Key;
 
@@ -166,6 +166,17 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         version: m.version.clone().unwrap_or_default(),
         is_old: m.is_old,
         is_absent: m.info.state == MemberState::Dead && m.info.node.id.is_durable(),
+        zone: m.info.profile.as_ref().and_then(|p| p.zone.as_ref()).map(Zone::to_string).unwrap_or_default(),
+        bytes_max: m.info.profile.as_ref().map_or(0, |p| p.memory_bytes_max),
+    }
+}
+
+fn zones(z: &ZoneStatus) -> v1::Zones {
+    v1::Zones {
+        zone: z.zone.as_ref().map(Zone::to_string).unwrap_or_default(),
+        count: to_u32(z.zones),
+        members_without_zone: to_u32(z.members_without_zone),
+        tolerated_failures: z.tolerated_failures.map(to_u32),
     }
 }
 
@@ -252,6 +263,7 @@ impl Api {
             lineage: s.recovery_epoch,
             access: self.info.access.exposure(self.info.client_bound).sentence,
             durability: Some(durability::to_proto(&s, self.info.disk.as_deref())),
+            zones: Some(zones(&s.zones)),
         })
     }
 
@@ -429,6 +441,7 @@ mod tests {
             foreign_ring: None,
             recovery_epoch: 0,
             durability: Default::default(),
+            zones: Default::default(),
         }
     }
 

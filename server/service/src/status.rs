@@ -73,8 +73,13 @@ pub fn contents(keys: u64, leases: u64) -> String {
 
 /// The ring's health in one sentence.
 pub fn health_summary(s: &v1::StatusResponse) -> String {
+    let zones = match s.zones.as_ref().and_then(|z| Some((z.tolerated_failures?, z.count))) {
+        Some((0, _)) if s.tolerated_failures > 0 => " but no zone".to_owned(),
+        Some((0, _)) | None => String::new(),
+        Some((tolerated, count)) => format!(" or {tolerated} of {count} zones"),
+    };
     format!(
-        "{}, {}, can lose {}",
+        "{}, {}, can lose {}{zones}",
         plural(s.members_alive, "node"),
         plural(s.replication_factor, "replica"),
         plural(s.tolerated_failures, "node"),
@@ -95,7 +100,15 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
             d.feature_level, d.feature_level_max
         )
     });
-    replaced.into_iter().chain(upgrade).collect()
+    let unzoned = s.zones.as_ref().filter(|z| z.count > 0 && z.members_without_zone > 0).map(|z| {
+        let (count, verb) =
+            (z.members_without_zone, if z.members_without_zone == 1 { "has" } else { "have" });
+        format!(
+            "{} {verb} no --zone, so it is unknown whether the ring can lose a zone",
+            plural(count, "node")
+        )
+    });
+    replaced.into_iter().chain(upgrade).chain(unzoned).collect()
 }
 
 fn durability(s: &v1::StatusResponse) -> Option<Json> {
@@ -116,6 +129,13 @@ fn durability(s: &v1::StatusResponse) -> Option<Json> {
     }))
 }
 
+fn zones(z: &v1::Zones) -> Json {
+    json!({
+        "zone": z.zone, "count": z.count, "members_without_zone": z.members_without_zone,
+        "tolerated_failures": z.tolerated_failures,
+    })
+}
+
 /// The status of the node and its ring.
 pub fn status(s: &v1::StatusResponse) -> Json {
     json!({
@@ -128,6 +148,7 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "pieces": s.pieces, "operations_open": s.operations_open, "foreign_ring": s.foreign_ring,
         "leases": s.leases, "lineage": s.lineage, "access": s.access,
         "findings": s.findings, "notes": notes(s), "durability": durability(s),
+        "zones": s.zones.as_ref().map(zones),
     })
 }
 
@@ -140,6 +161,7 @@ pub fn members(members: &[v1::Member]) -> Json {
             "heard_ago_milliseconds": m.heard_ago_milliseconds,
             "round_trip_microseconds": m.round_trip_microseconds, "end": m.end, "is_self": m.is_self,
             "kind": kind_name(m.kind()), "version": m.version, "is_old": m.is_old, "is_absent": m.is_absent,
+            "zone": m.zone, "bytes_max": m.bytes_max,
         })
     };
     json!({ "members": members.iter().map(one).collect::<Vec<_>>() })
@@ -167,4 +189,33 @@ pub fn location(key: &str, l: &v1::LocateResponse) -> Json {
     };
     let replicas: Vec<Json> = l.replicas.iter().map(one).collect();
     json!({ "key": key, "home_slot": l.home_slot, "replicas": replicas })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_tolerance_is_claimed_only_if_every_zone_is_known() {
+        let status = |count, members_without_zone, tolerated_failures| v1::StatusResponse {
+            members_alive: 9,
+            replication_factor: 3,
+            tolerated_failures: 1,
+            zones: Some(v1::Zones { zone: String::new(), count, members_without_zone, tolerated_failures }),
+            ..v1::StatusResponse::default()
+        };
+        assert_eq!(
+            health_summary(&status(3, 0, Some(1))),
+            "9 nodes, 3 replicas, can lose 1 node or 1 of 3 zones"
+        );
+        assert_eq!(
+            health_summary(&status(2, 0, Some(0))),
+            "9 nodes, 3 replicas, can lose 1 node but no zone"
+        );
+        assert_eq!(health_summary(&status(3, 1, None)), "9 nodes, 3 replicas, can lose 1 node");
+        assert_eq!(
+            [(3, 1), (0, 9)].map(|(count, without)| notes(&status(count, without, None)).len()),
+            [1, 0]
+        );
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! The process's first node serves the clients and is not one of them. A virtual node joins through the first
 //! node, owns positions and replicas like any other, and differs only in its id. All of them stop with the
-//! process, so several replicas of a key may be lost at once, as in Scalaris. In a process with a data directory
+//! process, so they get several replicas of a key only while the ring has fewer than R processes. In a process with a data directory
 //! they are gateways instead, which hold no replicas: a restart of the process must not cost the ring a quorum.
 //!
 //! Invariants:

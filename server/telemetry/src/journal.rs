@@ -100,6 +100,7 @@ impl Journal {
             }
             Event::DiskStalled(true) => ("bad", "the disk has stalled".to_owned()),
             Event::DiskStalled(false) => ("note", "the disk responds normally again".to_owned()),
+            Event::PlacementOverridden(partition, why) => ("note", format!("partition {partition} {why}")),
             Event::JoinDenied { by, .. } => ("note", format!("{} has not admitted this node yet", by.addr)),
         };
         self.add(tone, text);

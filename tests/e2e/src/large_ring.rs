@@ -77,6 +77,8 @@ fn join_response(new_node: NodeId) -> Res<(NodeRef, Message)> {
             is_full: false,
             scheduling_delay_ms: 0,
             packet_bytes_max: 0,
+            profile: None,
+            load: ring::Load::default(),
         }
     };
     let from = hash_ring.iter().next().ok_or("the large ring has no members")?.1;

@@ -18,6 +18,7 @@ pub use residue::Residue;
 
 use crate::coverage::Coverage;
 use crate::invariants::{InvariantChecker, Violation, violated};
+use crate::layout::Layout;
 use crate::machine::Machine;
 use crate::names;
 use crate::network::Network;
@@ -197,6 +198,11 @@ impl<M: Machine> Cluster<M> {
         &mut self.settings.config
     }
 
+    /// Sets the zones and memory limits of processes that are started from now on.
+    pub fn set_layout(&mut self, layout: Layout) {
+        self.settings.layout = layout;
+    }
+
     /// The coverage counters.
     pub fn coverage(&mut self) -> &mut Coverage {
         &mut self.coverage
@@ -253,7 +259,7 @@ impl<M: Machine> Cluster<M> {
         };
         let me = NodeRef { id: NodeId::new(node_kind, self.draw.bits()), addr };
         let (clock, seed) = self.draw_clock_and_seed();
-        let mut settings = self.settings.clone();
+        let mut settings = self.settings.at(addr);
         settings.config.peer_protocol_max = kind.protocol_max();
         let machine = M::new(&settings, me, seed, clock.local(self.now));
         self.launch(me, kind, machine, clock, seeds, skip_probation)?;
@@ -371,7 +377,7 @@ impl<M: Machine> Cluster<M> {
         self.queue.push(at, self.order, queued);
     }
 
-    fn arrive(&mut self, to: NodeRef, input: Input) -> Result<(), Violation> {
+    fn arrive(&mut self, to: NodeRef, mut input: Input) -> Result<(), Violation> {
         let here = self.at_address.get(&to.addr).copied();
         let to = match here {
             Some(id) if to.id == NodeId::ANY || to.id == id => NodeRef { id, addr: to.addr },
@@ -385,7 +391,7 @@ impl<M: Machine> Cluster<M> {
                 return Ok(());
             }
         };
-        if let Input::Message { from, origin, message, .. } = &input
+        if let Input::Message { from, origin, message, .. } = &mut input
             && (!self.network.passes(from.addr, to.addr)
                 || self.has_handshakes && !self.connect(*from, *origin, to, message)?)
         {

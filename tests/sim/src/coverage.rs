@@ -27,6 +27,8 @@ pub const EXPECTED: &[&str] = &[
     "event MemberSuspected",
     "event MemberUp",
     "event ProvedDead",
+    "override Memory",
+    "override Removed",
     "snapshot in several chunks",
     "message Accept",
     "message CatchUpHint",
@@ -150,6 +152,9 @@ impl Coverage {
     /// Counts an event.
     pub fn event(&mut self, event: &Event) {
         self.count(&format!("event {}", variant(event)));
+        if let Event::PlacementOverridden(_, why) = event {
+            self.count(&format!("override {}", variant(why)));
+        }
     }
 
     /// Adds the counts of another run.

@@ -11,6 +11,7 @@ pub use durable::{durable_config, replay};
 
 use crate::cluster::{Cluster, SimTimer, address};
 use crate::invariants::Violation;
+use crate::layout::Layout;
 use crate::machine::Machine;
 use crate::mutation::{MutantNode, Mutation};
 use crate::settings::{Profile, Scenario, Settings};
@@ -73,7 +74,7 @@ impl Hosts<MutantNode> {
 impl<M: Machine> Hosts<M> {
     fn of(seed: u64, config: Config, disk: DiskSettings, broken: Option<&'static Mutation>) -> Hosts<M> {
         let drawn = Settings::draw(seed, Profile::Steady, Scenario::Load, 5, 0);
-        let settings = Settings { config, disk, mutation: broken, ..drawn };
+        let settings = Settings { config, layout: Layout::default(), disk, mutation: broken, ..drawn };
         let mut cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
         cluster.keep_announcements();
         Hosts { cluster, done: BTreeMap::new() }

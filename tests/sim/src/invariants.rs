@@ -178,6 +178,9 @@ fn state_hash(p: &Partition) -> u64 {
         add(key.as_bytes());
         add(&version.to_be_bytes());
     }
+    for member in p.records.placement_override() {
+        add(&member.0.to_be_bytes());
+    }
     for (name, collection) in p.records.collections().iter() {
         add(name.as_bytes());
         add(&collection.revision().to_be_bytes());

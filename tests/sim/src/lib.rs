@@ -14,6 +14,7 @@ pub mod health;
 pub mod history;
 pub mod hosts;
 pub mod invariants;
+pub mod layout;
 pub mod linearizability;
 pub mod machine;
 pub mod mutation;

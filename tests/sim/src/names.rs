@@ -49,6 +49,7 @@ pub const MESSAGES: &[&str] = &[
     "message FreshnessCheckReply",
     "message StaleRead",
     "message StaleReadReply",
+    "message Balance",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -85,6 +86,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::FreshnessCheckReply { .. } => 38,
         Message::StaleRead { .. } => 39,
         Message::StaleReadReply { .. } => 40,
+        Message::Balance(_) => 41,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,
@@ -115,6 +117,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 41);
+        assert_eq!(MESSAGES.len(), 42);
     }
 }

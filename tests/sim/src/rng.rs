@@ -33,6 +33,8 @@ pub enum RngStream {
     Operator,
     /// The client that makes stale reads.
     StaleReads,
+    /// Zones, memory limits and the thresholds of load balancing.
+    Layout,
 }
 
 /// A seeded random number generator.
@@ -55,6 +57,7 @@ impl SimRng {
             RngStream::DurableSettings => 9,
             RngStream::Operator => 10,
             RngStream::StaleReads => 11,
+            RngStream::Layout => 12,
         });
         SimRng(rng)
     }

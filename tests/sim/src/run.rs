@@ -194,6 +194,7 @@ impl<M: Machine> Run<M> {
         self.final_transaction_reads()?;
         self.check_collections()?;
         self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
+        self.check_zones()?;
         self.check_durable_residue()?;
         self.cluster.check_all_records()?;
         self.check_serializability()?;

@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. The seed, profile, scenario, storage, node count and operation count identify a run.
 
+use crate::layout::Layout;
 use crate::mutation;
 use crate::network::NetworkConditions;
 use crate::operator::Plan;
@@ -11,6 +12,7 @@ use crate::swarm::{self, Swarm};
 use crate::volume::DiskSettings;
 use core::time::Duration;
 use dht::Config;
+use std::net::SocketAddr;
 
 /// Which faults a run has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +86,8 @@ pub struct Settings {
     pub ops: usize,
     /// The settings of every node.
     pub config: Config,
+    /// How the hosts differ from those settings.
+    pub layout: Layout,
     /// The disks of durable nodes.
     pub disk: DiskSettings,
     /// Network conditions during the safety phase.
@@ -143,6 +147,7 @@ impl Settings {
             nodes: nodes.max(1),
             ops,
             config: config(&mut d),
+            layout: Layout::default(),
             disk: DiskSettings::default(),
             network: draw_network(&mut d, profile, delay),
             has_faults_at_start: profile != Profile::Steady && d.chance(250),
@@ -167,7 +172,13 @@ impl Settings {
             // Memory pressure forces constant compaction and log truncation.
             s.config.memory_bytes_max = d.index(9000) + 3000;
         }
+        s.layout = Layout::draw(seed, &mut s.config);
         s
+    }
+
+    /// The settings of the process at an address.
+    pub fn at(&self, addr: SocketAddr) -> Settings {
+        Settings { config: self.layout.config_at(addr, &self.config), ..self.clone() }
     }
 
     /// Overrides the replication factor.

@@ -63,9 +63,10 @@ impl Joining {
             }
             None => {
                 let jitter = ctx.rng.next_u64();
-                let position = choose_position(&ctx.hash_ring, &ctx.partitions, from.id, jitter);
+                let position = choose_position(ctx.hash_ring(), &ctx.partitions, from.id, jitter);
                 (info.position, info.incarnation, info.state, info.replicas) =
                     (position, 1, MemberState::Alive, 0);
+                info.profile = info.profile.filter(|_| ctx.is_balanced());
                 ctx.members.merge(ctx.now, vec![info]);
                 position
             }

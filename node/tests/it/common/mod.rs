@@ -343,6 +343,7 @@ impl Map {
             foreign_ring: None,
             recovery_epoch: 0,
             durability: Default::default(),
+            zones: Default::default(),
         }
     }
 
@@ -380,6 +381,8 @@ impl Map {
                 is_full: false,
                 scheduling_delay_ms: 0,
                 packet_bytes_max: 0,
+                profile: None,
+                load: ring::Load::default(),
             },
             is_suspected: false,
             heard_ago: Duration::from_millis(3),

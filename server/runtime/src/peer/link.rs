@@ -216,9 +216,9 @@ impl Link {
             if size > 0 && size + first.size > bytes_max {
                 break;
             }
-            let Some(item) = state.queue.pop_front() else { break };
+            let Some(mut item) = state.queue.pop_front() else { break };
             state.bytes -= item.size;
-            if item.message.protocol_min() > open.protocol {
+            if !item.message.adapt_to(open.protocol) {
                 peers.sub_waiting(1);
                 continue;
             }

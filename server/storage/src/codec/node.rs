@@ -6,8 +6,9 @@ use messages::greeting::BootMark;
 use messages::message::RingInfo;
 use messages::storage::{NodeRecord, RingRecord};
 use ring::members::{MemberInfo, MemberState};
-use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
+use ring::{Load, NodeId, NodeRef, PartitionId, Position, Profile, RingId, Zone};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 pub(super) fn encode(node: &NodeRecord) -> schema::Node {
     schema::Node {
@@ -41,6 +42,7 @@ fn encode_ring(ring: &RingRecord) -> schema::Ring {
     let founder = |(at, node): &(Position, NodeRef)| schema::Founder {
         position: encode_position(*at),
         node: encode_ref(node),
+        profile: ring.founder_profiles.iter().find(|(id, _)| *id == node.id).map(|(_, p)| encode_profile(p)),
     };
     let peer_mark =
         |(id, mark): &(NodeId, BootMark)| schema::PeerMark { node: id.0, mark: encode_mark(mark) };
@@ -62,6 +64,9 @@ fn encode_ring(ring: &RingRecord) -> schema::Ring {
 fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
     let founder =
         |founder: &schema::Founder| Ok((decode_position(founder.position), decode_ref(&founder.node)?));
+    let founder_profile = |founder: &schema::Founder| {
+        Some(decode_profile(founder.profile.as_ref()?).map(|profile| (NodeId(founder.node.id), profile)))
+    };
     Ok(RingRecord {
         info: RingInfo {
             ring: RingId(ring.id),
@@ -72,6 +77,7 @@ fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
         },
         position: decode_position(ring.position),
         founders: ring.founders.iter().map(founder).collect::<Result<_, DecodeError>>()?,
+        founder_profiles: ring.founders.iter().filter_map(founder_profile).collect::<Result<_, _>>()?,
         members: ring.members.iter().map(decode_member).collect::<Result<_, _>>()?,
         peer_marks: ring.peer_marks.iter().map(|peer| (NodeId(peer.node), decode_mark(&peer.mark))).collect(),
         removed_at: ring.removed_at.iter().map(|at| (PartitionId(at.partition), at.index)).collect(),
@@ -96,6 +102,7 @@ fn encode_member(member: &MemberInfo) -> schema::Member {
         is_full: member.is_full,
         scheduling_delay_ms: member.scheduling_delay_ms.into(),
         packet_bytes_max: member.packet_bytes_max.into(),
+        profile: member.profile.as_deref().map(encode_profile).map(Box::new),
     }
 }
 
@@ -118,6 +125,24 @@ fn decode_member(member: &schema::Member) -> Result<MemberInfo, DecodeError> {
         is_full: member.is_full,
         scheduling_delay_ms: narrow(member.scheduling_delay_ms, "scheduling delay")?,
         packet_bytes_max: narrow(member.packet_bytes_max, "packet size")?,
+        profile: member.profile.as_deref().map(decode_profile).transpose()?.map(Arc::new),
+        load: Load::default(),
+    })
+}
+
+fn encode_profile(profile: &Profile) -> schema::Profile {
+    schema::Profile {
+        zone: profile.zone.as_ref().map(Zone::to_string),
+        process: profile.process.0,
+        memory_bytes_max: profile.memory_bytes_max,
+    }
+}
+
+fn decode_profile(profile: &schema::Profile) -> Result<Profile, DecodeError> {
+    Ok(Profile {
+        zone: profile.zone.clone().map(Zone::try_from).transpose().map_err(|_| DecodeError::Field("zone"))?,
+        process: NodeId(profile.process),
+        memory_bytes_max: profile.memory_bytes_max,
     })
 }
 

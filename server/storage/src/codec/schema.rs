@@ -173,6 +173,18 @@ pub(super) struct Founder {
     pub position: Position,
     #[prost(message, required, tag = "2")]
     pub node: NodeRef,
+    #[prost(message, optional, tag = "3")]
+    pub profile: Option<Profile>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Profile {
+    #[prost(string, optional, tag = "1")]
+    pub zone: Option<String>,
+    #[prost(uint64, tag = "2")]
+    pub process: u64,
+    #[prost(uint64, tag = "3")]
+    pub memory_bytes_max: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -200,6 +212,8 @@ pub(super) struct Member {
     pub scheduling_delay_ms: u32,
     #[prost(uint32, tag = "11")]
     pub packet_bytes_max: u32,
+    #[prost(message, optional, boxed, tag = "12")]
+    pub profile: Option<Box<Profile>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -7,7 +7,7 @@ use paxos::{Ballot, Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use ring::{NodeId, NodeRef, PartitionId};
+use ring::{NodeId, NodeRef, PartitionId, Profile, Zone};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use storage::codec::{decode, encode};
@@ -48,7 +48,13 @@ fn record() -> impl Strategy<Value = WalRecord> {
         node.boots.push(BootMark { boot, token, batch });
         (node.is_outdated, node.has_left) = (flags[0], flags[1]);
         node.ring = node.ring.filter(|_| flags[2]);
-        node.ring.iter_mut().for_each(|ring| ring.position = position);
+        if let Some(ring) = &mut node.ring {
+            let zone = Zone::try_from("rack-1".to_owned()).ok().filter(|_| flags[0]);
+            let profile = Profile { zone, process: NodeId(token), memory_bytes_max: batch };
+            ring.position = position;
+            ring.founder_profiles.push((ring.founders[0].1.id, profile.clone()));
+            ring.members[0].profile = Some(Arc::new(profile));
+        }
         WalRecord::Node(Box::new(node))
     });
     prop_oneof![

@@ -55,6 +55,8 @@ pub(crate) fn node_record() -> NodeRecord {
         is_full: id == 21,
         scheduling_delay_ms: 35,
         packet_bytes_max: 36,
+        profile: None,
+        load: ring::Load::default(),
     };
     let info = RingInfo {
         ring: RingId(10),
@@ -73,6 +75,7 @@ pub(crate) fn node_record() -> NodeRecord {
             info,
             position: (12 << 64) + 13,
             founders: vec![(14, node_ref(15, "192.0.2.2:14195"))],
+            founder_profiles: Vec::new(),
             members: states.into_iter().zip(20..).map(member).collect(),
             peer_marks: vec![(NodeId(40), BootMark { boot: 41, token: 42, batch: 43 })],
             removed_at: vec![(PartitionId(2), 44)],

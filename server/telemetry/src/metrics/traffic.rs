@@ -388,6 +388,7 @@ impl Traffic {
             | Event::ReplicaDamaged(_)
             | Event::AwaitingSeeds(_)
             | Event::DiskStalled(_)
+            | Event::PlacementOverridden(..)
             | Event::Replaced { .. } => {}
         }
     }

@@ -18,7 +18,7 @@ impl<M: Machine> Cluster<M> {
         from: NodeRef,
         origin: Origin,
         to: NodeRef,
-        message: &Message,
+        message: &mut Message,
     ) -> Result<bool, Violation> {
         let Some(target) = self.processes.get(&to.id).map(|p| p.origin()) else { return Ok(false) };
         let protocol = origin.kind.protocol_max().min(target.kind.protocol_max());
@@ -35,7 +35,7 @@ impl<M: Machine> Cluster<M> {
                 self.deliver(me, Input::Connected { peer, protocol })?;
             }
         }
-        if message.protocol_min() > protocol {
+        if !message.adapt_to(protocol) {
             self.coverage.count("message too new for its connection");
             return Ok(false);
         }

@@ -56,6 +56,21 @@ impl<M: Machine> Cluster<M> {
         ReplicationHealth::of(&nodes, without, self.settings.config.partitions, members)
     }
 
+    /// Describes a partition whose members are in fewer zones than they could be, if there is one.
+    pub fn crowded_partition(&self) -> Option<String> {
+        let zone = |n: &NodeRef| {
+            let addr = self.processes.get(&n.id).map_or(n.addr, |p| p.me.addr);
+            self.settings.layout.zone_at(addr).ok_or(n.id)
+        };
+        let replicas = || self.processes.values().flat_map(|p| p.machine.partitions());
+        let in_use = replicas().flat_map(|p| &p.log.members().nodes).map(zone).collect::<BTreeSet<_>>().len();
+        let is_crowded = |nodes: &[NodeRef]| {
+            nodes.iter().map(zone).collect::<BTreeSet<_>>().len() < in_use.min(nodes.len())
+        };
+        let crowded = replicas().find(|p| is_crowded(&p.log.members().nodes))?;
+        Some(format!("{} does not use the {in_use} zones: {:?}", crowded.id, crowded.log.members()))
+    }
+
     /// The ring that most processes are in.
     pub fn ring(&self) -> Option<RingId> {
         let mut votes: BTreeMap<RingId, usize> = BTreeMap::new();

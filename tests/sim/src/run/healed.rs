@@ -69,6 +69,17 @@ impl<M: Machine> Run<M> {
         violated("I6", "after healing, collections are unavailable or leases do not expire".to_owned())
     }
 
+    /// After healing, waits until every partition is spread over the zones.
+    pub(super) fn check_zones(&mut self) -> Result<(), Violation> {
+        let is_spread = |r: &mut Run<M>| r.cluster.crowded_partition().is_none();
+        if self.settings.layout.zones.is_empty()
+            || self.is_in_time(self.settings.stretched(HEAL_TIME), is_spread)?
+        {
+            return Ok(());
+        }
+        violated("zones", self.cluster.crowded_partition().unwrap_or_default())
+    }
+
     /// After healing a durable ring, waits until nothing is left that restarts could have leaked.
     pub(super) fn check_durable_residue(&mut self) -> Result<(), Violation> {
         let limit = self.settings.stretched(HEAL_TIME);

@@ -2,6 +2,7 @@
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
 
+mod balancing;
 mod collections;
 mod coordinator;
 mod counts;
@@ -13,6 +14,7 @@ mod hot;
 mod memory;
 mod outcomes;
 mod patches;
+mod placement;
 mod random_bootstrap;
 mod rejoin;
 mod restarts;

@@ -33,7 +33,7 @@ fn edit(collection: &str, op: Op) -> Request {
     Request::Edit { collection: key(collection), edit: Edit::Txn(Txn::unconditional(op)) }
 }
 
-fn put_in(collection: &str, name: &str, bytes: usize) -> Request {
+pub(crate) fn put_in(collection: &str, name: &str, bytes: usize) -> Request {
     let (value, lease) = (Some(value(bytes)), Some(LeaseId::NONE));
     edit(collection, Op::Put(Put { key: key(name), value, lease, include_previous: false }))
 }
@@ -43,7 +43,7 @@ fn put_plain(name: &str) -> Request {
     Request::Change { key: key(name), change }
 }
 
-fn delete_below(collection: &str, end: &str, shows_before: bool) -> Request {
+pub(crate) fn delete_below(collection: &str, end: &str, shows_before: bool) -> Request {
     edit(
         collection,
         Op::Delete {
@@ -54,7 +54,7 @@ fn delete_below(collection: &str, end: &str, shows_before: bool) -> Request {
 }
 
 /// The revision or version of a write through host 1; none if memory is full.
-fn write(h: &mut Hosts, request: Request) -> Option<u64> {
+pub(crate) fn write(h: &mut Hosts, request: Request) -> Option<u64> {
     let id = h.ask(1, request);
     match h.reply(id) {
         Some(Reply::Changed { version, .. }) => Some(version),

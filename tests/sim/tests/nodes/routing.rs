@@ -5,6 +5,7 @@ use dht::Config;
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, get, put};
 use sim::network::NetworkConditions;
+use sim::process::ProcessKind;
 use std::collections::BTreeSet;
 
 /// No routing by member table, no leader cache, and a successor list that covers little of the ring.
@@ -18,9 +19,9 @@ fn chord_alone() -> Config {
     }
 }
 
-fn grow(h: &mut Hosts, count: u16, pause: u64) {
+fn grow(h: &mut Hosts, kind: ProcessKind, count: u16, pause: u64) {
     for host in 1..=count {
-        h.start(host, &[1.max(host / 2)], host == 1);
+        h.cluster.start_as(kind, host, &[1.max(host / 2)], host == 1).expect("no invariant is violated");
         h.advance_ms(pause);
     }
 }
@@ -29,7 +30,8 @@ fn grow(h: &mut Hosts, count: u16, pause: u64) {
 fn a_ring_works_without_table_and_cache() {
     for seed in 1..=4 {
         let mut h = Hosts::with(seed, chord_alone());
-        grow(&mut h, 24, 100);
+        // Chord provides the placement at feature level 0, and is a gateway's second source at level 1.
+        grow(&mut h, if seed <= 2 { ProcessKind::Old } else { ProcessKind::Memory }, 24, 100);
         let took = h.until("the ring formed", |h| h.is_fully_replicated(24));
         println!("seed {seed}: fully replicated {took:?} after the last join");
         let keys: Vec<String> = (0..60).map(|i| format!("key-{i}")).collect();
@@ -56,7 +58,7 @@ fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
     for seed in 0..20 {
         let mut h = Hosts::with(seed, chord_alone());
         (1..=3).for_each(|host| {
-            h.start(host, &[1], false);
+            h.start_old(host, &[1], false);
         });
         let third = [1, 2].map(|host| (sim::cluster::address(3), sim::cluster::address(host)));
         h.cluster.network().mute_kind(third.into(), "message Chord");
@@ -96,7 +98,7 @@ fn measure(nodes: u16) -> Measurements {
     // Keep the count low, because every replica is checked after every event.
     let partitions = u32::from(nodes).next_power_of_two().max(PARTITIONS);
     let mut h = Hosts::with(7, Config { partitions, ..Config::default() });
-    grow(&mut h, nodes, 60_000 / u64::from(nodes));
+    grow(&mut h, ProcessKind::Memory, nodes, 60_000 / u64::from(nodes));
     let joined_at = h.cluster.now();
     while !h.is_fully_replicated(usize::from(nodes)) {
         h.advance_ms(500);

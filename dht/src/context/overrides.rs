@@ -1,0 +1,41 @@
+//! This node's knowledge of the placement overrides of all partitions.
+//!
+//! An override is state of its partition's log. Leaders announce theirs periodically, so that every node finds and
+//! reports the right members. This copy is only a hint: a leader refreshes it from its replica before acting on it.
+
+use messages::balance::PlacementOverride;
+use ring::{NodeId, PartitionId, Time};
+use std::collections::BTreeMap;
+
+/// The latest known override of each partition that has one or recently had one, with the time of that news.
+#[derive(Debug, Default)]
+pub(crate) struct Overrides {
+    known: BTreeMap<PartitionId, (PlacementOverride, Time)>,
+}
+
+impl Overrides {
+    /// The members that override a partition's computed placement. Empty if there is no override.
+    pub(crate) fn members(&self, id: PartitionId) -> &[NodeId] {
+        self.known.get(&id).map_or(&[], |(known, _)| &known.members)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &PlacementOverride> {
+        self.known.values().map(|(known, _)| known)
+    }
+
+    /// Records an announcement, unless a later one is known.
+    pub(crate) fn on_announced(&mut self, now: Time, announced: PlacementOverride) {
+        if self.known.get(&announced.partition).is_none_or(|(known, _)| known.index <= announced.index) {
+            self.set(now, announced);
+        }
+    }
+
+    pub(crate) fn set(&mut self, now: Time, new: PlacementOverride) {
+        self.known.insert(new.partition, (new, now));
+    }
+
+    /// Forgets the overrides whose last announcement is too old.
+    pub(crate) fn expire(&mut self, is_expired: impl Fn(Time) -> bool) {
+        self.known.retain(|_, (_, at)| !is_expired(*at));
+    }
+}

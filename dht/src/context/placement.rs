@@ -1,0 +1,135 @@
+//! Where this node thinks that each partition should be.
+
+use super::Context;
+use messages::api::Event;
+use ring::members::{MemberInfo, MemberState, find_degraded};
+use ring::profile::Overlap;
+use ring::{HashRing, NodeId, NodeRef, PartitionId, Placement};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Context {
+    /// The nodes that hold replicas, by position.
+    pub(crate) fn hash_ring(&self) -> &HashRing {
+        self.placement.hash_ring()
+    }
+
+    /// The entry of this node or of another member.
+    pub(crate) fn member_info(&self, id: NodeId) -> Option<&MemberInfo> {
+        if id == self.me.id { Some(self.members.me()) } else { self.members.get(id).map(|m| &m.info) }
+    }
+
+    /// Sets the feature level. From level 1 on this node publishes its profile, so a profile in the member table
+    /// proves that its node no longer follows the placement rule of level 0.
+    pub(crate) fn set_feature_level(&mut self, level: u32) {
+        self.peers.feature_level = level;
+        let profile = (level > 0).then(|| Arc::new(self.config.profile(self.me.id)));
+        self.members.update_me(self.now, |m| m.profile = profile);
+    }
+
+    /// Whether the placement follows the rule of feature level 1.
+    pub(crate) fn is_balanced(&self) -> bool {
+        self.members.me().profile.is_some()
+    }
+
+    /// Whether the placement lacks some node's profile. That node may still follow the rule of level 0, and would
+    /// move partitions back.
+    pub(crate) fn is_placement_provisional(&self) -> bool {
+        self.is_balanced()
+            && !self.placement.has_all_profiles()
+            && self.hash_ring().len() > usize::from(self.partitions.space().replicas())
+    }
+
+    /// Whether the ring is so large that the member table may lag behind Chord. A durable ring never counts as such,
+    /// because Chord knows nothing about absent members.
+    fn is_large(&self) -> bool {
+        !self.has_durable && self.hash_ring().len() > self.config.table_members_max
+    }
+
+    /// Whether the placement is computed from the member table. In a large ring at level 0, Chord provides it.
+    pub(crate) fn uses_member_table(&self) -> bool {
+        self.is_balanced() || !self.is_large()
+    }
+
+    /// A partition's placement according to the member table and any override. Good enough for display at any ring
+    /// size.
+    pub(crate) fn table_placement(&self, partition: PartitionId) -> Vec<NodeRef> {
+        match self.overrides.members(partition) {
+            [] => self.placement.members(partition),
+            wanted => self.placement.overridden(partition, wanted),
+        }
+    }
+
+    /// A partition's target members in slot order. Empty if they still have to be looked up through Chord.
+    pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
+        if self.uses_member_table() {
+            return self.table_placement(partition);
+        }
+        let replicas = usize::from(self.partitions.space().replicas());
+        match self.looked_up(partition) {
+            // A lookup can miss a new node or return a leaving one. That must not reduce the replica count.
+            Some(stay) if stay.len() < replicas.min(self.hash_ring().len()) => {
+                self.table_placement(partition)
+            }
+            found => found.unwrap_or_default(),
+        }
+    }
+
+    /// The nodes that Chord has found at a partition's positions.
+    fn looked_up(&self, partition: PartitionId) -> Option<Vec<NodeRef>> {
+        let stays = |id| self.member_info(id).is_none_or(|m| m.state == MemberState::Alive);
+        self.lookup_cache.target_members(partition, self.partitions.space().replicas().into(), stays)
+    }
+
+    /// The nodes that a gateway asks for a partition's leader. In a large ring, a retry also asks the nodes that
+    /// Chord finds at the partition's positions, which redirect by their own member tables.
+    pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_retry: bool) -> Vec<NodeRef> {
+        let mut nodes = self.target_members(partition);
+        if !self.uses_member_table() {
+            self.lookup_cache.request_lookup(partition, self.now);
+        } else if is_retry && self.is_large() {
+            self.lookup_cache.request_lookup(partition, self.now);
+            let mut found = self.looked_up(partition).unwrap_or_default();
+            found.retain(|n| !nodes.contains(n));
+            nodes.extend(found);
+        }
+        nodes
+    }
+
+    /// How far these members share failure domains. Unlike the placement, this knows the nodes that are leaving.
+    pub(crate) fn overlap(&self, nodes: &[NodeRef]) -> Overlap {
+        Overlap::of(nodes.iter().filter_map(|n| self.member_info(n.id)?.profile.as_deref()))
+    }
+
+    /// Updates the placement and the list of degraded members from the member table.
+    pub(crate) fn refresh_placement(&mut self) {
+        let degraded = find_degraded(self.members.live_infos());
+        let mut has_changed = degraded != self.degraded;
+        let before = core::mem::replace(&mut self.degraded, degraded.clone());
+        for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
+            self.announce(Event::MemberDegraded(node, why));
+        }
+        self.has_durable = self.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
+        let replicas = usize::from(self.partitions.space().replicas());
+        if let Some(holders) = self.members.poll_hash_ring(self.now, replicas, self.config.replace_after) {
+            let profile = |(_, n): (_, NodeRef)| Some((n.id, self.member_info(n.id)?.profile.clone()?));
+            let profiles = if self.is_balanced() {
+                holders.iter().filter_map(profile).collect()
+            } else {
+                BTreeMap::new()
+            };
+            if !self.placement.is_of(self.partitions, &holders, &profiles) {
+                (self.placement, has_changed) = (Placement::new(self.partitions, holders, profiles), true);
+            }
+        }
+        if has_changed {
+            self.recheck_placement();
+        }
+    }
+
+    /// Makes the leaders on this node check their members and their own eligibility.
+    pub(crate) fn recheck_placement(&mut self) {
+        self.placement_changed_at = self.now;
+        self.placement_version += 1;
+    }
+}

@@ -1,0 +1,320 @@
+//! Load balancing: a node that is short of memory sheds partitions, and the leaders of busy collections spread out.
+//!
+//! The computed placement balances the number of partitions, but collections make partitions unequal. The loaded
+//! node picks a receiver by its gossiped load and makes an offer. The receiver checks the offer against its exact
+//! load, and the partition's leader records the move as an override ([`super::overrides`]).
+//!
+//! Invariants:
+//! 1. A node sheds and accepts one partition at a time, and at most one per round.
+//! 2. After a move the receiver is less loaded than the sender was before it. Under a constant load, moves
+//!    therefore end.
+//! 3. An override is removed only if the computed members would stay well below the load at which they shed.
+//!
+//! Source: `docs/protocol.md`, "Placement".
+
+use super::{Rebalancer, overrides};
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::{Event, OverrideReason, Phase};
+use messages::balance::BalanceMessage;
+use messages::message::Message;
+use ring::members::MemberInfo;
+use ring::{Load, NodeId, NodeRef, PartitionId, Time};
+use std::collections::BTreeMap;
+use store::Command;
+
+/// The time between two rounds. It is that of the node's load reports.
+const ROUND: Duration = Duration::from_secs(1);
+/// A partition smaller than this fraction of a node's memory is not worth an override.
+const SHED_FRACTION_MIN: u64 = 1000;
+/// The pause between two moves of leadership from or to a node. Each one restarts the partition's leases.
+const LEADERSHIP_PAUSE: Duration = Duration::from_secs(5);
+/// Overrides are announced in each round in rings of up to this many nodes, and proportionally less often in larger ones.
+const ANNOUNCE_MEMBERS: usize = 32;
+/// An override is forgotten after this many announcements were missed.
+const ANNOUNCEMENTS_MISSED_MAX: u32 = 10;
+
+/// The recent use of a partition's collections.
+#[derive(Debug)]
+struct Activity {
+    /// A moving average of the operations per second.
+    rate: u64,
+    /// Since when this node has led the partition with little to do, and without a change of its override.
+    quiet_since: Time,
+}
+
+/// The load balancing of one node.
+#[derive(Debug, Default)]
+pub(crate) struct LoadBalancer {
+    activity: BTreeMap<PartitionId, Activity>,
+    last_round: Time,
+    next_announcement: Time,
+    /// The receiver of the last offer of a replica. Another is preferred next, in case it has declined.
+    last_receiver: Option<NodeId>,
+    next_replica_accept: Time,
+    next_leadership_move: Time,
+}
+
+fn to_u64(n: usize) -> u64 {
+    u64::try_from(n).unwrap_or(u64::MAX)
+}
+
+fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
+    ctx.send(to, Message::Balance(Box::new(message)));
+}
+
+/// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below
+/// that share and below its limit by a margin, which is 5 % by default.
+fn has_room(ctx: &Context, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
+    load.per_mille_with(bytes).saturating_add(ctx.config.shed_above_per_mille.div_ceil(12))
+        <= sender_per_mille.min(1000)
+}
+
+/// Whether this node has exactly the replicas that it should have, so that its memory use is not about to change.
+fn is_settled(ctx: &Context, replicas: &Replicas) -> bool {
+    let is_target = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
+    ctx.partitions.all().all(|id| replicas.get(id).is_some() == is_target(id))
+}
+
+fn may_move(ctx: &Context) -> bool {
+    ctx.phase == Phase::Member && ctx.is_balanced() && !ctx.is_placement_provisional()
+}
+
+impl LoadBalancer {
+    /// This node's current load.
+    pub(crate) fn load(&self, ctx: &Context, replicas: &Replicas) -> Load {
+        Load {
+            data_bytes: to_u64(replicas.live_bytes()),
+            data_bytes_max: to_u64(ctx.config.memory_bytes_max.saturating_sub(ctx.external_bytes)),
+            busy_leaders: u32::try_from(self.busy(ctx, replicas).count()).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// The busy partitions that this node leads, with their rates.
+    fn busy<'a>(
+        &'a self,
+        ctx: &'a Context,
+        replicas: &'a Replicas,
+    ) -> impl Iterator<Item = (&'a Partition, u64)> {
+        let busy = self.activity.iter().filter(|(_, a)| a.rate >= ctx.config.busy_operations_per_second);
+        busy.filter_map(|(id, a)| Some((replicas.get(*id).filter(|p| p.log.is_leader())?, a.rate)))
+    }
+
+    /// One round: measures, announces overrides, and starts at most one move of each kind.
+    pub(crate) fn maintain(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        rebalancer: &mut Rebalancer,
+    ) {
+        if !ctx.is_balanced() {
+            return;
+        }
+        self.measure(ctx, replicas);
+        for p in replicas.iter().filter(|p| p.log.is_serving()) {
+            if overrides::refresh(ctx, p) {
+                rebalancer.enqueue(ctx, p.id);
+                self.next_announcement = ctx.now;
+            }
+        }
+        let rounds = u32::try_from(ctx.hash_ring().len().div_ceil(ANNOUNCE_MEMBERS)).unwrap_or(1).max(1);
+        let now = ctx.now;
+        ctx.overrides.expire(|at| now.since(at) > ROUND * rounds * ANNOUNCEMENTS_MISSED_MAX);
+        if self.next_announcement <= now {
+            self.next_announcement = now + ROUND * rounds;
+            overrides::announce(ctx, replicas);
+        }
+        if may_move(ctx) {
+            let load = self.load(ctx, replicas);
+            self.offer_replica(ctx, replicas, load);
+            self.offer_leadership(ctx, replicas, load);
+            self.remove_override(ctx, replicas, rebalancer);
+        }
+    }
+
+    fn measure(&mut self, ctx: &Context, replicas: &mut Replicas) {
+        let elapsed = ctx.now.since(core::mem::replace(&mut self.last_round, ctx.now));
+        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
+        let is_tracked = |p: &&Partition| {
+            p.collection_operations > 0 || p.log.is_leader() && !p.records.placement_override().is_empty()
+        };
+        for p in replicas.iter().filter(is_tracked) {
+            self.activity.entry(p.id).or_insert(Activity { rate: 0, quiet_since: ctx.now });
+        }
+        self.activity.retain(|id, activity| {
+            let Some(p) = replicas.get_mut(*id) else { return false };
+            let rate = core::mem::take(&mut p.collection_operations).saturating_mul(1000) / elapsed_ms;
+            activity.rate = activity.rate.saturating_mul(3).saturating_add(rate) / 4;
+            if !p.log.is_leader() || activity.rate > ctx.config.busy_operations_per_second / 4 {
+                activity.quiet_since = ctx.now;
+            }
+            activity.rate > 0 || is_tracked(&&*p)
+        });
+    }
+
+    /// Offers the replica whose move leaves the fuller of the two nodes with the most room.
+    fn offer_replica(&mut self, ctx: &mut Context, replicas: &Replicas, own: Load) {
+        let used_per_mille = own.per_mille_with(0);
+        if used_per_mille <= ctx.config.shed_above_per_mille {
+            return;
+        }
+        let is_receiver = |m: &&MemberInfo| {
+            let id = m.node.id;
+            let is_holder = id != ctx.me.id && ctx.placement.holder(id).is_some() && ctx.is_responsive(id);
+            is_holder && !m.is_full && has_room(ctx, m.load, 0, used_per_mille)
+        };
+        let receivers: Vec<&MemberInfo> = ctx.members.live_infos().filter(is_receiver).collect();
+        if receivers.is_empty() || !is_settled(ctx, replicas) {
+            return;
+        }
+        let mut offers = Vec::new();
+        for p in replicas
+            .iter()
+            .filter(|p| to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN)
+        {
+            let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
+                continue;
+            };
+            let bytes = to_u64(p.counted.live_bytes());
+            let own_after =
+                Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }.per_mille_with(0);
+            for to in receivers.iter().filter(|m| has_room(ctx, m.load, bytes, used_per_mille)) {
+                let next: Vec<NodeRef> =
+                    present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
+                if overrides::is_allowed(ctx, p.id, &present, &next) {
+                    let after = to.load.per_mille_with(bytes);
+                    let rank = (self.last_receiver == Some(to.node.id), own_after.max(after), after);
+                    offers.push((rank, to.node, p.id, leader, bytes));
+                }
+            }
+        }
+        if let Some((_, to, partition, leader, bytes)) = offers.into_iter().min() {
+            self.last_receiver = Some(to.id);
+            send(ctx, to, BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille });
+        }
+    }
+
+    /// Offers a busy partition to the member that leads the fewest, if that is at least two fewer.
+    fn offer_leadership(&mut self, ctx: &mut Context, replicas: &Replicas, own: Load) {
+        if own.busy_leaders < 2 || self.next_leadership_move > ctx.now {
+            return;
+        }
+        let mut offers = Vec::new();
+        for (p, rate) in self.busy(ctx, replicas) {
+            let members = overrides::settled_members(ctx, p).unwrap_or_default();
+            let others =
+                members.iter().filter(|n| ctx.is_eligible_leader(n.id)).filter_map(|n| ctx.members.get(n.id));
+            offers.extend(others.map(|m| (m.info.load.busy_leaders, rate, p.id, m.info.node)));
+        }
+        let best =
+            offers.into_iter().min().filter(|(busy_leaders, ..)| *busy_leaders <= own.busy_leaders - 2);
+        if let Some((_, rate, partition, to)) = best {
+            self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
+            send(
+                ctx,
+                to,
+                BalanceMessage::OfferLeadership { partition, rate, busy_leaders: own.busy_leaders },
+            );
+        }
+    }
+
+    /// Returns one partition to its computed placement, if the reason for its override is gone.
+    fn remove_override(&mut self, ctx: &mut Context, replicas: &mut Replicas, rebalancer: &mut Rebalancer) {
+        let is_needless = |p: &&Partition| {
+            let bytes = to_u64(p.counted.live_bytes());
+            let can_take = |n: &NodeRef| {
+                let load = ctx.member_info(n.id).map(|m| m.load).unwrap_or_default();
+                let fits = load.per_mille_with(bytes) <= ctx.config.shed_above_per_mille * 2 / 3
+                    || bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2;
+                ctx.is_responsive(n.id) && (fits || p.log.members().contains(n.id))
+            };
+            p.log.is_serving()
+                && !p.records.placement_override().is_empty()
+                && ctx.placement.members(p.id).iter().all(can_take)
+        };
+        let quiet =
+            self.activity.iter().filter(|(_, a)| ctx.now.since(a.quiet_since) >= ctx.config.override_hold);
+        let Some(id) = quiet.filter_map(|(id, _)| replicas.get(*id)).find(is_needless).map(|p| p.id) else {
+            return;
+        };
+        if replicas.propose(id, Command::OverridePlacement { members: Vec::new() }) {
+            self.on_proposed(ctx, rebalancer, id, OverrideReason::Removed);
+        }
+    }
+
+    fn on_proposed(
+        &mut self,
+        ctx: &mut Context,
+        rebalancer: &mut Rebalancer,
+        id: PartitionId,
+        why: OverrideReason,
+    ) {
+        if let Some(activity) = self.activity.get_mut(&id) {
+            activity.quiet_since = ctx.now;
+        }
+        rebalancer.enqueue(ctx, id);
+        ctx.announce(Event::PlacementOverridden(id, why));
+    }
+
+    pub(crate) fn on_message(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        rebalancer: &mut Rebalancer,
+        from: NodeRef,
+        message: BalanceMessage,
+    ) {
+        match message {
+            BalanceMessage::Overrides(mut all) => {
+                let replicas = usize::from(ctx.partitions.space().replicas());
+                all.retain(|o| ctx.partitions.contains(o.partition) && o.members.len() <= replicas);
+                all.into_iter().for_each(|announced| ctx.overrides.on_announced(ctx.now, announced));
+            }
+            _ if !ctx.is_balanced() => {}
+            BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
+                let fits =
+                    !ctx.is_disk_full && has_room(ctx, self.load(ctx, replicas), bytes, used_per_mille);
+                if fits && may_move(ctx) && self.next_replica_accept <= ctx.now && is_settled(ctx, replicas) {
+                    self.next_replica_accept = ctx.now + ROUND;
+                    send(ctx, leader, BalanceMessage::MoveReplica { partition, from: from.id });
+                }
+            }
+            BalanceMessage::MoveReplica { partition, from: sender } => {
+                let replace = |members: &mut [NodeRef]| {
+                    members.iter_mut().filter(|n| n.id == sender).for_each(|n| *n = from);
+                };
+                if overrides::propose(ctx, replicas, partition, replace) {
+                    self.on_proposed(
+                        ctx,
+                        rebalancer,
+                        partition,
+                        OverrideReason::Memory { from: sender, to: from.id },
+                    );
+                }
+            }
+            BalanceMessage::OfferLeadership { partition, rate, busy_leaders } => {
+                let is_better = self.load(ctx, replicas).busy_leaders + 2 <= busy_leaders;
+                if is_better && self.next_leadership_move <= ctx.now && replicas.get(partition).is_some() {
+                    self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
+                    self.activity.insert(partition, Activity { rate, quiet_since: ctx.now });
+                    send(ctx, from, BalanceMessage::MoveLeadership { partition });
+                }
+            }
+            BalanceMessage::MoveLeadership { partition } => {
+                let promote = |members: &mut [NodeRef]| {
+                    let place = |node| members.iter().position(|n| Some(*n) == node);
+                    if let Some((a, b)) =
+                        place(Some(from)).zip(place(ring::pick_preferred_leader(partition, members)))
+                    {
+                        members.swap(a, b);
+                    }
+                };
+                if overrides::propose(ctx, replicas, partition, promote) {
+                    self.on_proposed(ctx, rebalancer, partition, OverrideReason::Leadership { to: from.id });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! A leader's part in placement overrides: it checks and proposes them, and announces them to the ring.
+//!
+//! Invariants:
+//! 1. An override is proposed only for a partition that is at its target placement, with all members responding.
+//! 2. It never makes the members share more failure domains.
+
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::replication::Replicas;
+use messages::Message;
+use messages::balance::{BalanceMessage, PlacementOverride};
+use paxos::EntryPayload;
+use ring::{NodeId, NodeRef, PartitionId};
+use store::Command;
+
+/// Copies the override of a partition that this node leads to the context. Returns whether that changed it.
+pub(super) fn refresh(ctx: &mut Context, p: &Partition) -> bool {
+    let members = p.records.placement_override();
+    let has_changed = ctx.overrides.members(p.id) != members;
+    if has_changed || !members.is_empty() {
+        let new = PlacementOverride { partition: p.id, index: p.log.chosen(), members: members.to_vec() };
+        ctx.overrides.set(ctx.now, new);
+    }
+    has_changed
+}
+
+/// Sends the overrides of the partitions that this node leads to all members.
+pub(super) fn announce(ctx: &mut Context, replicas: &Replicas) {
+    let is_led = |o: &&PlacementOverride| replicas.get(o.partition).is_some_and(|p| p.log.is_serving());
+    let led: Vec<PlacementOverride> = ctx.overrides.iter().filter(is_led).cloned().collect();
+    if led.is_empty() {
+        return;
+    }
+    let members: Vec<NodeRef> = ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node).collect();
+    for to in members {
+        ctx.send(to, Message::Balance(Box::new(BalanceMessage::Overrides(led.clone()))));
+    }
+}
+
+/// Whether an override of this partition is proposed and not yet decided.
+pub(super) fn is_proposed(p: &Partition) -> bool {
+    p.log
+        .undecided()
+        .any(|(_, e)| matches!(e.command, EntryPayload::Apply(Command::OverridePlacement { .. })))
+}
+
+/// A partition's target members, if these are its members and all respond.
+pub(super) fn settled_members(ctx: &Context, p: &Partition) -> Option<Vec<NodeRef>> {
+    let (targets, present) = (ctx.target_members(p.id), p.log.members());
+    let is_settled = ctx.overrides.members(p.id) == p.records.placement_override()
+        && targets.len() == present.nodes.len()
+        && targets.iter().all(|n| present.contains(n.id) && ctx.is_responsive(n.id));
+    is_settled.then_some(targets)
+}
+
+/// Whether a partition with the members `present` survives as much with `next`, and the placement accepts those.
+pub(super) fn is_allowed(ctx: &Context, id: PartitionId, present: &[NodeRef], next: &[NodeRef]) -> bool {
+    let ids: Vec<NodeId> = next.iter().map(|n| n.id).collect();
+    ctx.overlap(next) <= ctx.overlap(present) && ctx.placement.overridden(id, &ids) == next
+}
+
+/// Proposes the members that `change` makes of the present ones, if this node leads the partition and may do so.
+pub(super) fn propose(
+    ctx: &Context,
+    replicas: &mut Replicas,
+    id: PartitionId,
+    change: impl FnOnce(&mut [NodeRef]),
+) -> bool {
+    let led = replicas.get(id).filter(|p| p.log.is_serving() && !is_proposed(p));
+    let Some(present) = led.and_then(|p| settled_members(ctx, p)) else { return false };
+    let mut next = present.clone();
+    change(&mut next);
+    if next == present || !is_allowed(ctx, id, &present, &next) {
+        return false;
+    }
+    replicas.propose(id, Command::OverridePlacement { members: next.iter().map(|n| n.id).collect() })
+}

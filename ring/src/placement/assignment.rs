@@ -1,0 +1,147 @@
+//! Assigns replicas and leaders to nodes: consistent hashing with bounded loads.
+//!
+//! Each node has a pseudo-random permutation of the partitions, derived from its id. The nodes take turns, at rates
+//! proportional to their shares. In its turn, a node takes a replica of the next partition in its permutation, if
+//! that partition lacks one and the failure domains admit the node. A node stops when it has reached its bound.
+//! The other nodes' turns are the same whether or not one node is present, so a join or leave changes little.
+//! The cost is about P log P turns, whatever the number of nodes.
+//!
+//! Nodes of one ring must compute the same result, so any change to it needs a new feature level.
+//!
+//! Source: Eisenbud et al. 2016, Maglev (turns and permutations); Mirrokni, Thorup and Zadimoghaddam 2018,
+//! Consistent hashing with bounded loads.
+
+use super::domains::{Domains, ONE_REPLICA};
+use super::mix;
+use crate::ident::NodeId;
+use crate::profile::Profile;
+use core::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+/// A node's bound, relative to its share. A tighter one moves more replicas when the members change.
+const BOUND_PERCENT: u64 = 105;
+/// The time between two turns of a node is this divided by its share.
+const TURN_TIME: u64 = 1 << 44;
+
+/// A bijection on `0..count`, where `count` is a power of two.
+struct Permutation {
+    keys: [u64; 3],
+    mask: u64,
+    shift: u32,
+}
+
+impl Permutation {
+    fn new(node: NodeId, count: u32) -> Permutation {
+        let keys = [1, 2, 3].map(|round| mix(mix(node.0).wrapping_add(round)));
+        Permutation { keys, mask: u64::from(count - 1), shift: count.trailing_zeros() / 2 + 1 }
+    }
+
+    fn nth(&self, n: u32) -> usize {
+        let round = |x: u64, key: &u64| {
+            let x = x.wrapping_mul(key | 1).wrapping_add(key >> 32) & self.mask;
+            x ^ (x >> self.shift)
+        };
+        usize::try_from(self.keys.iter().fold(u64::from(n), round)).unwrap_or(0)
+    }
+}
+
+struct Assignment {
+    replicas: usize,
+    /// R places for each partition, of which `filled` are in use.
+    members: Vec<usize>,
+    filled: Vec<usize>,
+    /// The number of replicas of each node.
+    held: Vec<u64>,
+}
+
+/// The R members of each partition as indexes into `nodes`, of which there are at least R. The preferred leader of
+/// partition p is the member at place p mod R.
+pub(super) fn assign(
+    nodes: &[NodeId],
+    profiles: &[&Profile],
+    partitions: u32,
+    replicas: usize,
+) -> Vec<usize> {
+    let count = usize::try_from(partitions).unwrap_or(0);
+    let domains = Domains::new(profiles, replicas);
+    let shares = domains.shares(profiles, partitions, replicas);
+    let (members, filled, held) = (vec![0; count * replicas], vec![0; count], vec![0; nodes.len()]);
+    let mut assignment = Assignment { replicas, members, filled, held };
+    assignment.take_turns(nodes, &domains, &shares, partitions);
+    assignment.fill_remaining(&domains, &shares);
+    assignment.choose_leaders();
+    assignment.members
+}
+
+impl Assignment {
+    fn members_of(&self, partition: usize) -> &[usize] {
+        &self.members[partition * self.replicas..][..self.filled[partition]]
+    }
+
+    fn add(&mut self, partition: usize, node: usize) {
+        self.members[partition * self.replicas + self.filled[partition]] = node;
+        self.filled[partition] += 1;
+        self.held[node] += 1;
+    }
+
+    fn take_turns(&mut self, nodes: &[NodeId], domains: &Domains, shares: &[u64], partitions: u32) {
+        let orders: Vec<Permutation> = nodes.iter().map(|id| Permutation::new(*id, partitions)).collect();
+        let bound =
+            |share: &u64| (share * BOUND_PERCENT / 100 / ONE_REPLICA).max(share.div_ceil(ONE_REPLICA));
+        let bounds: Vec<u64> = shares.iter().map(bound).collect();
+        let intervals: Vec<u64> = shares.iter().map(|share| TURN_TIME / share).collect();
+        let first_turn = |node: usize| Reverse(((intervals[node] * (mix(nodes[node].0) >> 48)) >> 16, node));
+        let mut turns: BinaryHeap<_> = (0..nodes.len()).map(first_turn).collect();
+        let mut turns_taken = vec![0; nodes.len()];
+        let mut lacking = self.members.len();
+        while let Some(mut turn) = turns.peek_mut().filter(|_| lacking > 0) {
+            let Reverse((at, node)) = *turn;
+            let partition = orders[node].nth(turns_taken[node]);
+            turns_taken[node] += 1;
+            if self.filled[partition] < self.replicas && domains.admits(self.members_of(partition), node) {
+                self.add(partition, node);
+                lacking -= 1;
+            }
+            if self.held[node] < bounds[node] && turns_taken[node] < partitions {
+                *turn = Reverse((at + intervals[node], node));
+            } else {
+                PeekMut::pop(turn);
+            }
+        }
+    }
+
+    /// Completes the few partitions that admit only nodes which have reached their bounds.
+    fn fill_remaining(&mut self, domains: &Domains, shares: &[u64]) {
+        for partition in 0..self.filled.len() {
+            while self.filled[partition] < self.replicas {
+                let admitted =
+                    (0..shares.len()).filter(|node| domains.admits(self.members_of(partition), *node));
+                let emptiest = admitted.min_by_key(|node| ((self.held[*node] + 1) << 40) / shares[*node]);
+                self.add(partition, emptiest.expect("admitted members can be completed"));
+            }
+        }
+    }
+
+    /// A partition is led by its earliest member that does not yet lead its part, one in R, of its replicas.
+    fn choose_leaders(&mut self) {
+        let divisor = 100 * u64::try_from(self.replicas).unwrap_or(1);
+        let bounds: Vec<u64> =
+            self.held.iter().map(|held| (held * BOUND_PERCENT).div_ceil(divisor)).collect();
+        let mut led = vec![0; bounds.len()];
+        let mut open: Vec<usize> = (0..self.filled.len()).collect();
+        for round in 0..=self.replicas {
+            open.retain(|partition| {
+                let members = &mut self.members[partition * self.replicas..][..self.replicas];
+                let place = match members.get(round) {
+                    Some(node) if led[*node] >= bounds[*node] => return true,
+                    Some(_) => round,
+                    None => (0..round).min_by_key(|at| led[members[*at]] - bounds[members[*at]]).unwrap_or(0),
+                };
+                led[members[place]] += 1;
+                members.swap(place, partition % self.replicas);
+                false
+            });
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The target placement of all partitions, as a function of the nodes that hold replicas.
+//!
+//! Invariants:
+//! 1. It depends only on the current nodes and their profiles, so nodes with the same member table agree on it.
+//! 2. Without profiles, which nodes publish from feature level 1, it is that of [`compute_placement`].
+//! 3. An override never makes a partition's members share more failure domains than the computed ones do.
+
+use super::assignment::assign;
+use super::{HashRing, compute_placement, partitions_placed_on};
+use crate::ident::{NodeId, NodeRef};
+use crate::partition::{PartitionId, Partitions};
+use crate::profile::{Overlap, Profile};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The members that each partition should have.
+#[derive(Clone, Debug)]
+pub struct Placement {
+    partitions: Partitions,
+    hash_ring: HashRing,
+    profiles: BTreeMap<NodeId, Arc<Profile>>,
+    /// The nodes of `hash_ring`, ordered by id.
+    nodes: Vec<NodeRef>,
+    /// R indexes into `nodes` for each partition. Empty if `hash_ring` decides, which it also does for up to R nodes:
+    /// each of them then holds every partition.
+    table: Vec<usize>,
+}
+
+impl Placement {
+    /// Computes the placement on the nodes of `hash_ring`. If only some of them have a profile, the others count as
+    /// being in no zone and as large as the largest.
+    pub fn new(
+        partitions: Partitions,
+        hash_ring: HashRing,
+        profiles: BTreeMap<NodeId, Arc<Profile>>,
+    ) -> Placement {
+        let replicas = usize::from(partitions.space().replicas());
+        let mut nodes: Vec<NodeRef> = hash_ring.iter().map(|(_, node)| node).collect();
+        nodes.sort_unstable();
+        let largest = profiles.values().map(|p| p.memory_bytes_max).max();
+        let table = largest.filter(|_| nodes.len() > replicas).map_or(Vec::new(), |memory_bytes_max| {
+            let ids: Vec<NodeId> = nodes.iter().map(|n| n.id).collect();
+            let assumed: Vec<Profile> =
+                ids.iter().map(|id| Profile { zone: None, process: *id, memory_bytes_max }).collect();
+            let all: Vec<&Profile> =
+                assumed.iter().map(|p| profiles.get(&p.process).map_or(p, |p| p)).collect();
+            assign(&ids, &all, partitions.count(), replicas)
+        });
+        Placement { partitions, hash_ring, profiles, nodes, table }
+    }
+
+    /// Whether [`Placement::new`] would return this placement again.
+    pub fn is_of(
+        &self,
+        partitions: Partitions,
+        hash_ring: &HashRing,
+        profiles: &BTreeMap<NodeId, Arc<Profile>>,
+    ) -> bool {
+        self.partitions == partitions && self.hash_ring == *hash_ring && self.profiles == *profiles
+    }
+
+    /// The nodes that hold replicas.
+    pub fn hash_ring(&self) -> &HashRing {
+        &self.hash_ring
+    }
+
+    /// The node with this id, if it is one that holds replicas.
+    pub fn holder(&self, id: NodeId) -> Option<NodeRef> {
+        self.nodes.binary_search_by_key(&id, |n| n.id).ok().map(|at| self.nodes[at])
+    }
+
+    /// Whether every node has a profile.
+    pub fn has_all_profiles(&self) -> bool {
+        self.profiles.len() == self.nodes.len()
+    }
+
+    /// A partition's computed members in slot order. See [`super::pick_preferred_leader`] for their leader.
+    pub fn members(&self, partition: PartitionId) -> Vec<NodeRef> {
+        match self.rows().nth(usize::try_from(partition.0).unwrap_or(usize::MAX)) {
+            Some(row) => row.iter().map(|at| self.nodes[*at]).collect(),
+            None => compute_placement(&self.partitions, partition, &self.hash_ring),
+        }
+    }
+
+    fn rows(&self) -> core::slice::ChunksExact<'_, usize> {
+        self.table.chunks_exact(usize::from(self.partitions.space().replicas()))
+    }
+
+    /// The partitions whose computed members include `node`.
+    pub fn partitions_on(&self, node: NodeId) -> Vec<PartitionId> {
+        if self.table.is_empty() {
+            return partitions_placed_on(&self.partitions, node, &self.hash_ring);
+        }
+        let Ok(at) = self.nodes.binary_search_by_key(&node, |n| n.id) else { return Vec::new() };
+        self.partitions
+            .all()
+            .zip(self.rows())
+            .filter(|(_, row)| row.contains(&at))
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// A partition's members under an override that names `wanted`. Computed members take the places of nodes that
+    /// no longer hold replicas. If the result would survive less than the computed members, these are returned.
+    pub fn overridden(&self, partition: PartitionId, wanted: &[NodeId]) -> Vec<NodeRef> {
+        let computed = self.members(partition);
+        let mut places: Vec<Option<NodeRef>> = vec![None; computed.len()];
+        for (at, id) in wanted.iter().enumerate().take(places.len()) {
+            places[at] = self.holder(*id).filter(|node| !places.contains(&Some(*node)));
+        }
+        while let Some(at) = places.iter().position(Option::is_none) {
+            let unused = computed.iter().filter(|node| !places.contains(&Some(**node)));
+            let best = unused.min_by_key(|node| self.overlap(places.iter().flatten().chain([*node])));
+            let Some(best) = best.copied() else { return computed };
+            places[at] = Some(best);
+        }
+        let members: Vec<NodeRef> = places.into_iter().flatten().collect();
+        if self.overlap(members.iter()) <= self.overlap(computed.iter()) { members } else { computed }
+    }
+
+    /// How far these nodes share failure domains.
+    pub fn overlap<'a>(&self, nodes: impl Iterator<Item = &'a NodeRef> + Clone) -> Overlap {
+        Overlap::of(nodes.filter_map(|node| self.profiles.get(&node.id).map(Arc::as_ref)))
+    }
+}
+
+#[cfg(test)]
+mod tests;
