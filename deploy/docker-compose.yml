@@ -8,6 +8,8 @@ x-settings: &settings
   # Every node is named, so that one with an empty volume asks the others before it creates a ring.
   JOIN_IP: 10.2.1.3,10.2.1.4,10.2.1.5
   KVNODE_DATA_DIR: ${DATA_DIR-/data}
+  # All three fail with this machine.
+  KVNODE_ZONE: ${KVNODE_ZONE:-docker-host}
 
 x-node: &node
   image: ${KVNODE_IMAGE:-kvnode}

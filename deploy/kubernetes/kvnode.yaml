@@ -76,6 +76,9 @@ spec:
           env:
             - name: LISTEN_ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            # A key's replicas go to pods on different machines.
+            - name: KVNODE_ZONE
+              valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
             # `kvnode-ring` has the pods that exist. The names make a pod with an empty volume wait for those that do not.
             - name: JOIN_IP
               value: kvnode-ring,kvnode-0.kvnode-ring,kvnode-1.kvnode-ring,kvnode-2.kvnode-ring

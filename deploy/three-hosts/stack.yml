@@ -15,6 +15,7 @@ services:
       # `tasks.node` has the nodes that run. The names make a node with an empty volume wait for those that do not.
       JOIN_IP: "tasks.node,${NODES:?the names of all nodes, see the top of stack.yml}"
       KVNODE_JOIN_TIMEOUT: "0"
+      KVNODE_ZONE: "{{.Node.Hostname}}"
       KVNODE_DATA_DIR: ${DATA_DIR-/data}
     volumes: ["data:/data"]
     networks: [ring]
