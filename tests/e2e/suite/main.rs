@@ -32,6 +32,7 @@ mod monitoring;
 mod multi_host;
 mod observability;
 mod patroni;
+mod placement;
 mod processes;
 mod reflection;
 mod rejoin;
@@ -145,6 +146,8 @@ const CASES: &[Case] = &[
     case("processes::a_graceful_leave_fails_no_call", processes::leave_one, Need::Nothing),
     case("processes::a_ready_node_holds_its_replicas", processes::ready_with_data, Need::Nothing),
     quick("processes::the_first_node_rejoins_after_a_crash", processes::first_rejoins, Need::Nothing),
+    case("placement::joins_and_leaves_keep_the_ring_balanced", placement::joins_and_leaves, Need::Nothing),
+    case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("expansion::requests_are_refused_before_they_are_decoded", expansion::requests, Need::Nothing),
     case("expansion::stored_lists_are_read_within_the_memory", expansion::stored_values, Need::Nothing),
@@ -308,6 +311,7 @@ const CASES: &[Case] = &[
     case("containers::one_without_ipv6_serves_ipv4", containers::without_ipv6, Need::Engine),
     case("containers::compose_makes_a_durable_ring_with_tls", containers::composed_with_tls, Need::Compose),
     case("multi_host::a_ring_survives_the_loss_of_any_host", multi_host::by_run, Need::Engines),
+    case("multi_host::nine_nodes_lose_any_one_of_three_hosts", multi_host::nine_nodes, Need::Engines),
     case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),
     case("multi_host::both_ways_work_with_tls_and_users", multi_host::secured, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),

@@ -104,6 +104,18 @@ impl Site {
         (0..self.machines.len()).try_for_each(|index| self.node(index).wait_durable_with_greeting())
     }
 
+    /// Waits until the first node of each machine reports that a ring of this size can lose a machine.
+    fn wait_zones(&self, nodes: u32) -> Res<()> {
+        until("the ring can lose a zone", SETTLES_WITHIN, || {
+            (0..self.machines.len()).try_for_each(|index| {
+                let status = self.node(index).status()?;
+                let is_spread =
+                    status["members_alive"] == nodes && status["zones"]["tolerated_failures"] == 1;
+                ensure(is_spread && status["fully_replicated"] == true, || format!("its status is {status}"))
+            })
+        })
+    }
+
     /// Stops all nodes, deletes the first one's volume, and starts that one alone. It must wait for the others.
     fn wipe_first(&self, stop: &dyn Fn(&Machine) -> Res<()>, start: &dyn Fn(&Machine) -> Res<()>) -> Res<()> {
         let (first, lost, survivor) = (&self.machines[0], self.node(0).id()?, self.node(1).id()?);
@@ -163,6 +175,7 @@ pub(crate) fn by_run() -> Res<()> {
         site.host(machine, &[])?;
     }
     site.greet()?;
+    site.wait_zones(3)?;
     is_in(&site.machines[1], "kvnode", "ring")?;
     also_in_a_bridge(&site.machines[2])?;
     site.wait_durable()?;
@@ -206,6 +219,49 @@ pub(crate) fn by_run() -> Res<()> {
     })
 }
 
+/// Three memory-only nodes on each machine. Each machine in turn loses its power, and returns with empty nodes.
+pub(crate) fn nine_nodes() -> Res<()> {
+    let mut site = Site::start()?;
+    let join: Vec<String> = site.machines.iter().map(Machine::address).collect();
+    let start = |machine: &Machine| {
+        let script = "for i in 0 1 2; do docker rm --force node$i; docker run --detach --name node$i --network host \
+            --env KVNODE_ZONE=$(hostname) --env JOIN_IP=$1 --env LISTEN_ADDRESS=$0:1419$((5 + i)) \
+            --env KVNODE_HTTP_LISTEN=$0:800$i kvnode; done";
+        machine.run(&["sh", "-c", script, &machine.address(), &join.join(",")]).map(drop)
+    };
+    site.machines.iter().try_for_each(|machine| site.host(machine, &["image"]))?;
+    site.machines.iter().try_for_each(start)?;
+    let connect = by_grpc();
+    let mut reports = Vec::new();
+    for number in HOSTS {
+        site.wait_zones(9)?;
+        let lost = site.machines.remove(0);
+        let load = Load::start(&format!("lost-{number}"), &connect, &site.endpoints(), WRITERS, KEYS * 4);
+        let_load_run();
+        let lost_at = Instant::now();
+        drop(lost);
+        sleep(GAP_MAX);
+        let through = Instant::now();
+        let report = load.finish()?;
+        println!(
+            "machine {number} was lost: {} writes, longest gap {:?}",
+            report.writes(),
+            report.longest_gap(lost_at, through)
+        );
+        reports.push(report);
+        until("every partition has a quorum", SETTLES_WITHIN, || {
+            let status = site.node(0).status()?;
+            ensure(status["members_alive"] == 6 && status["fully_replicated"] == true, || format!("{status}"))
+        })?;
+        reports.iter_mut().try_for_each(|report| report.verify(&connect, &site.endpoints()))?;
+        if number != HOSTS[2] {
+            site.machines.extend(power_on(&[number])?);
+            start(&site.machines[2])?;
+        }
+    }
+    Ok(())
+}
+
 /// Starts one more node, in a container that is also attached to a machine-local bridge network.
 fn also_in_a_bridge(machine: &Machine) -> Res<()> {
     let settings = ["--name", "second", "--network", "near", "--env", "JOIN_IP=kvnode", "kvnode"];
@@ -232,6 +288,7 @@ pub(crate) fn as_stack() -> Res<()> {
     let first = &site.machines[0];
     site.deploy(&[&stack, &shared], &[])?;
     site.greet()?;
+    site.wait_zones(3)?;
     for machine in &site.machines {
         let container = machine.run(&["docker", "ps", "--quiet"])?;
         is_in(machine, &container, "kvnode_ring")?;
