@@ -6,6 +6,7 @@ mod commands {
     pub(crate) mod backup;
     pub(crate) mod compare;
     pub(crate) mod contention;
+    pub(crate) mod dns;
     pub(crate) mod durability;
     pub(crate) mod echo;
     pub(crate) mod etcd;
@@ -14,7 +15,7 @@ mod commands {
 }
 
 use clap::Parser;
-use commands::{backup, compare, contention, durability, echo, etcd, excess, overload};
+use commands::{backup, compare, contention, dns, durability, echo, etcd, excess, overload};
 use std::process::ExitCode;
 
 /// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary
@@ -28,6 +29,8 @@ enum Command {
     Durability(durability::Settings),
     /// Backup and restore beside etcd's snapshots
     Backup(backup::Settings),
+    /// DNS lookups beside Consul
+    Dns(dns::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
     Contention(contention::Settings),
     /// Up to a hundred times more clients than saturate the CPUs; needs `ulimit -n 20000`
@@ -45,6 +48,7 @@ fn main() -> ExitCode {
         Command::Etcd(settings) => etcd::run(&settings),
         Command::Durability(settings) => durability::run(settings),
         Command::Backup(settings) => backup::run(settings),
+        Command::Dns(settings) => dns::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Overload => overload::run(),
         Command::Excess(settings) => excess::run(&settings),
