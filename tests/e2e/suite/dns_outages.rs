@@ -117,7 +117,7 @@ pub(crate) fn one_of_seven() -> Res<()> {
         nodes.push(Node::start_program(Path::new("ip"), *ip, &args, &[("KVNODE_DNS_STALE_MAX", "8s")])?);
     }
     for node in &mut nodes {
-        node.wait_ready()?;
+        until("the ring forms", TIMEOUT, || node.wait_ready())?;
         node.wait_members(ips.len(), TIMEOUT)?;
     }
     let peers = get(ips[0], "/v1/status/peers")?.1;

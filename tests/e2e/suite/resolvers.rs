@@ -74,6 +74,14 @@ fn configure(program: &str, base: &str) -> Res<String> {
     Ok(path)
 }
 
+/// The resolver's first answer other than SERVFAIL.
+fn answer_despite_failures(query: &str) -> Res<(String, Vec<String>)> {
+    until(&format!("the resolver answers {query}"), TIMEOUT, || {
+        let answer = dig(RESOLVER, query)?;
+        ensure(answer.0 != "SERVFAIL", || "SERVFAIL".to_owned()).map(|()| answer)
+    })
+}
+
 /// Every kind of name resolves, and negative answers expire.
 fn check_zone(ring: &Ring) -> Res<()> {
     let endpoint = ring.endpoint(0);
@@ -103,8 +111,11 @@ fn check_zone(ring: &Ring) -> Res<()> {
         ("six.service.kvnode AAAA", "NOERROR", &["fd00::7"]),
         ("new.service.kvnode A", "NXDOMAIN", &[]),
     ];
-    until("the resolver answers", TIMEOUT, || dig(RESOLVER, "kvnode SOA"))?;
-    cases.iter().try_for_each(|(query, status, records)| expect(RESOLVER, query, status, records))?;
+    for (query, status, records) in cases {
+        // A node that has stalled denies no service until it has confirmed its catalog again.
+        let answer = answer_despite_failures(query)?;
+        ensure(answer.0 == status && answer.1 == records, || format!("{query} got {answer:?}"))?;
+    }
     expect_count(RESOLVER, "_many._tcp.service.kvnode SRV", MANY)?;
     register(&endpoint, "new/10.2.1.8:80")?;
     until("the negative answer expires", TIMEOUT, || {
@@ -139,10 +150,7 @@ fn check_partition(ring: &Ring, index: usize) -> Res<()> {
     for other in others {
         until("the majority knows the service", TIMEOUT, || resolves((ring.ip(other), PORT).into()))?;
     }
-    let answer = until("the resolver answers", TIMEOUT, || {
-        let answer = dig(RESOLVER, "majority.service.kvnode A")?;
-        ensure(answer.0 != "SERVFAIL", || "SERVFAIL".to_owned()).map(|()| answer)
-    })?;
+    let answer = answer_despite_failures("majority.service.kvnode A")?;
     ensure(answer.1 == ["10.2.1.9"], || format!("the resolver answers {answer:?}"))
 }
 
