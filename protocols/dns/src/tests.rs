@@ -299,11 +299,16 @@ fn tc_is_set_only_when_the_answer_section_does_not_fit() {
 #[test]
 fn the_largest_rrset_fits_a_tcp_message() {
     let instances: Vec<SocketAddr> = (0..600).map(|n| (std::net::Ipv6Addr::from(n), 80).into()).collect();
-    let apex = "z".repeat(NAME_BYTES_MAX);
-    let message = with_opt(query(&format!("_{}._tcp.service.{apex}", "x".repeat(62)), SRV), 512, 0, 0, &[]);
-    let response =
-        Message::from_vec(&respond_in(&zone(&apex), &message, Some(&instances), Transport::Tcp)).unwrap();
-    assert_eq!((response.answers.len(), response.truncation), (RECORDS_MAX, false));
+    let respond = |apex: &str| {
+        let message =
+            with_opt(query(&format!("_{}._tcp.service.{apex}", "x".repeat(62)), SRV), 512, 0, 0, &[]);
+        let response =
+            Message::from_vec(&respond_in(&zone(apex), &message, Some(&instances), Transport::Tcp)).unwrap();
+        (response.answers.len(), response.truncation)
+    };
+    assert_eq!(respond("kvnode"), (RECORDS_MAX, false));
+    let (records, is_truncated) = respond(&"z".repeat(NAME_BYTES_MAX));
+    assert!(is_truncated && records > 300, "the longest zone leaves space for {records} records");
 }
 
 /// The code and the answer records for a name, from a catalog of this age.

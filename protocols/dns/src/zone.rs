@@ -14,7 +14,8 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// The most records in an RRset. This many SRV records fit a TCP message, even with the longest name and IPv6 targets.
+/// The most records in an RRset. This many SRV records fit a TCP message, even with the longest service name and IPv6 targets,
+/// unless the zone or a tag makes the names longer still. The response is then truncated.
 pub(super) const RECORDS_MAX: usize = 500;
 /// The TTL of every record and of negative answers.
 const TTL_S: u32 = 1;

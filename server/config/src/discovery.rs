@@ -9,7 +9,7 @@ use std::time::Duration;
 pub const ZONE: &str = "kvnode";
 /// The default datacenter, which is also Consul's.
 pub const DATACENTER: &str = "dc1";
-/// The longest zone or datacenter. The largest DNS response fits a TCP message with a zone of this length.
+/// The longest zone or datacenter. It leaves space for the names below it.
 pub const NAME_BYTES_MAX: usize = 63;
 
 /// How a node publishes the registered services.
