@@ -83,3 +83,21 @@ fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
     assert!(revoked.status == 403 && revoked.body.starts_with("ACL not found\n"), "{revoked:?}");
     std::fs::remove_dir_all(dir).unwrap();
 }
+
+#[test]
+fn a_first_request_without_a_quorum_is_answered_from_a_replica() {
+    let [first, second, third] = [167, 168, 169].map(|last| Node::start(last, 167, ""));
+    wait("the ring tolerates a failure", || {
+        get(&first, "/metrics").body.contains("kvnode_tolerated_failures 1")
+    });
+    edit(&first, &["put", "web/10.2.1.7:80", ""]);
+    wait("its replica has the service", || {
+        first.run_cli(&["services", "--stale", "--max-age", "1s"]).1.contains("10.2.1.7")
+    });
+    drop((second, third));
+    let stale = get(&first, "/v1/catalog/services?stale");
+    assert_eq!((stale.status, &*stale.body), (200, r#"{"web":[]}"#));
+    wait("it reports the lost leader", || {
+        get(&first, "/v1/catalog/services?stale").header("x-consul-knownleader") == "false"
+    });
+}

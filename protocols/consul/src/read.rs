@@ -56,13 +56,9 @@ pub(crate) async fn read(
 }
 
 async fn view_for(api: &Api, consistency: Consistency) -> Result<View, Error> {
-    let known = match consistency {
-        Consistency::Stale(age_max) => api.catalog().last_known().filter(|view| view.age <= age_max),
-        Consistency::Default | Consistency::Consistent => None,
-    };
-    complete(match known {
-        Some(view) => view,
-        None => api.catalog().sync().await?,
+    complete(match consistency {
+        Consistency::Stale(age_max) => api.catalog().read_stale(age_max).await?,
+        Consistency::Default | Consistency::Consistent => api.catalog().sync().await?,
     })
 }
 

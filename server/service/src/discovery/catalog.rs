@@ -2,6 +2,7 @@
 //!
 //! One task loads the collection and then follows its changes. Another makes a linearizable read of the collection's revision twice a
 //! second. Once the copy has reached that revision, it is known to have been current when the read began, which gives its *age*.
+//! If there is no quorum to load from, the first copy and its age come from a stale read of any replica.
 //!
 //! Invariants:
 //! 1. A [`View`] is the collection at one revision, and has every change that was acknowledged more than [`View::age`] ago.
@@ -11,7 +12,9 @@
 //! The catalog reads with the node's own permissions. Protocols authorize their callers.
 
 use super::{COLLECTION, Snapshot};
-use crate::collections::{CollectionError, Collections, WatchBatch};
+use crate::collections::{CollectionError, Collections, Stale, WatchBatch};
+use core::convert::Infallible;
+use core::future::pending;
 use core::time::Duration;
 use messages::Failure;
 use messages::api::Phase;
@@ -38,6 +41,10 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 const RECOVERY_GRACE: Duration = Duration::from_secs(3);
 /// The least time between two grace periods, and between two attempts to complete a copy that did not fit.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+/// The most keys of a stale read that starts the copy. More cannot fit into [`CATALOG_BYTES_MAX`].
+const SEED_KEYS_MAX: u64 = 200_000;
+/// The pause between two such reads.
+const SEED_INTERVAL: Duration = Duration::from_secs(1);
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The services as this node knows them.
@@ -114,6 +121,24 @@ impl Catalog {
         Ok(View { snapshot, age: Duration::ZERO })
     }
 
+    /// The copy if it is no older than `age_max`, and else a linearizable read.
+    pub async fn read_stale(self: &Arc<Catalog>, age_max: Duration) -> Result<View, CollectionError> {
+        let known = || self.last_known().filter(|view| view.age <= age_max);
+        let first_copy = async {
+            loop {
+                self.wait_for(|_| known().is_some()).await;
+                if let Some(view) = known() {
+                    return view;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            view = first_copy => Ok(view),
+            current = self.sync() => current,
+        }
+    }
+
     /// Waits until the copy satisfies `condition`, and returns it.
     pub async fn wait_for(&self, condition: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
         let mut changes = self.snapshot.subscribe();
@@ -165,7 +190,12 @@ impl Catalog {
     async fn replicate(&self) {
         let mut last_grace = None;
         loop {
-            match self.load().await {
+            let loaded = tokio::select! {
+                biased;
+                loaded = self.load() => loaded,
+                never = self.seed() => match never {},
+            };
+            match loaded {
                 Ok(snapshot) => {
                     let revision = snapshot.revision();
                     self.snapshot.send_replace(Some(Arc::new(snapshot)));
@@ -179,6 +209,33 @@ impl Catalog {
             }
             sleep(ERROR_BACKOFF).await;
         }
+    }
+
+    /// Until the copy has been confirmed once, tries to take it from any replica that knows its age.
+    async fn seed(&self) -> Infallible {
+        let range = RangeQuery { limit: SEED_KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
+        while self.freshness.lock().confirmed_at.is_none() {
+            let began = Instant::now();
+            if let Ok(Stale { value: listing, age: Some(age) }) =
+                self.collections.list_stale(&self.name, &range, None).await
+                && let Some(confirmed_at) = began.checked_sub(age)
+                && !listing.has_more
+            {
+                let mut snapshot = Snapshot::new(listing.revision, CATALOG_BYTES_MAX);
+                listing.items.iter().for_each(|item| snapshot.apply(item));
+                self.snapshot.send_if_modified(|current| {
+                    let is_first = current.is_none();
+                    if is_first {
+                        *current = Some(Arc::new(snapshot));
+                        self.freshness.lock().confirmed_at = Some(confirmed_at);
+                    }
+                    is_first
+                });
+                break;
+            }
+            sleep(SEED_INTERVAL).await;
+        }
+        pending().await
     }
 
     /// Reads the whole collection at one revision, page by page.
