@@ -87,7 +87,7 @@ pub(crate) fn large_collections() -> Res<()> {
     let file = binary::scratch("values")?.join("80k");
     std::fs::write(&file, vec![b'v'; 80_000]).map_err(|e| format!("{}: {e}", file.display()))?;
     let (file, endpoint) = (file.to_string_lossy(), nodes[0].endpoint());
-    let mut writes = 0;
+    let mut writes = 0_u64;
     loop {
         let (key, collection) = (format!("key-{writes}"), format!("collection-{}", writes % 20));
         let out =
