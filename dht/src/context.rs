@@ -34,6 +34,15 @@ pub(crate) const GONE_AFTER: Duration = Duration::from_secs(30);
 /// Once this many effects wait for a stalled disk, further messages that would have to wait are dropped.
 const HELD_EFFECTS_MAX: usize = 4096;
 
+/// A log entry that this node's gateway has asked for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OwnEntry {
+    /// The action with this sequence number.
+    Execute(SessionSeq),
+    /// The opening of a client session, and the leader that the replica follows.
+    OpenSession { nonce: u64, leader: Option<NodeRef> },
+}
+
 /// The state that all components of one node share.
 #[derive(Debug)]
 pub(crate) struct Context {
@@ -69,8 +78,8 @@ pub(crate) struct Context {
     pub(crate) effects: VecDeque<Effect>,
     /// Messages from this node to itself, handled before the current input returns.
     pub(crate) loopback: VecDeque<(Message, Option<Trace>)>,
-    /// Results of this gateway's writes, as applied by this node's follower replicas.
-    pub(crate) local_results: VecDeque<(PartitionId, SessionSeq, CommandResult)>,
+    /// Results of this gateway's operations, as applied by this node's follower replicas.
+    pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
     /// The trace context of the current input.
     pub(crate) trace: Option<Trace>,
     /// Bytes held by this gateway's pending operations and by incomplete incoming snapshots.

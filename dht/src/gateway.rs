@@ -18,7 +18,7 @@ pub(crate) mod limits;
 mod operation;
 mod sessions;
 
-use crate::context::Context;
+use crate::context::{Context, OwnEntry};
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use acks::Acks;
@@ -229,7 +229,8 @@ impl Gateway {
             .complete(tx.session, tx.seq);
     }
 
-    fn open_session(&mut self, ctx: &mut Context, session: SessionKey) {
+    /// Starts to open a session, unless it is open or opening.
+    pub(crate) fn open_session(&mut self, ctx: &mut Context, session: SessionKey) {
         if self.sessions.get(session).begin_opening() {
             let nonce = ctx.next_id();
             self.begin(ctx, Waiter::Session(session), session.partition, GatewayOp::OpenSession(nonce));
@@ -251,7 +252,13 @@ impl Gateway {
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
             GatewayOp::FinishTxn(tx, commits) => PartitionOp::FinishTxn(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
-            GatewayOp::OpenSession(nonce) => PartitionOp::OpenSession(*nonce),
+            GatewayOp::OpenSession(nonce) => {
+                let nonce = *nonce;
+                if let Waiter::Session(opened) = o.waiter {
+                    self.sessions.get(opened).opened_by = Some((nonce, op_id));
+                }
+                PartitionOp::OpenSession(nonce)
+            }
             GatewayOp::Execute(action) | GatewayOp::TryExecute(action) => {
                 let action = action.clone();
                 let allocated = if needs_seq { self.sessions.get(session).next_seq(op_id) } else { None };
@@ -268,6 +275,7 @@ impl Gateway {
             }
             GatewayOp::ExecuteWithSeq(seq, action) => {
                 let (seq, action) = (*seq, action.clone());
+                self.sessions.get(session).assign(seq, op_id);
                 let low = self.sessions.get(session).acked_up_to(seq.session);
                 PartitionOp::Execute(SessionSeq { acked_up_to: low, ..seq }, action)
             }
@@ -433,18 +441,28 @@ impl Gateway {
         }
     }
 
-    /// Completes a write that a local follower replica has applied. The leader may send no reply for it.
+    /// Completes an operation that a local follower replica has applied. The leader may send no reply for it.
     pub(crate) fn on_local_result(
         &mut self,
         ctx: &mut Context,
-        id: PartitionId,
-        seq: SessionSeq,
+        partition: PartitionId,
+        entry: OwnEntry,
         answer: CommandResult,
     ) {
-        let session = self.sessions.get(SessionKey { partition: id, for_decisions: false });
-        if let Some(op_id) = session.operation(seq) {
-            self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
+        let op_id = [false, true].into_iter().find_map(|for_decisions| {
+            let session = self.sessions.get(SessionKey { partition, for_decisions });
+            match entry {
+                OwnEntry::Execute(seq) => session.operation(seq),
+                OwnEntry::OpenSession { nonce, .. } => {
+                    session.opened_by.filter(|o| o.0 == nonce).map(|o| o.1)
+                }
+            }
+        });
+        let Some(op_id) = op_id else { return };
+        if let OwnEntry::OpenSession { leader: Some(leader), .. } = entry {
+            self.sessions.set_leader(partition, Some(leader));
         }
+        self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
     }
 
     fn complete(&mut self, ctx: &mut Context, op_id: u64, result: OperationResult) {

@@ -13,7 +13,7 @@ mod blocked;
 mod query;
 mod reads;
 
-use crate::context::Context;
+use crate::context::{Context, OwnEntry};
 use crate::stale::freshness::Freshness;
 use backup::Holds;
 use core::time::Duration;
@@ -378,11 +378,8 @@ impl Partition {
             }
             if self.log.is_leader() {
                 self.track_expiry(ctx, self.records.version_at(index), command);
-            } else if let Command::Execute { seq, action } = command
-                && is_delivered_locally(action, &answer)
-                && self.records.sessions().get(seq.session).is_some_and(|t| t.gateway == ctx.me.id)
-            {
-                ctx.local_results.push_back((self.id, *seq, answer.clone()));
+            } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
+                ctx.local_results.push_back((self.id, own, answer.clone()));
             }
             let callers =
                 ProposalKey::of(command).and_then(|n| self.pending.proposals.remove(&n)).unwrap_or_default();
@@ -400,6 +397,18 @@ impl Partition {
             }
         }
         self.notify_watches(ctx);
+    }
+
+    /// Identifies an applied command whose result the gateway on this node can take from this replica. That saves
+    /// a round trip if the replica learns decisions before the leader does.
+    fn own_entry(&self, me: NodeId, command: &Command, answer: &CommandResult) -> Option<OwnEntry> {
+        if let Command::OpenSession { gateway, nonce } = command {
+            return (*gateway == me)
+                .then(|| OwnEntry::OpenSession { nonce: *nonce, leader: self.log.leader() });
+        }
+        let Command::Execute { seq, .. } = command else { return None };
+        let is_own = self.records.sessions().get(seq.session).is_some_and(|t| t.gateway == me);
+        (is_own && is_final(answer)).then_some(OwnEntry::Execute(*seq))
     }
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
@@ -433,11 +442,9 @@ impl Partition {
     }
 }
 
-/// Whether a gateway with a replica takes this result from its own replica. The leader always replies if the
-/// write met a lock or a closed session, and to the steps of a two-phase commit.
-fn is_delivered_locally(action: &Action, answer: &CommandResult) -> bool {
-    matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. })
-        && !matches!(answer, CommandResult::Locked(_) | CommandResult::Closed)
+/// Whether this result ends the operation. One that met a lock or a closed session is retried.
+fn is_final(answer: &CommandResult) -> bool {
+    !matches!(answer, CommandResult::Locked(_) | CommandResult::Closed)
 }
 
 /// Whether the caller learns the result of a first attempt from its own replica, and so needs no reply.
@@ -450,5 +457,7 @@ fn learns_result_locally(
 ) -> bool {
     let Command::Execute { action, .. } = command else { return false };
     let may_learn = caller.attempt == 1 && !caller.is_traced;
-    may_learn && is_delivered_locally(action, answer) && log.is_learnt_by(caller.node.id, index)
+    // Gateways of peer protocol 2 take only these results from their replicas.
+    let is_one_step = matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
+    may_learn && is_one_step && is_final(answer) && log.is_learnt_by(caller.node.id, index)
 }

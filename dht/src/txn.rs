@@ -98,10 +98,15 @@ impl Transactions {
         self.last_job += 1;
         let conflicts = tx_request.conflicts;
         let mut coordinator = Coordinator::new(ctx.partitions, tx_request, ctx.config.value_bytes_max);
+        let sessions = coordinator.sessions();
         let outputs = coordinator.begin();
         let job = TxJob { coordinator, request: Some(id), began, conflicts, recorder, trace: ctx.trace };
         self.jobs.insert(self.last_job, job);
         self.process_outputs(ctx, gateway, self.last_job, outputs);
+        // Sessions open during the reads. They are requested second, because a read waits for earlier entries.
+        for session in sessions {
+            gateway.open_session(ctx, session);
+        }
     }
 
     /// Handles the result of an operation that a job submitted.

@@ -21,6 +21,8 @@ pub(super) struct GatewaySession {
     /// Sequence numbers without a final result, in ascending order, each with the id of its operation.
     in_flight: VecDeque<(u64, u64)>,
     is_opening: bool,
+    /// The nonce and the id of the operation that is opening the session.
+    pub(super) opened_by: Option<(u64, u64)>,
     /// Operations that wait for the session to open.
     waiting: Vec<u64>,
 }
@@ -48,6 +50,15 @@ impl GatewaySession {
             && let Ok(at) = self.in_flight.binary_search_by_key(&number, |(n, _)| *n)
         {
             self.in_flight.remove(at);
+        }
+    }
+
+    /// Records the operation that uses a sequence number which was reserved earlier.
+    pub(super) fn assign(&mut self, seq: SessionSeq, operation: u64) {
+        if self.index == Some(seq.session)
+            && let Ok(at) = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n)
+        {
+            self.in_flight[at].1 = operation;
         }
     }
 
@@ -83,7 +94,7 @@ impl GatewaySession {
 
     /// Records the opened session, or `None` on failure. Returns the operations that were waiting for it.
     pub(super) fn on_opened(&mut self, index: Option<Index>) -> Vec<u64> {
-        self.is_opening = false;
+        (self.is_opening, self.opened_by) = (false, None);
         self.index = index;
         core::mem::take(&mut self.waiting)
     }

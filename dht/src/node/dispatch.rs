@@ -198,8 +198,8 @@ impl DhtNode {
                 self.ctx.trace = trace;
                 let me = self.ctx.me;
                 self.dispatch(me, message);
-            } else if let Some((partition, seq, answer)) = self.ctx.local_results.pop_front() {
-                self.gateway.on_local_result(&mut self.ctx, partition, seq, answer);
+            } else if let Some((partition, entry, answer)) = self.ctx.local_results.pop_front() {
+                self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
             } else if let Some((name, index)) = self.gateway.follower_reads.pop_front() {
                 self.gateway.follower_read(&mut self.ctx, &self.replicas, name, index);
             } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {

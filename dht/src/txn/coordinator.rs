@@ -13,7 +13,7 @@
 
 mod locking;
 
-use crate::gateway::{GatewayOp, OperationResult};
+use crate::gateway::{GatewayOp, OperationResult, SessionKey};
 use locking::LockOrder;
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::message::{AttemptResult, Rejection};
@@ -180,6 +180,19 @@ impl Coordinator {
         let read = |(i, k): (usize, &Key)| (i, self.partition(k), ask(k));
         let reads = self.keys.iter().enumerate().map(read).collect();
         self.submit(stage, reads)
+    }
+
+    /// The client sessions that the commit will need if all its writes take place.
+    pub(super) fn sessions(&self) -> Vec<SessionKey> {
+        let (steps, log) = (&self.request.steps, &self.request.log);
+        let written = steps.iter().filter(|s| s.change.is_some()).map(|s| &s.key);
+        let first = written.chain(log.writes().map(|(key, _, _)| key)).min();
+        let Some(first) = first.filter(|_| self.request.commit) else { return Vec::new() };
+        let keys = steps.iter().map(|s| &s.key).chain(log.entries.keys());
+        let participants: BTreeSet<PartitionId> = keys.map(|key| self.partition(key)).collect();
+        let decisions = SessionKey { partition: self.partition(first), for_decisions: true };
+        let writes = participants.iter().map(|&partition| SessionKey { partition, for_decisions: false });
+        writes.chain((participants.len() > 1).then_some(decisions)).collect()
     }
 
     /// Starts the call.

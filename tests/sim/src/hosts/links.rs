@@ -4,6 +4,7 @@ use super::Hosts;
 use crate::cluster::address;
 use crate::machine::Machine;
 use crate::network::FaultId;
+use core::time::Duration;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -34,6 +35,11 @@ impl<M: Machine> Hosts<M> {
     /// Drops one kind of message, such as `Accept`, from the hosts in `from` to those in `to`.
     pub fn mute(&mut self, from: &[u16], to: &[u16], kind: &str) -> FaultId {
         self.cluster.network().mute_kind(links(from, to), &format!("message {kind}"))
+    }
+
+    /// Delays all messages between these hosts.
+    pub fn delay(&mut self, hosts: &[u16], delay: Duration) -> FaultId {
+        self.cluster.network().clog(links(hosts, hosts), delay)
     }
 
     /// Ends one network fault.

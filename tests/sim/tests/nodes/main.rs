@@ -18,6 +18,7 @@ mod placement;
 mod random_bootstrap;
 mod rejoin;
 mod restarts;
+mod round_trips;
 mod routing;
 mod rules;
 mod slow;
