@@ -122,9 +122,9 @@ impl Client {
         let start_index = self.0.cursor.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
         all.rotate_left(start_index);
         all.sort_by_cached_key(|node| !node.is_healthy());
-        let owner = self.0.routes.read().as_ref().and_then(|routes| routes.owner_of(key)).cloned();
+        let leader = self.0.routes.read().as_ref().and_then(|routes| routes.leader_of(key)).cloned();
         let mut unique = VecDeque::new();
-        for node in owner.iter().chain(all) {
+        for node in leader.iter().chain(all) {
             if !unique.iter().any(|known| Arc::ptr_eq(known, node)) {
                 unique.push_back(Arc::clone(node));
             }

@@ -1,7 +1,7 @@
 //! The Rust client of kvnode, a peer-to-peer strongly consistent key-value store.
 //!
 //! A [`Client`] keeps connections to several nodes, fails over between them, routes requests directly to the
-//! node that serves a key where it can, and retries within a deadline when that is safe. It never retries a
+//! leader of a key where it can, and retries within a deadline when that is safe. It never retries a
 //! write whose outcome is unknown: that is [`Error::Unknown`]. Every other error means "not applied".
 //!
 //! ```no_run
@@ -50,6 +50,7 @@ pub use tls::Files;
 pub use transaction::Transaction;
 
 use error::FailedAttempt;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::HeaderValue;
 use parking_lot::RwLock;
 use pool::Node;
@@ -138,8 +139,9 @@ impl Builder {
         self
     }
 
-    /// Whether to discover the members and send each request first to the node that serves its key. Nodes that
-    /// are unreachable at their advertised address are skipped. Default: true.
+    /// Whether to discover the members and send each request first to the leader of its key or collection. The
+    /// leaders are refreshed every three seconds. A request goes to one of the other nodes, which forwards it, if
+    /// the leader has failed recently or is unreachable at its advertised address. Default: true.
     pub fn routes_to_home(mut self, is_routing: bool) -> Builder {
         self.is_routing = is_routing;
         self
@@ -268,9 +270,9 @@ impl Client {
         let inner = &self.0;
         if attempt == 0
             && let Some(key) = key
-            && let Some(owner) = inner.routes.read().as_ref().and_then(|r| r.owner_of(key))
+            && let Some(leader) = inner.routes.read().as_ref().and_then(|r| r.leader_of(key))
         {
-            return Some(Arc::clone(owner));
+            return Some(Arc::clone(leader));
         }
         let learned = inner.discovered.read();
         let all = || inner.configured.iter().chain(learned.values());
@@ -386,29 +388,31 @@ impl Client {
         let mut cluster = ClusterClient::new(channel);
         let refresh_call = async {
             let members = cluster.members(v1::MembersRequest {}).await.ok()?;
-            Some((members, cluster.ring(v1::RingRequest {}).await.ok()?))
+            // An older server lacks this call. Its members still serve for failover.
+            Some((members, cluster.leaders(v1::LeadersRequest {}).await.ok()))
         };
-        let Ok(Some((members, ring))) = tokio::time::timeout(self.attempt_timeout(), refresh_call).await
-        else {
+        let Ok(answer) = tokio::time::timeout(REFRESH_INTERVAL, refresh_call).await else {
+            // The node may be paused, and only another one can then tell who took over its partitions.
+            self.0.cursor.fetch_add(1, Ordering::Relaxed);
             return;
         };
-        let mut present = BTreeMap::new();
-        for member in members.into_inner().members {
-            let Some(id) = member.node.map(|n| n.id) else { continue };
-            let is_up = member.state == i32::from(v1::member::State::Alive);
-            if !is_up || member.client_address.is_empty() {
-                continue;
-            }
+        let Some((members, leaders)) = answer else { return };
+        let is_up =
+            |m: &v1::Member| m.state == i32::from(v1::member::State::Alive) && !m.client_address.is_empty();
+        let reach = |member: v1::Member| async move {
+            let id = member.node?.id;
             let known = self.0.discovered.read().get(&id).cloned();
             let node = match known {
-                Some(node) => Some(node),
-                None => self.connect_member(&id, &member.client_address).await,
+                Some(node) => node,
+                None => self.connect_member(&id, &member.client_address).await?,
             };
-            if let Some(node) = node {
-                present.insert(id, node);
-            }
-        }
-        let routes = Routes::new(ring.get_ref(), &present).map(Arc::new);
+            Some((id, node))
+        };
+        // In parallel, because each unreachable member takes a connect timeout.
+        let reached: FuturesUnordered<_> =
+            members.into_inner().members.into_iter().filter(is_up).map(reach).collect();
+        let present = reached.collect::<Vec<_>>().await.into_iter().flatten().collect();
+        let routes = leaders.and_then(|leaders| Routes::new(leaders.get_ref(), &present)).map(Arc::new);
         *self.0.discovered.write() = present;
         *self.0.routes.write() = routes;
     }

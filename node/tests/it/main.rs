@@ -31,6 +31,7 @@ mod peers;
 mod processes;
 mod register;
 mod remove_and_upgrade;
+mod routing;
 mod scalaris;
 mod scalaris_bytes;
 mod security_docs;

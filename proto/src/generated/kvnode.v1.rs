@@ -1111,6 +1111,22 @@ pub struct Piece {
     #[prost(bool, tag = "5")]
     pub live: bool,
 }
+/// The request for Leaders.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeadersRequest {}
+/// The leaders. They are hints: any node serves any key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeadersResponse {
+    /// With the number of partitions, it determines the partition of a key.
+    #[prost(uint32, tag = "1")]
+    pub replication_factor: u32,
+    /// The IDs of the nodes that lead partitions. An empty ID stands for unknown.
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For each partition, in order, the index of its leader in `nodes`.
+    #[prost(uint32, repeated, tag = "3")]
+    pub leaders: ::prost::alloc::vec::Vec<u32>,
+}
 /// The request for Locate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateRequest {
@@ -1748,6 +1764,30 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Ring"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// The leader of each partition, for clients that save a hop by calling it.
+        pub async fn leaders(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeadersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LeadersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Cluster/Leaders",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Leaders"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Where the replicas of a key are.
         pub async fn locate(
             &mut self,
@@ -1964,6 +2004,11 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::RingRequest>,
         ) -> std::result::Result<tonic::Response<super::RingResponse>, tonic::Status>;
+        /// The leader of each partition, for clients that save a hop by calling it.
+        async fn leaders(
+            &self,
+            request: tonic::Request<super::LeadersRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeadersResponse>, tonic::Status>;
         /// Where the replicas of a key are.
         async fn locate(
             &self,
@@ -2217,6 +2262,49 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RingSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Cluster/Leaders" => {
+                    #[allow(non_camel_case_types)]
+                    struct LeadersSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::LeadersRequest>
+                    for LeadersSvc<T> {
+                        type Response = super::LeadersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LeadersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::leaders(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LeadersSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -19,6 +19,10 @@ impl Cluster for GrpcApi {
         Ok(Response::new(self.0.ring().await?))
     }
 
+    async fn leaders(&self, _: Request<v1::LeadersRequest>) -> Result<Response<v1::LeadersResponse>, Status> {
+        Ok(Response::new(self.0.leaders().await?))
+    }
+
     async fn locate(&self, r: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
         Ok(Response::new(self.0.locate(&r.get_ref().key).await?))
     }

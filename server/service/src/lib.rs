@@ -15,6 +15,7 @@ mod durability;
 pub mod error;
 pub mod info;
 pub mod json;
+mod leaders;
 pub mod limits;
 pub mod load;
 mod local_keys;

@@ -1,0 +1,73 @@
+//! The Rust client sends each call to its key's leader, and to another node if it cannot.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::processes::{Node, address, wait};
+use client::{Client, Value};
+use std::time::{Duration, Instant};
+
+const KEYS: u64 = 60;
+
+/// A ring whose third node is started with these arguments, and a client that knows only the first node.
+async fn ring(first: u8, args: &[&str]) -> (Vec<Node>, Client) {
+    let mut nodes = vec![Node::start(first, first, ""), Node::start(first + 1, first, "")];
+    nodes.push(Node::spawn(first + 2, address(first).to_string(), "", args));
+    wait("the ring is fully replicated", || {
+        let (code, text) = nodes[0].run_cli(&["status"]);
+        code == Some(0) && text.starts_with("3 nodes") && nodes[2].is_ready()
+    });
+    let kv = Client::connect([format!("{}:8000", nodes[0].ip)]).await.unwrap();
+    (nodes, kv)
+}
+
+/// The sum of the node's samples of a metric that have this label.
+fn count(node: &Node, metric: &str, label: &str) -> u64 {
+    let page = node.http_get("/metrics").unwrap().body;
+    let samples = page.lines().filter(|line| line.starts_with(metric) && line.contains(label));
+    samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+async fn add_to_each_key(kv: &Client) {
+    for key in 0..KEYS {
+        kv.add_on_number(&format!("key-{key}"), Value::int(1)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_go_to_their_leaders_and_survive_a_stale_route() {
+    let (mut nodes, kv) = ring(134, &[]).await;
+    let forwarded = |nodes: &[Node]| -> u64 {
+        nodes.iter().map(|node| count(node, "kvnode_peer_messages_sent_total", "\"operation\"")).sum()
+    };
+    let (began, mut rounds) = (Instant::now(), 0);
+    loop {
+        let before = forwarded(&nodes);
+        add_to_each_key(&kv).await;
+        rounds += 1;
+        // Without routing, two thirds are forwarded. The nodes' own probes account for a few messages.
+        if forwarded(&nodes) - before < KEYS / 4 {
+            break;
+        }
+        assert!(began.elapsed() < Duration::from_secs(30), "writes are still forwarded");
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+    nodes.pop();
+    // The client has to see the connection close. A write that races with that has an unknown outcome.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    add_to_each_key(&kv).await;
+    for key in 0..KEYS {
+        assert_eq!(kv.get(&format!("key-{key}")).await.unwrap().unwrap().value, Value::int(rounds + 1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_the_client_cannot_reach_is_served_through_the_others() {
+    let (nodes, kv) = ring(137, &["--http-advertise", &format!("{}:28000", address(139))]).await;
+    let writes = |node: &Node| count(node, "kvnode_operations_total", "\"change\"");
+    let began = Instant::now();
+    while writes(&nodes[1]) == 0 {
+        assert!(began.elapsed() < Duration::from_secs(30), "the second node is not used");
+        add_to_each_key(&kv).await;
+    }
+    add_to_each_key(&kv).await;
+    assert_eq!(writes(&nodes[2]), 0);
+}

@@ -1,0 +1,61 @@
+//! The leader of each partition, for clients that route.
+
+use crate::Api;
+use crate::error::{ApiError, unexpected};
+use messages::api::PartitionView;
+use messages::{Reply, Request};
+use proto::v1;
+use ring::NodeId;
+use std::collections::BTreeMap;
+
+impl Api {
+    /// The leaders, as far as this node knows or expects them.
+    pub async fn leaders(&self) -> Result<v1::LeadersResponse, ApiError> {
+        let reply = self.call_core(Request::Ring).await?;
+        let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
+        let replication_factor = u32::from(self.node_status().await?.replication_factor);
+        let (mut nodes, mut indexes) = (Vec::new(), BTreeMap::new());
+        let index_of = |leader: Option<NodeId>| {
+            *indexes.entry(leader).or_insert_with(|| {
+                nodes.push(leader.map(|id| id.to_string()).unwrap_or_default());
+                crate::convert::to_u32(nodes.len() - 1)
+            })
+        };
+        let leaders = partitions.iter().map(leader).map(index_of).collect();
+        Ok(v1::LeadersResponse { replication_factor, nodes, leaders })
+    }
+}
+
+/// The leader that the local replica follows. Otherwise the preferred leader or, if that is down, the next member.
+fn leader(view: &PartitionView) -> Option<NodeId> {
+    let preferred = usize::try_from(view.partition.0).ok()?.checked_rem(view.members.len())?;
+    let members = view.members.iter().cycle().skip(preferred).take(view.members.len());
+    let mut live = members.filter(|(_, is_live)| *is_live).map(|(node, _)| node.id);
+    let known = view.leader.map(|node| node.id).filter(|id| live.clone().any(|member| member == *id));
+    known.or_else(|| live.next())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ring::{Extent, NodeRef, PartitionId};
+
+    #[test]
+    fn a_known_leader_outranks_the_preferred_one_and_neither_may_be_down() {
+        let node = |id| NodeRef { id: NodeId(id), addr: ([127, 0, 0, 1], 14195).into() };
+        let of = |known: Option<u64>, down: &[u64]| {
+            let members = (1..=3).map(|id| (node(id), !down.contains(&id))).collect();
+            let view = PartitionView {
+                partition: PartitionId(4),
+                extent: Extent::point(0),
+                members,
+                leader: known.map(node),
+            };
+            leader(&view).map(|id| id.0)
+        };
+        assert_eq!(of(None, &[]), Some(2));
+        assert_eq!(of(Some(1), &[]), Some(1));
+        assert_eq!(of(Some(1), &[1, 2]), Some(3));
+        assert_eq!(of(None, &[1, 2, 3]), None);
+    }
+}
