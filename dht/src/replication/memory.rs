@@ -75,7 +75,7 @@ impl Replicas {
         }
         let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
         let is_member_full = ctx.is_disk_full
-            || ctx.members.iter().any(|m| is_full(m) && p.log.members().contains(m.info.node.id));
+            || p.log.members().nodes.iter().any(|n| ctx.members.get(n.id).is_some_and(is_full));
         let fits = !is_member_full && size + self.reclaimable_bytes() < headroom;
         if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
             None
