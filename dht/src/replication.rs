@@ -516,6 +516,7 @@ impl Replicas {
                 self.next_tick = Some(now + ctx.config.leader_tick_interval);
             }
         }
+        self.retry_thrifty_check(ctx);
         self.expire_due(ctx);
         self.expire_pins(ctx);
     }
@@ -543,6 +544,7 @@ impl Replicas {
         self.next_election
             .into_iter()
             .chain(self.next_tick)
+            .chain(self.flush_queue.thrifty.map(|check| check.due))
             .chain(next_end)
             .chain(self.pin_deadlines.values().copied())
             .min()

@@ -93,6 +93,11 @@ impl Partition {
         self.pending.reads.iter().any(|r| r.proof == LeadershipProof::CheckDue)
     }
 
+    /// Whether any read still waits for this leadership check or an earlier one.
+    pub(crate) fn awaits_check(&self, check_id: u64) -> bool {
+        self.pending.reads.iter().any(|r| matches!(r.proof, LeadershipProof::CheckSent(id) if id <= check_id))
+    }
+
     /// Whether any read waits for a leadership check.
     pub(crate) fn has_unconfirmed_reads(&self) -> bool {
         self.pending.reads.iter().any(|r| r.proof != LeadershipProof::Caller)

@@ -1,13 +1,32 @@
 //! The flush at the end of a loop iteration: replicates all proposals, and sends one leadership check for all
 //! new reads.
+//!
+//! In a large ring, the reads of one iteration can involve many peers. The check then goes only to a quorum of each
+//! partition (a *thrifty* check), and to all members if that takes too long. Which peers are asked affects only liveness.
+//!
+//! Source: Moraru, Andersen and Kaminsky 2013, There is more consensus in egalitarian parliaments (thrifty operation).
 
 use super::Replicas;
 use crate::context::Context;
 use crate::partition::Partition;
+use core::time::Duration;
 use messages::counters::RoundKind;
 use messages::message::Message;
-use ring::{NodeId, NodeRef, PartitionId};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use smallvec::SmallVec;
+
+/// How long a thrifty check may take beyond two round trips, before all members are asked.
+const THRIFTY_GRACE: Duration = Duration::from_millis(5);
+
+type Peers = SmallVec<[NodeRef; 8]>;
+
+/// The timer of the oldest thrifty check that may be unanswered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ThriftyCheck {
+    id: u64,
+    timeout: Duration,
+    pub(super) due: Time,
+}
 
 /// The work that the next flush has to do.
 #[derive(Debug, Default)]
@@ -18,6 +37,7 @@ pub(super) struct FlushQueue {
     pub(super) reading: Vec<PartitionId>,
     /// Whether some of those reads need a new leadership check.
     pub(super) needs_check: bool,
+    pub(super) thrifty: Option<ThriftyCheck>,
 }
 
 impl FlushQueue {
@@ -75,28 +95,52 @@ impl Replicas {
             }
         }
         if core::mem::take(&mut self.flush_queue.needs_check) {
-            self.send_leadership_check(ctx);
+            self.send_leadership_check(ctx, false);
         }
     }
 
-    fn send_leadership_check(&mut self, ctx: &mut Context) {
+    /// Asks all members if a thrifty check is overdue.
+    pub(super) fn retry_thrifty_check(&mut self, ctx: &mut Context) {
+        let Some(check) = self.flush_queue.thrifty.take_if(|check| check.due <= ctx.now) else { return };
+        let mut reading = self.flush_queue.reading.iter().filter_map(|id| self.all.get(*id));
+        if reading.any(|p| p.awaits_check(check.id)) {
+            self.send_leadership_check(ctx, true);
+        } else if !self.flush_queue.reading.is_empty() && ctx.process.check_id() > check.id {
+            let (id, due) = (ctx.process.check_id(), ctx.now + check.timeout);
+            self.flush_queue.thrifty = Some(ThriftyCheck { id, due, ..check });
+        }
+    }
+
+    /// Sends a check for the new reads or, as a retry, for all pending ones.
+    fn send_leadership_check(&mut self, ctx: &mut Context, is_retry: bool) {
         let check_id = ctx.process.start_leadership_check();
         self.flush_queue.reading.sort_unstable();
         self.flush_queue.reading.dedup();
-        let mut peers: SmallVec<[NodeRef; 4]> = SmallVec::new();
+        let (mut peers, mut checked) = (Peers::new(), SmallVec::<[PartitionId; 16]>::new());
         let mut stale: Vec<PartitionId> = Vec::new();
         for id in &self.flush_queue.reading {
             let Some(p) = self.all.get_mut(*id) else { continue };
+            let needs_check = is_retry || p.has_new_reads();
             p.assign_check(check_id);
             if p.log.needs_fresh_votes(&ctx.process) {
                 stale.push(*id);
-            } else {
-                for node in p.log.members().nodes.iter().filter(|n| n.id != ctx.me.id) {
-                    if let Err(at) = peers.binary_search_by_key(&node.id, |n| n.id) {
-                        peers.insert(at, *node);
-                    }
-                }
+            } else if needs_check {
+                checked.push(*id);
+                add_peers(&mut peers, followers(ctx, p));
             }
+        }
+        if !is_retry && peers.len() >= usize::from(ctx.partitions.space().replicas()) {
+            peers.clear();
+            for p in checked.iter().filter_map(|id| self.all.get(*id)) {
+                add_peers(&mut peers, nearest_quorum(ctx, p));
+            }
+            let slowest = peers.iter().map(|peer| round_trip(ctx, peer.id)).max().unwrap_or_default();
+            let timeout = 2 * slowest + THRIFTY_GRACE;
+            self.flush_queue.thrifty.get_or_insert(ThriftyCheck {
+                id: check_id,
+                timeout,
+                due: ctx.now + timeout,
+            });
         }
         if !peers.is_empty() {
             ctx.rounds.record(RoundKind::LeadershipCheck);
@@ -114,4 +158,32 @@ impl Replicas {
             self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
     }
+}
+
+/// Adds nodes to a list that is sorted by id and has no duplicates.
+fn add_peers(peers: &mut Peers, nodes: impl IntoIterator<Item = NodeRef>) {
+    for node in nodes {
+        if let Err(at) = peers.binary_search_by_key(&node.id, |n| n.id) {
+            peers.insert(at, node);
+        }
+    }
+}
+
+fn followers(ctx: &Context, p: &Partition) -> impl Iterator<Item = NodeRef> {
+    p.log.members().nodes.iter().copied().filter(|n| n.id != ctx.me.id)
+}
+
+fn round_trip(ctx: &Context, id: NodeId) -> Duration {
+    ctx.members.get(id).and_then(|m| m.round_trip).unwrap_or_default()
+}
+
+/// The followers that complete a quorum soonest. All partitions rank them alike, so that their choices overlap.
+fn nearest_quorum(ctx: &Context, p: &Partition) -> Peers {
+    let mut nodes: Peers = followers(ctx, p).collect();
+    nodes.sort_unstable_by_key(|n| {
+        let is_useful = ctx.is_responsive(n.id) && p.log.can_confirm(&ctx.process, n.id);
+        (!is_useful, round_trip(ctx, n.id), n.id)
+    });
+    nodes.truncate(p.log.members().quorum() - 1);
+    nodes
 }

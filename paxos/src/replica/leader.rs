@@ -358,14 +358,15 @@ impl<C> Replica<C> {
     /// Whether a leadership check would fail even if every peer replied, because the promise counts in the
     /// last votes are missing or outdated. See [`Replica::send_empty_accepts`].
     pub fn needs_fresh_votes(&self, process: &ProcessState) -> bool {
+        self.is_leader()
+            && !self.has_quorum(process, |id| id == process.me.id || self.can_confirm(process, id))
+    }
+
+    /// Whether the reply of follower `id` to a leadership check is expected to confirm this leader.
+    pub fn can_confirm(&self, process: &ProcessState, id: NodeId) -> bool {
         let Role::Leader(l) = &self.role else { return false };
-        !self.has_quorum(process, |id| {
-            id == process.me.id
-                || l.followers.iter().any(|f| {
-                    f.node.id == id
-                        && f.promise_count.is_some_and(|n| process.is_promise_count_current(id, n))
-                })
-        })
+        let is_current = |n| process.is_promise_count_current(id, n);
+        l.followers.iter().any(|f| f.node.id == id && f.promise_count.is_some_and(is_current))
     }
 
     /// Asks member `to` to take over, if it has accepted all decided entries. Returns whether it was asked.

@@ -25,4 +25,5 @@ mod slow;
 mod split_brain;
 mod stale;
 mod start;
+mod thrifty_checks;
 mod totals;
