@@ -148,6 +148,27 @@ fn on_machines(folder: &Path) -> Res<()> {
     ensure(left.is_empty(), || format!("the purge has left {left}"))
 }
 
+/// The units under `deploy/systemd` save a backup that verifies, and the timer is scheduled.
+pub(crate) fn backup_timer() -> Res<()> {
+    in_folder(|folder| {
+        let package = build(folder, "0.0.1")?;
+        for unit in ["kvnode-backup.service", "kvnode-backup.timer"] {
+            let source = binary::workspace().join("deploy/systemd").join(unit);
+            std::fs::copy(source, folder.join(unit)).map_err(|e| format!("{unit}: {e}"))?;
+        }
+        let machine = &Machine::with_systemd(21, folder)?;
+        machine.wait_booted()?;
+        install(machine, &package)?;
+        shell(machine, "kvnode put greeting hello; cp /srv/kvnode-backup.* /etc/systemd/system/")?;
+        let output = shell(machine, "systemd-analyze verify kvnode-backup.service kvnode-backup.timer")?;
+        ensure(output.is_empty(), || format!("systemd-analyze reports: {output}"))?;
+        shell(machine, "systemctl start kvnode-backup; systemctl enable --now kvnode-backup.timer")?;
+        shell(machine, "systemctl list-timers | grep kvnode-backup.service")?;
+        shell(machine, "test $(stat -c %a /var/lib/kvnode-backup/*) = 600")?;
+        shell(machine, "kvnode backup verify /var/lib/kvnode-backup/*").map(drop)
+    })
+}
+
 pub(crate) fn shell(machine: &Machine, script: &str) -> Res<String> {
     machine.run(&["sh", "-ec", &format!("cd /etc/kvnode; exec 2>&1; {script}")])
 }

@@ -121,3 +121,24 @@ pub(crate) fn secured() -> Res<()> {
     let probe = [&liveness[..], &["--timeout", "500ms"]].concat();
     ensure(succeeds(&probe, &goes).is_err(), || "a node that hangs passes the liveness probe".to_owned())
 }
+
+/// The backup manifest fits the schemas, and its container's command saves a backup into the mounted volume.
+pub(crate) fn cron_job() -> Res<()> {
+    let script = binary::workspace().join("tests/e2e/suite/cron_job.py");
+    let file = binary::workspace().join("deploy/kubernetes/backup.yaml");
+    let output = run(&interpreter(MANIFESTS)?, &script, &[&file.to_string_lossy(), OLDEST])?;
+    let job: Value = serde_json::from_str(&output).map_err(|e| format!("{e}: {output}"))?;
+
+    let node = Node::start(loopback(2), loopback(2))?;
+    until("the node serves", READY_WITHIN, || Target::at(&node.endpoint()).succeeds(&["put", "k", "v"]))?;
+    let volume = new_volume(2)?;
+    std::fs::create_dir(&volume).map_err(|e| format!("{volume}: {e}"))?;
+    let mounted = |word| if job["mount"] == word { volume.as_str() } else { word };
+    let command: Vec<&str> = texts(&job["command"]).into_iter().skip(1).map(mounted).collect();
+    let out = cli::run_with(&command, &[("KVNODE_ENDPOINT", &node.endpoint())])?;
+    ensure(out.code == Some(0), || format!("{command:?} gave {out:?}"))?;
+
+    let files: Vec<_> = std::fs::read_dir(&volume).map_err(|e| e.to_string())?.flatten().collect();
+    let [saved] = files.as_slice() else { return Err(format!("the volume has {files:?}")) };
+    cli::json(&["backup", "verify", &saved.path().to_string_lossy()]).map(drop)
+}

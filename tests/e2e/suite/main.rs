@@ -317,6 +317,8 @@ const CASES: &[Case] = &[
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
     case("debian::the_last_release_keeps_its_etcd_data", debian::from_last_release, Need::SystemdAndPrevious),
     concurrent("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),
+    concurrent("debian::the_backup_timer_saves_a_backup", debian::backup_timer, Need::Systemd),
+    concurrent("kubernetes::the_cron_job_saves_a_backup", kubernetes::cron_job, Need::Manifests),
     concurrent("kubernetes::the_manifest_fits_its_schemas_and_a_node", kubernetes::manifest, Need::Manifests),
     concurrent("kubernetes::leave_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
     case("upgrade_paths::compose", upgrade_paths::compose, Need::UpgradePath(&Need::Compose)),

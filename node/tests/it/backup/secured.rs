@@ -1,4 +1,4 @@
-//! Backup and restore with TLS and users, from the command line and the dashboard.
+//! Backup, restore, export and import with TLS and users, from the command line and the dashboard.
 
 use super::{GOLDEN, entries, path};
 use crate::encryption::{Folder, Node, address, curl, run, wait};
@@ -43,6 +43,13 @@ fn backup_and_restore_use_tls_and_need_their_permissions() {
         entries(name).into_iter().filter(|e| [1, 3, 4, 6, 905].contains(&e.version())).collect::<Vec<_>>()
     };
     assert!(lasting(&golden).len() == 5 && lasting(&path(&folder, "saved")) == lasting(&golden));
+
+    allowed(&partial, &["put", "jobs-done", "7"]);
+    allowed(&saver, &["export", "--prefix", "jobs", "exported.csv"]);
+    allowed(&partial, &["delete", "jobs-done"]);
+    assert_eq!(run_as(&saver, &["import", "exported.csv"]).0, Some(7));
+    allowed(&partial, &["import", "exported.csv"]);
+    assert_eq!(run_as(&saver, &["get", "jobs-done"]).1.trim(), "7");
 
     denied(&partial, &["raise-revision", "etcd", "--above", "5"], "write \"etcd\"");
     denied(&writer, &["raise-revision", "jobs", "--above", "5"], "administer");
