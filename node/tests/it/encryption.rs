@@ -4,7 +4,6 @@
 use client::{Client, Value};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use std::fs::{self, File};
-use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,10 +14,9 @@ use time::OffsetDateTime;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A loopback address private to this test run.
+/// A loopback address private to this test.
 pub(crate) fn address(last: u8) -> String {
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, high.max(1), low, last).to_string()
+    crate::loopback::address(last).to_string()
 }
 
 /// A program's exit code and its combined stdout and stderr.
@@ -291,7 +289,7 @@ async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
             })
         })
         .collect();
-    let folder = tokio::task::spawn_blocking(move || {
+    let folder = tokio::task::block_in_place(move || {
         for (tls, scheme) in [("optional", "http://"), ("required", "https://")] {
             for i in 0..3 {
                 let (last, other) = (nodes[i].last, nodes[(i + 1) % 3].last);
@@ -309,9 +307,7 @@ async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
             });
         }
         (folder, nodes)
-    })
-    .await
-    .unwrap();
+    });
     is_over.store(true, Ordering::Relaxed);
     for one in load {
         one.await.unwrap().unwrap();

@@ -5,7 +5,6 @@ use crate::encryption::{ExitAndOutput, Folder, Node, address, curl, run, wait};
 use client::{Client, Edit, Span, Value};
 use std::io::Write;
 use std::net::TcpStream;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// A ring of three with one users file: `root` has a token and `alice` has a certificate.
@@ -151,16 +150,14 @@ impl Ring {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_client_uses_tls_and_authenticates() {
-    let ring = Arc::new(tokio::task::spawn_blocking(|| Ring::start("everybody", 42)).await.unwrap());
+    let ring = tokio::task::block_in_place(|| Ring::start("clients", 42));
     ring.rust_client().await;
-    tokio::task::spawn_blocking(move || {
+    tokio::task::block_in_place(|| {
         ring.commands();
         ring.copy(45);
         ring.pages();
         ring.json_rpc();
-    })
-    .await
-    .unwrap();
+    });
 }
 
 #[test]

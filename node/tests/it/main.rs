@@ -25,6 +25,7 @@ mod event_loop;
 mod export_import;
 mod grpc;
 mod locks;
+mod loopback;
 mod misbehaving_clients;
 mod monitoring;
 mod peers;

@@ -18,11 +18,7 @@ pub(crate) fn kvnode() -> Command {
     command
 }
 
-/// A loopback address private to this test run.
-pub(crate) fn address(last: u8) -> Ipv4Addr {
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, high.max(1), low, last)
-}
+pub(crate) use crate::loopback::address;
 
 pub(crate) struct Node {
     child: Child,
