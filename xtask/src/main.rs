@@ -92,10 +92,18 @@ fn test(args: &[&str]) -> Result {
     if build_previous("dev").is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
-    run(cargo()
-        .args(["test", "--workspace", "--locked", "--no-fail-fast"])
-        .args(args)
-        .env("WIRE_TEST_BINARY", binary))
+    let cargo_test = |args: &[&str]| {
+        run(cargo()
+            .args(["test", "--workspace", "--locked", "--no-fail-fast"])
+            .args(args)
+            .env("WIRE_TEST_BINARY", &binary))
+    };
+    let result = cargo_test(args);
+    if !args.is_empty() {
+        return result;
+    }
+    // The slow integration tests, which a plain `cargo test` ignores.
+    result.and(cargo_test(&["--test", "it", "--", "--ignored"]))
 }
 
 fn mixed_versions() -> Result {

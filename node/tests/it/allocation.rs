@@ -69,6 +69,7 @@ fn grpc_requests_allocate_within_the_bound() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test runs it"]
 fn json_allocates_within_the_bound() {
     let page = Page::ALL.iter().position(|(_, page)| *page == Page::Tx).expect("the page of transactions");
     let page = char::from(u8::try_from(page).expect("there are few"));
@@ -175,6 +176,7 @@ fn attempt(txn: Txn) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test runs it"]
 fn erlang_terms_allocate_within_the_bound() {
     let header =
         |tag: u8, count: usize| [&[tag][..], &u32::try_from(count).expect("short").to_be_bytes()].concat();

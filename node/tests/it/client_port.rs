@@ -204,6 +204,7 @@ async fn fragmented_messages_are_accepted_and_compressed_ones_rejected() {
 
 /// Measures only the CPU time of the event loop's thread, so a busy machine does not matter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn expensive_requests_do_not_block_small_writes() {
     let node = fake_node_profiled().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();

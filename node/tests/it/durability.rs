@@ -68,6 +68,7 @@ fn a_lone_node_keeps_its_data_and_its_virtual_nodes_hold_none() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test runs it"]
 fn a_killed_ring_returns_at_swapped_and_at_new_addresses() {
     let folder = Folder::new("killed");
     let ring = Process::ring(&folder, [227, 228, 229]);
@@ -94,6 +95,7 @@ fn a_killed_ring_returns_at_swapped_and_at_new_addresses() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test runs it"]
 fn sigterm_keeps_a_member_and_leave_ends_it() {
     let (folder, at) = (Folder::new("stop"), [233, 234, 235]);
     let ring = Process::ring(&folder, at);

@@ -258,6 +258,7 @@ fn mutual_tls_serves_every_client_and_rejects_those_without_a_certificate() {
 /// The first rolling restart adds certificates and users, including `anonymous`. The second disables
 /// plaintext. Finally `anonymous` is removed, which leaves only authenticated clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
     let names: Vec<String> = (12..15).map(address).collect();
     let folder = Folder::of_ring("switched", &names);
@@ -440,6 +441,7 @@ fn run_times(node: &Node) -> [u64; 2] {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test runs it"]
 fn handshakes_run_off_the_event_loop() {
     let folder = Folder::of_ring("handshakes", &[address(76)]);
     let node = Node::start(&folder, 76, 76, Some("mutual"));

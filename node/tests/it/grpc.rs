@@ -170,6 +170,7 @@ async fn the_total_value_size_of_a_batch_response_is_bounded() {
 
 /// Large values are encoded and decoded off the event loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn large_lists_round_trip() {
     let node = fake_node().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();

@@ -208,6 +208,7 @@ fn fuzz(addr: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn mutated_requests_get_one_line_of_json() {
     let node = fake_node().await;
     let given = std::env::var("KVNODE_FUZZ_ADDR").ok();

@@ -185,6 +185,7 @@ async fn dropped(at: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn a_dead_or_unresponsive_collector_does_not_affect_requests() {
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     // This collector accepts connections and never responds.

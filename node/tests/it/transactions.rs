@@ -119,6 +119,7 @@ fn name(i: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn concurrent_transfers_preserve_the_total() {
     const ACCOUNTS: u64 = 20;
     const TRANSFERS: u64 = 25;
@@ -168,6 +169,7 @@ async fn concurrent_transfers_preserve_the_total() {
 
 /// No client starves under contention on the same keys. The test prints the number of attempts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn sixteen_writers_of_the_same_keys_all_finish() {
     let ring = ring().await;
     for keys in [1usize, 10] {

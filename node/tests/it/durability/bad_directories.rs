@@ -66,6 +66,7 @@ fn an_unusable_directory_is_refused_and_not_modified() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test runs it"]
 fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
     let (folder, at) = (Folder::new("damaged"), [242, 243, 244]);
     let [a, b, c] = Process::ring(&folder, at);
@@ -91,6 +92,7 @@ fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test runs it"]
 fn an_old_copy_never_votes_and_does_not_displace_its_original() {
     let (folder, at) = (Folder::new("copy"), [245, 246, 247]);
     let [a, b, _c] = Process::ring(&folder, at);

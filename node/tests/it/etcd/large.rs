@@ -61,6 +61,7 @@ async fn assert_lists_in_pages(kv: &mut KvClient<Channel>, keys: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
     // With two nodes, one of them gets everything from the other in peer messages.
     let nodes = ring(230, 2, &[]);
@@ -139,6 +140,7 @@ async fn watchers_count_towards_the_memory_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
     let nodes = ring(248, 1, &["--max-memory", "100MiB"]);
     let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };

@@ -28,6 +28,7 @@ async fn status(node: &Node) -> StatusResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: cargo xtask test runs it"]
 async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_none() {
     let nodes = ring(234, 3, &[]);
     let node = &nodes[0];

@@ -383,6 +383,7 @@ socket_tests! {
         t.check("read", &format!(r#"["{VANISHING_KEY}"]"#), r#"{"status":"ok","value":{"type":"as_is","value":["z"]}}"#);
     }
 
+    #[ignore = "slow: cargo xtask test runs it"]
     fn response_size_is_bounded(t) {
         let value = format!(r#"{{"type":"as_is","value":"{}"}}"#, "x".repeat(1_000_000));
         t.check("write", &format!(r#"["long",{value}]"#), OK);

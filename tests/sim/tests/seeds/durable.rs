@@ -48,7 +48,7 @@ fn rings_of_every_size_and_replication_factor_survive_restarts() {
 
 #[test]
 fn transactions_and_collections_survive_restarts() {
-    for seed in 1..=4 {
+    for seed in crate::sample(1..5) {
         passes(&durable(seed, Profile::All, Scenario::Transactions));
         passes(&durable(seed, Profile::All, Scenario::Collections));
     }
@@ -56,14 +56,14 @@ fn transactions_and_collections_survive_restarts() {
 
 #[test]
 fn swarms_of_faults_lose_nothing() {
-    for seed in 1..=16 {
+    for seed in crate::sample(1..17) {
         passes(&durable(seed, Profile::Swarm, Scenario::Load));
     }
 }
 
 #[test]
 fn a_ring_of_the_previous_release_gets_disks_under_load() {
-    for seed in 1..=12 {
+    for seed in crate::sample(1..13) {
         let settings = Settings::draw(seed, Profile::All, Scenario::Load, operator::nodes(seed), 200);
         let outcome = passes(&settings.with_storage(Storage::Upgrade));
         assert_eq!(outcome.faults.get("upgrade completed"), Some(&1), "seed {seed}");

@@ -5,6 +5,7 @@ use std::thread;
 
 /// Runs seeds, two at once, and demands that none fails and that operations succeeded.
 fn seeds(profile: Profile, scenario: Scenario, nodes: u8, seeds: std::ops::Range<u64>) {
+    let seeds = crate::sample(seeds);
     let half = seeds.start + (seeds.end - seeds.start) / 2;
     let work = |range: std::ops::Range<u64>| -> Vec<SimOutcome> {
         range.map(|s| run_nodes(&Settings::draw(s, profile, scenario, nodes, 150), false)).collect()
@@ -87,7 +88,7 @@ fn partitions_without_quorum_are_unavailable_until_forced_recovery() {
 
 #[test]
 fn swarms_of_faults_break_nothing() {
-    for seed in 1..25 {
+    for seed in crate::sample(1..25) {
         seeds(Profile::Swarm, Scenario::Load, sim::swarm::nodes(seed), seed..seed + 1);
     }
 }

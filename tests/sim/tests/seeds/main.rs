@@ -9,3 +9,13 @@ mod regressions;
 mod stale;
 mod storage_rules;
 mod transactions;
+
+use std::ops::Range;
+
+/// All these seeds under `cargo xtask test`, and the first quarter in a plain `cargo test`.
+fn sample(seeds: Range<u64>) -> Range<u64> {
+    if std::env::var_os("WIRE_TEST_BINARY").is_some() {
+        return seeds;
+    }
+    seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4)
+}

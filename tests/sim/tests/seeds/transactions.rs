@@ -5,6 +5,7 @@ use std::thread;
 
 /// Runs seeds on two threads. None may fail, each must commit some transactions, and half must commit overall.
 fn seeds(profile: Profile, seeds: std::ops::Range<u64>) {
+    let seeds = crate::sample(seeds);
     let half = seeds.start + (seeds.end - seeds.start) / 2;
     let work = |range: std::ops::Range<u64>| -> Vec<SimOutcome> {
         range.map(|s| run_nodes(&Settings::draw(s, profile, Scenario::Transactions, 5, 150), false)).collect()
