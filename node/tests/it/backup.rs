@@ -6,7 +6,8 @@ mod secured;
 
 use crate::data_commands::{error_code, run};
 use crate::encryption::Folder;
-use crate::processes::{Node, address, wait};
+use crate::loopback::address;
+use crate::processes::{Node, wait};
 use client::{Client, Condition, Data, Edit, Error, Span, Value, v1};
 use serde_json::Value as Json;
 use std::fs;

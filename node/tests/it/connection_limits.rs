@@ -2,7 +2,8 @@
 //! responses.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::{Node, address, wait};
+use crate::loopback::address;
+use crate::processes::{Node, wait};
 use bytes::Bytes;
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,7 +1,8 @@
 //! `kvnode data check` and `kvnode data recover` on the directory of a real node.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use crate::processes::{Node, address, kvnode, wait};
+use crate::loopback::address;
+use crate::processes::{Node, kvnode, wait};
 use serde_json::Value as Json;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,8 @@ mod large;
 mod leader;
 mod users;
 
-use crate::processes::{Node, address, wait};
+use crate::loopback::address;
+use crate::processes::{Node, wait};
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::request_op::Request as Op;

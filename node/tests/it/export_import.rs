@@ -78,7 +78,7 @@ fn awkward_values() -> Vec<Value> {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_type_and_key_survives_both_formats() {
     let [source, jsonl, csv] =
-        [80, 81, 82].map(|last| Node::spawn(last, crate::processes::address(last).to_string(), "", &[]));
+        [80, 81, 82].map(|last| Node::spawn(last, crate::loopback::address(last).to_string(), "", &[]));
     wait("the nodes are ready", || [&source, &jsonl, &csv].iter().all(|node| node.is_ready()));
     let kv = connect(&source).await;
     let awkward_keys = ["", "=cmd", "a,\"b\"\n", "nul\0", " pad "].map(str::to_owned);

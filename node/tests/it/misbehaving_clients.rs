@@ -2,7 +2,8 @@
 //! cancel every call. Other clients must still be served.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::{Node, address, wait};
+use crate::loopback::address;
+use crate::processes::{Node, wait};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use std::io::Write;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::http1;
+use crate::loopback::address;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -17,8 +18,6 @@ pub(crate) fn kvnode() -> Command {
     command.env_clear().stdin(Stdio::null());
     command
 }
-
-pub(crate) use crate::loopback::address;
 
 pub(crate) struct Node {
     child: Child,

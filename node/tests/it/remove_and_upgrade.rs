@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::data_commands::{Scratch, error_code, run};
-use crate::processes::{Node, address, wait};
+use crate::loopback::address;
+use crate::processes::{Node, wait};
 
 #[test]
 fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {

@@ -1,7 +1,7 @@
 //! Runs the commands in `docs/security.md`.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::address;
+use crate::loopback::address;
 use std::path::Path;
 use std::process::{Command, Stdio};
 

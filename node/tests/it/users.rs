@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::http1::{self, Headers, Response};
-use crate::processes::{Node, address, kvnode, wait};
+use crate::loopback::address;
+use crate::processes::{Node, kvnode, wait};
 use http_body_util::BodyExt;
 use std::fs;
 use std::path::PathBuf;
