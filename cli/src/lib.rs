@@ -48,6 +48,7 @@ use errors::text::trimmed;
 use errors::{Diagnostic, Exit};
 use flags::ServerFlags;
 use output::{Format, Output, print_error, print_stderr};
+use runtime::signals::StopSignals;
 use service::json;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -393,6 +394,12 @@ fn print(output: &Output, format: Format) -> Result<Exit, Diagnostic> {
         }
         Err(cannot_print(&e))
     })
+}
+
+fn stop_signals() -> Result<StopSignals, Diagnostic> {
+    let fix = "check the limit on open files";
+    StopSignals::new()
+        .map_err(|e| Diagnostic::new(errors::INTERNAL, "cannot handle signals", e.to_string(), fix))
 }
 
 fn cannot_print(e: &std::io::Error) -> Diagnostic {

@@ -15,7 +15,6 @@ use client::{Error, Span, Stale, Value};
 use errors::{Diagnostic, Exit, abbreviate, key_text};
 use health::HealthCheck;
 use registration::{Health, Registration};
-use runtime::signals::StopSignals;
 use serde_json::json;
 use service::discovery::{
     COLLECTION, DETAILS_BYTES_MAX, Details, check_name, instance_of, key_of, parse_meta, parse_tag,
@@ -107,14 +106,7 @@ impl Register {
     }
 
     async fn run_alone(&self, mut registration: Registration, files: &Files) -> Result<Exit, Diagnostic> {
-        let mut signals = StopSignals::new().map_err(|e| {
-            Diagnostic::new(
-                errors::INTERNAL,
-                "cannot handle signals",
-                e.to_string(),
-                "check the limit on open files",
-            )
-        })?;
+        let mut signals = crate::stop_signals()?;
         let result = tokio::select! {
             _ = signals.next() => Ok(Exit::Done),
             refusal = self.keep_registered(&mut registration, files) => Err(diagnose(refusal)),

@@ -22,7 +22,6 @@ use clap::Args;
 use connection::{Connection, Login};
 use errors::{Diagnostic, Exit};
 use mirror::{Mirror, Report};
-use runtime::signals::StopSignals;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -123,14 +122,7 @@ impl EtcdFlags {
 
 /// Applies the source's changes until a signal arrives, and then cuts over.
 async fn follow(mirror: &mut Mirror, is_for_people: bool) -> Result<Report, Diagnostic> {
-    let mut signals = StopSignals::new().map_err(|e| {
-        Diagnostic::new(
-            errors::INTERNAL,
-            "cannot handle signals",
-            e.to_string(),
-            "check the limit on open files",
-        )
-    })?;
+    let mut signals = crate::stop_signals()?;
     let say = |text: String, json| if is_for_people { print_stderr(text) } else { print_stderr(json) };
     let mut reported = (mirror.applied(), Instant::now());
     say(
