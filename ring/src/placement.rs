@@ -17,9 +17,9 @@
 
 mod assignment;
 mod domains;
-mod target;
+mod targets;
 
-pub use target::Placement;
+pub use targets::Placement;
 
 use crate::ident::{NodeId, NodeRef};
 use crate::partition::{PartitionId, Partitions};
